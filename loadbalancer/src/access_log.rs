@@ -46,7 +46,7 @@ pub enum Format {
 /// The last backend that got the request, and the number of failed attempts before it. Stored in the extensions of a
 /// response, which is the balancer's own if that backend failed as well.
 #[derive(Debug, Clone, Copy)]
-pub struct Served {
+pub(crate) struct Served {
     /// The backend.
     pub backend: SocketAddr,
     /// Attempts after the first one.
@@ -92,7 +92,7 @@ impl AccessLog {
         })
     }
 
-    fn log(&self, entry: &Entry) {
+    fn log(&self, entry: &LogLine) {
         let line = match self.format {
             Format::Combined => entry.combined(),
             Format::Json => entry.json(),
@@ -198,14 +198,14 @@ fn has_moved(path: &Path, file: &File) -> io::Result<bool> {
 
 /// A request in progress. Its line is written when this is dropped.
 #[derive(Debug)]
-pub struct Begun {
+pub(crate) struct Begun {
     log: Arc<AccessLog>,
     started: Instant,
-    entry: Entry,
+    entry: LogLine,
 }
 
 #[derive(Debug, serde::Serialize)]
-struct Entry {
+struct LogLine {
     time: DateTime<Utc>,
     client: IpAddr,
     method: String,
@@ -227,9 +227,14 @@ struct Entry {
 impl Begun {
     /// Records a request.
     #[must_use]
-    pub fn new<B>(log: Arc<AccessLog>, request: &Request<B>, client: IpAddr, request_id: &str) -> Begun {
+    pub(crate) fn new<B>(
+        log: Arc<AccessLog>,
+        request: &Request<B>,
+        client: IpAddr,
+        request_id: &str,
+    ) -> Begun {
         let target = request.uri().path_and_query();
-        let entry = Entry {
+        let entry = LogLine {
             time: Utc::now(),
             client: client.to_canonical(),
             method: request.method().to_string(),
@@ -253,7 +258,7 @@ impl Begun {
     }
 
     /// Records the status of the response, and returns the response with a body that is logged when it ends.
-    pub fn answered<B: Body>(mut self: Box<Begun>, response: Response<B>) -> Response<Logged<B>> {
+    pub(crate) fn answered<B: Body>(mut self: Box<Begun>, response: Response<B>) -> Response<Logged<B>> {
         self.entry.status = response.status().as_u16();
         // The body of such a response is never polled.
         self.entry.complete = self.entry.method == Method::HEAD.as_str() || response.body().is_end_stream();
@@ -280,7 +285,7 @@ fn text(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
 }
 
-impl Entry {
+impl LogLine {
     fn json(&self) -> String {
         let mut line = serde_json::to_string(self).unwrap_or_default();
         line.push('\n');
@@ -322,7 +327,7 @@ fn escaped(text: &str) -> String {
 
 /// A response body. When it ends, its request is logged.
 #[derive(Debug)]
-pub struct Logged<B> {
+pub(crate) struct Logged<B> {
     body: B,
     /// `None` if there is no log.
     begun: Option<Box<Begun>>,
@@ -330,7 +335,7 @@ pub struct Logged<B> {
 
 impl<B> Logged<B> {
     /// A body whose request is not logged.
-    pub fn not(body: B) -> Logged<B> {
+    pub(crate) fn not(body: B) -> Logged<B> {
         Logged { body, begun: None }
     }
 }
@@ -368,7 +373,7 @@ mod tests {
 
     #[test]
     fn a_line_in_the_combined_format() {
-        let entry = Entry {
+        let entry = LogLine {
             time: DateTime::from_timestamp(971_211_336, 0).unwrap(),
             client: IpAddr::from([127, 0, 0, 1]),
             method: "GET".into(),

@@ -17,7 +17,7 @@ const TOO_MANY: &str = "etcdserver: too many requests";
 
 /// Why no backend answered a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trouble {
+pub(crate) enum Trouble {
     /// No backend accepted it: certainly not executed.
     NotExecuted,
     /// The connection broke after it was sent: the outcome is unknown.
@@ -42,7 +42,7 @@ pub enum Trouble {
 
 /// Format of an error response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Style {
+pub(crate) enum Style {
     /// A gRPC status without a body.
     Grpc,
     /// JSON with the same fields as from etcd's gateway.
@@ -54,7 +54,7 @@ pub enum Style {
 impl Style {
     /// The format that the client expects.
     #[must_use]
-    pub fn of(parts: &Parts) -> Self {
+    pub(crate) fn of(parts: &Parts) -> Self {
         if is_grpc(&parts.headers) {
             Style::Grpc
         } else if accepts_html(&parts.headers) {
@@ -165,7 +165,7 @@ impl Trouble {
 
 /// The response to a request that no backend answered.
 #[must_use]
-pub fn answer(trouble: Trouble, kind: Kind, style: Style) -> Response<ProxyBody> {
+pub(crate) fn answer(trouble: Trouble, kind: Kind, style: Style) -> Response<ProxyBody> {
     let row = trouble.row(kind);
     let mut response = match style {
         Style::Grpc => {
@@ -194,7 +194,7 @@ pub fn answer(trouble: Trouble, kind: Kind, style: Style) -> Response<ProxyBody>
 
 /// A response from the balancer itself. It must not be cached and contains no scripts.
 #[must_use]
-pub fn own(status: StatusCode, content_type: &'static str, body: String) -> Response<ProxyBody> {
+pub(crate) fn own(status: StatusCode, content_type: &'static str, body: String) -> Response<ProxyBody> {
     let mut response = Response::new(ProxyBody::own(body));
     *response.status_mut() = status;
     let headers = response.headers_mut();
@@ -235,7 +235,7 @@ fn page(row: &Row) -> String {
 /// request may have been executed, so this must not be the error of a rejected one. With this code, etcd's client libraries
 /// also resume a watch.
 #[must_use]
-pub fn broken_stream_trailers() -> HeaderMap {
+pub(crate) fn broken_stream_trailers() -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(2);
     add_status(&mut trailers, tonic::Code::Unavailable, UNKNOWN_OUTCOME);
     trailers

@@ -27,7 +27,7 @@ pub enum Kind {
 impl Kind {
     /// The name in pages, logs and metrics.
     #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Kind::Node => "node",
             Kind::Web => "web",
@@ -37,7 +37,7 @@ impl Kind {
 
 /// Counters of a backend since its discovery.
 #[derive(Debug, Default)]
-pub struct Counters {
+pub(crate) struct Counters {
     /// Attempts to send it a request.
     pub requests: AtomicU64,
     /// Failed attempts: no connection, a broken connection, no response in time, or status 500 or 502.
@@ -54,7 +54,7 @@ pub struct Counters {
 
 /// The last health check, for the stats page.
 #[derive(Debug, Clone)]
-pub struct LastCheck {
+pub(crate) struct LastCheck {
     /// Whether it succeeded.
     pub good: bool,
     /// The response or the error.
@@ -70,7 +70,7 @@ const NEVER: u64 = u64::MAX;
 
 /// One backend.
 #[derive(Debug)]
-pub struct Backend {
+pub(crate) struct Backend {
     /// Its address. The balancer identifies a backend by this and by the member id that it reports.
     pub addr: SocketAddr,
     /// Node or web app.
@@ -102,7 +102,7 @@ pub struct Backend {
 impl Backend {
     /// A newly discovered backend.
     #[must_use]
-    pub fn new(dial: Dial, kind: Kind, thresholds: Thresholds, limits: &Limits) -> Arc<Self> {
+    pub(crate) fn new(dial: Dial, kind: Kind, thresholds: Thresholds, limits: &Limits) -> Arc<Self> {
         let now = Instant::now();
         Arc::new(Backend {
             addr: dial.addr,
@@ -126,7 +126,7 @@ impl Backend {
 
     /// Whether it can receive requests now.
     #[must_use]
-    pub fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         match self.usable_at_ms.load(Relaxed) {
             0 => true,
             NEVER => false,
@@ -141,7 +141,7 @@ impl Backend {
 
     /// Whether a usable backend takes a request now. In a half open circuit, only one request at a time is let through.
     #[must_use]
-    pub fn admits(&self) -> bool {
+    pub(crate) fn admits(&self) -> bool {
         if self.is_closed() {
             return true;
         }
@@ -156,31 +156,31 @@ impl Backend {
     /// Whether it gets no requests even if no other backend is up, because it is draining or belongs to another
     /// cluster.
     #[must_use]
-    pub fn is_barred(&self) -> bool {
+    pub(crate) fn is_barred(&self) -> bool {
         matches!(self.state().0, State::Draining | State::WrongCluster)
     }
 
     /// Whether it can be tried if no backend is usable.
     #[must_use]
-    pub fn is_last_resort(&self) -> bool {
+    pub(crate) fn is_last_resort(&self) -> bool {
         self.health.lock().is_last_resort(self.kind == Kind::Web)
     }
 
     /// Its state, and since when.
     #[must_use]
-    pub fn state(&self) -> (State, Instant) {
+    pub(crate) fn state(&self) -> (State, Instant) {
         self.health.lock().state(Instant::now())
     }
 
     /// Requests in flight.
     #[must_use]
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.load(Relaxed)
     }
 
     /// Reserves a slot for a request. `None` if the limit is reached.
     #[must_use]
-    pub fn lease(self: &Arc<Self>) -> Option<Lease> {
+    pub(crate) fn lease(self: &Arc<Self>) -> Option<Lease> {
         if self.in_flight.fetch_add(1, Relaxed) >= self.in_flight_max {
             self.in_flight.fetch_sub(1, Relaxed);
             return None;
@@ -193,39 +193,39 @@ impl Backend {
 
     /// The member id that it reported, if any.
     #[must_use]
-    pub fn member_id(&self) -> Option<u64> {
+    pub(crate) fn member_id(&self) -> Option<u64> {
         Some(self.member_id.load(Relaxed)).filter(|id| *id != 0)
     }
 
     /// Stores the member id that it reports. Returns whether it has changed.
-    pub fn set_member_id(&self, id: u64) -> bool {
+    pub(crate) fn set_member_id(&self, id: u64) -> bool {
         self.member_id.swap(id, Relaxed) != id
     }
 
     /// The cluster id that it reported, if any.
     #[must_use]
-    pub fn cluster_id(&self) -> Option<u64> {
+    pub(crate) fn cluster_id(&self) -> Option<u64> {
         Some(self.cluster_id.load(Relaxed)).filter(|id| *id != 0)
     }
 
     /// Stores the cluster id that it reports. Returns whether it has changed.
-    pub fn set_cluster_id(&self, id: u64) -> bool {
+    pub(crate) fn set_cluster_id(&self, id: u64) -> bool {
         self.cluster_id.swap(id, Relaxed) != id
     }
 
     /// Sets whether it belongs to a different cluster than the one served. Returns whether this changed its state.
-    pub fn set_foreign(&self, foreign: bool) -> bool {
+    pub(crate) fn set_foreign(&self, foreign: bool) -> bool {
         self.judge(|health, now| health.set_foreign(foreign, now))
     }
 
     /// The last health check.
     #[must_use]
-    pub fn last_check(&self) -> Option<LastCheck> {
+    pub(crate) fn last_check(&self) -> Option<LastCheck> {
         self.last_check.lock().clone()
     }
 
     /// Records a health check. Returns whether it changed the state.
-    pub fn checked(&self, check: LastCheck) -> bool {
+    pub(crate) fn checked(&self, check: LastCheck) -> bool {
         self.counters.checks.fetch_add(1, Relaxed);
         if !check.good {
             self.counters.checks_failed.fetch_add(1, Relaxed);
@@ -241,7 +241,7 @@ impl Backend {
     }
 
     /// Records that it answered a request.
-    pub fn succeeded(&self) {
+    pub(crate) fn succeeded(&self) {
         if self.troubled.load(Relaxed) {
             self.troubled.store(false, Relaxed);
             self.judge(Health::succeeded);
@@ -249,7 +249,7 @@ impl Backend {
     }
 
     /// Records a failed request.
-    pub fn failed(&self, fault: Fault, why: &dyn std::fmt::Display) {
+    pub(crate) fn failed(&self, fault: Fault, why: &dyn std::fmt::Display) {
         self.counters.errors.fetch_add(1, Relaxed);
         let changed = self.judge(|health, now| health.failed(fault, now));
         // Only now: otherwise a response that arrives in between could clear it.
@@ -261,7 +261,7 @@ impl Backend {
     }
 
     /// Sets whether it is draining, which it is while it is not listed. Returns whether this changed its state.
-    pub fn set_draining(&self, draining: bool) -> bool {
+    pub(crate) fn set_draining(&self, draining: bool) -> bool {
         self.judge(|health, now| health.set_draining(draining, now))
     }
 
@@ -285,14 +285,14 @@ impl Backend {
 
 /// A slot for one request at a backend. It is released on drop, when the response has ended.
 #[derive(Debug)]
-pub struct Lease {
+pub(crate) struct Lease {
     backend: Arc<Backend>,
 }
 
 impl Lease {
     /// The backend.
     #[must_use]
-    pub fn backend(&self) -> &Arc<Backend> {
+    pub(crate) fn backend(&self) -> &Arc<Backend> {
         &self.backend
     }
 }

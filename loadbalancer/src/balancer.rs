@@ -84,7 +84,7 @@ pub struct Redirect {
 impl PoolConfig {
     /// Whether there are any backends to serve.
     #[must_use]
-    pub fn is_wanted(&self) -> bool {
+    pub(crate) fn is_wanted(&self) -> bool {
         self.has_rest() || self.has_routes || !self.files.is_empty()
     }
 
@@ -133,7 +133,10 @@ pub struct Config {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// An address could not be bound.
-    #[error("{flag} {addr}: {}; give another ADDR:PORT with {flag}", bind_reason(source))]
+    #[error(
+        "{flag} {addr}: {}; choose another ADDR:PORT with {flag}",
+        bind_reason(source)
+    )]
     Bind {
         /// The flag that sets it.
         flag: &'static str,

@@ -15,11 +15,12 @@ use crate::answer;
 use crate::backend::Lease;
 use crate::health::Fault;
 use crate::replay::BoxError;
+use crate::shares::Share;
 use crate::upstream::{Http1Connection, StreamCount};
 
 /// A response body. Until it is dropped, the request counts as in flight at its backend.
 #[derive(Debug)]
-pub enum ProxyBody {
+pub(crate) enum ProxyBody {
     /// Created by the balancer.
     Own(Full<Bytes>),
     /// A gRPC response.
@@ -32,7 +33,7 @@ pub enum ProxyBody {
 
 impl ProxyBody {
     /// A body created by the balancer.
-    pub fn own(bytes: impl Into<Bytes>) -> Self {
+    pub(crate) fn own(bytes: impl Into<Bytes>) -> Self {
         ProxyBody::Own(Full::new(bytes.into()))
     }
 }
@@ -82,7 +83,7 @@ enum Step {
 /// The body of a gRPC response. If the connection to the node breaks, the client still gets a status: unavailable,
 /// with an unknown outcome.
 #[derive(Debug)]
-pub struct GrpcBody {
+pub(crate) struct GrpcBody {
     stream: RecvStream,
     lease: Lease,
     _count: StreamCount,
@@ -92,7 +93,7 @@ pub struct GrpcBody {
 impl GrpcBody {
     /// The body of a response whose head has been read.
     #[must_use]
-    pub fn new(stream: RecvStream, lease: Lease, count: StreamCount) -> Self {
+    pub(crate) fn new(stream: RecvStream, lease: Lease, count: StreamCount) -> Self {
         GrpcBody {
             stream,
             lease,
@@ -139,10 +140,12 @@ impl GrpcBody {
 
 /// The body of an HTTP/1.1 response. Its connection is reused if the body is read to the end.
 #[derive(Debug)]
-pub struct HttpBody {
+pub(crate) struct HttpBody {
     body: Incoming,
     connection: Option<Http1Connection>,
     lease: Lease,
+    /// The request counts against its client's share until the response has ended.
+    pub share: Option<Share>,
     ended: bool,
     lines: Option<Lines>,
 }
@@ -150,12 +153,13 @@ pub struct HttpBody {
 impl HttpBody {
     /// The body of a response whose head has been read. `is_gateway` tells whether it comes from etcd's JSON gateway.
     #[must_use]
-    pub fn new(body: Incoming, is_gateway: bool, connection: Http1Connection, lease: Lease) -> Self {
+    pub(crate) fn new(body: Incoming, is_gateway: bool, connection: Http1Connection, lease: Lease) -> Self {
         let is_stream = body.size_hint().exact().is_none();
         HttpBody {
             body,
             connection: Some(connection),
             lease,
+            share: None,
             ended: false,
             lines: (is_gateway && is_stream).then(Lines::default),
         }

@@ -9,7 +9,7 @@ const SAVED_MAX: u64 = 4096;
 
 /// Allows a retry for every few requests.
 #[derive(Debug)]
-pub struct RetryBudget {
+pub(crate) struct RetryBudget {
     /// Requests that have not been used for a retry.
     saved: AtomicU64,
 }
@@ -24,7 +24,7 @@ impl Default for RetryBudget {
 
 impl RetryBudget {
     /// Records a request.
-    pub fn save(&self) {
+    pub(crate) fn save(&self) {
         // Requests that arrive together may exceed the limit a little.
         if self.saved.load(Relaxed) < SAVED_MAX * REQUESTS_PER_RETRY {
             self.saved.fetch_add(1, Relaxed);
@@ -32,7 +32,7 @@ impl RetryBudget {
     }
 
     /// Whether a request may be retried.
-    pub fn spend(&self) -> bool {
+    pub(crate) fn spend(&self) -> bool {
         let spend = |saved: u64| saved.checked_sub(REQUESTS_PER_RETRY);
         self.saved.fetch_update(Relaxed, Relaxed, spend).is_ok()
     }

@@ -53,7 +53,7 @@ const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 
 /// The responses that are kept.
 #[derive(Debug)]
-pub struct Cache(sync::Cache<Address<String>, Arc<Page>, Weight>);
+pub(crate) struct Cache(sync::Cache<Address<String>, Arc<Page>, Weight>);
 
 /// Where a response is kept.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -95,9 +95,9 @@ impl Weighter<Address<String>, Arc<Page>> for Weight {
     }
 }
 
-/// A request, and the place of its response in the cache.
+/// A request, and the slot of its response in the cache.
 #[derive(Debug)]
-pub struct Place<'a> {
+pub(crate) struct Slot<'a> {
     cache: &'a Cache,
     request: &'a Parts,
     address: Address<&'a str>,
@@ -111,14 +111,14 @@ impl Default for Cache {
 }
 
 impl Cache {
-    /// The place of a request for a service. `None` if it names no host.
+    /// The slot of a request for a service. `None` if it names no host.
     #[must_use]
-    pub fn place<'a>(&'a self, pool: &Pool, request: &'a Parts) -> Option<Place<'a>> {
+    pub(crate) fn slot<'a>(&'a self, pool: &Pool, request: &'a Parts) -> Option<Slot<'a>> {
         let host = match request.uri.authority() {
             Some(authority) => authority.as_str(),
             None => request.headers.get(HOST)?.to_str().ok()?,
         };
-        Some(Place {
+        Some(Slot {
             cache: self,
             request,
             address: Address {
@@ -130,7 +130,7 @@ impl Cache {
     }
 }
 
-impl Place<'_> {
+impl Slot<'_> {
     /// Whether the response may be kept: the service gets the host and the headers that the client has sent, and they ask for nothing
     /// special.
     fn is_plain(&self) -> bool {
@@ -149,7 +149,7 @@ impl Place<'_> {
 
     /// The response, if it is known.
     #[must_use]
-    pub fn get(&self) -> Option<Response<ProxyBody>> {
+    pub(crate) fn get(&self) -> Option<Response<ProxyBody>> {
         // Most requests have none, and their headers need not be checked.
         let page = self.cache.0.get(&self.address)?;
         let headers = &self.request.headers;
@@ -176,7 +176,7 @@ impl Place<'_> {
     ///
     /// # Errors
     /// [`Trouble::Broken`] if the body ends early.
-    pub async fn update(self, response: Response<ProxyBody>) -> Result<Response<ProxyBody>, Trouble> {
+    pub(crate) async fn update(self, response: Response<ProxyBody>) -> Result<Response<ProxyBody>, Trouble> {
         let status = response.status();
         if !self.request.method.is_safe() && (status.is_success() || status.is_redirection()) {
             self.cache.0.remove(&self.address);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     async fn update(cache: &Cache, pool: &Pool, request: &Parts, headers: Headers<'_>) {
-        let Some(place) = cache.place(pool, request) else {
+        let Some(place) = cache.slot(pool, request) else {
             return;
         };
         let mut page = Response::builder();
@@ -286,9 +286,7 @@ mod tests {
         let (cache, pool) = (Cache::default(), Pool::of_service(1));
         update(&cache, &pool, &request(Method::GET, first), response).await;
         let next = request(Method::GET, next);
-        cache
-            .place(&pool, &next)
-            .is_some_and(|place| place.get().is_some())
+        cache.slot(&pool, &next).is_some_and(|slot| slot.get().is_some())
     }
 
     const SHARED: (&str, &str) = ("cache-control", "max-age=0, s-maxage=5");
@@ -338,7 +336,7 @@ mod tests {
     async fn a_change_and_another_service_make_a_page_invalid() {
         let (cache, pool) = (Cache::default(), Pool::of_service(1));
         let get = request(Method::GET, &[]);
-        let is_known = |pool: &Pool| cache.place(pool, &get).unwrap().get().is_some();
+        let is_known = |pool: &Pool| cache.slot(pool, &get).unwrap().get().is_some();
         update(&cache, &pool, &get, &[SHARED]).await;
         assert!(is_known(&pool));
         assert!(!is_known(&Pool::of_service(1)));
@@ -350,7 +348,7 @@ mod tests {
     async fn pages_grow_old() {
         let (cache, pool) = (Cache::default(), Pool::of_service(1));
         let request = request(Method::GET, &[]);
-        let get = || cache.place(&pool, &request).unwrap().get();
+        let get = || cache.slot(&pool, &request).unwrap().get();
         update(
             &cache,
             &pool,

@@ -43,7 +43,7 @@ pub struct CheckTiming {
 /// Checks a backend forever. Notifies `changed` when its state or member id changes.
 ///
 /// A node reports its ids before its first successful check counts, so nodes of other clusters never get requests.
-pub async fn watch(
+pub(crate) async fn watch(
     backend: Arc<Backend>,
     is_seed: bool,
     cluster: Arc<Cluster>,
@@ -158,7 +158,7 @@ async fn exchange(
             .await;
         Ok((
             status,
-            body.map_or_else(|_| String::new(), |body| told(&body.to_bytes())),
+            body.map_or_else(|_| String::new(), |body| summary(&body.to_bytes())),
         ))
     };
     // The connection can end before `exchange` has read the response, so the end alone is no result.
@@ -174,7 +174,7 @@ async fn exchange(
 
 /// The line that says most, shortened for display: the first failed check of `/readyz`, or else the first line that is not
 /// empty.
-fn told(body: &[u8]) -> String {
+fn summary(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let first = lines.clone().next().unwrap_or_default();
@@ -187,7 +187,7 @@ fn told(body: &[u8]) -> String {
 
 /// The ids that a node reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
+pub(crate) struct Identity {
     /// Its member id.
     pub member: u64,
     /// The id of its cluster; 0 if not reported.
@@ -195,7 +195,7 @@ pub struct Identity {
 }
 
 /// Asks a node for its ids. `None` if it does not report them.
-pub async fn identify(dial: &Dial, timeout: Duration, login: &Login) -> Option<Identity> {
+pub(crate) async fn identify(dial: &Dial, timeout: Duration, login: &Login) -> Option<Identity> {
     let answer = login.members(&dial.channel(timeout)?).await.ok()?;
     answer
         .header
@@ -212,10 +212,10 @@ mod tests {
 
     #[test]
     fn shown_text_is_one_short_line() {
-        assert_eq!(told(b"\n  [-] leader: none\x07\nmore"), "[-] leader: none");
-        assert_eq!(told(&[b'x'; 1000]).len(), SHOWN_CHARS_MAX);
-        assert_eq!(told(b""), "");
+        assert_eq!(summary(b"\n  [-] leader: none\x07\nmore"), "[-] leader: none");
+        assert_eq!(summary(&[b'x'; 1000]).len(), SHOWN_CHARS_MAX);
+        assert_eq!(summary(b""), "");
         let failing = b"[+]running ok\n[-]leader failed: no leader\n[+]log ok\nfailed\n";
-        assert_eq!(told(failing), "[-]leader failed: no leader");
+        assert_eq!(summary(failing), "[-]leader failed: no leader");
     }
 }

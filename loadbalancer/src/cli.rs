@@ -77,7 +77,7 @@ pub struct Args {
         env = "QUORATE_WEB_FILES"
     )]
     pub web_files: Vec<Files>,
-    /// Address at which clients are redirected to HTTPS, usually port 80. On --listen-http itself, they always are.
+    /// Address at which clients are redirected to HTTPS, usually port 80. Plain HTTP on --listen-http is always redirected.
     #[arg(
         long,
         value_name = "ADDR:PORT",
@@ -161,6 +161,7 @@ pub struct Args {
         value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub max_in_flight: u32,
     /// Maximum number of requests in flight per announced path, for all instances of the service together.
+    /// A single client address can use at most half of them.
     #[arg(long, value_name = "N", default_value_t = 1024, env = "QUORATE_MAX_IN_FLIGHT_PER_ROUTE",
         value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub max_in_flight_per_route: u32,
@@ -293,7 +294,7 @@ const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 fn parse_time(text: &str) -> Result<Duration, String> {
     match kv_process::duration::parse(text) {
         Some(time) if !time.is_zero() && time <= TIME_MAX => Ok(time),
-        _ => Err("give a time such as 500ms, 2s or 1m".into()),
+        _ => Err("expected a duration such as 500ms, 2s or 1m".into()),
     }
 }
 

@@ -13,32 +13,32 @@ use crate::health::State;
 
 /// The cluster that is served, once it is known.
 #[derive(Debug, Default)]
-pub struct Cluster {
+pub(crate) struct Cluster {
     id: Mutex<Option<u64>>,
 }
 
 impl Cluster {
     /// The id of the cluster that is served.
     #[must_use]
-    pub fn id(&self) -> Option<u64> {
+    pub(crate) fn id(&self) -> Option<u64> {
         *self.id.lock()
     }
 
     /// Records the cluster id that a node reports; 0 means unknown. If no cluster has been chosen yet and the node
     /// comes from a seed, its cluster is chosen. Returns whether the id or the state of the node has changed.
-    pub fn reported(&self, backend: &Backend, id: u64, is_seed: bool) -> bool {
+    pub(crate) fn reported(&self, backend: &Backend, id: u64, is_seed: bool) -> bool {
         let mut served = self.id.lock();
-        let news = backend.set_cluster_id(id);
+        let is_new_id = backend.set_cluster_id(id);
         if served.is_none() && is_seed && id != 0 {
             *served = Some(id);
             tracing::info!(backend = %backend.addr, cluster_id = %format_args!("{id:x}"), "cluster chosen");
         }
-        judge(backend, *served, news) || news
+        judge(backend, *served, is_new_id) || is_new_id
     }
 
     /// Chooses the cluster of another seed if no backend belongs to the current one any more. Returns whether the
     /// cluster has changed. `backends` yields each backend and whether it comes from a seed.
-    pub fn choose<'a>(&self, backends: impl Iterator<Item = (&'a Backend, bool)> + Clone) -> bool {
+    pub(crate) fn choose<'a>(&self, backends: impl Iterator<Item = (&'a Backend, bool)> + Clone) -> bool {
         let mut served = self.id.lock();
         let before = *served;
         let of_seed = backends
@@ -62,13 +62,13 @@ impl Cluster {
 }
 
 /// Excludes a node of another cluster, or admits it again. Returns whether this changed its state.
-fn judge(backend: &Backend, served: Option<u64>, news: bool) -> bool {
+fn judge(backend: &Backend, served: Option<u64>, is_new_id: bool) -> bool {
     let (reported, served) = match (backend.cluster_id(), served) {
         (Some(reported), Some(served)) if reported != served => (reported, served),
         _ => return backend.set_foreign(false),
     };
     let changed = backend.set_foreign(true);
-    if changed || news {
+    if changed || is_new_id {
         tracing::warn!(
             backend = %backend.addr,
             cluster_id = %format_args!("{reported:x}"),

@@ -34,7 +34,7 @@ use crate::upstream::{Dial, Limits};
 
 /// How a pool finds and checks its backends.
 #[derive(Debug, Clone)]
-pub struct DiscoveryConfig {
+pub(crate) struct DiscoveryConfig {
     /// Names to resolve.
     pub seeds: Vec<Seed>,
     /// Interval at which names are resolved and the member list is fetched.
@@ -95,7 +95,7 @@ impl Drop for Entry {
 }
 
 /// Keeps the backends of one pool up to date.
-pub struct Discovery {
+pub(crate) struct Discovery {
     config: DiscoveryConfig,
     pool: Arc<Pool>,
     resolver: Arc<dyn Resolve>,
@@ -116,7 +116,7 @@ pub struct Discovery {
 impl Discovery {
     /// Discovery for a pool.
     #[must_use]
-    pub fn new(config: DiscoveryConfig, pool: Arc<Pool>, resolver: Arc<dyn Resolve>) -> Self {
+    pub(crate) fn new(config: DiscoveryConfig, pool: Arc<Pool>, resolver: Arc<dyn Resolve>) -> Self {
         Discovery {
             config,
             pool,
@@ -134,7 +134,7 @@ impl Discovery {
     }
 
     /// Runs until `stop` is cancelled. Then the health checks stop as well.
-    pub async fn run(mut self, stop: CancellationToken) {
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut ticks = tokio::time::interval(self.config.interval);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let changed = Arc::clone(&self.changed);

@@ -27,7 +27,7 @@ pub struct Files {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FilesError {
     /// The path or the folder is missing.
-    #[error("give a path and a folder, such as /assets=./public")]
+    #[error("expected a path and a folder, such as /assets=./public")]
     Incomplete,
     /// There is no such folder.
     #[error("{} is not a folder", .0.display())]
@@ -59,7 +59,7 @@ impl Files {
     ///
     /// # Errors
     /// [`Trouble::NoFile`] if there is no such file, [`Trouble::NotAllowed`] for methods other than GET and HEAD.
-    pub async fn serve(&self, parts: &Parts) -> Result<Response<ProxyBody>, Trouble> {
+    pub(crate) async fn serve(&self, parts: &Parts) -> Result<Response<ProxyBody>, Trouble> {
         if parts.method != Method::GET && parts.method != Method::HEAD {
             return Err(Trouble::NotAllowed);
         }

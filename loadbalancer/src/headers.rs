@@ -33,7 +33,7 @@ const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
 /// Removes the headers that apply only to the connection on which a message arrived.
-pub fn strip_hop_by_hop(headers: &mut HeaderMap) {
+pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     // Most messages have none or one. Comparing names is faster than looking up each of the nine, which hashes it.
     let is_hop_by_hop = |name: &&HeaderName| HOP_BY_HOP.contains(name);
     let found: Vec<HeaderName> = headers.keys().filter(is_hop_by_hop).cloned().collect();
@@ -56,7 +56,7 @@ pub fn strip_hop_by_hop(headers: &mut HeaderMap) {
 
 /// Tells the client how long the backend took to answer (W3C Server Timing). Browsers show it, and the console of the
 /// cluster draws the way of a request with it.
-pub fn set_timing(headers: &mut HeaderMap, took: Duration) {
+pub(crate) fn set_timing(headers: &mut HeaderMap, took: Duration) {
     let value = format!("upstream;dur={:.3}", took.as_secs_f64() * 1000.0);
     if let Ok(value) = HeaderValue::try_from(value) {
         headers.append(SERVER_TIMING, value);
@@ -66,14 +66,14 @@ pub fn set_timing(headers: &mut HeaderMap, took: Duration) {
 /// Whether the client wants to switch to another protocol (WebSocket, CONNECT). Upgrades to h2c do not count,
 /// because servers can ignore them.
 #[must_use]
-pub fn wants_upgrade(parts: &Parts) -> bool {
+pub(crate) fn wants_upgrade(parts: &Parts) -> bool {
     let upgrade = tokens(&parts.headers, &UPGRADE).any(|token| !token.eq_ignore_ascii_case("h2c"));
     parts.method == Method::CONNECT || upgrade
 }
 
 /// Whether this is gRPC. gRPC-Web does not count, because it is plain HTTP.
 #[must_use]
-pub fn is_grpc(headers: &HeaderMap) -> bool {
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let Some(value) = headers.get(http::header::CONTENT_TYPE) else {
         return false;
     };
@@ -85,7 +85,7 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Whether the client accepts HTML, as browsers do.
 #[must_use]
-pub fn accepts_html(headers: &HeaderMap) -> bool {
+pub(crate) fn accepts_html(headers: &HeaderMap) -> bool {
     headers
         .get_all(http::header::ACCEPT)
         .iter()
@@ -93,7 +93,10 @@ pub fn accepts_html(headers: &HeaderMap) -> bool {
 }
 
 /// The elements of a comma-separated list.
-pub fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
+pub(crate) fn tokens<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> impl Iterator<Item = &'a str> + use<'a> {
     headers
         .get_all(name)
         .iter()
@@ -105,7 +108,7 @@ pub fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<It
 
 /// The head of a gRPC request that is sent to a node.
 #[must_use]
-pub fn to_http2(parts: &Parts, backend: SocketAddr, client: IpAddr) -> Request<()> {
+pub(crate) fn to_http2(parts: &Parts, backend: SocketAddr, client: IpAddr) -> Request<()> {
     let mut request = Request::new(());
     *request.method_mut() = parts.method.clone();
     *request.version_mut() = Version::HTTP_2;
@@ -141,7 +144,7 @@ fn path(uri: &Uri) -> PathAndQuery {
 
 /// The head of any other request, which is sent to a backend over HTTP/1.1.
 #[must_use]
-pub fn to_http1(parts: &Parts, backend: SocketAddr, client: IpAddr, is_secure: bool) -> Request<()> {
+pub(crate) fn to_http1(parts: &Parts, backend: SocketAddr, client: IpAddr, is_secure: bool) -> Request<()> {
     let mut request = Request::new(());
     *request.method_mut() = parts.method.clone();
     *request.uri_mut() = Uri::from(path(&parts.uri));

@@ -68,7 +68,7 @@ pub enum State {
 impl State {
     /// The name in pages, logs and metrics.
     #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             State::Unchecked => "unchecked",
             State::Up => "up",
@@ -83,7 +83,7 @@ impl State {
 
 /// How a request to a backend failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// No connection could be made.
     Connect,
     /// The connection broke, or no response came in time.
@@ -94,7 +94,7 @@ pub enum Fault {
 
 /// Health of one backend.
 #[derive(Debug)]
-pub struct Health {
+pub(crate) struct Health {
     thresholds: Thresholds,
     checked: Option<bool>,
     draining: bool,
@@ -111,7 +111,7 @@ pub struct Health {
 impl Health {
     /// Health of a backend that was discovered at `now`.
     #[must_use]
-    pub fn new(thresholds: Thresholds, now: Instant) -> Self {
+    pub(crate) fn new(thresholds: Thresholds, now: Instant) -> Self {
         Health {
             thresholds,
             checked: None,
@@ -131,7 +131,7 @@ impl Health {
     }
 
     /// The state at `now`, and when it began.
-    pub fn state(&mut self, now: Instant) -> (State, Instant) {
+    pub(crate) fn state(&mut self, now: Instant) -> (State, Instant) {
         if self.shown == State::Ejected && self.breaker.circuit(now) == Circuit::HalfOpen {
             self.show(self.breaker.admits_from().unwrap_or(now));
         }
@@ -140,17 +140,17 @@ impl Health {
 
     /// When an ejected or half open backend may get its next request.
     #[must_use]
-    pub fn admits_from(&self) -> Option<Instant> {
+    pub(crate) fn admits_from(&self) -> Option<Instant> {
         self.breaker.admits_from()
     }
 
     /// Whether it may get a request at `now`. In a half open circuit, this is the trial.
-    pub fn admits(&mut self, now: Instant) -> bool {
+    pub(crate) fn admits(&mut self, now: Instant) -> bool {
         self.breaker.admits(now)
     }
 
     /// Records the result of a health check. Returns whether it changed the state.
-    pub fn checked(&mut self, good: bool, now: Instant) -> bool {
+    pub(crate) fn checked(&mut self, good: bool, now: Instant) -> bool {
         let needed = if good {
             self.thresholds.rise
         } else {
@@ -175,18 +175,18 @@ impl Health {
     }
 
     /// Records that a request has ended, with or without an outcome.
-    pub fn ended(&mut self) {
+    pub(crate) fn ended(&mut self) {
         self.breaker.trial_ended();
     }
 
     /// Records that a request was answered. Returns whether this changed the state.
-    pub fn succeeded(&mut self, now: Instant) -> bool {
+    pub(crate) fn succeeded(&mut self, now: Instant) -> bool {
         self.breaker.succeeded();
         self.show(now)
     }
 
     /// Records a failed request. Returns whether it changed the state.
-    pub fn failed(&mut self, fault: Fault, now: Instant) -> bool {
+    pub(crate) fn failed(&mut self, fault: Fault, now: Instant) -> bool {
         self.fault = Some(fault);
         match fault {
             Fault::Connect => self.breaker.open(now),
@@ -200,7 +200,7 @@ impl Health {
     /// instead of waiting for a timeout. Storage nodes are tried in any case: the only one that works may have had a bad
     /// moment.
     #[must_use]
-    pub fn is_last_resort(&self, is_service: bool) -> bool {
+    pub(crate) fn is_last_resort(&self, is_service: bool) -> bool {
         match self.shown {
             State::Draining | State::WrongCluster => false,
             State::Ejected | State::HalfOpen => !is_service || self.fault == Some(Fault::Status),
@@ -209,13 +209,13 @@ impl Health {
     }
 
     /// Sets whether it is draining. Returns whether this changed the state.
-    pub fn set_draining(&mut self, draining: bool, now: Instant) -> bool {
+    pub(crate) fn set_draining(&mut self, draining: bool, now: Instant) -> bool {
         self.draining = draining;
         self.show(now)
     }
 
     /// Sets whether it belongs to another cluster. Returns whether this changed the state.
-    pub fn set_foreign(&mut self, foreign: bool, now: Instant) -> bool {
+    pub(crate) fn set_foreign(&mut self, foreign: bool, now: Instant) -> bool {
         if self.foreign == foreign {
             return false;
         }

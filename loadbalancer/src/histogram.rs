@@ -4,21 +4,21 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Upper bounds of the buckets, in microseconds. An additional bucket counts longer times.
-pub const BOUNDS_US: [u64; 14] = [
+pub(crate) const BOUNDS_US: [u64; 14] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
     5_000_000,
 ];
 
 /// Counts per bucket, and the sum.
 #[derive(Debug, Default)]
-pub struct Histogram {
+pub(crate) struct Histogram {
     buckets: [AtomicU64; BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
 }
 
 impl Histogram {
     /// Adds one observation.
-    pub fn observe(&self, duration: Duration) {
+    pub(crate) fn observe(&self, duration: Duration) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US
             .iter()
@@ -30,7 +30,7 @@ impl Histogram {
 
     /// Cumulative counts per bucket (the last is the number of observations), and the sum in microseconds.
     #[must_use]
-    pub fn cumulative(&self) -> ([u64; BOUNDS_US.len() + 1], u64) {
+    pub(crate) fn cumulative(&self) -> ([u64; BOUNDS_US.len() + 1], u64) {
         let mut total = 0;
         let counts = std::array::from_fn(|i| {
             total += self.buckets[i].load(Relaxed);

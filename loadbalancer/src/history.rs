@@ -1,18 +1,18 @@
 //! Requests per second over the last minute, for the stats page.
 
 /// Number of seconds that are kept.
-pub const SECONDS: usize = 60;
+pub(crate) const SECONDS: usize = 60;
 
 /// The requests in each of the last [`SECONDS`] seconds.
 #[derive(Debug, Default)]
-pub struct History {
+pub(crate) struct History {
     last_total: u64,
     per_second: std::collections::VecDeque<u32>,
 }
 
 impl History {
     /// Records the total number of requests at the end of a second.
-    pub fn sample(&mut self, total: u64) {
+    pub(crate) fn sample(&mut self, total: u64) {
         if self.per_second.len() == SECONDS {
             self.per_second.pop_front();
         }
@@ -24,7 +24,7 @@ impl History {
 
     /// Requests in each second, oldest first.
     #[must_use]
-    pub fn per_second(&self) -> Vec<u32> {
+    pub(crate) fn per_second(&self) -> Vec<u32> {
         self.per_second.iter().copied().collect()
     }
 }

@@ -24,7 +24,7 @@ pub struct Login {
     client: Option<Client>,
     failed_at: Mutex<Option<Instant>>,
     /// Whether a rejection has been logged.
-    told: AtomicBool,
+    has_warned: AtomicBool,
 }
 
 impl Login {
@@ -42,7 +42,7 @@ impl Login {
     ///
     /// # Errors
     /// The node's status.
-    pub async fn members(&self, channel: &Channel) -> Result<MemberListResponse, Box<Status>> {
+    pub(crate) async fn members(&self, channel: &Channel) -> Result<MemberListResponse, Box<Status>> {
         let mut answer = self.ask(channel).await;
         // The token may have expired, or authentication may just have been enabled.
         if let (Err(status), Some(client)) = (&answer, &self.client)
@@ -52,10 +52,10 @@ impl Login {
             answer = self.ask(channel).await;
         }
         match &answer {
-            Ok(_) if self.told.swap(false, Relaxed) => {
-                tracing::info!("the nodes return their member list again")
+            Ok(_) if self.has_warned.swap(false, Relaxed) => {
+                tracing::info!("the member list is available again")
             }
-            Err(status) if is_refusal(status) && !self.told.swap(true, Relaxed) => self.tell(status),
+            Err(status) if is_refusal(status) && !self.has_warned.swap(true, Relaxed) => self.warn(status),
             _ => {}
         }
         answer
@@ -86,9 +86,9 @@ impl Login {
         None
     }
 
-    fn tell(&self, status: &Status) {
+    fn warn(&self, status: &Status) {
         let remedy = match self.client {
-            None => "give --user, which needs no role",
+            None => "specify --user, which needs no role",
             Some(_) => "check --user and its password",
         };
         tracing::warn!(

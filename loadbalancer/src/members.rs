@@ -18,7 +18,7 @@ const URLS_MAX: usize = 8;
 
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
+pub(crate) struct Member {
     /// Its id.
     pub id: u64,
     /// The client URLs that it advertises.
@@ -27,7 +27,7 @@ pub struct Member {
 
 /// A node that is asked for the member list. Its connection is reused.
 #[derive(Debug)]
-pub struct MemberSource {
+pub(crate) struct MemberSource {
     /// The node.
     pub addr: SocketAddr,
     channel: Channel,
@@ -36,7 +36,7 @@ pub struct MemberSource {
 impl MemberSource {
     /// Uses this node. Connects with the first request.
     #[must_use]
-    pub fn new(dial: &Dial, timeout: Duration) -> Option<Self> {
+    pub(crate) fn new(dial: &Dial, timeout: Duration) -> Option<Self> {
         Some(MemberSource {
             addr: dial.addr,
             channel: dial.channel(timeout)?,
@@ -48,7 +48,7 @@ impl MemberSource {
     ///
     /// # Errors
     /// The node's status.
-    pub async fn members(&self, login: &Login) -> Result<(u64, Vec<Member>), Box<tonic::Status>> {
+    pub(crate) async fn members(&self, login: &Login) -> Result<(u64, Vec<Member>), Box<tonic::Status>> {
         let response = login.members(&self.channel).await?;
         let member = |member: kv_proto::etcdserverpb::Member| Member {
             id: member.id,
@@ -75,7 +75,7 @@ fn usable_urls(urls: &[String]) -> Vec<Seed> {
 /// use them too, because then everything runs on one machine. Otherwise they would lead back to the balancer's own
 /// container.
 #[must_use]
-pub fn is_reachable(addr: SocketAddr, seeds_on_loopback: bool, own: &[SocketAddr]) -> bool {
+pub(crate) fn is_reachable(addr: SocketAddr, seeds_on_loopback: bool, own: &[SocketAddr]) -> bool {
     let ip = addr.ip().to_canonical();
     !ip.is_unspecified()
         && !ip.is_multicast()
@@ -85,7 +85,7 @@ pub fn is_reachable(addr: SocketAddr, seeds_on_loopback: bool, own: &[SocketAddr
 
 /// Whether an address belongs to one of the balancer's own listeners.
 #[must_use]
-pub fn is_own(addr: SocketAddr, own: &[SocketAddr]) -> bool {
+pub(crate) fn is_own(addr: SocketAddr, own: &[SocketAddr]) -> bool {
     let ip = addr.ip().to_canonical();
     own.iter().any(|listener| {
         let here = listener.ip().is_unspecified() && (ip.is_loopback() || ip.is_unspecified());

@@ -1,10 +1,11 @@
 //! A pool of backends, used in turn.
 //!
 //! Discovery replaces the whole list ([`Pool::publish`]), and requests read it without a lock. Each request takes a
-//! snapshot of the list ([`Pool::turn`]) and tries each backend at most once. Requests are distributed evenly over
+//! snapshot of the list ([`Pool::picker`]) and tries each backend at most once. Requests are distributed evenly over
 //! the usable backends. If there are none, the unhealthy ones are tried as well: at worst, the client gets the
 //! error that it would get anyway.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -18,13 +19,14 @@ use crate::backend::{Backend, Kind, Lease};
 use crate::budget::RetryBudget;
 use crate::health::State;
 use crate::histogram::Histogram;
+use crate::shares::{Share, Shares};
 
 /// Maximum number of backends in a pool. Discovery ignores further ones and logs a warning.
-pub const BACKENDS_MAX: usize = 64;
+pub(crate) const BACKENDS_MAX: usize = 64;
 
 /// Why a request got no backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NoBackend {
+pub(crate) enum NoBackend {
     /// No backend is known, or all have been tried.
     Exhausted,
     /// The usable backends, or the pool as a whole, have reached the limit of requests in flight.
@@ -33,7 +35,7 @@ pub enum NoBackend {
 
 /// Counters of a pool.
 #[derive(Debug, Default)]
-pub struct Totals {
+pub(crate) struct Totals {
     /// Requests from clients.
     pub requests: AtomicU64,
     /// Those that were answered from the cache.
@@ -56,7 +58,7 @@ pub struct Totals {
 
 impl Totals {
     /// Counts a request that no backend answered. One that only reads has no effect, so its outcome is never unknown.
-    pub fn count(&self, trouble: Trouble, is_read_only: bool) {
+    pub(crate) fn count(&self, trouble: Trouble, is_read_only: bool) {
         let counter = match trouble {
             Trouble::Broken | Trouble::Timeout if is_read_only => &self.undelivered,
             Trouble::Broken | Trouble::Timeout => &self.broken,
@@ -75,7 +77,7 @@ impl Totals {
 
 /// A pool of backends.
 #[derive(Debug)]
-pub struct Pool {
+pub(crate) struct Pool {
     /// Tells it apart from all other pools of this process.
     pub id: u64,
     /// Nodes or web apps.
@@ -88,6 +90,8 @@ pub struct Pool {
     pub retries: RetryBudget,
     /// Maximum number of requests in flight to all backends together.
     in_flight_max: usize,
+    /// How the clients share that limit.
+    shares: Shares,
     /// Milliseconds that the service may take to respond; 0 for the default.
     response_timeout_ms: AtomicU64,
     backends: ArcSwap<Vec<Arc<Backend>>>,
@@ -97,13 +101,13 @@ pub struct Pool {
 impl Pool {
     /// An empty pool for the clients of a listener.
     #[must_use]
-    pub fn of_listener(kind: Kind, visitors: Clients) -> Self {
+    pub(crate) fn of_listener(kind: Kind, visitors: Clients) -> Self {
         Pool::new(kind, Some(visitors), usize::MAX)
     }
 
     /// An empty pool for a service with a path, which shares its listener with others.
     #[must_use]
-    pub fn of_service(in_flight_max: usize) -> Self {
+    pub(crate) fn of_service(in_flight_max: usize) -> Self {
         Pool::new(Kind::Web, None, in_flight_max)
     }
 
@@ -116,6 +120,7 @@ impl Pool {
             visitors,
             retries: RetryBudget::default(),
             in_flight_max,
+            shares: Shares::default(),
             response_timeout_ms: AtomicU64::new(0),
             backends: ArcSwap::default(),
             next: AtomicUsize::new(0),
@@ -124,7 +129,7 @@ impl Pool {
 
     /// How long the service may take to respond, if it has said so itself.
     #[must_use]
-    pub fn response_timeout(&self) -> Option<Duration> {
+    pub(crate) fn response_timeout(&self) -> Option<Duration> {
         match self.response_timeout_ms.load(Relaxed) {
             0 => None,
             ms => Some(Duration::from_millis(ms)),
@@ -132,7 +137,7 @@ impl Pool {
     }
 
     /// Sets how long the service may take to respond.
-    pub fn set_response_timeout(&self, timeout: Option<Duration>) {
+    pub(crate) fn set_response_timeout(&self, timeout: Option<Duration>) {
         let ms = timeout.map_or(0, |timeout| timeout.as_millis().max(1));
         self.response_timeout_ms
             .store(u64::try_from(ms).unwrap_or(u64::MAX), Relaxed);
@@ -142,7 +147,7 @@ impl Pool {
     ///
     /// # Panics
     /// If there are more than [`BACKENDS_MAX`].
-    pub fn publish(&self, backends: Vec<Arc<Backend>>) {
+    pub(crate) fn publish(&self, backends: Vec<Arc<Backend>>) {
         assert!(
             backends.len() <= BACKENDS_MAX,
             "discovery limits the number of backends"
@@ -164,14 +169,14 @@ impl Pool {
 
     /// The current backends.
     #[must_use]
-    pub fn backends(&self) -> Arc<Vec<Arc<Backend>>> {
+    pub(crate) fn backends(&self) -> Arc<Vec<Arc<Backend>>> {
         self.backends.load_full()
     }
 
     /// The circuit to the service as a whole. It is open if requests fail at once, because every backend is ejected and
     /// none is tried anyway.
     #[must_use]
-    pub fn circuit(&self) -> Circuit {
+    pub(crate) fn circuit(&self) -> Circuit {
         let backends = self.backends.load();
         let any = |state: State| backends.iter().any(|backend| backend.state().0 == state);
         if backends.iter().any(|backend| backend.is_last_resort()) {
@@ -187,13 +192,13 @@ impl Pool {
 
     /// Number of usable backends.
     #[must_use]
-    pub fn usable(&self) -> usize {
+    pub(crate) fn usable(&self) -> usize {
         self.backends.load().iter().filter(|b| b.is_usable()).count()
     }
 
     /// Requests in flight to all backends.
     #[must_use]
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.backends
             .load()
             .iter()
@@ -201,12 +206,24 @@ impl Pool {
             .sum()
     }
 
+    /// Counts a request against its client's share of the limit. `None` for the pool of a listener, which does that itself.
+    ///
+    /// # Errors
+    /// [`Trouble::Full`] if the client has used up its share.
+    pub(crate) fn admit(&self, client: IpAddr) -> Result<Option<Share>, Trouble> {
+        if self.visitors.is_some() {
+            return Ok(None);
+        }
+        let free = self.in_flight_max.saturating_sub(self.in_flight());
+        self.shares.take(client, free).map(Some).ok_or(Trouble::Full)
+    }
+
     /// Starts to choose backends for a request.
     #[must_use]
-    pub fn turn(&self) -> Turn<'_> {
+    pub(crate) fn picker(&self) -> Picker<'_> {
         self.totals.requests.fetch_add(1, Relaxed);
         self.retries.save();
-        Turn {
+        Picker {
             pool: self,
             backends: self.backends.load_full(),
             number: self.next.fetch_add(1, Relaxed),
@@ -218,7 +235,7 @@ impl Pool {
 
 /// Chooses backends for one request.
 #[derive(Debug)]
-pub struct Turn<'a> {
+pub(crate) struct Picker<'a> {
     pool: &'a Pool,
     backends: Arc<Vec<Arc<Backend>>>,
     number: usize,
@@ -228,12 +245,12 @@ pub struct Turn<'a> {
     on_trial: u64,
 }
 
-impl Turn<'_> {
+impl Picker<'_> {
     /// The next backend to try.
     ///
     /// # Errors
     /// [`NoBackend`] if there is none left.
-    pub fn next_backend(&mut self) -> Result<Lease, NoBackend> {
+    pub(crate) fn next_backend(&mut self) -> Result<Lease, NoBackend> {
         if self.pool.in_flight_max < usize::MAX && self.pool.in_flight() >= self.pool.in_flight_max {
             return Err(NoBackend::Full);
         }
@@ -333,7 +350,7 @@ mod tests {
         let pool = pool(&[true, false, true, true], 10);
         let mut counts = [0; 4];
         for _ in 0..300 {
-            counts[usize::from(port(&pool.turn().next_backend().unwrap())) - 1000] += 1;
+            counts[usize::from(port(&pool.picker().next_backend().unwrap())) - 1000] += 1;
         }
         assert_eq!(counts, [100, 0, 100, 100]);
     }
@@ -341,12 +358,12 @@ mod tests {
     #[test]
     fn a_request_tries_each_once_then_those_that_are_down() {
         let pool = pool(&[true, false, true], 10);
-        let mut turn = pool.turn();
-        let first = port(&turn.next_backend().unwrap());
-        let second = port(&turn.next_backend().unwrap());
+        let mut picker = pool.picker();
+        let first = port(&picker.next_backend().unwrap());
+        let second = port(&picker.next_backend().unwrap());
         assert_eq!([first.min(second), first.max(second)], [1000, 1002]);
-        assert_eq!(port(&turn.next_backend().unwrap()), 1001);
-        assert_eq!(turn.next_backend().err(), Some(NoBackend::Exhausted));
+        assert_eq!(port(&picker.next_backend().unwrap()), 1001);
+        assert_eq!(picker.next_backend().err(), Some(NoBackend::Exhausted));
         assert_eq!(pool.totals.all_down_picks.load(Relaxed), 1);
     }
 
@@ -357,30 +374,30 @@ mod tests {
         list[0].failed(Fault::Connect, &"refused");
         list[1].failed(Fault::Connect, &"refused");
         assert_eq!(pool.usable(), 0);
-        assert!(pool.turn().next_backend().is_ok());
+        assert!(pool.picker().next_backend().is_ok());
         list[0].set_draining(true);
         for _ in 0..4 {
-            assert_eq!(port(&pool.turn().next_backend().unwrap()), 1001);
+            assert_eq!(port(&pool.picker().next_backend().unwrap()), 1001);
         }
     }
 
     #[test]
     fn full_backends_are_skipped_and_then_the_request_is_rejected() {
         let pool = pool(&[true, true, false], 2);
-        let held: Vec<_> = (0..4).map(|_| pool.turn().next_backend().unwrap()).collect();
-        assert_eq!(pool.turn().next_backend().err(), Some(NoBackend::Full));
+        let held: Vec<_> = (0..4).map(|_| pool.picker().next_backend().unwrap()).collect();
+        assert_eq!(pool.picker().next_backend().err(), Some(NoBackend::Full));
         drop(held);
-        assert!(pool.turn().next_backend().is_ok());
+        assert!(pool.picker().next_backend().is_ok());
     }
 
     #[test]
     fn the_limit_of_a_service_applies_to_all_its_backends_together() {
         let pool = Pool::of_service(1);
         pool.publish(backends(Kind::Web, &[true, true], 10));
-        let held = pool.turn().next_backend().unwrap();
-        assert_eq!(pool.turn().next_backend().err(), Some(NoBackend::Full));
+        let held = pool.picker().next_backend().unwrap();
+        assert_eq!(pool.picker().next_backend().err(), Some(NoBackend::Full));
         drop(held);
-        assert!(pool.turn().next_backend().is_ok());
+        assert!(pool.picker().next_backend().is_ok());
     }
 
     #[test]
@@ -398,7 +415,7 @@ mod tests {
                 }
                 assert_eq!(backend.state().0, State::Ejected);
             }
-            let is_tried = pool.turn().next_backend().is_ok();
+            let is_tried = pool.picker().next_backend().is_ok();
             assert_eq!(
                 (pool.circuit(), is_tried),
                 (circuit, circuit == Circuit::Closed),
@@ -410,7 +427,7 @@ mod tests {
     #[test]
     fn no_backends_at_all() {
         assert_eq!(
-            Pool::of_service(1).turn().next_backend().err(),
+            Pool::of_service(1).picker().next_backend().err(),
             Some(NoBackend::Exhausted)
         );
     }

@@ -13,6 +13,7 @@ use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
 use hyper::body::Incoming;
+use kv_proto::Method as Rpc;
 use kv_serve::Sender;
 use quorate_trace::{Context, Span};
 
@@ -20,7 +21,7 @@ use crate::access_log::{AccessLog, Begun, Logged, Served};
 use crate::answer::{Style, Trouble, answer};
 use crate::backend::{Backend, Kind, Lease};
 use crate::body::{GrpcBody, HttpBody, ProxyBody};
-use crate::cache::{Cache, Place};
+use crate::cache::{Cache, Slot};
 use crate::headers;
 use crate::health::Fault;
 use crate::pool::{NoBackend, Pool};
@@ -36,20 +37,12 @@ const LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 /// Maximum number of backends tried per request.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Paths whose POST requests change nothing.
-const READ_ONLY: [&str; 7] = [
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.Maintenance/Status",
-    "/etcdserverpb.Maintenance/HashKV",
-    "/etcdserverpb.Cluster/MemberList",
-    "/v3/kv/range",
-    "/v3/maintenance/status",
-    "/v3/cluster/member/list",
-];
+/// Calls that change nothing, although they are POST requests.
+const READ_ONLY: [Rpc; 4] = [Rpc::Range, Rpc::Status, Rpc::HashKV, Rpc::MemberList];
 
 /// Passes requests on to the backends of one listener.
 #[derive(Debug, Clone)]
-pub struct Proxy {
+pub(crate) struct Proxy {
     kind: Kind,
     routes: Arc<Routes>,
     /// Only for web apps and services.
@@ -65,7 +58,7 @@ pub struct Proxy {
 impl Proxy {
     /// A proxy for the routes of a listener.
     #[must_use]
-    pub fn new(kind: Kind, routes: Arc<Routes>, log: Option<Arc<AccessLog>>, is_secure: bool) -> Self {
+    pub(crate) fn new(kind: Kind, routes: Arc<Routes>, log: Option<Arc<AccessLog>>, is_secure: bool) -> Self {
         let id = HeaderValue::from_str(&format!("quorate-{:016x}", rand::random::<u64>()));
         Proxy {
             kind,
@@ -79,7 +72,7 @@ impl Proxy {
 
     /// Answers one request. Requests on the web listener get an id and a line in the access log; clients of storage
     /// nodes do their own tracing.
-    pub async fn handle(
+    pub(crate) async fn handle(
         &self,
         mut request: Request<Incoming>,
         sender: &Sender,
@@ -137,16 +130,16 @@ impl Proxy {
             .cache
             .as_ref()
             .filter(|_| parts.method != Method::GET || body.is_end_stream());
-        let place = cache.and_then(|cache| cache.place(&pool, &parts));
-        if let Some(response) = place.as_ref().and_then(Place::get) {
+        let slot = cache.and_then(|cache| cache.slot(&pool, &parts));
+        if let Some(response) = slot.as_ref().and_then(Slot::get) {
             pool.totals.requests.fetch_add(1, Relaxed);
             pool.totals.cached.fetch_add(1, Relaxed);
             return response;
         }
         let mut served = None;
         let delivered = deliver(&pool, &parts, body, style, sender, &mut served).await;
-        let delivered = match (delivered, place) {
-            (Ok(response), Some(place)) => place.update(response).await,
+        let delivered = match (delivered, slot) {
+            (Ok(response), Some(slot)) => slot.update(response).await,
             (delivered, _) => delivered,
         };
         let mut response = match delivered {
@@ -180,7 +173,8 @@ async fn deliver(
     served: &mut Option<Served>,
 ) -> Result<Response<ProxyBody>, Trouble> {
     let replay = Replay::new(body);
-    let mut turn = pool.turn();
+    let mut picker = pool.picker();
+    let share = pool.admit(sender.address.ip())?;
     // The error to report if no further attempt succeeds.
     let mut trouble = Trouble::NotExecuted;
     let mut failed_on: Option<Arc<Backend>> = None;
@@ -191,7 +185,7 @@ async fn deliver(
             pool.totals.retries_denied.fetch_add(1, Relaxed);
             break;
         }
-        let lease = match turn.next_backend() {
+        let lease = match picker.next_backend() {
             Ok(lease) => lease,
             Err(NoBackend::Full) if trouble == Trouble::NotExecuted => return Err(Trouble::Full),
             Err(_) => break,
@@ -214,8 +208,11 @@ async fn deliver(
             send_http(parts, body, lease, sender, pool.response_timeout(), received).await
         };
         match result {
-            Ok(response) => {
+            Ok(mut response) => {
                 replay.commit();
+                if let ProxyBody::Http(body) = response.body_mut() {
+                    body.share = share;
+                }
                 return Ok(response);
             }
             Err(failure) => {
@@ -248,7 +245,14 @@ async fn deliver(
 fn is_read_only(parts: &Parts) -> bool {
     match parts.method {
         Method::GET | Method::HEAD | Method::OPTIONS => true,
-        Method::POST => READ_ONLY.contains(&parts.uri.path()),
+        Method::POST => {
+            let path = parts.uri.path();
+            let in_gateway = |rpc: &Rpc| {
+                path.strip_prefix("/v3/")
+                    .is_some_and(|path| rpc.gateway_paths().contains(&path))
+            };
+            READ_ONLY.iter().any(|rpc| rpc.path() == path || in_gateway(rpc))
+        }
         _ => false,
     }
 }

@@ -11,7 +11,7 @@ const HTTPS_PORT: u16 = 443;
 
 /// The response to a request over plain HTTP: the same address over HTTPS, on another port if one is given.
 #[must_use]
-pub fn to_https(uri: &Uri, headers: &HeaderMap, port: Option<u16>) -> Response<ProxyBody> {
+pub(crate) fn to_https(uri: &Uri, headers: &HeaderMap, port: Option<u16>) -> Response<ProxyBody> {
     const TEXT: &str = "text/plain; charset=utf-8";
     let Some(location) = location(uri, headers, port) else {
         return own(

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 /// Maximum number of bytes of a body that are kept for a retry: etcd's limit for a request is 1.5 MiB, plus some
 /// space for framing.
-pub const REPLAY_BYTES_MAX: usize = 2 << 20;
+pub(crate) const REPLAY_BYTES_MAX: usize = 2 << 20;
 
 /// The same for all requests together. Beyond this limit, requests are not retried.
 const KEPT_BYTES_MAX: usize = 128 << 20;
@@ -27,7 +27,7 @@ static KEPT_BYTES: AtomicUsize = AtomicUsize::new(0);
 const SHARED_BYTES_MIN: usize = 8 << 10;
 
 /// Errors of a forwarded body.
-pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug, Clone)]
 enum Kept {
@@ -52,7 +52,7 @@ struct Shared<B> {
 
 /// How much of the client's body has been read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
+pub(crate) enum Progress {
     /// More is expected.
     Coming,
     /// All of it.
@@ -63,11 +63,11 @@ pub enum Progress {
 
 /// The client's body, from which each attempt takes a [`ReplayBody`].
 #[derive(Debug)]
-pub struct Replay<B = Incoming>(Arc<Mutex<Shared<B>>>);
+pub(crate) struct Replay<B = Incoming>(Arc<Mutex<Shared<B>>>);
 
 /// The body of one attempt.
 #[derive(Debug)]
-pub struct ReplayBody<B = Incoming> {
+pub(crate) struct ReplayBody<B = Incoming> {
     shared: Arc<Mutex<Shared<B>>>,
     attempt: u32,
     next: usize,
@@ -75,7 +75,7 @@ pub struct ReplayBody<B = Incoming> {
 
 impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
     /// Wraps a client's body.
-    pub fn new(source: B) -> Self {
+    pub(crate) fn new(source: B) -> Self {
         let shared = Shared {
             source,
             kept: Vec::new(),
@@ -90,7 +90,7 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
 
     /// The body from its beginning, for the next attempt. `None` if the beginning has not been kept.
     #[must_use]
-    pub fn attempt(&self) -> Option<ReplayBody<B>> {
+    pub(crate) fn attempt(&self) -> Option<ReplayBody<B>> {
         let mut shared = self.0.lock();
         if !shared.replayable {
             return None;
@@ -105,7 +105,7 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
 
     /// How much of the body has been read.
     #[must_use]
-    pub fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> Progress {
         let shared = self.0.lock();
         if shared.progress == Progress::Coming && shared.source.is_end_stream() {
             return Progress::Complete;
@@ -115,13 +115,13 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
 
     /// When the last part of the body arrived, which tells whether an upload advances.
     #[must_use]
-    pub fn received(&self) -> Option<Instant> {
+    pub(crate) fn received(&self) -> Option<Instant> {
         self.0.lock().received
     }
 
     /// Declares that there will be no further attempt. The kept parts are freed once the current attempt has read
     /// them.
-    pub fn commit(&self) {
+    pub(crate) fn commit(&self) {
         self.0.lock().replayable = false;
     }
 }

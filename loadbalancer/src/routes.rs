@@ -27,7 +27,7 @@ use crate::pool::Pool;
 use crate::services::{Announced, Instance};
 
 /// How long a path is kept after its last claim has disappeared.
-pub const KEPT: Duration = Duration::from_secs(10 * 60);
+pub(crate) const KEPT: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of paths. Further ones are ignored with a warning.
 const ROUTES_MAX: usize = 256;
 const PATH_BYTES_MAX: usize = 256;
@@ -46,13 +46,13 @@ pub struct InvalidPath(String);
 impl Path {
     /// Whether a request for `path` belongs here: `/admin` covers `/admin/items`, but not `/administrator`.
     #[must_use]
-    pub fn covers(&self, path: &str) -> bool {
+    pub(crate) fn covers(&self, path: &str) -> bool {
         self.rest(path).is_some()
     }
 
     /// What follows in the path of a request; `None` if the request is not for this path.
     #[must_use]
-    pub fn rest<'a>(&self, path: &'a str) -> Option<&'a str> {
+    pub(crate) fn rest<'a>(&self, path: &'a str) -> Option<&'a str> {
         let rest = path.strip_prefix(&*self.0)?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)
     }
@@ -87,7 +87,7 @@ impl fmt::Display for Path {
 
 /// A path and the service that it belongs to.
 #[derive(Debug, Clone)]
-pub struct Route {
+pub(crate) struct Route {
     /// The path.
     pub path: Path,
     /// The service.
@@ -98,7 +98,7 @@ pub struct Route {
 
 /// The routes of one listener.
 #[derive(Debug)]
-pub struct Routes {
+pub(crate) struct Routes {
     /// Longest path first.
     table: ArcSwap<Vec<Route>>,
     /// Static files, longest path first.
@@ -109,7 +109,7 @@ pub struct Routes {
 
 /// What answers a request.
 #[derive(Debug, Clone)]
-pub enum Target {
+pub(crate) enum Target {
     /// The instances of a service.
     Pool(Arc<Pool>),
     /// Static files.
@@ -119,7 +119,7 @@ pub enum Target {
 impl Routes {
     /// Starts without paths: all requests go to `rest`.
     #[must_use]
-    pub fn new(files: Vec<Files>, rest: Option<Arc<Pool>>) -> Routes {
+    pub(crate) fn new(files: Vec<Files>, rest: Option<Arc<Pool>>) -> Routes {
         let mut files: Vec<Arc<Files>> = files.into_iter().map(Arc::new).collect();
         files.sort_by_key(|files| std::cmp::Reverse(files.path.0.len()));
         Routes {
@@ -131,7 +131,7 @@ impl Routes {
 
     /// What answers a request for this path. Static files win against a service with the same path.
     #[must_use]
-    pub fn find(&self, path: &str) -> Option<Target> {
+    pub(crate) fn find(&self, path: &str) -> Option<Target> {
         let table = self.table.load();
         let route = table.iter().find(|route| route.path.covers(path));
         let files = self.files.iter().find(|files| files.path.covers(path));
@@ -147,22 +147,22 @@ impl Routes {
 
     /// Whether there are backends for requests that match no path.
     #[must_use]
-    pub fn has_rest(&self) -> bool {
+    pub(crate) fn has_rest(&self) -> bool {
         self.rest.is_some()
     }
 
     /// The paths of services, longest path first.
     #[must_use]
-    pub fn table(&self) -> Arc<Vec<Route>> {
+    pub(crate) fn table(&self) -> Arc<Vec<Route>> {
         self.table.load_full()
     }
 }
 
 /// Creates a pool for the instances that are sent through the returned channel. The token ends its discovery.
-pub type Open = Box<dyn Fn(CancellationToken) -> (Arc<Pool>, watch::Sender<Announced>) + Send>;
+pub(crate) type Open = Box<dyn Fn(CancellationToken) -> (Arc<Pool>, watch::Sender<Announced>) + Send>;
 
 /// Keeps the routes in step with the announcements.
-pub struct Keeper {
+pub(crate) struct Keeper {
     routes: Arc<Routes>,
     open: Open,
     held: BTreeMap<Path, Held>,
@@ -184,7 +184,7 @@ struct Held {
 impl Keeper {
     /// Keeps these routes, with pools created by `open`.
     #[must_use]
-    pub fn new(routes: Arc<Routes>, open: Open) -> Keeper {
+    pub(crate) fn new(routes: Arc<Routes>, open: Open) -> Keeper {
         Keeper {
             routes,
             open,
@@ -194,7 +194,7 @@ impl Keeper {
     }
 
     /// Runs until `stop` is cancelled.
-    pub async fn run(mut self, mut announced: watch::Receiver<Announced>, stop: CancellationToken) {
+    pub(crate) async fn run(mut self, mut announced: watch::Receiver<Announced>, stop: CancellationToken) {
         loop {
             self.update(&announced.borrow_and_update().clone());
             let ends = self.held.values().filter_map(|held| held.unclaimed_since).min();

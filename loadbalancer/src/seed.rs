@@ -55,7 +55,7 @@ mod tests {
             ("[::1]", "[::1]:2379"),
             ("http://node-1:1/", "node-1:1"),
             ("https://node-1/", "https://node-1:2379"),
-            ("a:0", "\"0\" is not a port (1 to 65535): give HOST:PORT"),
+            ("a:0", "\"0\" is not a port (1 to 65535): expected HOST:PORT"),
         ] {
             assert_eq!(show(text), expected, "{text:?}");
         }

@@ -19,7 +19,7 @@ use crate::routes::{InvalidPath, Path};
 use crate::seed::Seed;
 
 /// The prefix of the keys of all services.
-pub const SERVICES: &str = "services/";
+pub(crate) const SERVICES: &str = "services/";
 /// Maximum number of keys that are read.
 const KEYS_MAX: u32 = 1 << 16;
 /// Maximum number of instances of a service. Further ones are ignored with a warning until the list is read again.
@@ -31,11 +31,11 @@ const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 
 /// Announcements by key.
-pub type Announced = BTreeMap<Bytes, Instance>;
+pub(crate) type Announced = BTreeMap<Bytes, Instance>;
 
 /// An instance of a service, or a reservation of paths for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Instance {
+pub(crate) struct Instance {
     /// The service.
     pub service: String,
     /// Address of the instance. `None` for a reservation.
@@ -84,7 +84,7 @@ enum ParseError {
 }
 
 /// Follows the keys with a prefix until `stop` is cancelled.
-pub async fn follow(
+pub(crate) async fn follow(
     client: Client,
     prefix: String,
     found: watch::Sender<Announced>,
@@ -101,11 +101,11 @@ pub async fn follow(
                 }
                 Ok(Followed::Events(events)) => {
                     found.send_if_modified(|known| {
-                        let mut news = false;
+                        let mut has_changed = false;
                         for event in &events {
-                            news |= take(known, event);
+                            has_changed |= take(known, event);
                         }
-                        news
+                        has_changed
                     });
                 }
                 Err(error) => {
@@ -135,9 +135,9 @@ fn list(found: &watch::Sender<Announced>, prefix: &str, kvs: &[KeyValue]) {
         add(&mut listed, key, instance);
     }
     found.send_if_modified(|known| {
-        let news = *known != listed;
+        let has_changed = *known != listed;
         *known = listed;
-        news
+        has_changed
     });
 }
 
@@ -175,7 +175,7 @@ fn instance(kv: &KeyValue) -> Option<(Bytes, Instance)> {
 
 /// Whether this is a valid name for a service.
 #[must_use]
-pub fn is_name(text: &str) -> bool {
+pub(crate) fn is_name(text: &str) -> bool {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     !text.is_empty() && text.chars().all(is_valid)
 }

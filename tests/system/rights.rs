@@ -166,9 +166,9 @@ async fn with_authentication_on_each_program_has_its_user() {
     );
 
     // Without a user, a balancer serves only the nodes given by `--seed`, and logs a warning.
-    let mut nobody = balancer("nobody", &ports, 0, dir.path(), &[]);
-    uses(&mut nobody, &ports.at(2), (1, 0)).await;
-    logs(&nobody, "give --user, which needs no role").await;
+    let mut anonymous = balancer("anonymous", &ports, 0, dir.path(), &[]);
+    uses(&mut anonymous, &ports.at(2), (1, 0)).await;
+    logs(&anonymous, "specify --user, which needs no role").await;
 
     // A user without permissions is enough to discover the other members. Discovering web apps requires read
     // permission.
@@ -218,7 +218,7 @@ async fn with_authentication_on_each_program_has_its_user() {
     ] {
         assert!(log.contains(line), "{line}\n{log}");
     }
-    for process in nodes.iter().chain([&nobody, &known]) {
+    for process in nodes.iter().chain([&anonymous, &known]) {
         let log = process.log();
         assert!(!log.contains("guessed") && !log.contains("of-"), "{log}");
     }

@@ -1,9 +1,10 @@
 //! Several services behind one port of the balancer, each at the path that it announces.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::time::Duration;
 
+use axum::body::Body;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
@@ -16,6 +17,8 @@ use tokio_util::sync::CancellationToken;
 use crate::harness::{Browser, Process, eventually, free_ports};
 
 const WITHIN: Duration = Duration::from_secs(30);
+/// The limit of each path.
+const IN_FLIGHT_MAX: usize = 8;
 
 /// Starts a service that responds to each request with its name, until the test ends. Returns its URL.
 async fn serve(name: &'static str) -> String {
@@ -64,7 +67,9 @@ impl Shop {
             ),
             _balancer: start(
                 "balancer",
-                format!("balancer --seed {node} --web-routes {listen}"),
+                format!(
+                    "balancer --seed {node} --web-routes --max-in-flight-per-route {IN_FLIGHT_MAX} {listen}"
+                ),
             ),
             client: Client::new(Config::new([node])).unwrap(),
             public: Browser::new(format!("http://{http}")),
@@ -156,4 +161,41 @@ async fn services_get_the_requests_for_their_paths() {
     let (_, metrics) = shop.stats.page("/metrics").await.unwrap();
     let usable = r#"quorate_lb_usable_backends{pool="web",service="storefront",route="/"} 1"#;
     assert!(metrics.contains(usable), "{metrics}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_client_cannot_use_up_the_limit_of_a_path() {
+    let dir = tempfile::tempdir().unwrap();
+    let shop = Shop::start(dir.path());
+    // Its events never end.
+    let events = || async { Body::from_stream(futures::stream::pending::<std::io::Result<Bytes>>()) };
+    let service = axum::Router::new().route("/events", axum::routing::get(events));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(axum::serve(listener, service.fallback(|| async { "home" })).into_future());
+    let announced = format!(r#"{{"address":"http://{address}","path":"/"}}"#);
+    shop.announce("services/storefront/1", announced).await;
+    shop.answers("/", 200, "home").await;
+
+    let greedy = reqwest::Client::builder().no_proxy();
+    let greedy = greedy
+        .local_address(IpAddr::from([127, 0, 0, 2]))
+        .build()
+        .unwrap();
+    let mut responses = Vec::new();
+    for _ in 0..IN_FLIGHT_MAX {
+        responses.push(
+            greedy
+                .get(format!("{}/events", shop.address))
+                .send()
+                .await
+                .unwrap(),
+        );
+    }
+    let statuses: Vec<u16> = responses
+        .iter()
+        .map(|response| response.status().as_u16())
+        .collect();
+    assert_eq!(statuses, [200, 200, 200, 200, 503, 503, 503, 503]);
+    assert_eq!(shop.public.page("/").await.unwrap(), (200, "home".to_owned()));
 }

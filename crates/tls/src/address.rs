@@ -23,7 +23,7 @@ pub enum AddressError {
     #[error("no host name in {0:?}: give HOST:PORT")]
     Host(String),
     /// The part after the colon is not a port.
-    #[error("{0:?} is not a port (1 to 65535): give HOST:PORT")]
+    #[error("{0:?} is not a port (1 to 65535): expected HOST:PORT")]
     Port(String),
     /// It has a path, a query or a user, which would have no effect.
     #[error("{0:?} has more than a host and a port: give HOST:PORT")]
@@ -123,17 +123,20 @@ mod tests {
     #[test]
     fn says_what_is_wrong_with_the_rest() {
         for (text, error) in [
-            ("", "no host name in \"\": give HOST:PORT"),
-            (":2379", "no host name in \":2379\": give HOST:PORT"),
-            ("a b:1", "no host name in \"a b:1\": give HOST:PORT"),
-            ("a:b:1", "no host name in \"a:b:1\": give HOST:PORT"),
-            ("[::1]:", "\"\" is not a port (1 to 65535): give HOST:PORT"),
+            ("", "no host name in \"\": expected HOST:PORT"),
+            (":2379", "no host name in \":2379\": expected HOST:PORT"),
+            ("a b:1", "no host name in \"a b:1\": expected HOST:PORT"),
+            ("a:b:1", "no host name in \"a:b:1\": expected HOST:PORT"),
+            ("[::1]:", "\"\" is not a port (1 to 65535): expected HOST:PORT"),
             (
                 "[::1]2379",
                 "\"[::1]2379\" has more than a host and a port: give HOST:PORT",
             ),
-            ("a:70000", "\"70000\" is not a port (1 to 65535): give HOST:PORT"),
-            ("a:", "\"\" is not a port (1 to 65535): give HOST:PORT"),
+            (
+                "a:70000",
+                "\"70000\" is not a port (1 to 65535): expected HOST:PORT",
+            ),
+            ("a:", "\"\" is not a port (1 to 65535): expected HOST:PORT"),
             (
                 "unix:///tmp/x",
                 "unknown scheme \"unix\": give http:// or https://",

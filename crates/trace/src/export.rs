@@ -137,7 +137,7 @@ async fn run(uri: Uri, tls: Option<ClientTls>, service: String, mut spans: mpsc:
         is_reported = problem.is_some();
         let dropped = DROPPED.swap(0, Relaxed);
         if dropped > 0 {
-            tracing::warn!(dropped, "the collector is too slow for all spans");
+            tracing::warn!(dropped, "dropping spans: the collector cannot keep up");
         }
         if !is_full || is_reported {
             sleep(INTERVAL).await;

@@ -32,7 +32,7 @@ const SCRIPT: &str = include_str!("live.js");
 
 /// A client listener, with its pool and the services that have a path.
 #[derive(Debug)]
-pub struct StatsPool {
+pub(crate) struct StatsPool {
     /// The pool.
     pub pool: Arc<Pool>,
     /// Where clients connect.
@@ -181,7 +181,7 @@ pub struct CheckSnapshot {
 impl Stats {
     /// Statistics of these pools. `draining` is cancelled when the balancer starts to shut down.
     #[must_use]
-    pub fn new(pools: Vec<StatsPool>, draining: CancellationToken) -> Self {
+    pub(crate) fn new(pools: Vec<StatsPool>, draining: CancellationToken) -> Self {
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         Stats {
             pools,
@@ -193,7 +193,7 @@ impl Stats {
 
     /// The pools.
     #[must_use]
-    pub fn pools(&self) -> &[StatsPool] {
+    pub(crate) fn pools(&self) -> &[StatsPool] {
         &self.pools
     }
 
@@ -211,7 +211,7 @@ impl Stats {
 
     /// Answers a request to the stats listener.
     #[must_use]
-    pub fn respond(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Response<ProxyBody> {
+    pub(crate) fn respond(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Response<ProxyBody> {
         const TEXT: &str = "text/plain; charset=utf-8";
         if method != Method::GET && method != Method::HEAD {
             let mut response = own(StatusCode::METHOD_NOT_ALLOWED, TEXT, "use GET or HEAD\n".into());

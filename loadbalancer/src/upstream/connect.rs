@@ -10,7 +10,7 @@ use tonic::transport::{Channel, Endpoint};
 
 /// Why connecting failed. Cheap to copy, because all requests that wait for the same attempt share its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ConnectError {
+pub(crate) enum ConnectError {
     /// The system returned an error.
     #[error("cannot connect: {0}")]
     Io(io::ErrorKind),
@@ -28,7 +28,7 @@ pub enum ConnectError {
 
 /// How to connect to a backend.
 #[derive(Debug, Clone)]
-pub struct Dial {
+pub(crate) struct Dial {
     /// Its address.
     pub addr: SocketAddr,
     /// The TLS settings, and the name for which the backend's certificate must be valid. `None` without TLS.
@@ -45,7 +45,7 @@ impl From<SocketAddr> for Dial {
 impl Dial {
     /// The name for which its certificate must be valid. `None` without TLS.
     #[must_use]
-    pub fn server_name(&self) -> Option<&str> {
+    pub(crate) fn server_name(&self) -> Option<&str> {
         self.tls.as_ref().map(|(_, name)| name.as_str())
     }
 
@@ -67,7 +67,7 @@ impl Dial {
     ///
     /// # Errors
     /// The error returned by the system.
-    pub async fn tcp(&self) -> io::Result<TcpStream> {
+    pub(crate) async fn tcp(&self) -> io::Result<TcpStream> {
         let stream = TcpStream::connect(self.addr).await?;
         stream.set_nodelay(true)?;
         kv_serve::notice_disappearance(&stream);
@@ -78,7 +78,7 @@ impl Dial {
     ///
     /// # Errors
     /// If the handshake fails; the error explains why.
-    pub async fn secure(&self, stream: TcpStream, alpn: Alpn) -> io::Result<Stream> {
+    pub(crate) async fn secure(&self, stream: TcpStream, alpn: Alpn) -> io::Result<Stream> {
         Ok(match &self.tls {
             None => Stream::Plain(stream),
             Some((tls, name)) => Stream::Tls(Box::new(tls.connect(stream, name, alpn).await?)),
@@ -87,7 +87,7 @@ impl Dial {
 
     /// A gRPC channel that connects with its first call. `None` if the address does not form a valid URL.
     #[must_use]
-    pub fn channel(&self, timeout: Duration) -> Option<Channel> {
+    pub(crate) fn channel(&self, timeout: Duration) -> Option<Channel> {
         let (scheme, tls, server_name) = match self.tls.clone() {
             None => ("http", None, None),
             Some((tls, name)) => ("https", Some(tls), Some(name)),

@@ -26,7 +26,7 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// The HTTP/1.1 connections to one backend.
 #[derive(Debug)]
-pub struct Http1Pool {
+pub(crate) struct Http1Pool {
     dial: Dial,
     connect_timeout: Duration,
     response_timeout: Duration,
@@ -43,7 +43,7 @@ struct Sender {
 
 /// A connection taken out of the pool for one request.
 #[derive(Debug)]
-pub struct Http1Connection {
+pub(crate) struct Http1Connection {
     sender: Sender,
     pool: Arc<Http1Pool>,
 }
@@ -51,7 +51,7 @@ pub struct Http1Connection {
 impl Http1Pool {
     /// A pool without connections yet.
     #[must_use]
-    pub fn new(dial: Dial, limits: &Limits) -> Self {
+    pub(crate) fn new(dial: Dial, limits: &Limits) -> Self {
         Http1Pool {
             dial,
             connect_timeout: limits.connect_timeout,
@@ -64,7 +64,7 @@ impl Http1Pool {
 
     /// Number of open connections, idle or in use.
     #[must_use]
-    pub fn connections(&self) -> usize {
+    pub(crate) fn connections(&self) -> usize {
         self.open.load(Relaxed)
     }
 
@@ -72,7 +72,7 @@ impl Http1Pool {
     ///
     /// # Errors
     /// [`ConnectError`].
-    pub async fn connection(self: &Arc<Self>) -> Result<Http1Connection, ConnectError> {
+    pub(crate) async fn connection(self: &Arc<Self>) -> Result<Http1Connection, ConnectError> {
         if let Some(sender) = self.take_idle() {
             return Ok(Http1Connection {
                 sender,
@@ -116,7 +116,7 @@ impl Http1Connection {
     ///
     /// # Errors
     /// [`Failure`], which says whether the backend may have executed the request.
-    pub async fn send(
+    pub(crate) async fn send(
         &mut self,
         request: Request<ReplayBody>,
         timeout: Option<Duration>,
@@ -153,7 +153,7 @@ impl Http1Connection {
     }
 
     /// Returns the connection to the pool. Its response must have been read to the end.
-    pub fn give_back(self) {
+    pub(crate) fn give_back(self) {
         let mut idle = self.pool.idle.lock();
         if idle.len() < self.pool.idle_max && !self.sender.send.is_closed() {
             idle.push((self.sender, Instant::now()));

@@ -53,7 +53,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The HTTP/2 connections to one node.
 #[derive(Debug)]
-pub struct Http2Pool {
+pub(crate) struct Http2Pool {
     dial: Dial,
     connect_timeout: Duration,
     slots: Box<[Arc<Slot>]>,
@@ -79,14 +79,14 @@ struct Current {
 
 /// A connection for sending one request.
 #[derive(Debug)]
-pub struct Http2Connection {
+pub(crate) struct Http2Connection {
     send: SendRequest<Bytes>,
     count: StreamCount,
 }
 
 /// Counts a stream on its connection until dropped. Connections without streams are not pinged.
 #[derive(Debug)]
-pub struct StreamCount(Arc<AtomicUsize>);
+pub(crate) struct StreamCount(Arc<AtomicUsize>);
 
 impl Slot {
     /// The open connection. One that accepts no more requests is given up, and ends once its streams have: the node has sent
@@ -122,7 +122,7 @@ impl Drop for StreamCount {
 impl Http2Pool {
     /// A pool without connections yet.
     #[must_use]
-    pub fn new(dial: Dial, limits: &Limits) -> Self {
+    pub(crate) fn new(dial: Dial, limits: &Limits) -> Self {
         let slots = limits
             .http2_connections
             .max(limits.in_flight_max.div_ceil(STREAMS_MAX));
@@ -136,13 +136,13 @@ impl Http2Pool {
 
     /// Pings all connections with open streams at once, because the node may be frozen. Connections without a reply
     /// are closed: reads are then retried on another node, and writes fail with an unknown outcome.
-    pub fn probe(&self) {
+    pub(crate) fn probe(&self) {
         self.probe.notify_waiters();
     }
 
     /// Number of open connections.
     #[must_use]
-    pub fn connections(&self) -> usize {
+    pub(crate) fn connections(&self) -> usize {
         self.slots
             .iter()
             .filter(|slot| slot.current.lock().is_some())
@@ -153,7 +153,7 @@ impl Http2Pool {
     ///
     /// # Errors
     /// [`ConnectError`], also if another request made the failed attempt.
-    pub async fn connection(&self) -> Result<Http2Connection, ConnectError> {
+    pub(crate) async fn connection(&self) -> Result<Http2Connection, ConnectError> {
         let slot = self.least_used();
         if let Some(connection) = slot.connection() {
             return Ok(connection);
@@ -271,7 +271,7 @@ impl Http2Connection {
     ///
     /// # Errors
     /// [`Failure`], which says whether the node may have executed the request.
-    pub async fn send(
+    pub(crate) async fn send(
         self,
         head: Request<()>,
         body: ReplayBody,

@@ -11,9 +11,9 @@ mod patient;
 
 use std::time::Duration;
 
-pub use connect::{ConnectError, Dial};
-pub use http1::{Http1Connection, Http1Pool};
-pub use http2::{Http2Connection, Http2Pool, StreamCount};
+pub(crate) use connect::{ConnectError, Dial};
+pub(crate) use http1::{Http1Connection, Http1Pool};
+pub(crate) use http2::{Http2Pool, StreamCount};
 
 /// Limits per backend.
 #[derive(Debug, Clone, Copy)]
@@ -44,7 +44,7 @@ impl Default for Limits {
 
 /// Why an attempt on a backend failed.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// No connection could be made: nothing was sent.
     #[error("{0}")]
     Connect(#[from] ConnectError),
@@ -66,7 +66,7 @@ pub enum Failure {
 impl Failure {
     /// Whether the backend certainly did not execute the request.
     #[must_use]
-    pub fn is_certain(&self) -> bool {
+    pub(crate) fn is_certain(&self) -> bool {
         matches!(self, Failure::Connect(_) | Failure::NotExecuted(_))
     }
 }

@@ -6,7 +6,7 @@ use http::{Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use hyper_util::rt::TokioIo;
-use loadbalancer::backend::Kind;
+use loadbalancer::Kind;
 use tokio::net::TcpStream;
 
 use crate::support::*;

@@ -6,8 +6,7 @@ use std::sync::{Arc, Mutex};
 use http::Response;
 use http_body_util::BodyExt;
 use kv_proto::etcdserverpb::{Member, MemberListResponse, ResponseHeader};
-use loadbalancer::backend::Kind;
-use loadbalancer::health::State;
+use loadbalancer::{Kind, State};
 
 use crate::support::*;
 
@@ -51,7 +50,7 @@ fn url(addr: SocketAddr) -> String {
     format!("http://{addr}")
 }
 
-fn addresses(pool: &loadbalancer::stats::PoolSnapshot) -> Vec<String> {
+fn addresses(pool: &loadbalancer::PoolSnapshot) -> Vec<String> {
     let mut all: Vec<_> = pool.backends.iter().map(|b| b.address.clone()).collect();
     all.sort();
     all
@@ -163,7 +162,10 @@ async fn one_node_under_two_addresses_counts_once_and_bad_urls_do_no_harm() {
             ],
         ),
         (3, vec![]),
-        (4, vec![url(nobody()[0]), "http://unknown.test:1".into()]),
+        (
+            4,
+            vec![url(unused_addresses()[0]), "http://unknown.test:1".into()],
+        ),
     ];
     // The seed resolves to two addresses of node 1: its own, and that of a proxy to it.
     let twin_listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -6,8 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use loadbalancer::backend::Kind;
-use loadbalancer::balancer::Balancer;
+use loadbalancer::{Balancer, Kind};
 
 use crate::support::*;
 
@@ -106,7 +105,7 @@ async fn a_taken_port_is_reported_with_its_flag() {
     assert_eq!(
         error.to_string(),
         format!(
-            "--listen-http {addr}: the port is in use by another process; give another ADDR:PORT with --listen-http"
+            "--listen-http {addr}: the port is in use by another process; choose another ADDR:PORT with --listen-http"
         )
     );
 }

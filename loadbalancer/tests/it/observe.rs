@@ -4,8 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use http_body_util::BodyExt;
-use loadbalancer::access_log::{AccessLog, Format};
-use loadbalancer::backend::Kind;
+use loadbalancer::{AccessLog, Format, Kind};
 
 use crate::retry::hangs_up;
 use crate::support::*;
@@ -14,7 +13,7 @@ use crate::support::*;
 async fn page_json_and_metrics_agree() {
     let (a, b) = (TestBackend::echo("a").await, TestBackend::echo("b").await);
     let rig = Rig::nodes(&[&a, &b]).await;
-    rig.names.set("apps", [nobody()[0]]);
+    rig.names.set("apps", [unused_addresses()[0]]);
     rig.until(Kind::Web, "checked", |pool| {
         pool.backends.iter().any(|b| b.checks > 2)
     })

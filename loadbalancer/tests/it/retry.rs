@@ -7,8 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Response;
 use http_body_util::BodyExt;
-use loadbalancer::backend::Kind;
-use loadbalancer::health::State;
+use loadbalancer::{Kind, State};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -245,7 +244,7 @@ async fn without_backends_requests_are_reported_as_not_executed() {
     };
     let text = "no storage node could take the request: it was not executed";
     check(text).await;
-    rig.names.set("nodes", nobody());
+    rig.names.set("nodes", unused_addresses());
     rig.until(Kind::Node, "down", |pool| {
         pool.backends.len() == 2 && pool.backends.iter().all(|b| b.state == State::Down)
     })

@@ -16,14 +16,10 @@ use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use loadbalancer::backend::Kind;
-use loadbalancer::balancer::{Balancer, Config, ListenerLimits, PoolConfig};
-use loadbalancer::check::CheckTiming;
-use loadbalancer::health::Thresholds;
-use loadbalancer::resolve::Resolve;
-use loadbalancer::seed::Seed;
-use loadbalancer::stats::{BackendSnapshot, PoolSnapshot};
-use loadbalancer::upstream::Limits;
+use loadbalancer::{
+    BackendSnapshot, Balancer, CheckTiming, Config, Kind, Limits, ListenerLimits, PoolConfig, PoolSnapshot,
+    Resolve, Seed, Thresholds,
+};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 
@@ -77,7 +73,7 @@ impl TestBackend {
         F: Fn(Request<Incoming>) -> R + Send + Sync + 'static,
         R: Future<Output = Response<Body>> + Send + 'static,
     {
-        let listener = TcpListener::bind((own_loopback(), 0)).await.unwrap();
+        let listener = TcpListener::bind((unique_loopback(), 0)).await.unwrap();
         let backend = TestBackend {
             addr: listener.local_addr().unwrap(),
             ready: Arc::new(AtomicU16::new(200)),
@@ -167,16 +163,18 @@ async fn accept(listener: TcpListener, handler: Handler, stop: CancellationToken
     }
 }
 
-/// A loopback address that no other running process uses. On 127.0.0.1, a server of another test could take over
-/// the port of a killed backend.
-fn own_loopback() -> Ipv4Addr {
-    let [_, high, middle, low] = std::process::id().to_be_bytes();
+/// A loopback address that no other running test uses. On 127.0.0.1, a server of another test could take over
+/// the port of a killed backend. Each test has its own thread, and Linux gives no two threads or processes the same ID.
+fn unique_loopback() -> Ipv4Addr {
+    let thread = std::fs::read_link("/proc/thread-self").unwrap();
+    let id: u32 = thread.file_name().unwrap().to_str().unwrap().parse().unwrap();
+    let [_, high, middle, low] = id.to_be_bytes();
     Ipv4Addr::new(127, 128 | high, middle, low)
 }
 
 /// Addresses without a server: the system never assigns these ports automatically.
-pub(crate) fn nobody() -> [SocketAddr; 2] {
-    [1, 2].map(|port| (own_loopback(), port).into())
+pub(crate) fn unused_addresses() -> [SocketAddr; 2] {
+    [1, 2].map(|port| (unique_loopback(), port).into())
 }
 
 /// Names that a test can change at any time.

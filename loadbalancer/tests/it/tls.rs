@@ -7,8 +7,7 @@ use http_body_util::BodyExt;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kv_tls::testing::{Authority, Pair, Wanted};
 use kv_tls::{Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, Protocols, ServerFiles, ServerTls};
-use loadbalancer::backend::Kind;
-use loadbalancer::seed::Seed;
+use loadbalancer::{Kind, Seed};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::support::{Rig, TestBackend, config, full, get};
@@ -167,7 +166,7 @@ fn a_backend_certificate_must_not_name_a_user() {
             ..Wanted::default()
         },
     );
-    let args = loadbalancer::tls::TlsArgs {
+    let args = loadbalancer::TlsArgs {
         backend_cacert: Some(ca.cert()),
         backend_cert: Some(pair.cert),
         backend_key: Some(pair.key),

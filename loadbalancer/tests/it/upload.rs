@@ -1,7 +1,6 @@
 //! Incomplete uploads: the backend rejects them, or the client aborts them.
 
-use loadbalancer::backend::Kind;
-use loadbalancer::health::State;
+use loadbalancer::{Kind, State};
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

@@ -6,9 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use http::{Request, Response};
-use loadbalancer::backend::Kind;
-use loadbalancer::balancer::Redirect;
-use loadbalancer::health::State;
+use loadbalancer::{Kind, Redirect, State};
 
 use crate::support::*;
 
