@@ -40,7 +40,7 @@ impl Answer {
 }
 
 /// Writes the time, and waits until a node knows it. A follower learns later than the client that the write is committed.
-pub(super) async fn tell(nodes: &Nodes, name: &str) {
+pub(super) async fn write_to(nodes: &Nodes, name: &str) {
     write(nodes).await;
     if let Some((_, url)) = nodes.iter().find(|(node, _)| node == name) {
         let _ = read(url, false).await;

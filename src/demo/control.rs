@@ -33,7 +33,7 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::child::Order;
 use super::clock;
-use super::plan::{NodePorts, store_url};
+use super::plan::{NODES_ADDED_UP_TO, NodePorts, store_url};
 use crate::http_get::put_json;
 
 /// Interval of the events.
@@ -63,7 +63,6 @@ struct ControlInner {
     /// What was done to the nodes, the newest last.
     timeline: Mutex<VecDeque<Done>>,
     proof: watch::Sender<Proof>,
-    nodes_max: u16,
     newcomers: mpsc::Sender<()>,
     changed: Notify,
 }
@@ -124,11 +123,7 @@ struct NodeReport {
 
 impl Control {
     /// Opens the port. The console is at `console_port`; `newcomers` gets a message when a node is to be added.
-    pub(crate) async fn open(
-        console_port: u16,
-        nodes_max: u16,
-        newcomers: mpsc::Sender<()>,
-    ) -> anyhow::Result<Control> {
+    pub(crate) async fn open(console_port: u16, newcomers: mpsc::Sender<()>) -> anyhow::Result<Control> {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
         let control = Control(Arc::new(ControlInner {
             port: listener.local_addr()?.port(),
@@ -139,7 +134,6 @@ impl Control {
             faults: AtomicU64::new(0),
             timeline: Mutex::default(),
             proof: watch::Sender::new(Proof::default()),
-            nodes_max,
             newcomers,
             changed: Notify::new(),
         }));
@@ -159,11 +153,6 @@ impl Control {
     /// The end of the console's address, which contains the port and the token.
     pub(crate) fn fragment(&self) -> String {
         format!("#demo={}.{}", self.0.port, self.0.token)
-    }
-
-    /// The console cannot add nodes beyond this number.
-    pub(crate) fn nodes_max(&self) -> u16 {
-        self.0.nodes_max
     }
 
     /// Adds a node that the console can break.
@@ -248,7 +237,7 @@ impl Control {
         };
         Report {
             nodes: nodes.iter().map(report).collect(),
-            nodes_max: self.0.nodes_max,
+            nodes_max: NODES_ADDED_UP_TO,
             faults: self.0.faults.load(Ordering::Relaxed),
             timeline: self.0.timeline.lock().clone(),
             proof: self.0.proof.borrow().clone(),
@@ -321,7 +310,7 @@ async fn act(State(control): State<Control>, Path((name, action)): Path<(String,
     if condition == Condition::CutOff {
         // From now on, it grows old on this node. Once the node counts as cut off, that can happen at any moment.
         let nodes = control.0.clients.borrow().clone();
-        clock::tell(&nodes, &name).await;
+        clock::write_to(&nodes, &name).await;
     }
     let orders = {
         let mut nodes = control.0.nodes.lock();
@@ -445,7 +434,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn only_the_console_with_the_token_is_heard() {
         let (newcomers, mut wanted) = mpsc::channel(1);
-        let control = Control::open(2379, 5, newcomers).await.unwrap();
+        let control = Control::open(2379, newcomers).await.unwrap();
         let token = &*control.0.token;
         for (origin, token) in [
             ("http://evil.example", token),
@@ -463,7 +452,7 @@ mod tests {
     /// The console comes from a node.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_last_node_goes_on() {
-        let control = Control::open(2379, 5, mpsc::channel(1).0).await.unwrap();
+        let control = Control::open(2379, mpsc::channel(1).0).await.unwrap();
         let (orders, _taken) = mpsc::channel(9);
         for name in ["n1", "n2"] {
             control.know(name, NodePorts { client: 1, peer: 1 }, orders.clone());

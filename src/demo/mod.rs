@@ -28,7 +28,7 @@ use crate::certs::Certs;
 use child::{Event, Order, Stop, Supervisor, What};
 use control::Control;
 use data::{DataDir, Shape};
-use plan::{BASE_PORT_MAX, BASE_PORT_MIN, ChildSpec, Extra, NODES_MAX, Ports, Role};
+use plan::{BASE_PORT_MAX, BASE_PORT_MIN, ChildSpec, Extra, NODES_ADDED_UP_TO, NODES_MAX, Ports, Role};
 
 /// Timeout until all children are ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -116,7 +116,7 @@ pub(crate) async fn run(
     let has_user = args.login.user.as_deref().is_some_and(|user| !user.is_empty());
     let control = match args.tls || has_user {
         true => None,
-        false => Some(Control::open(ports.kv, plan::nodes_max(args.nodes), newcomers).await?),
+        false => Some(Control::open(ports.kv, newcomers).await?),
     };
     let mut demo = Demo::start(
         ports,
@@ -132,6 +132,7 @@ pub(crate) async fn run(
             note: args.note,
         },
     )?;
+    demo.start_added_nodes();
     let mut shutdown = std::pin::pin!(shutdown);
     let outcome = tokio::select! {
         outcome = demo.watch() => outcome,
@@ -351,7 +352,9 @@ impl Demo {
                 tokio::select! {
                     event = self.events.recv() => event,
                     Some(()) = self.wanted.recv() => {
-                        self.add_node();
+                        if self.ports.nodes.len() < NODES_ADDED_UP_TO.into() {
+                            self.add_node();
+                        }
                         continue;
                     }
                 }
@@ -377,22 +380,29 @@ impl Demo {
         }
     }
 
-    /// Adds a node, unless there are enough.
+    /// Starts the nodes that were added in the console before the demo was last stopped.
+    fn start_added_nodes(&mut self) {
+        let numbers = self.ports.nodes.len() as u16 + 1..=NODES_ADDED_UP_TO;
+        let last = numbers
+            .rev()
+            .find(|number| self.data.path().join(format!("n{number}")).is_dir());
+        while self.ports.nodes.len() < last.unwrap_or(0).into() {
+            self.add_node();
+        }
+    }
+
+    /// Starts one more node, which joins the others.
     fn add_node(&mut self) {
-        let count = self.ports.nodes.len() as u16 + 1;
-        let Some(control) = self
-            .control
-            .as_ref()
-            .filter(|control| count <= control.nodes_max())
-        else {
-            return;
-        };
-        self.ports.nodes = Ports::new(count, self.base_port).nodes;
+        let added = self.ports.nodes.len();
+        self.ports.nodes = Ports::new(added as u16 + 1, self.base_port).nodes;
         let mut spec = plan::newcomer(&self.ports, self.data.path());
-        spec.args.push("--demo".to_owned());
+        spec.args
+            .extend(self.control.as_ref().map(|_| "--demo".to_owned()));
         let (supervised, orders) = self.starter.start(self.children.len(), &spec);
         self.supervisors.push(supervised);
-        control.know(&spec.name, self.ports.nodes[usize::from(count) - 1], orders);
+        if let Some(control) = &self.control {
+            control.know(&spec.name, self.ports.nodes[added], orders);
+        }
         self.children.push(ChildState::new(spec));
     }
 
@@ -484,7 +494,7 @@ impl Demo {
         });
         let mut rest = supervisors;
         let mut now = false;
-        for role in [Role::Extra, Role::Web, Role::Balancer, Role::Newcomer, Role::Node] {
+        for role in [Role::Extra, Role::Web, Role::Balancer, Role::Node] {
             let (stage, later): (Vec<_>, Vec<_>) = rest.into_iter().partition(|child| child.role == role);
             rest = later;
             let mut stopping = JoinSet::new();

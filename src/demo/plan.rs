@@ -10,11 +10,8 @@ use crate::certs::Certs;
 /// Maximum number of nodes: the default port of a seventh node would be 72379, which is not a valid port.
 pub(crate) const NODES_MAX: u16 = 6;
 
-/// Maximum number of nodes in a demo that was started with `founders`. The next start only has the founders, so they must
-/// remain a majority even if the others could not leave the cluster.
-pub(crate) fn nodes_max(founders: u16) -> u16 {
-    NODES_MAX.min(2 * founders - 1).max(founders)
-}
+/// The console adds nodes up to this number. Autopilot would not let more of them vote.
+pub(crate) const NODES_ADDED_UP_TO: u16 = 5;
 
 /// No port of a demo is further above `--base-port` than this.
 const BASE_PORT_SPAN: u16 = 10 * NODES_MAX + 2;
@@ -96,7 +93,7 @@ impl FromStr for Extra {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Extra, &'static str> {
-        let example = "give a name and a command, such as 'api=./my-service --port 3000'";
+        let example = "expected a name and a command, such as 'api=./my-service --port 3000'";
         let (name, command) = text.split_once('=').ok_or(example)?;
         let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
         let words = shlex::split(command).filter(|words| is_name && !words.is_empty());
@@ -127,8 +124,6 @@ impl Extra {
 pub(crate) enum Role {
     /// A storage node.
     Node,
-    /// A storage node that joined the running demo, and leaves the cluster when it is stopped.
-    Newcomer,
     /// The balancer in front of nodes and web apps.
     Balancer,
     /// A web app.
@@ -181,15 +176,10 @@ pub(crate) fn children(ports: &Ports, data: &Path, certs: Option<&Certs>) -> Vec
     children
 }
 
-/// A node that joins a running demo, and leaves the cluster when the demo ends.
+/// The last node of `ports`, which joins the others.
 pub(crate) fn newcomer(ports: &Ports, data: &Path) -> ChildSpec {
-    let index = ports.nodes.len() - 1;
-    let mut node = ChildSpec {
-        role: Role::Newcomer,
-        ..node(ports, index, data, None)
-    };
+    let mut node = node(ports, ports.nodes.len() - 1, data, None);
     join(&mut node.args);
-    node.args.push("--leave-on-terminate".to_owned());
     node
 }
 
@@ -203,7 +193,11 @@ pub(crate) fn join(args: &mut Vec<String>) {
         .filter_map(|member| member.split_once("://"));
     let hosts = joined(urls.map(|(_, host)| host.to_owned()));
     let flags_of_founders = at..at + 4;
-    args.splice(flags_of_founders, ["--join".to_owned(), hosts]);
+    // Like the founders, it never removes dead members. Otherwise, that would depend on which node leads.
+    args.splice(
+        flags_of_founders,
+        ["--join", &hosts, "--reap-after", "0"].map(str::to_owned),
+    );
 }
 
 fn node(ports: &Ports, index: usize, data: &Path, certs: Option<&Certs>) -> ChildSpec {

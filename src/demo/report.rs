@@ -82,7 +82,8 @@ pub(crate) fn late(names: &[&str], data: &DataDir) {
 pub(crate) async fn ready(demo: &Demo, after: Duration) {
     let Demo { ports, data, .. } = demo;
     let certs = demo.certs.as_ref();
-    let pids: Vec<Option<u32>> = demo.children.iter().map(|child| child.pid).collect();
+    let nodes = demo.children.iter().filter(|child| child.spec.role == Role::Node);
+    let pids: Vec<Option<u32>> = nodes.map(|child| child.pid).collect();
     let program = program();
     let kept = if data.is_ephemeral() {
         "removed at the end"

@@ -13,8 +13,8 @@ use crate::harness::{
     Browser, Load, Outcome, eventually, free_ports, make_files_open, open_to_all, open_to_others,
 };
 
-/// Number of ports from the base port on that a demo with three nodes uses.
-pub(crate) const PORTS: u16 = 32;
+/// Number of ports from the base port on that a demo with up to five nodes uses.
+pub(crate) const PORTS: u16 = 52;
 /// Timeout for a line of the demo's output. It is long because the build is not optimized and the machine is busy.
 const LINE_WITHIN: Duration = Duration::from_secs(60);
 /// Timeout for the demo to stop with all its processes.
@@ -210,6 +210,52 @@ async fn kept_data_is_there_at_the_second_start_even_after_the_demo_was_killed()
     assert!(demo.ended().await.success());
     assert_eq!(open_to_others(&data), [] as [&Path; 0]);
     all_gone(dir.path(), base_port).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_were_added_in_the_console_are_there_at_the_second_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let base_port = free_ports(PORTS);
+    let origin = format!("http://127.0.0.1:{base_port}");
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let five_voters = || {
+        eventually("five voters", LINE_WITHIN, || async {
+            let report = async {
+                http.get(format!("{origin}/v1/cluster"))
+                    .send()
+                    .await?
+                    .text()
+                    .await
+            };
+            match report.await.map_err(|error| error.to_string())? {
+                report if report.contains("5 voters: can lose 2 nodes") => Ok(()),
+                report => Err(report),
+            }
+        })
+    };
+
+    let mut demo = Demo::start(dir.path(), base_port, &["--no-web-apps"]);
+    let address = demo.line(&["#demo="]).await;
+    let (_, control) = address.split_once("#demo=").unwrap();
+    let (port, token) = control.split_once('.').unwrap();
+    for name in ["n4", "n5"] {
+        let add = http.post(format!("http://127.0.0.1:{port}/nodes"));
+        add.bearer_auth(token)
+            .header("origin", &origin)
+            .send()
+            .await
+            .unwrap();
+        demo.line(&[name, "is ready"]).await;
+    }
+    five_voters().await;
+    demo.signal(Signal::INT);
+    assert!(demo.ended().await.success());
+
+    let mut demo = Demo::start(dir.path(), base_port, &["--no-web-apps"]);
+    demo.line(&["n5", "(process "]).await;
+    five_voters().await;
+    demo.signal(Signal::INT);
+    assert!(demo.ended().await.success());
 }
 
 /// All connections use TLS, and others are rejected.
