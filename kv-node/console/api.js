@@ -134,10 +134,13 @@ async function* lines(response) {
   }
 }
 
-/** The data of server-sent events as JSON. `EventSource` cannot send a token. */
+/** The data of server-sent events as JSON. `EventSource` cannot send a token. `options.heard` is called for every line, even a comment. */
 export async function* events(path, signal, options = {}) {
   const response = options.fetch ? await options.fetch(path, signal) : await request("GET", path, { signal });
-  for await (const line of lines(response)) if (line.startsWith("data:")) yield JSON.parse(line.slice(5));
+  for await (const line of lines(response)) {
+    options.heard?.();
+    if (line.startsWith("data:")) yield JSON.parse(line.slice(5));
+  }
 }
 
 /** The results of a streaming method of etcd's JSON gateway, for one message or several. */

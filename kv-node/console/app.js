@@ -20,6 +20,10 @@ const PAGES = [
 ];
 /** Pause before the stream of reports is opened again. */
 const RETRY_MS = 250;
+/** A node sends a line four times a second. After this long without one, it may hang, and a balancer can find another node. */
+const SILENT_MS = 800;
+/** Each attempt without a report doubles that time up to this one, because the connection may just be slow. */
+const SILENT_MS_MAX = 10_000;
 /** Without a report for this long, the figures are old. */
 const OLD_MS = 3000;
 /** How long the page waits for another node's answer before it shows a report without a leader. */
@@ -65,31 +69,35 @@ function refresh() {
 // --- Reports ---------------------------------------------------------------------------------------------------------
 
 async function follow() {
-  for (;;) {
+  for (let patience = SILENT_MS; ; patience = Math.min(2 * patience, SILENT_MS_MAX)) {
     // Browsers limit the connections to a site, so hidden pages have none.
     if (document.hidden) await new Promise((done) => document.addEventListener("visibilitychange", done, { once: true }));
     const ending = new AbortController();
-    const began = Date.now();
     const stop = () => document.hidden && ending.abort();
     document.addEventListener("visibilitychange", stop);
-    // A connection can break without a sign, for example if the node is paused.
-    const watchdog = setInterval(() => Date.now() - Math.max(app.at, began) > OLD_MS * 1.5 && ending.abort(), 500);
+    let watchdog;
+    const heard = () => {
+      clearTimeout(watchdog);
+      watchdog = setTimeout(() => ending.abort(), patience);
+    };
+    heard();
     try {
-      for await (const report of events("/v1/cluster/events", ending.signal)) {
+      for await (const report of events("/v1/cluster/events", ending.signal, { heard })) {
         // The node may be cut off, and a balancer connect the page to one that still reaches the others.
         if (report.leader === null && (await isLedElsewhere())) break;
         take(report);
+        patience = SILENT_MS;
       }
       app.problem = "The node has closed the connection.";
     } catch (error) {
-      app.problem = isAboutLogin(error) ? "Log in to see the cluster." : sentence(reason(error));
+      app.problem = isAboutLogin(error) ? "Log in to see the cluster." : ending.signal.aborted ? null : sentence(reason(error));
       if (isAboutLogin(error)) await new Promise((done) => ((enter.onclick = done), (enter.hidden = false), frame()));
       allowLogin();
     }
-    clearInterval(watchdog);
+    clearTimeout(watchdog);
     document.removeEventListener("visibilitychange", stop);
     frame();
-    await new Promise((done) => setTimeout(done, RETRY_MS));
+    if (!ending.signal.aborted) await new Promise((done) => setTimeout(done, RETRY_MS));
   }
 }
 

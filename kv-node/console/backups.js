@@ -1,7 +1,7 @@
 // Takes a backup and saves it on this computer.
 
 import { decodeBytes, reason, Refused, stream } from "./api.js";
-import { bytes, command, h, say } from "./dom.js";
+import { bytes, command, h, number, put, say } from "./dom.js";
 
 /** Larger backups do not fit into the memory of a page. */
 const BYTES_MAX = 1 << 30;
@@ -9,7 +9,7 @@ const BYTES_MAX = 1 << 30;
 /** Starts the first of three nodes with a restored backup. */
 const START = "quorate node --name n1 --data-dir DIR --listen-client-urls http://A:2379 --advertise-client-urls http://A:2379 --listen-peer-urls http://A:2380 --initial-advertise-peer-urls http://A:2380 --initial-cluster n1=http://A:2380,n2=http://B:2380,n3=http://C:2380";
 
-export function open(root) {
+export function open(root, app) {
   const state = h("p", { role: "status" });
   const size = h("span", {});
   const button = h("button", { type: "button", onclick: save }, "Save a backup");
@@ -24,8 +24,11 @@ export function open(root) {
     const parts = [];
     let length = 0;
     let missing = 1;
+    let source = null;
+    put(state, "class", null);
     try {
-      for await (const { blob, remaining_bytes = 0 } of stream("maintenance/snapshot", {})) {
+      for await (const { header, blob, remaining_bytes = 0 } of stream("maintenance/snapshot", {})) {
+        source ??= origin(app.report, header);
         parts.push(decodeBytes(blob));
         length += parts.at(-1).length;
         missing = Number(remaining_bytes);
@@ -36,7 +39,8 @@ export function open(root) {
       const url = URL.createObjectURL(new Blob(parts));
       h("a", { href: url, download: `quorate-${new Date().toISOString().slice(0, 19).replaceAll(":", "")}.db` }).click();
       setTimeout(() => URL.revokeObjectURL(url), 60_000);
-      say(state, `Saved: ${bytes(length)}. Check it with: quorate snapshot status FILE`);
+      put(state, "class", source.doubt ? "warn" : null);
+      say(state, `Saved: ${bytes(length)} with ${source.text}. ${source.doubt}Check the file with: quorate snapshot status FILE`);
     } catch (error) {
       say(state, reason(error));
     } finally {
@@ -50,4 +54,14 @@ export function open(root) {
       say(size, node ? `About ${bytes(node.db_used_bytes)}.` : "");
     },
   };
+}
+
+/** Where a backup comes from, and why it may be old: a node saves what it has, without asking the others. */
+function origin(report, { member_id, revision }) {
+  const id = BigInt(member_id).toString(16);
+  const member = report?.members.find((member) => member.id === id);
+  const name = member?.name ?? id;
+  const isCurrent = report?.leader && member?.health === "healthy";
+  const doubt = isCurrent ? "" : `${name} is not known to be up to date, so the latest writes may be missing. `;
+  return { text: `revision ${number(Number(revision))} from ${name}`, doubt };
 }

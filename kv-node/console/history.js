@@ -109,8 +109,8 @@ function loader(title, load) {
     button.disabled = true;
     say(note, "Loading …");
     try {
-      const [told, hasMore] = await load();
-      say(note, told);
+      const [remark, hasMore] = await load();
+      say(note, remark);
       button.hidden = !hasMore;
     } catch (error) {
       // Something else is about to be shown here.

@@ -18,7 +18,7 @@ const AGAIN_MS = 2000;
 /** Interval at which a lease, which its program may renew, is read again. */
 const LEASE_MS = 3000;
 /** Number of changes that are listed. */
-const NEWS_MAX = 20;
+const CHANGES_MAX = 20;
 
 const utf8 = new TextEncoder();
 const byte = (value) => `%${value.toString(16).padStart(2, "0")}`;
@@ -34,11 +34,11 @@ export function open(root, app, prefix) {
   const search = h("input", { type: "search", placeholder: "Keys that begin with …", "aria-label": "Search by prefix", oninput: later });
   const live = h("label", { class: "switch" }, h("input", { type: "checkbox", onchange: follow }), "Live");
   const detail = h("section", { class: "card detail" }, empty("No key selected", "Choose one to see its value and its history."));
-  const news = h("ol", { class: "news", "aria-live": "polite", hidden: true });
+  const changes = h("ol", { class: "changes", "aria-live": "polite", hidden: true });
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Keys")),
     h("div", { class: "toolbar" }, search, live, h("button", { type: "button", class: "quiet", onclick: recall }, "Deleted keys"), h("button", { type: "button", onclick: create }, "New key")),
-    h("div", { class: "columns keys" }, h("section", { class: "card" }, crumbs, list, more, deleted, news), detail),
+    h("div", { class: "columns keys" }, h("section", { class: "card" }, crumbs, list, more, deleted, changes), detail),
   );
   let folder = prefix;
   let cursor = null;
@@ -152,11 +152,11 @@ export function open(root, app, prefix) {
 
   async function follow(event) {
     watching?.abort();
-    news.hidden = !event.target.checked;
+    changes.hidden = !event.target.checked;
     if (!event.target.checked) return;
     watching = new AbortController();
     followed = prefixOfList();
-    news.replaceChildren(h("li", { class: "soft" }, `Waiting for changes to ${followed ? `keys that begin with ${followed}` : "any key"} …`));
+    changes.replaceChildren(h("li", { class: "soft" }, `Waiting for changes to ${followed ? `keys that begin with ${followed}` : "any key"} …`));
     const { signal } = watching;
     while (!signal.aborted) {
       try {
@@ -166,7 +166,7 @@ export function open(root, app, prefix) {
           if (answer.events) later();
         }
       } catch (error) {
-        if (!isTemporary(error)) return news.prepend(h("li", { class: "bad" }, error.message));
+        if (!isTemporary(error)) return changes.prepend(h("li", { class: "bad" }, error.message));
       }
       // The node has stopped, or the connection is lost.
       await new Promise((done) => setTimeout(done, RETRY_MS));
@@ -178,8 +178,8 @@ export function open(root, app, prefix) {
   function note({ type, kv }) {
     const key = decodeBytes(kv.key);
     const what = type === "DELETE" ? "deleted " : "written ";
-    news.prepend(h("li", {}, h("strong", {}, what), nameOf(key), h("span", { class: "soft" }, ` revision ${number(Number(kv.mod_revision))}, seen at ${new Date().toLocaleTimeString()}`)));
-    if (news.children.length > NEWS_MAX) news.lastChild.remove();
+    changes.prepend(h("li", {}, h("strong", {}, what), nameOf(key), h("span", { class: "soft" }, ` revision ${number(Number(kv.mod_revision))}, seen at ${new Date().toLocaleTimeString()}`)));
+    if (changes.children.length > CHANGES_MAX) changes.lastChild.remove();
     if (selected && nameOf(selected) === nameOf(key)) again ??= setTimeout(() => ((again = null), show(selected)), REFRESH_MS);
   }
 

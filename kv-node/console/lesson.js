@@ -115,8 +115,11 @@ const once = (act) => ({ detail }) => detail < 2 && act();
 const hasNewLeader = ({ report }, begin) => report.leader !== null && report.leader !== begin.leader;
 const leader = ({ report }) => report.members.find((member) => member.id === report.leader);
 const running = (app) => app.lesson.demo.nodes.filter((node) => node.state === "running");
-/** Members that do not belong to this demo were added in an earlier one, and could not leave. */
+/** Learners do not count towards a majority. */
+const runningVoters = (app) => running(app).filter((node) => app.report.members.some(({ name, role }) => name === node.name && role !== "learner"));
+const hasMajority = (app) => runningVoters(app).length > app.report.voters / 2;
 const isWhole = (app) => app.report.leader !== null && running(app).length === app.lesson.demo.nodes.length && areHealthy(app);
+/** Members that do not belong to this demo were added by hand. */
 const areHealthy = ({ report, lesson }) => report.members.every((member) => member.health === "healthy" || !stateOf(lesson, member));
 
 /** Buttons, each as the name of a node and an action: one that stops a node, for all that run or only for the leader. */
@@ -149,7 +152,7 @@ const STEPS = [
     todo: "This button ends the process of the leader at once, as a power cut would. The card of each node, below the charts, has the same button.",
     offers: (app) => stopLeader("kill", app),
     isDone: hasNewLeader,
-    told: (app) =>
+    explanation: (app) =>
       `The others noticed that it was gone, and held an election. ${leader(app).name} got the votes of a majority and leads now. Every election begins a new term: this is term ${app.report.term}. The strip on each card is the node's log, where the next term has another colour.`,
   },
   {
@@ -157,15 +160,15 @@ const STEPS = [
     todo: "Press Start on the node that is down.",
     offers: mend,
     isDone: isWhole,
-    told: () => "It asked the leader for everything that it had missed. As soon as its log was complete, the cluster could lose a node again.",
+    explanation: () => "It asked the leader for everything that it had missed. As soon as its log was complete, the cluster could lose a node again.",
   },
   {
     title: "Take away the majority",
     todo: "Kill nodes until there is no majority left: with three nodes, kill two.",
-    offers: (app) => (running(app).length > app.lesson.demo.nodes.length / 2 ? stop("kill", running(app)) : []),
+    offers: (app) => (hasMajority(app) ? stop("kill", runningVoters(app)) : []),
     offersAfter: mend,
-    isDone: (app) => app.report.leader === null && running(app).length <= app.lesson.demo.nodes.length / 2,
-    told: () =>
+    isDone: (app) => app.report.leader === null && !hasMajority(app),
+    explanation: () =>
       "Without a majority, also called a quorum, nobody can lead, and nothing can be written. That is on purpose: if two halves carried on separately, they would contradict each other. Start the nodes again, and the cluster continues where it stopped.",
   },
   {
@@ -176,7 +179,7 @@ const STEPS = [
     next: (app, begin) => begin.wasWhole && hasNewLeader(app, begin) && `${leader(app).name} leads now. Press Compare reads: it writes the time, and then reads it from every node.`,
     isDone: (app, begin) => begin.wasWhole && hasNewLeader(app, begin) && isOutdated(app.lesson.reads),
     explainsReads: true,
-    told: () =>
+    explanation: () =>
       "The old leader still runs, but it does not know the new time. A linearizable read must never return an old value. So the node first has to ask a majority, which it cannot reach, and does not answer. A serializable read skips that question, and got an old time. Now press Reconnect, and the node catches up.",
   },
 ];
@@ -189,7 +192,7 @@ function panel(lesson, app) {
   const next = h("button", { type: "button", onclick: () => go(tour.step + 1) });
   const again = h("button", { type: "button", class: "quiet", onclick: () => go(0) }, "Start over");
   const dots = h("ol", { class: "dots", "aria-hidden": "true" }, STEPS.map(() => h("li", {})));
-  const add = h("button", { type: "button", class: "quiet", onclick: once(() => lesson.act("/nodes")) }, "Add a node");
+  const add = h("button", { type: "button", class: "quiet", onclick: once(addNode) }, "Add a node");
   const comparison = () => h("button", { type: "button", class: "quiet", onclick: compareReads }, "Compare reads");
   const about = h("p", { class: "soft" }, "Compare reads writes the time, and then reads it on every node: one that is cut off may return an old time.");
   const pause = h("p", { class: "soft" });
@@ -223,6 +226,12 @@ function panel(lesson, app) {
     return button(lesson, name, action, `${action[0]}${action[1] === "fast-disk" ? " of" : ""} ${name}`);
   };
   const offer = (wanted) => keep(offered, wanted, ([name, [, action]]) => `${action} ${name}`, offerOne, () => {});
+
+  function addNode() {
+    if (app.report?.leader) return lesson.act("/nodes");
+    lesson.trouble = "A node cannot be added now: like every write, that needs a leader and a majority.";
+    draw();
+  }
 
   async function compareReads({ target }) {
     target.disabled = true;
@@ -262,8 +271,8 @@ function panel(lesson, app) {
       if (begin.wasWhole && isWhole(app) && !tour.done) begin.leader = app.report.leader;
       tour.done ||= !step.isDone || (begin.leader !== undefined && step.isDone(app, begin));
       // What it shows remains true when the nodes change again.
-      const said = tour.isTold ? tour.said : (tour.done ? step.told : step.next)?.(app, begin) || null;
-      [tour.said, tour.isTold] = [said, tour.done];
+      const said = tour.isExplained ? tour.said : (tour.done ? step.explanation : step.next)?.(app, begin) || null;
+      [tour.said, tour.isExplained] = [said, tour.done];
       offer((tour.done ? step.offersAfter : step.offers)?.(app, begin) ?? []);
     }
     remember();
@@ -294,10 +303,10 @@ function table(reads) {
   const known = current(reads);
   const answer = (read) => {
     if (!read) return h("td", { class: "soft" }, "no answer");
-    const told = read.unix_ms === null ? "no such key" : new Date(read.unix_ms).toLocaleTimeString();
-    if (known === null) return h("td", { class: "warn" }, told);
-    if (read.unix_ms >= known) return h("td", { class: "good" }, `${told}, up to date`);
-    return h("td", { class: "warn" }, read.unix_ms === null ? `${told}, outdated` : `${told}, ${span(known - read.unix_ms)} old`);
+    const value = read.unix_ms === null ? "no such key" : new Date(read.unix_ms).toLocaleTimeString();
+    if (known === null) return h("td", { class: "warn" }, value);
+    if (read.unix_ms >= known) return h("td", { class: "good" }, `${value}, up to date`);
+    return h("td", { class: "warn" }, read.unix_ms === null ? `${value}, outdated` : `${value}, ${span(known - read.unix_ms)} old`);
   };
   return h(
     "div",

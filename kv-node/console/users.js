@@ -62,8 +62,8 @@ export function open(root, app) {
   function user(name, own, kinds) {
     const others = [...new Set([...kinds, "root"])].filter((kind) => !own.includes(kind));
     const grant = () =>
-      change("Give a role", `quorate user grant-role ${quoted(name)} ROLE`, {
-        title: `Give ${name} a role`,
+      change("Grant a role", `quorate user grant-role ${quoted(name)} ROLE`, {
+        title: `Grant a role to ${name}`,
         fields: [["role", "Role", { options: others }]],
         call: ({ role }) => etcd("auth/user/grant", { user: name, role }),
         button: "Grant",

@@ -253,6 +253,12 @@ async fn an_election_and_a_partition_can_be_watched() {
     browser.sees("No write has been acknowledged for").await;
     browser.press("Compare reads").await;
     browser.sees("nobody can say whether").await;
+    browser.press("Add a node").await;
+    browser.sees("A node cannot be added now").await;
+    browser.press("Backups").await;
+    browser.press("Save a backup").await;
+    browser.sees("n3 is not known to be up to date").await;
+    browser.press("Cluster").await;
     browser.press("Start: n1").await;
     browser
         .sees("2 of 3 voters respond: cannot lose another node")
@@ -261,6 +267,31 @@ async fn an_election_and_a_partition_can_be_watched() {
     browser.press("Slow disk: n1").await;
     browser.sees("Slow disk: each write to it takes").await;
     browser.press("Stop slowing the disk: n1").await;
+    console.end().await;
+}
+
+/// A node that hangs closes no connection. If it serves the page, the page must find another one without help.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_page_leaves_a_node_that_hangs() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open(true).await;
+    let browser = &console.browser;
+    let serving = "return document.querySelector('.state').textContent.match(/as seen by (n.)/)[1]";
+    let first = browser.run(serving).await;
+    browser
+        .press(&format!("Pause: {}", first.as_str().unwrap()))
+        .await;
+    let paused = std::time::Instant::now();
+    eventually("a report from another node", WITHIN, || async {
+        match browser.run(serving).await {
+            node if node == first => Err(format!("the page still shows the report of {node}")),
+            _ => Ok(()),
+        }
+    })
+    .await;
+    println!("the page found another node after {:?}", paused.elapsed());
     console.end().await;
 }
 
@@ -495,11 +526,11 @@ async fn keys_can_be_browsed_and_changed() {
         .sees("Waiting for changes to keys that begin with gree")
         .await;
     // The page does not say when the node has begun to watch.
-    let is_told = "return /written greeting revision [0-9,]+, seen at [0-9]/.test(document.querySelector('.news').textContent)";
+    let is_listed = "return /written greeting revision [0-9,]+, seen at [0-9]/.test(document.querySelector('.changes').textContent)";
     eventually("the change", WITHIN, || async {
         let change = put("greeting".to_owned(), "once more".to_owned());
         client.put(change).await.unwrap();
-        match browser.run(is_told).await == json!(true) {
+        match browser.run(is_listed).await == json!(true) {
             true => Ok(()),
             false => Err("the page does not show it".to_owned()),
         }

@@ -101,7 +101,7 @@ pub struct Member {
     pub health: String,
     /// For how many milliseconds it has been silent, as far as is known.
     pub silent_for_ms: Option<u64>,
-    /// Whether it may have been silent for longer: neither the leader nor the reporting member knows since when.
+    /// Whether it may have been silent for longer: the reporting member has not seen the silence begin.
     pub silent_for_at_least: bool,
     /// URLs for clients.
     pub client_urls: Vec<String>,
@@ -277,10 +277,13 @@ pub struct Load {
 pub struct Event {
     /// When, in milliseconds since 1970, by the clock of the member that noticed it first.
     pub at_unix_ms: u64,
-    /// `election`, `member`, `health`, `alarm`, `backup`, `start` or `autopilot`.
+    /// `election`, `member`, `health`, `outage`, `recovery`, `alarm`, `backup`, `start` or `autopilot`.
     pub kind: String,
     /// What happened.
     pub text: String,
+    /// Only for `outage` and `recovery`: the ID of the member that stopped responding to the leader, or responds again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
 }
 
 /// How old a revision is: an item of the response of `GET /v1/cluster/revisions`, which begins with the oldest. A key was written after

@@ -210,6 +210,7 @@ pub(super) mod tests {
                 at_unix_ms: 1_000,
                 kind: "election".to_owned(),
                 text: "n2 became the leader of term 5".to_owned(),
+                member: None,
             }],
             busiest: vec![Busy {
                 prefix: "/registry/pods/".to_owned(),

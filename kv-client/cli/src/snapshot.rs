@@ -139,6 +139,15 @@ pub(super) async fn run(global: &GlobalArgs, command: &SnapshotCommand) -> Outco
             let checked = save(&client, endpoint, file, progress()).await?;
             // Standard output is reserved for what scripts read.
             errln!("Snapshot saved at {}", file.display());
+            if client
+                .status(endpoint)
+                .await
+                .is_ok_and(|status| status.leader == 0)
+            {
+                errln!(
+                    "warning: {endpoint} has no leader, so the latest writes may be missing in this backup"
+                );
+            }
             show(global, &checked)
         }
         SnapshotCommand::Status { file } => {

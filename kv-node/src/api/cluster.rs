@@ -16,7 +16,7 @@ use axum::{
     extract::{Path, State},
     response::{
         IntoResponse, Response,
-        sse::{Event, Sse},
+        sse::{Event, KeepAlive, Sse},
     },
     routing::{get, post},
 };
@@ -40,6 +40,8 @@ use crate::{
 
 /// How long a client waits before it reconnects.
 const RETRY: Duration = Duration::from_millis(250);
+/// Interval of comments between the reports, so that clients soon notice a node that hangs.
+const KEEP_ALIVE: Duration = Duration::from_millis(250);
 /// Timeout for the first report.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);
 /// Timeout for the event of a traced write.
@@ -144,7 +146,9 @@ async fn events(State(cluster): State<Cluster>, request: Request<Body>) -> Respo
             }
         }
     });
-    Sse::new(events.take_until(stopping.cancelled_owned())).into_response()
+    Sse::new(events.take_until(stopping.cancelled_owned()))
+        .keep_alive(KeepAlive::new().interval(KEEP_ALIVE))
+        .into_response()
 }
 
 async fn revisions(State(cluster): State<Cluster>, request: Request<Body>) -> Response {

@@ -25,7 +25,7 @@ pub(crate) use ages::Ages;
 pub(crate) use keys::BusyKeys;
 pub(crate) use meter::{Durations, Meter, quantile_us};
 pub(crate) use stages::{Ago, Stage, Stages};
-pub(crate) use timeline::{Kind, Timeline};
+pub(crate) use timeline::{Kind, Timeline, outage_since};
 
 /// Measuring ends when nobody has asked for results for this long.
 const WATCHED_FOR: Duration = Duration::from_secs(5);

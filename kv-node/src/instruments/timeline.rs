@@ -9,6 +9,9 @@ use tokio::sync::Notify;
 /// Number of events that are kept.
 const EVENTS_MAX: usize = 100;
 
+const BACKUP: &str = "backup";
+const OUTAGE: &str = "outage";
+
 /// The kind of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -16,8 +19,12 @@ pub(crate) enum Kind {
     Election,
     /// A member was added, removed, or changed its role.
     Member,
-    /// Contact with a member was lost or regained.
+    /// This node lost or regained contact with the leader.
     Health,
+    /// The member with this ID stopped responding to the leader.
+    Outage(u64),
+    /// It responds again.
+    Recovery(u64),
     /// An alarm was raised or disarmed.
     Alarm,
     /// A backup was taken.
@@ -30,27 +37,34 @@ pub(crate) enum Kind {
 #[derive(Default)]
 pub(crate) struct Timeline {
     events: Mutex<Vec<Event>>,
-    backed_up: Notify,
+    more_to_share: Notify,
 }
 
 impl Timeline {
     /// Adds an event that happens now.
     pub(crate) fn note(&self, kind: Kind, text: String) {
-        let name = match kind {
-            Kind::Election => "election",
-            Kind::Member => "member",
-            Kind::Health => "health",
-            Kind::Alarm => "alarm",
-            Kind::Backup => "backup",
-            Kind::Start => "start",
+        let (name, member) = match kind {
+            Kind::Election => ("election", None),
+            Kind::Member => ("member", None),
+            Kind::Health => ("health", None),
+            Kind::Outage(id) => (OUTAGE, Some(id)),
+            Kind::Recovery(id) => ("recovery", Some(id)),
+            Kind::Alarm => ("alarm", None),
+            Kind::Backup => (BACKUP, None),
+            Kind::Start => ("start", None),
         };
-        self.add([Event {
-            at_unix_ms: unix_ms(),
+        // The previous leader's clock may be ahead, but a recovery must still follow its outage.
+        let previous = member.and_then(|id| Some(latest_of(&self.events.lock(), id)?.at_unix_ms));
+        let event = Event {
+            at_unix_ms: unix_ms().max(previous.map_or(0, |at| at.saturating_add(1))),
             kind: name.to_owned(),
             text,
-        }]);
-        if kind == Kind::Backup {
-            self.backed_up.notify_one();
+            member: member.map(|id| format!("{id:x}")),
+        };
+        let is_shared = is_shared(&event);
+        self.add([event]);
+        if is_shared {
+            self.more_to_share.notify_one();
         }
     }
 
@@ -69,17 +83,33 @@ impl Timeline {
         self.events.lock().clone()
     }
 
-    /// The backups among them.
-    pub(crate) fn backups(&self) -> Vec<Event> {
+    /// Those that only one member notices, and passes on to the others.
+    pub(crate) fn shared(&self) -> Vec<Event> {
         let events = self.events.lock();
-        let backups = events.iter().filter(|event| event.kind == "backup");
-        backups.cloned().collect()
+        events.iter().filter(|event| is_shared(event)).cloned().collect()
     }
 
-    /// Waits until this node has taken a backup since the last call.
-    pub(crate) async fn backed_up(&self) {
-        self.backed_up.notified().await;
+    /// Waits until this node has noted such an event since the last call.
+    pub(crate) async fn has_more_to_share(&self) {
+        self.more_to_share.notified().await;
     }
+}
+
+fn is_shared(event: &Event) -> bool {
+    event.kind == BACKUP || event.member.is_some()
+}
+
+/// When a leader noted that a member had stopped responding, in milliseconds since 1970. `None` if it has recovered since.
+pub(crate) fn outage_since(events: &[Event], member: u64) -> Option<u64> {
+    let outage = latest_of(events, member).filter(|event| event.kind == OUTAGE);
+    outage.map(|event| event.at_unix_ms)
+}
+
+/// The latest outage or recovery of a member.
+fn latest_of(events: &[Event], member: u64) -> Option<&Event> {
+    let id = Some(format!("{member:x}"));
+    let events = events.iter().filter(|event| event.member == id);
+    events.max_by_key(|event| event.at_unix_ms)
 }
 
 /// The time in milliseconds since 1970.
@@ -97,7 +127,24 @@ mod tests {
             at_unix_ms,
             kind: "backup".to_owned(),
             text: format!("A backup of revision {at_unix_ms} was taken"),
+            member: None,
         }
+    }
+
+    #[test]
+    fn a_recovery_ends_an_outage_from_a_clock_that_is_ahead() {
+        let timeline = Timeline::default();
+        let in_an_hour = unix_ms() + 3_600_000;
+        timeline.add([Event {
+            at_unix_ms: in_an_hour,
+            kind: OUTAGE.to_owned(),
+            text: "n3 stopped responding".to_owned(),
+            member: Some("3".to_owned()),
+        }]);
+        assert_eq!(outage_since(&timeline.events(), 3), Some(in_an_hour));
+        assert_eq!(outage_since(&timeline.events(), 2), None);
+        timeline.note(Kind::Recovery(3), "n3 responds again".to_owned());
+        assert_eq!(outage_since(&timeline.shared(), 3), None);
     }
 
     #[test]
@@ -106,7 +153,7 @@ mod tests {
         timeline.note(Kind::Start, "n1 was started".to_owned());
         timeline.add([backup(2), backup(1)]);
         timeline.add([backup(2)]);
-        assert_eq!(timeline.backups(), [backup(1), backup(2)]);
+        assert_eq!(timeline.shared(), [backup(1), backup(2)]);
         assert_eq!(timeline.events().len(), 3);
 
         timeline.add((3..EVENTS_MAX as u64 + 2).map(backup));

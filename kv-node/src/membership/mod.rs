@@ -300,16 +300,19 @@ impl Membership {
         metrics.membership_config.membership().get_joint_config().len() > 1
     }
 
-    /// Whether each started member responds, by name. Leaves out those that have not been silent for long. Without a quorum, it
+    /// Whether each started member responds, by ID. Leaves out those that have not been silent for long. Without a quorum, it
     /// is unknown which members are silent: this node may be the one that is cut off. This node must be the leader.
-    pub(crate) fn responds(&self) -> BTreeMap<String, bool> {
+    pub(crate) fn responds(&self) -> BTreeMap<u64, bool> {
         let roster = self.roster();
         let has_quorum = roster.failure_tolerance() >= 0;
-        let started = roster.peers.into_values().filter(|peer| peer.member.is_started());
+        let started = roster
+            .peers
+            .into_iter()
+            .filter(|(_, peer)| peer.member.is_started());
         // A new leader has not heard from the others yet.
         let silent_after = self.answered_within();
-        let known = started.filter(|peer| peer.answers || (has_quorum && peer.same_for >= silent_after));
-        known.map(|peer| (peer.member.name, peer.answers)).collect()
+        let known = started.filter(|(_, peer)| peer.answers || (has_quorum && peer.same_for >= silent_after));
+        known.map(|(id, peer)| (id, peer.answers)).collect()
     }
 
     /// A member that has not responded for longer may be dead. The last response of a live one is up to a heartbeat

@@ -26,9 +26,9 @@ pub(super) struct StateResponse {
     pub(super) events: Vec<Event>,
 }
 
-/// The backups in the timeline of a member. The response contains those of the other one.
+/// The backups and outages in the timeline of a member. The response contains those of the other one.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Backups {
+pub(super) struct SharedEvents {
     pub(super) cluster_id: u64,
     pub(super) events: Vec<Event>,
 }

@@ -149,7 +149,7 @@ impl Overview {
             metrics.borrow_and_update();
             let before = std::mem::replace(&mut leader, self.0.node.led().map(|(_, leader)| leader));
             if before != leader {
-                // The old leader may hang, which must not delay the news of the new one.
+                // The old leader may hang, which must not delay the report of the new one.
                 memory.silent.extend(before);
             }
             tokio::select! {

@@ -6,7 +6,7 @@ use kv_proto::cluster::{Alarm, Cluster, Event, Load, Member, Next};
 
 use super::{answer::StateResponse, problems, units::millis};
 use crate::{
-    instruments::quantile_us,
+    instruments::{outage_since, quantile_us},
     membership::report::{DecisionReport, MemberHealth, MemberReport, Report},
 };
 
@@ -74,9 +74,10 @@ pub(super) fn merge(gathered: &Gathered) -> Cluster {
         let terms = members.clone().filter_map(|known| Some(known.fresh()?.node.term));
         terms.max()
     });
+    let timeline = timeline(gathered, report);
     let mut shown: Vec<Member> = members
         .clone()
-        .map(|known| member(gathered, known, report, leader.as_deref()))
+        .map(|known| member(gathered, known, report, leader.as_deref(), &timeline))
         .collect();
     shown.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
     let mut cluster = Cluster {
@@ -88,7 +89,7 @@ pub(super) fn merge(gathered: &Gathered) -> Cluster {
         failure_tolerance: report.map(|report| report.failure_tolerance),
         summary: String::new(),
         problems: Vec::new(),
-        timeline: timeline(gathered, report),
+        timeline,
         alarms: gathered.alarms.clone(),
         busiest: Vec::new(),
         hides_busiest: false,
@@ -141,7 +142,13 @@ fn leader_by_hearsay(gathered: &Gathered) -> Option<String> {
     leads.then(|| leader.clone())
 }
 
-fn member(gathered: &Gathered, known: &Known, report: Option<&Report>, leader: Option<&str>) -> Member {
+fn member(
+    gathered: &Gathered,
+    known: &Known,
+    report: Option<&Report>,
+    leader: Option<&str>,
+    timeline: &[Event],
+) -> Member {
     let id = format!("{:x}", known.id);
     let seen = report.and_then(|report| report.members.iter().find(|member| member.id == id));
     let health = health(known, seen, leader);
@@ -151,7 +158,8 @@ fn member(gathered: &Gathered, known: &Known, report: Option<&Report>, leader: O
         .find(|other| Some(&*format!("{:x}", other.id)) == leader);
     let from_leader = of_leader.and_then(Known::fresh);
     let last = |answer: &StateResponse| answer.node.log.last;
-    let silence = (health == "silent").then(|| silence(known, seen));
+    let outage_ms = outage_since(timeline, known.id).map(|since| gathered.at_unix_ms.saturating_sub(since));
+    let silence = (health == "silent").then(|| silence(known, seen, outage_ms));
     Member {
         role: match () {
             () if leader == Some(&id) => "leader",
@@ -184,12 +192,14 @@ fn member(gathered: &Gathered, known: &Known, report: Option<&Report>, leader: O
     }
 }
 
-/// For how many milliseconds a member has been silent, and whether that is only a minimum: a leader counts from its election on.
-/// The time is known if the reporting member has heard from the silent one itself.
-fn silence(known: &Known, seen: Option<&MemberReport>) -> (u64, bool) {
+/// For how many milliseconds a member has been silent, and whether that is only a minimum. The time is known if the reporting member
+/// has heard from the silent one itself. A leader only counts from its election on, but the timeline also has what earlier leaders noted.
+fn silence(known: &Known, seen: Option<&MemberReport>, outage_ms: Option<u64>) -> (u64, bool) {
     let by_leader = seen.map_or(0, |seen| seen.for_ms);
     match known.latest.as_ref().map(|_| millis(known.age)) {
         Some(unheard) if unheard >= by_leader => (unheard, false),
+        // Without a leader, the timeline would not show that an outage has ended.
+        None if seen.is_some() => (by_leader.max(outage_ms.unwrap_or(0)), true),
         _ => (by_leader, true),
     }
 }
@@ -295,6 +305,7 @@ fn decided(decision: &DecisionReport) -> Event {
     Event {
         at_unix_ms: decision.at_unix_ms,
         kind: "autopilot".to_owned(),
+        member: None,
         text: match &decision.error {
             Some(error) => format!("{what}; this may have failed: {error}"),
             None => what,

@@ -18,6 +18,7 @@ fn event(at_unix_ms: u64, text: &str) -> Event {
         at_unix_ms,
         kind: kind.to_owned(),
         text: text.to_owned(),
+        member: None,
     }
 }
 
@@ -154,6 +155,15 @@ fn a_silence_of_unknown_length_is_a_minimum() {
     let n3 = &merged.members[2];
     assert_eq!((n3.silent_for_ms, n3.silent_for_at_least), (Some(34_000), true));
     assert_eq!(merged.problems[0].text, "n3 has not responded for at least 34 s");
+
+    // Unless an earlier leader has noted it.
+    gathered.members[0].latest.as_mut().unwrap().events = vec![Event {
+        kind: "outage".to_owned(),
+        member: Some("3".to_owned()),
+        ..event(gathered.at_unix_ms - 89_000, "n3 stopped responding")
+    }];
+    let problems = merge(&gathered).problems;
+    assert_eq!(problems[0].text, "n3 has not responded for at least 89 s");
 }
 
 /// After an election, the latest report may still be that of the old leader.
@@ -293,14 +303,14 @@ fn urgent_problems_come_with_a_command_if_one_helps() {
     ];
     node.failing = checks.map(str::to_owned).to_vec();
     let merged = merge(&gathered);
-    let told: Vec<_> = merged
+    let shown: Vec<_> = merged
         .problems
         .iter()
         .filter(|problem| problem.severity == "error")
         .map(|problem| (&*problem.text, problem.command.as_deref().unwrap_or_default()))
         .collect();
     assert_eq!(
-        told,
+        shown,
         [
             (
                 "The disk of n1 is nearly full: 5 MiB left. Writes are rejected.",

@@ -1,7 +1,7 @@
 //! The state of the whole cluster, for people: `/v1/cluster`, the console and `quorate top`.
 //!
 //! While somebody watches, the node that they are connected to asks all members once a second how they are, and
-//! combines the responses. Otherwise, members only tell each other about backups.
+//! combines the responses. Otherwise, members only tell each other about backups and outages.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -10,12 +10,11 @@
 //! | `answer` | the messages between members |
 //! | `merge`, `problems` | combine the responses (no I/O) |
 //! | `recorder` | notes elections, changes of members and alarms in the timeline |
-//! | `backups` | tells the other members about backups, for their timelines |
+//! | `sharing` | passes on the events that only one member notices |
 //! | `trace`, `order` | follow one write through the cluster |
 //! | `lead` | transfers leadership, from any member |
 
 mod answer;
-mod backups;
 mod collector;
 mod lead;
 mod merge;
@@ -23,6 +22,7 @@ mod order;
 mod own;
 mod problems;
 mod recorder;
+mod sharing;
 mod trace;
 mod units;
 
@@ -41,7 +41,7 @@ use crate::{
         network::Network,
     },
 };
-use answer::{Backups, StateResponse};
+use answer::{SharedEvents, StateResponse};
 use collector::Collector;
 
 pub(crate) use collector::Json as ReportJson;
@@ -54,8 +54,8 @@ const STATE: &str = "state";
 const STAGES: &str = "stages";
 /// The call that transfers leadership, for the leader.
 const LEAD: &str = "lead";
-/// The call that exchanges the backups in the timeline.
-const BACKUPS: &str = "backups";
+/// The call that exchanges the events that only one member notices.
+const EVENTS: &str = "events";
 
 /// Watches the cluster from this node. Clones share the result.
 #[derive(Clone)]
@@ -95,7 +95,7 @@ impl Overview {
             .with(STATE, self, state)
             .with(STAGES, self, stages)
             .with(LEAD, self, lead)
-            .with(BACKUPS, self, backups)
+            .with(EVENTS, self, events)
     }
 }
 
@@ -111,6 +111,6 @@ async fn lead(overview: Overview, member: u64) -> Result<bool, Status> {
     Ok(lead::transfer(&overview.0.node, member).await)
 }
 
-async fn backups(overview: Overview, theirs: Backups) -> Result<Vec<Event>, Status> {
-    Ok(overview.add_backups(theirs))
+async fn events(overview: Overview, theirs: SharedEvents) -> Result<Vec<Event>, Status> {
+    Ok(overview.add_events(theirs))
 }

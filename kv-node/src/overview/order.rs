@@ -122,10 +122,10 @@ mod tests {
             voters: vec!["n1", "n2", "n3"],
         };
         let steps = correct(steps.split(',').map(step).collect(), &roles);
-        let told = steps
+        let words = steps
             .iter()
             .map(|step| format!("{} {} {}", step.member, step.stage, step.at_us));
-        told.collect::<Vec<_>>().join(", ")
+        words.collect::<Vec<_>>().join(", ")
     }
 
     #[test]

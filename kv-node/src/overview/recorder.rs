@@ -9,7 +9,11 @@ use kv_core::AlarmKind;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
-use crate::{instruments::Kind, node::Node, raft::leader::Leader};
+use crate::{
+    instruments::{Kind, outage_since},
+    node::Node,
+    raft::leader::Leader,
+};
 
 /// Interval of comparisons. Changes of the leader and the members are noticed at once.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -28,7 +32,9 @@ struct Observation {
     /// The name of each member that has been started, and whether it votes.
     members: BTreeMap<u64, (String, bool)>,
     /// Whether each member responds, if this is known. Only the leader knows.
-    responds: Option<BTreeMap<String, bool>>,
+    responds: Option<BTreeMap<u64, bool>>,
+    /// The members with an outage in the timeline, which an earlier leader may have noted.
+    silent: BTreeSet<u64>,
     /// The raised alarms, as text.
     alarms: BTreeSet<String>,
 }
@@ -84,16 +90,10 @@ pub(crate) async fn record(node: Node, name: String) {
 }
 
 impl Observation {
-    /// Keeps the last leader, and what was known of members about which a leader knows nothing while it has no quorum.
+    /// Keeps the last leader.
     fn remember(&mut self, before: &Observation) {
         if self.leader.is_none() {
             self.lost = before.leader.clone().or_else(|| before.lost.clone());
-        }
-        if let (Some(now), Some(before)) = (&mut self.responds, &before.responds) {
-            let is_member = |name: &String| self.members.values().any(|(member, _)| member == name);
-            for (name, responds) in before.iter().filter(|(name, _)| is_member(name)) {
-                now.entry(name.clone()).or_insert(*responds);
-            }
         }
     }
 }
@@ -134,6 +134,8 @@ fn look(node: &Node) -> Observation {
             AlarmKind::Corrupt => format!("the data of {name} differs from that of the others"),
         }
     });
+    let events = node.instruments().timeline().shared();
+    let is_silent = |id: &u64| outage_since(&events, *id).is_some();
     Observation {
         // A new node hears the leader before it knows the names.
         leader: leader
@@ -141,6 +143,7 @@ fn look(node: &Node) -> Observation {
             .and_then(|id| Some((term, members.get(&id)?.0.clone()))),
         lost: None,
         responds,
+        silent: members.keys().copied().filter(is_silent).collect(),
         alarms: alarms.collect(),
         members,
     }
@@ -175,26 +178,29 @@ fn changes(own: &str, before: &Observation, after: &Observation) -> Vec<(Kind, S
     if !before.members.is_empty() {
         changes.extend(of_members(before, after).map(|text| (Kind::Member, text)));
     }
-    for (name, responds) in after.responds.iter().flatten() {
-        let responded = before
-            .responds
-            .as_ref()
-            .and_then(|before| before.get(name))
-            .copied();
-        let text = match (responded, responds) {
-            (Some(true), false) => format!("{name} stopped responding"),
-            // It may be why this leader was elected, which is already in the timeline.
-            (None, false) => format!("{name} does not respond"),
-            (Some(false), true) => format!("{name} responds again"),
-            _ => continue,
-        };
-        changes.push((Kind::Health, text));
-    }
+    changes.extend(outages(before, after));
     let raised = after.alarms.difference(&before.alarms);
     changes.extend(raised.map(|alarm| (Kind::Alarm, format!("Alarm: {alarm}"))));
     let ended = before.alarms.difference(&after.alarms);
     changes.extend(ended.map(|alarm| (Kind::Alarm, format!("Alarm ended: {alarm}"))));
     changes
+}
+
+/// The outages that began or ended, if this node leads.
+fn outages(before: &Observation, after: &Observation) -> impl Iterator<Item = (Kind, String)> {
+    after.responds.iter().flatten().filter_map(|(id, responds)| {
+        let (name, _) = after.members.get(id)?;
+        let has_responded = before.responds.as_ref().and_then(|before| before.get(id)) == Some(&true);
+        match (after.silent.contains(id), responds) {
+            (false, false) if has_responded => {
+                Some((Kind::Outage(*id), format!("{name} stopped responding")))
+            }
+            // It may be why this leader was elected, which is already in the timeline.
+            (false, false) => Some((Kind::Outage(*id), format!("{name} does not respond"))),
+            (true, true) => Some((Kind::Recovery(*id), format!("{name} responds again"))),
+            _ => None,
+        }
+    })
 }
 
 fn of_members(before: &Observation, after: &Observation) -> impl Iterator<Item = String> {
@@ -223,7 +229,7 @@ mod tests {
     fn seen(
         leader: Option<(u64, &str)>,
         members: &[(u64, bool)],
-        responds: Option<&[(&str, bool)]>,
+        responds: Option<&[(u64, bool)]>,
     ) -> Observation {
         Observation {
             leader: leader.map(|(term, name)| (term, name.to_owned())),
@@ -232,16 +238,13 @@ mod tests {
                 .iter()
                 .map(|(id, votes)| (*id, (format!("n{id}"), *votes)))
                 .collect(),
-            responds: responds.map(|all| {
-                all.iter()
-                    .map(|(name, responds)| ((*name).to_owned(), *responds))
-                    .collect()
-            }),
+            responds: responds.map(|all| all.iter().copied().collect()),
+            silent: BTreeSet::new(),
             alarms: BTreeSet::new(),
         }
     }
 
-    fn told(before: &Observation, after: &Observation) -> Vec<String> {
+    fn texts(before: &Observation, after: &Observation) -> Vec<String> {
         changes("n2", before, after)
             .into_iter()
             .map(|(_, text)| text)
@@ -249,46 +252,55 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_is_told_once() {
+    fn each_change_is_noted_once() {
         let calm = seen(Some((3, "n1")), &[(1, true), (2, true)], Some(&[]));
-        assert!(told(&calm, &calm).is_empty());
+        assert!(texts(&calm, &calm).is_empty());
         let mut lost = seen(None, &[(1, true), (2, true)], None);
         lost.remember(&calm);
-        assert_eq!(told(&calm, &lost), ["n2 lost contact with the leader, n1"]);
-        assert_eq!(told(&lost, &calm), ["n2 is in contact with n1 again"]);
-        let elected = seen(Some((4, "n2")), &[(1, true), (2, true)], Some(&[("n1", false)]));
+        assert_eq!(texts(&calm, &lost), ["n2 lost contact with the leader, n1"]);
+        assert_eq!(texts(&lost, &calm), ["n2 is in contact with n1 again"]);
+        let elected = seen(Some((4, "n2")), &[(1, true), (2, true)], Some(&[(1, false)]));
         assert_eq!(
-            told(&lost, &elected),
+            texts(&lost, &elected),
             ["n2 became the leader of term 4", "n1 does not respond"]
         );
         let replaced = seen(Some((4, "n2")), &[(2, true), (3, false)], Some(&[]));
         assert_eq!(
-            told(&elected, &replaced),
+            texts(&elected, &replaced),
             ["n3 joined", "n1 is no longer a member"]
         );
         let promoted = seen(Some((4, "n2")), &[(2, true), (3, true)], None);
-        assert_eq!(told(&replaced, &promoted), ["n3 became a voter"]);
+        assert_eq!(texts(&replaced, &promoted), ["n3 became a voter"]);
     }
 
     #[test]
-    fn the_members_at_the_start_are_no_news() {
+    fn the_members_at_the_start_are_not_noted() {
         let started = seen(None, &[], None);
         let joined = seen(Some((3, "n1")), &[(1, true), (2, true)], None);
-        assert!(told(&started, &joined).is_empty());
+        assert!(texts(&started, &joined).is_empty());
         let elected = seen(Some((1, "n2")), &[(1, true), (2, true)], None);
-        assert_eq!(told(&started, &elected), ["n2 became the leader of term 1"]);
+        assert_eq!(texts(&started, &elected), ["n2 became the leader of term 1"]);
     }
 
     #[test]
-    fn a_leader_without_a_quorum_knows_nothing_new() {
+    fn an_outage_is_noted_once_even_if_the_leader_changes() {
         let members = [(1, true), (2, true), (3, true)];
-        let known = |responds| seen(Some((3, "n2")), &members, Some(responds));
-        let failed = known(&[("n1", true), ("n3", false)]);
-        let mut cut_off = known(&[]);
-        cut_off.remember(&failed);
-        assert!(told(&failed, &cut_off).is_empty());
-        let back = known(&[("n1", true), ("n3", true)]);
-        assert_eq!(told(&cut_off, &back), ["n3 responds again"]);
+        let calm = seen(Some((3, "n2")), &members, Some(&[(3, true)]));
+        let failed = seen(Some((3, "n2")), &members, Some(&[(3, false)]));
+        assert_eq!(texts(&calm, &failed), ["n3 stopped responding"]);
+
+        let noted = |responds| Observation {
+            silent: [3].into(),
+            ..seen(Some((4, "n2")), &members, responds)
+        };
+        let (following, leading) = (noted(None), noted(Some(&[(3, false)])));
+        assert!(texts(&following, &leading).is_empty());
+        // A leader without a quorum does not know who responds.
+        assert!(texts(&leading, &noted(Some(&[]))).is_empty());
+        assert_eq!(
+            texts(&following, &noted(Some(&[(3, true)]))),
+            ["n3 responds again"]
+        );
     }
 
     #[test]
@@ -298,7 +310,7 @@ mod tests {
             alarms: ["n1 has no space left".to_owned()].into(),
             ..calm.clone()
         };
-        assert_eq!(told(&calm, &alarmed), ["Alarm: n1 has no space left"]);
-        assert_eq!(told(&alarmed, &calm), ["Alarm ended: n1 has no space left"]);
+        assert_eq!(texts(&calm, &alarmed), ["Alarm: n1 has no space left"]);
+        assert_eq!(texts(&alarmed, &calm), ["Alarm ended: n1 has no space left"]);
     }
 }

@@ -175,7 +175,7 @@ impl Running {
             node,
             contained(overview::record(node.clone(), self.config.name.clone())),
         );
-        self.background(node, contained(overview.clone().share_backups()));
+        self.background(node, contained(overview.clone().share_events()));
         self.background(node, leader_changes::count_leader_changes(inner.raft.clone()));
         self.background(
             node,

@@ -42,9 +42,10 @@ async fn scripts_get_what_the_console_shows() {
     let events = server.http.get(server.url("/v1/cluster/events"));
     let mut events = events.send().await.unwrap();
     assert_eq!(events.headers()["content-type"], "text/event-stream");
-    let event = events.chunk().await.unwrap().unwrap();
-    let event = String::from_utf8_lossy(&event);
-    assert!(event.contains("{\"cluster_id\":"), "{event}");
+    // A report, and then a comment that shows that the node is alive.
+    for expected in ["{\"cluster_id\":", ":\n\n"] {
+        while !String::from_utf8_lossy(&events.chunk().await.unwrap().unwrap()).contains(expected) {}
+    }
 
     let trace = server.ask("POST", "/v1/cluster/trace", &[], "").await;
     let trace: Trace = serde_json::from_value(trace.json()).unwrap();

@@ -89,7 +89,7 @@ impl Browser {
         let scripts = if has_scripts { 1 } else { 2 };
         let options = json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {
             "args": arguments,
-            "prefs": {"profile.managed_default_content_settings.javascript": scripts},
+            "prefs": {"profile.managed_default_content_settings.javascript": scripts, "download.default_directory": dir.path()},
         }}}});
         let started = Instant::now();
         let session = loop {

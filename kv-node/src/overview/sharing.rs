@@ -1,4 +1,5 @@
-//! Keeps backups in the timeline when the node that took them is gone. All members notice an election, but only one a backup.
+//! Keeps events in the timeline when the node that noted them is gone. All members notice an election, but only one a backup, and only
+//! the leader an outage.
 
 use std::time::Duration;
 
@@ -6,30 +7,30 @@ use futures::future::join_all;
 use kv_proto::cluster::Event;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::{BACKUPS, Overview, answer::Backups};
+use super::{EVENTS, Overview, answer::SharedEvents};
 
 /// Timeout for the response of a member.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 impl Overview {
-    /// Exchanges backups with the other members when this node has started, and whenever it has taken one.
-    pub(crate) async fn share_backups(self) {
+    /// Exchanges such events with the other members when this node has started, and whenever it has noted one.
+    pub(crate) async fn share_events(self) {
         let node = &self.0.node;
         // Before its first report, Raft does not know the members.
         let _ = node.inner.raft.server_metrics().changed().await;
         loop {
-            self.exchange_backups().await;
-            node.instruments().timeline().backed_up().await;
+            self.exchange_events().await;
+            node.instruments().timeline().has_more_to_share().await;
         }
     }
 
-    /// Sends all backups, so that a member that does not respond now gets them the next time.
-    async fn exchange_backups(&self) {
+    /// Sends all of them, so that a member that does not respond now gets them the next time.
+    async fn exchange_events(&self) {
         let ids = self.0.node.identity();
         let timeline = self.0.node.instruments().timeline();
-        let known = Backups {
+        let known = SharedEvents {
             cluster_id: ids.cluster_id,
-            events: timeline.backups(),
+            events: timeline.shared(),
         };
         let mut others = self.members();
         others.remove(&ids.member_id);
@@ -37,21 +38,21 @@ impl Overview {
         let asked = urls.map(|url| {
             self.0
                 .client
-                .call::<Vec<Event>>(url, BACKUPS, &known, ANSWER_WITHIN)
+                .call::<Vec<Event>>(url, EVENTS, &known, ANSWER_WITHIN)
         });
-        for backups in join_all(asked).await.into_iter().flatten() {
-            timeline.add(backups);
+        for events in join_all(asked).await.into_iter().flatten() {
+            timeline.add(events);
         }
     }
 
-    /// Adds the backups that another member knows, and returns all.
-    pub(super) fn add_backups(&self, theirs: Backups) -> Vec<Event> {
+    /// Adds the events that another member shares, and returns those of this one.
+    pub(super) fn add_events(&self, theirs: SharedEvents) -> Vec<Event> {
         // Another cluster may have reused the address.
         if theirs.cluster_id != self.0.node.identity().cluster_id {
             return Vec::new();
         }
         let timeline = self.0.node.instruments().timeline();
         timeline.add(theirs.events);
-        timeline.backups()
+        timeline.shared()
     }
 }
