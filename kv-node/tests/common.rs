@@ -7,6 +7,8 @@
 )]
 
 use std::{
+    env,
+    process::Command,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -21,6 +23,24 @@ pub const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Pause between two checks of a condition.
 pub const POLL: Duration = Duration::from_millis(10);
+
+/// Runs a test in a child process, for tests of process-wide state: `cargo test` runs all tests of a binary in one
+/// process. `name` is the full name of the calling test, with its module.
+pub async fn in_own_process(name: &str, test: impl AsyncFnOnce()) {
+    const IS_CHILD: &str = "QUORATE_TEST_OWN_PROCESS";
+    if env::var_os(IS_CHILD).is_some() {
+        return test().await;
+    }
+    let mut child = Command::new(env::current_exe().unwrap());
+    let output = child.args(["--exact", name]).env(IS_CHILD, "1").output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    // With a wrong name, the child would succeed without running a test.
+    assert!(
+        output.status.success() && printed.contains(" 1 passed"),
+        "{printed}{errors}"
+    );
+}
 
 /// An address for a server of this test.
 pub fn free_address() -> String {

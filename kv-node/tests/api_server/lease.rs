@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use tonic::{Code, Request, Status, transport::Channel};
 
 use crate::harness::Server;
-use common::{DEADLINE, HandClock, until};
+use common::{DEADLINE, HandClock, in_own_process, until};
 
 impl Server {
     fn lease(&self) -> LeaseClient<Channel> {
@@ -218,6 +218,11 @@ async fn clients_that_require_a_leader_get_an_error_without_one() {
 
 #[tokio::test]
 async fn leases_are_counted() {
+    // These metrics count the leases of all nodes in the process.
+    in_own_process("lease::leases_are_counted", count_leases).await;
+}
+
+async fn count_leases() {
     let server = Server::start().await;
     let count = async |name: &str| -> f64 {
         let page = server.get("/metrics").await;
@@ -237,7 +242,6 @@ async fn leases_are_counted() {
         "etcd_debugging_lease_ttl_total_count",
     ];
     let mut lease = server.lease();
-    // The metrics count all nodes in the process, but other tests run in their own processes.
     grant(&mut lease, 1, 600).await.unwrap();
     grant(&mut lease, 2, 1).await.unwrap();
     let renewals = tokio_stream::iter([1, 7].map(|id| pb::LeaseKeepAliveRequest { id }));

@@ -6,9 +6,10 @@ use crate::process::output;
 
 #[tokio::test]
 async fn without_it_somebody_is_told_what_is_missing() {
-    let dir = tempfile::tempdir().unwrap();
+    // A copy could fail to start (ETXTBSY) if another test forks while it is open for writing.
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let alone = dir.path().join("kv-client");
-    fs::copy(env!("CARGO_BIN_EXE_kv-client"), &alone).unwrap();
+    fs::hard_link(env!("CARGO_BIN_EXE_kv-client"), &alone).unwrap();
     let mut command = tokio::process::Command::new(alone);
     command.args(["recover", "data/n1"]).env("PATH", dir.path());
     let output = output(&mut command, "").await;
