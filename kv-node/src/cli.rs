@@ -546,8 +546,7 @@ pub fn host_name() -> String {
 
 /// Adds `https://` to a host without a scheme if this node's own peer URLs use TLS.
 fn with_scheme(host: &str, peer_urls: &[String]) -> String {
-    let https = peer_urls.iter().any(|url| url.starts_with("https://"));
-    if https && !host.contains("://") {
+    if urls::any_https(peer_urls) && !host.contains("://") {
         format!("https://{host}")
     } else {
         host.to_owned()

@@ -173,7 +173,7 @@ impl TlsArgs {
         }
         fits(client, clients.is_some(), "--listen-client-urls", CLIENT_FLAGS)?;
         fits(peer, peers.is_some(), "--listen-peer-urls", PEER_FLAGS)?;
-        let dials = peers.is_some() || peer_urls.iter().any(|url| url.trim().starts_with("https://"));
+        let dials = peers.is_some() || crate::urls::any_https(peer_urls);
         Ok(Tls {
             dial: dials.then(|| ClientFiles {
                 ca: self.peer_trusted_ca_file.clone(),

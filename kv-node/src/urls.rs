@@ -72,6 +72,15 @@ pub(crate) fn parse(url: &str, flag: &str) -> anyhow::Result<(&'static str, Stri
     Ok((scheme, address.to_string()))
 }
 
+/// Whether one of these URLs uses TLS.
+pub(crate) fn any_https(urls: &[impl AsRef<str>]) -> bool {
+    urls.iter().any(|url| {
+        url.as_ref()
+            .parse::<Address>()
+            .is_ok_and(|address| address.tls == Some(true))
+    })
+}
+
 /// Normalizes a URL: removes surrounding spaces and slashes.
 ///
 /// # Errors

@@ -10,7 +10,7 @@ mod methods;
 pub mod origin;
 mod refused;
 
-pub use methods::{Call, Kind, Method};
+pub use methods::{Call, Kind, Method, Service};
 pub use refused::{was_cut_off, was_no_grpc, was_refused};
 
 /// All services and messages as an encoded `FileDescriptorSet`, for handling messages by name.

@@ -36,7 +36,24 @@ impl Kind {
 }
 
 macro_rules! methods {
-    ($($service:literal { $($method:ident $kind:ident $(($request:path) -> $response:path)?, [$($path:literal)*])* })*) => {
+    ($($group:ident $service:literal { $($method:ident $kind:ident $(($request:path) -> $response:path)?, [$($path:literal)*])* })*) => {
+        /// One of etcd's services.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[allow(missing_docs, reason = "etcd's names")]
+        pub enum Service { $($group),* }
+
+        impl Service {
+            /// The service that a gRPC request with this path is for, even if it has no such method.
+            pub fn of_path(path: &str) -> Option<Service> {
+                [$(Service::$group),*].into_iter().find(|service| path.starts_with(service.prefix()))
+            }
+
+            /// The common prefix of the paths of its gRPC requests.
+            pub const fn prefix(self) -> &'static str {
+                match self { $(Service::$group => concat!("/", $service, "/")),* }
+            }
+        }
+
         /// A method of etcd's services.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[allow(missing_docs, reason = "etcd's names")]
@@ -45,6 +62,11 @@ macro_rules! methods {
         impl Method {
             /// All methods, in the order of their numbers.
             pub const ALL: &'static [Method] = &[$($(Method::$method),*),*];
+
+            /// The method that a gRPC request with this path calls.
+            pub fn of_path(path: &str) -> Option<Method> {
+                Method::ALL.iter().copied().find(|method| method.path() == path)
+            }
 
             /// The full name of its service.
             pub const fn service(self) -> &'static str {
@@ -83,7 +105,7 @@ macro_rules! methods {
 
 // The paths are those of etcd 3.5, and `hashkv` of its later versions.
 methods! {
-    "etcdserverpb.KV" {
+    Kv "etcdserverpb.KV" {
         Range Unary (pb::RangeRequest) -> pb::RangeResponse, ["kv/range"]
         Put Unary (pb::PutRequest) -> pb::PutResponse, ["kv/put"]
         DeleteRange Unary (pb::DeleteRangeRequest) -> pb::DeleteRangeResponse, ["kv/deleterange"]
@@ -91,24 +113,24 @@ methods! {
         Compact Unary (pb::CompactionRequest) -> pb::CompactionResponse, ["kv/compaction"]
         RangeStream ServerStream, []
     }
-    "etcdserverpb.Watch" {
+    Watch "etcdserverpb.Watch" {
         Watch BidiStream, ["watch"]
     }
-    "etcdserverpb.Lease" {
+    Lease "etcdserverpb.Lease" {
         LeaseGrant Unary (pb::LeaseGrantRequest) -> pb::LeaseGrantResponse, ["lease/grant"]
         LeaseRevoke Unary (pb::LeaseRevokeRequest) -> pb::LeaseRevokeResponse, ["lease/revoke" "kv/lease/revoke"]
         LeaseKeepAlive BidiStream, ["lease/keepalive"]
         LeaseTimeToLive Unary (pb::LeaseTimeToLiveRequest) -> pb::LeaseTimeToLiveResponse, ["lease/timetolive" "kv/lease/timetolive"]
         LeaseLeases Unary (pb::LeaseLeasesRequest) -> pb::LeaseLeasesResponse, ["lease/leases" "kv/lease/leases"]
     }
-    "etcdserverpb.Cluster" {
+    Cluster "etcdserverpb.Cluster" {
         MemberAdd Unary (pb::MemberAddRequest) -> pb::MemberAddResponse, ["cluster/member/add"]
         MemberRemove Unary (pb::MemberRemoveRequest) -> pb::MemberRemoveResponse, ["cluster/member/remove"]
         MemberUpdate Unary (pb::MemberUpdateRequest) -> pb::MemberUpdateResponse, ["cluster/member/update"]
         MemberList Unary (pb::MemberListRequest) -> pb::MemberListResponse, ["cluster/member/list"]
         MemberPromote Unary (pb::MemberPromoteRequest) -> pb::MemberPromoteResponse, ["cluster/member/promote"]
     }
-    "etcdserverpb.Maintenance" {
+    Maintenance "etcdserverpb.Maintenance" {
         Alarm Unary (pb::AlarmRequest) -> pb::AlarmResponse, ["maintenance/alarm"]
         Status Unary (pb::StatusRequest) -> pb::StatusResponse, ["maintenance/status"]
         Defragment Unary (pb::DefragmentRequest) -> pb::DefragmentResponse, ["maintenance/defragment"]
@@ -118,7 +140,7 @@ methods! {
         MoveLeader Unary (pb::MoveLeaderRequest) -> pb::MoveLeaderResponse, ["maintenance/transfer-leadership"]
         Downgrade Unary (pb::DowngradeRequest) -> pb::DowngradeResponse, ["maintenance/downgrade"]
     }
-    "etcdserverpb.Auth" {
+    Auth "etcdserverpb.Auth" {
         AuthEnable Unary (pb::AuthEnableRequest) -> pb::AuthEnableResponse, ["auth/enable"]
         AuthDisable Unary (pb::AuthDisableRequest) -> pb::AuthDisableResponse, ["auth/disable"]
         AuthStatus Unary (pb::AuthStatusRequest) -> pb::AuthStatusResponse, ["auth/status"]
@@ -137,11 +159,11 @@ methods! {
         RoleGrantPermission Unary (pb::AuthRoleGrantPermissionRequest) -> pb::AuthRoleGrantPermissionResponse, ["auth/role/grant"]
         RoleRevokePermission Unary (pb::AuthRoleRevokePermissionRequest) -> pb::AuthRoleRevokePermissionResponse, ["auth/role/revoke"]
     }
-    "v3lockpb.Lock" {
+    Lock "v3lockpb.Lock" {
         Lock Unary (lock::LockRequest) -> lock::LockResponse, ["lock/lock"]
         Unlock Unary (lock::UnlockRequest) -> lock::UnlockResponse, ["lock/unlock"]
     }
-    "v3electionpb.Election" {
+    Election "v3electionpb.Election" {
         Campaign Unary (election::CampaignRequest) -> election::CampaignResponse, ["election/campaign"]
         Proclaim Unary (election::ProclaimRequest) -> election::ProclaimResponse, ["election/proclaim"]
         Leader Unary (election::LeaderRequest) -> election::LeaderResponse, ["election/leader"]

@@ -10,13 +10,14 @@ use axum::{
     response::Response,
 };
 use kv_core::Request as Asked;
+use kv_proto::{Method, Service};
 use tonic::Status;
 
 use super::{body::whole, calls::Api, gateway::unread};
 use crate::read_index::ReadBarrierError;
 
-/// The service whose changes nobody checks again: the leader trusts the member that passes them on.
-const CLUSTER: &str = "/etcdserverpb.Cluster/";
+/// The prefix of gRPC's health service, which is not one of etcd's.
+const HEALTH: &str = "/grpc.health.v1.Health/";
 
 /// Rejects the request if the caller may not call the method.
 pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
@@ -32,8 +33,9 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
             Ok(message) => message,
             Err(error) => return unread(error).into_http(),
         };
+        // Membership changes are not checked again: the leader trusts the member that passes them on.
         // This node may be far behind, for example because its disk is full, and not know yet that authentication is enabled.
-        let allowed = match head.uri.path().starts_with(CLUSTER) {
+        let allowed = match Service::of_path(head.uri.path()) == Some(Service::Cluster) {
             true => match api.barrier().await {
                 Ok(()) => session.allow(asked).await,
                 // Unlike a timeout, this says that nothing was changed.
@@ -55,12 +57,13 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
 ///
 /// All methods that are not listed require the role root.
 fn asked(path: &str) -> Option<Asked<'static>> {
-    let (service, method) = path.trim_start_matches('/').split_once('/')?;
-    match (service, method) {
-        ("etcdserverpb.KV" | "etcdserverpb.Auth" | "etcdserverpb.Watch" | "grpc.health.v1.Health", _) => None,
-        ("etcdserverpb.Lease" | "v3lockpb.Lock" | "v3electionpb.Election", _)
-        | ("etcdserverpb.Cluster", "MemberList")
-        | ("etcdserverpb.Maintenance", "Alarm" | "Status") => Some(Asked::User),
-        _ => Some(Asked::Admin),
+    match Service::of_path(path) {
+        Some(Service::Kv | Service::Auth | Service::Watch) => None,
+        Some(Service::Lease | Service::Lock | Service::Election) => Some(Asked::User),
+        None if path.starts_with(HEALTH) => None,
+        _ => match Method::of_path(path) {
+            Some(Method::MemberList | Method::Alarm | Method::Status) => Some(Asked::User),
+            _ => Some(Asked::Admin),
+        },
     }
 }

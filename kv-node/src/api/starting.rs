@@ -8,16 +8,12 @@ use axum::{
     routing::get,
 };
 use http::{HeaderValue, StatusCode, header};
+use kv_proto::Method;
 use tokio::sync::watch;
 use tonic::Status;
 
 use super::{console, errors::ApiError, gateway, problem::Problem};
 use crate::read_index::ReadBarrierError;
-
-/// The path of the Watch service, and those of two other calls.
-const WATCH: &str = "/etcdserverpb.Watch/";
-const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-const LOGIN: &str = "/etcdserverpb.Auth/Authenticate";
 
 /// The routes. `progress` describes what the node is waiting for.
 pub(super) fn router(progress: watch::Receiver<String>) -> Router {
@@ -40,10 +36,9 @@ pub(super) fn router(progress: watch::Receiver<String>) -> Router {
 /// The error of a gRPC call. At "no leader", etcd's client libraries end a watch for good, also if only the login before it fails, and tell their
 /// program that its leases are lost. But the other members may well have a leader.
 fn refusal(path: &str) -> ApiError {
-    match path {
-        LOGIN => ApiError::Login(ReadBarrierError::NoLeader),
-        KEEP_ALIVE => ReadBarrierError::TimedOut.into(),
-        path if path.starts_with(WATCH) => ReadBarrierError::TimedOut.into(),
+    match Method::of_path(path) {
+        Some(Method::Authenticate) => ApiError::Login(ReadBarrierError::NoLeader),
+        Some(Method::LeaseKeepAlive | Method::Watch) => ReadBarrierError::TimedOut.into(),
         _ => ReadBarrierError::NoLeader.into(),
     }
 }

@@ -47,7 +47,7 @@ use maintenance::MaintenanceService;
 use watch::WatchService;
 
 /// The path of the KV service.
-pub(super) const KV_PATH: &str = "/etcdserverpb.KV/";
+pub(super) const KV_PATH: &str = kv_proto::Service::Kv.prefix();
 
 /// The KV service.
 pub(super) fn kv(api: &Api) -> TooLarge<KvServer<KvService>> {

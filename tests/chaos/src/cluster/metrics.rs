@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
+use kv_tls::address::Address;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -84,10 +85,9 @@ async fn seen_by(node: &Node) -> anyhow::Result<Elections> {
 
 /// A counter from a server's metrics; 0 if it is missing. Uses HTTP/1.0, so the response ends with the connection.
 async fn counter(url: &str, name: &str) -> anyhow::Result<u64> {
-    let address = url
-        .strip_prefix("http://")
-        .context("only plain HTTP is supported")?;
-    let mut stream = TcpStream::connect(address).await?;
+    let address: Address = url.parse()?;
+    ensure!(address.tls == Some(false), "only plain HTTP is supported");
+    let mut stream = TcpStream::connect(address.to_string()).await?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
