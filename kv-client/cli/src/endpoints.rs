@@ -13,7 +13,7 @@ use super::{
     forms::Forms,
     global::WriteOut,
     json,
-    output::{self, table},
+    output::{self, NoResponse, table},
 };
 use kv_client::{Client, Config, Error};
 
@@ -52,10 +52,10 @@ struct Answer<T> {
 }
 
 impl<T> Answer<T> {
-    fn shown(&self) -> Result<&T, String> {
+    fn shown(&self) -> Result<&T, NoResponse> {
         self.result
             .as_ref()
-            .map_err(|error| reason(&self.endpoint, error))
+            .map_err(|error| NoResponse(reason(&self.endpoint, error)))
     }
 }
 
@@ -106,7 +106,7 @@ impl Session {
         let cells = |answer: &Answer<String>| {
             let (took, error) = match answer.shown() {
                 Ok(took) => (took.clone(), String::new()),
-                Err(error) => (String::new(), error),
+                Err(NoResponse(error)) => (String::new(), error),
             };
             let health = answer.result.is_ok().to_string();
             [answer.endpoint.clone(), health, took, error]
@@ -118,7 +118,7 @@ impl Session {
                     ("health", answer.result.is_ok().into()),
                     match answer.shown() {
                         Ok(took) => ("took", took.as_str().into()),
-                        Err(error) => ("error", error.as_str().into()),
+                        Err(NoResponse(error)) => ("error", error.as_str().into()),
                     },
                 ])
             };
@@ -141,7 +141,7 @@ impl Session {
         let fields = || {
             Fields::default().each(&answers, |fields, answer| match answer.shown() {
                 Ok(took) => fields.health(&answer.endpoint, true, took, ""),
-                Err(error) => fields.health(&answer.endpoint, false, "", &error),
+                Err(NoResponse(error)) => fields.health(&answer.endpoint, false, "", &error),
             })
         };
         self.show(Forms::new(json, lines).table(table).fields(fields))?;
@@ -157,7 +157,7 @@ impl Session {
         let cells = |answer: &Answer<kv_proto::etcdserverpb::HashKvResponse>| {
             let hash = match answer.shown() {
                 Ok(found) => found.hash.to_string(),
-                Err(error) => error,
+                Err(NoResponse(error)) => error,
             };
             [answer.endpoint.clone(), hash]
         };
@@ -173,7 +173,7 @@ impl Session {
                         ];
                         ("HashKV", json::lean(fields))
                     }
-                    Err(error) => ("Error", error.as_str().into()),
+                    Err(NoResponse(error)) => ("Error", error.as_str().into()),
                 };
                 json::whole([("Endpoint", answer.endpoint.as_str().into()), result])
             };

@@ -35,7 +35,7 @@ pub fn line(input: &[u8]) {
             assert_eq!(script.success_views.len(), script.request.success.len());
             assert_eq!(script.failure_views.len(), script.request.failure.len());
         }
-        Err(why) => assert!(why.starts_with("line "), "{why}"),
+        Err(why) => assert!(matches!(why, script::ScriptError::Line { .. }), "{why}"),
     }
 }
 

@@ -212,12 +212,12 @@ fn response(op: &Op) -> Json {
 }
 
 /// The response of one endpoint, or why there is none. (etcdctl omits such endpoints.)
-pub(super) fn status(endpoint: &str, answer: &Result<&StatusResponse, String>) -> Json {
+pub(super) fn status(endpoint: &str, answer: &Result<&StatusResponse, super::output::NoResponse>) -> Json {
     whole([
         ("Endpoint", endpoint.into()),
         match answer {
             Ok(answer) => ("Status", status_answer(answer)),
-            Err(error) => ("Error", error.as_str().into()),
+            Err(error) => ("Error", error.0.as_str().into()),
         },
     ])
 }

@@ -128,8 +128,13 @@ fn op_answer(op: &ResponseOp, view: RangeView) -> String {
     }
 }
 
+/// Why an endpoint did not respond, as it is printed next to the endpoint's name.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct NoResponse(pub(super) String);
+
 /// The response of one endpoint, or why there is none.
-pub(super) type StatusOf<'a> = (&'a str, Result<&'a StatusResponse, String>);
+pub(super) type StatusOf<'a> = (&'a str, Result<&'a StatusResponse, NoResponse>);
 
 pub(super) fn status_table(all: &[StatusOf<'_>]) -> String {
     let mut table = table([
@@ -147,14 +152,14 @@ pub(super) fn status_lines(all: &[StatusOf<'_>]) -> String {
         .collect()
 }
 
-fn status_cells(endpoint: &str, answer: &Result<&StatusResponse, String>) -> [String; 10] {
+fn status_cells(endpoint: &str, answer: &Result<&StatusResponse, NoResponse>) -> [String; 10] {
     let unknown = String::new;
     let answer = match answer {
         Ok(answer) => answer,
         Err(error) => {
             let mut cells: [String; 10] = std::array::from_fn(|_| unknown());
             cells[0] = endpoint.to_owned();
-            cells[9] = error.clone();
+            cells[9] = error.to_string();
             return cells;
         }
     };

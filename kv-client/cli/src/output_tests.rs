@@ -125,7 +125,10 @@ fn a_status_with_a_node_down() {
     };
     let all = [
         ("127.0.0.1:1", Ok(&up)),
-        ("127.0.0.1:2", Err("connection refused".to_owned())),
+        (
+            "127.0.0.1:2",
+            Err(super::NoResponse("connection refused".to_owned())),
+        ),
     ];
     insta::assert_snapshot!(status_table(&all), @r###"
     +-------------+----+---------+---------+--------+---------+------+-------+---------+--------------------+

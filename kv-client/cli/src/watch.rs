@@ -238,10 +238,20 @@ enum Line {
     Empty,
 }
 
+/// Why a line of an interactive watch is invalid. The messages begin with `error:`, as clap's do.
+#[derive(Debug, thiserror::Error)]
+enum WatchLineError {
+    #[error("error: a quote is not closed, or the line ends with a backslash")]
+    Unfinished,
+    #[error(transparent)]
+    Arguments(#[from] clap::Error),
+    #[error("error: expected progress, or a line such as: watch app/ --prefix")]
+    Unknown,
+}
+
 /// Parses a line of an interactive watch.
-fn line_of(line: &str) -> Result<Line, String> {
-    let words =
-        shlex::split(line).ok_or("error: a quote is not closed, or the line ends with a backslash")?;
+fn line_of(line: &str) -> Result<Line, WatchLineError> {
+    let words = shlex::split(line).ok_or(WatchLineError::Unfinished)?;
     match words.as_slice() {
         [] => return Ok(Line::Empty),
         [word] if word == "progress" => return Ok(Line::Progress),
@@ -253,9 +263,9 @@ fn line_of(line: &str) -> Result<Line, String> {
             .try_get_matches_from(words)
             .and_then(|matches| WatchArgs::from_arg_matches(&matches))
     });
-    match args.transpose().map_err(|error| error.to_string())? {
+    match args.transpose()? {
         Some(args) if !args.interactive => Ok(Line::Watch(args)),
-        _ => Err("error: expected progress, or a line such as: watch app/ --prefix".to_owned()),
+        _ => Err(WatchLineError::Unknown),
     }
 }
 
