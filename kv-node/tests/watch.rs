@@ -16,7 +16,7 @@ use kv_store::{Options, Store};
 use proptest::prelude::ProptestConfig;
 
 #[test]
-fn watches_are_told_everything_once_and_in_order() {
+fn watches_deliver_every_event_once_and_in_order() {
     let config = ProptestConfig {
         cases: 96,
         source_file: Some(file!()),

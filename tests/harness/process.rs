@@ -80,7 +80,7 @@ impl Process {
 
     /// Whether the process is running. Panics if it ended although the test did not stop it.
     pub(crate) fn check(&mut self) -> bool {
-        if let Some(status) = self.process.ended_by_itself().unwrap() {
+        if let Some(status) = self.process.exit_status().unwrap() {
             panic!("{} ended unexpectedly: {status}\n{}", self.name, self.log_tail());
         }
         self.process.running.is_some()
@@ -107,7 +107,7 @@ impl Process {
     }
 
     /// Waits until the process has ended. Panics if that takes longer than `within`.
-    pub(crate) async fn ends_by_itself(&mut self, within: Duration) -> ExitStatus {
+    pub(crate) async fn wait_for_exit(&mut self, within: Duration) -> ExitStatus {
         let ended = self.process.wait(within).await;
         ended.unwrap_or_else(|error| self.fail(&error))
     }

@@ -127,7 +127,7 @@ fn nothing_is_lost_when_the_leader_is_cut_off() {
 }
 
 #[test]
-fn a_node_whose_disk_was_full_goes_on_by_itself() {
+fn a_node_whose_disk_was_full_recovers_automatically() {
     let dir = tempfile::tempdir().unwrap();
     let loop_device = Command::new("losetup").arg("--find").output();
     let is_root = rustix::process::geteuid().is_root();

@@ -201,7 +201,7 @@ impl Fleet {
                 let members = self.client.member_list(true).await.unwrap().members;
                 let member = members.iter().find(|member| member.name == name).unwrap();
                 self.client.member_remove(member.id).await.unwrap();
-                self.machines[at].process.ends_by_itself(END_WITHIN).await;
+                self.machines[at].process.wait_for_exit(END_WITHIN).await;
                 self.gone(at);
             }
             Change::Leave => {

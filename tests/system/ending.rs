@@ -30,7 +30,7 @@ async fn ends_well(what: &str, mut child: Child) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_end_when_nobody_reads_them() {
+async fn commands_end_when_their_output_is_closed() {
     let system = System::start(1).await;
     let kv = system.kv_address();
     let run = |args: &str| {
@@ -148,7 +148,7 @@ async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
         maximum: Some(0),
     };
     prlimit(pid, Resource::Nofile, none).unwrap();
-    let status = node.ends_by_itself(WITHIN).await;
+    let status = node.wait_for_exit(WITHIN).await;
     assert_eq!(status.code(), Some(1), "{}", node.log_tail());
     assert!(
         node.log().contains("the store no longer accepts writes"),

@@ -113,14 +113,17 @@ async fn a_unit_with_variables_and_a_notification() {
          ETCD_ENABLE_V2=false ETCD_STRICT_RECONFIG_CHECK=true NOTIFY_SOCKET=$PWD/notify WATCHDOG_USEC=200000; exec ./etcd"
     );
     let mut node = shell("node", dir.path(), &script);
-    let told = tokio::task::spawn_blocking(move || {
+    let notifications = tokio::task::spawn_blocking(move || {
         let mut buffer = [0; 100];
         [(); 3].map(|()| {
             let length = manager.recv(&mut buffer).unwrap();
             String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
         })
     });
-    assert_eq!(told.await.unwrap(), ["READY=1", "WATCHDOG=1", "WATCHDOG=1"]);
+    assert_eq!(
+        notifications.await.unwrap(),
+        ["READY=1", "WATCHDOG=1", "WATCHDOG=1"]
+    );
     answers(&format!("{client}/readyz"), 200).await;
     assert!(dir.path().join("data/wal").exists());
     assert!(node.terminate(WITHIN).await.success());
@@ -209,7 +212,7 @@ async fn the_variables_of_bitnamis_chart() {
          {client} {second} --user root:secret put greeting hello"
     );
     let mut login = shell("login", dir.path(), &script);
-    assert!(login.ends_by_itself(WITHIN).await.success(), "{}", login.log());
+    assert!(login.wait_for_exit(WITHIN).await.success(), "{}", login.log());
     for member in &mut members {
         assert!(member.terminate(WITHIN).await.success());
     }

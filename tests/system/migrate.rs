@@ -143,7 +143,7 @@ async fn a_running_etcd_is_replaced_without_losing_a_write() {
         is_over.store(true, Ordering::SeqCst);
         assert!(moved.status.success(), "{moved:?}");
         println!("{}", String::from_utf8_lossy(&moved.stdout));
-        let ended = second.ends_by_itself(WITHIN).await;
+        let ended = second.wait_for_exit(WITHIN).await;
         assert!(ended.success(), "{}", second.log());
     };
     let ((revisions, moved), ()) =

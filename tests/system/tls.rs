@@ -205,7 +205,7 @@ async fn behind_the_balancer(dir: &Path, node: u16) {
 /// With a single CA, every client can connect to the peer port, unless `--peer-cert-allowed-cn` or
 /// `--peer-cert-allowed-hostname` is set. etcd behaves the same.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_can_be_told_from_clients_of_the_same_ca() {
+async fn members_can_be_distinguished_from_clients_of_the_same_ca() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     sh(dir, "quorate certs certs --host a.example --user node").unwrap();

@@ -204,15 +204,15 @@ mod tests {
     }
 
     /// Reads everything after a revision: returns the revisions and names, and the final result.
-    fn told(names: &Names, mut after: i64) -> (Vec<(i64, String)>, Next) {
-        let mut told = Vec::new();
+    fn read_all(names: &Names, mut after: i64) -> (Vec<(i64, String)>, Next) {
+        let mut delivered = Vec::new();
         loop {
             match names.next(after) {
                 Next::Batch(batch) => {
                     after = batch.revision;
-                    told.extend(batch.entries.iter().map(|entry| (after, entry.name.clone())));
+                    delivered.extend(batch.entries.iter().map(|entry| (after, entry.name.clone())));
                 }
-                end => return (told, end),
+                end => return (delivered, end),
             }
         }
     }
@@ -226,8 +226,8 @@ mod tests {
         assert_eq!(names.next(10), Next::Nothing);
         names.take(&[put(12, "Ada"), put(12, "Grace"), put(15, "Barbara")]);
         let all = [(12, "Ada"), (12, "Grace"), (15, "Barbara")].map(|(at, name)| (at, name.to_owned()));
-        assert_eq!(told(&names, 10), (all.to_vec(), Next::Nothing));
-        assert_eq!(told(&names, 12), (all[2..].to_vec(), Next::Nothing));
+        assert_eq!(read_all(&names, 10), (all.to_vec(), Next::Nothing));
+        assert_eq!(read_all(&names, 12), (all[2..].to_vec(), Next::Nothing));
         // The listener has seen a later revision on another instance.
         assert_eq!(names.next(99), Next::Nothing);
         names.begin(20);
@@ -257,7 +257,7 @@ mod tests {
 
         /// A listener gets every name exactly once or learns that it has missed some, no matter when it asks.
         #[test]
-        fn nothing_is_told_twice_or_left_out(steps in prop::collection::vec((1_i64..3, 0_u8..4), 1..2000)) {
+        fn every_name_is_delivered_exactly_once(steps in prop::collection::vec((1_i64..3, 0_u8..4), 1..2000)) {
             let names = Names::default();
             names.begin(0);
             let (mut revision, mut heard, mut written) = (0, Vec::new(), Vec::new());
@@ -267,10 +267,10 @@ mod tests {
                 names.take(&[put(revision, &format!("n{revision}"))]);
                 written.push(revision);
                 if listens == 0 {
-                    match told(&names, after) {
-                        (told, Next::Nothing) => heard.extend(told.into_iter().map(|(revision, _)| revision)),
-                        (told, end) => {
-                            prop_assert!(told.is_empty() && end == Next::Missed);
+                    match read_all(&names, after) {
+                        (delivered, Next::Nothing) => heard.extend(delivered.into_iter().map(|(revision, _)| revision)),
+                        (delivered, end) => {
+                            prop_assert!(delivered.is_empty() && end == Next::Missed);
                             let missed = written.iter().filter(|revision| **revision > after);
                             prop_assert!(missed.clone().count() > RECENT_MAX);
                             heard.extend(missed);

@@ -108,7 +108,7 @@ impl Restartable {
     ///
     /// # Errors
     /// If the system call fails.
-    pub fn ended_by_itself(&mut self) -> io::Result<Option<ExitStatus>> {
+    pub fn exit_status(&mut self) -> io::Result<Option<ExitStatus>> {
         let ended = self.running.as_mut().map(Running::ended);
         let status = ended.transpose()?.flatten();
         if status.is_some() {

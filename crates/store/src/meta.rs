@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tally_tells_sets_apart() {
+    fn the_tally_distinguishes_sets() {
         let of = |revisions: &[(i64, i64)]| {
             let mut tally = Tally::default();
             revisions

@@ -201,7 +201,7 @@ async fn clients_that_are_not_who_they_should_be() {
         },
     );
     let foreign = other_ca.issue("foreign", Wanted::default());
-    for (client, told, logged) in [
+    for (client, client_error, logged) in [
         (None, "requires a client certificate", "presented no certificate"),
         (
             Some(&expired),
@@ -217,7 +217,7 @@ async fn clients_that_are_not_who_they_should_be() {
         let tls = ServerTls::load(server_files(&pair, Some(ca.cert()))).unwrap();
         let (address, accepted) = server(tls).await;
         let error = greeting(&address, client_files(&ca, client)).await.unwrap_err();
-        assert!(error.contains(told), "{error}");
+        assert!(error.contains(client_error), "{error}");
         let error = accepted.await.unwrap().unwrap_err().to_string();
         assert!(error.contains(logged), "{error}");
     }
@@ -467,8 +467,11 @@ async fn only_allowed_names_are_let_in() {
         let answer = greeting(&address, client_files(&ca, Some(&node))).await;
         let accepted = accepted.await.unwrap();
         assert_eq!((answer.is_ok(), accepted.is_ok()), (is_let_in, is_let_in));
-        if let (Err(told), Err(logged)) = (answer, accepted) {
-            assert!(told.contains("does not allow the names"), "{told}");
+        if let (Err(client_error), Err(logged)) = (answer, accepted) {
+            assert!(
+                client_error.contains("does not allow the names"),
+                "{client_error}"
+            );
             assert!(
                 logged.to_string().contains("none of the allowed names"),
                 "{logged}"
@@ -553,9 +556,12 @@ async fn revoked_certificates_are_rejected() {
         let answer = greeting(&address, client_files(&ca, Some(client))).await;
         (answer, accepted.await.unwrap())
     };
-    let (told, logged) = connect(&alice).await;
-    let (told, logged) = (told.unwrap_err(), logged.unwrap_err().to_string());
-    assert!(told.contains("our certificate has been revoked"), "{told}");
+    let (client_error, logged) = connect(&alice).await;
+    let (client_error, logged) = (client_error.unwrap_err(), logged.unwrap_err().to_string());
+    assert!(
+        client_error.contains("our certificate has been revoked"),
+        "{client_error}"
+    );
     assert!(logged.contains("certificate has been revoked"), "{logged}");
     assert_eq!(connect(&bob).await.0.unwrap(), "hello");
     let foreign = other_ca.issue("foreign", Wanted::default());
@@ -632,7 +638,7 @@ async fn renewed_files_are_read_again() {
 }
 
 #[test]
-fn mistakes_are_told_with_flag_and_file() {
+fn errors_name_the_flag_and_the_file() {
     let World {
         dir,
         ca,
@@ -643,7 +649,7 @@ fn mistakes_are_told_with_flag_and_file() {
     let garbage = dir.path().join("garbage");
     std::fs::write(&garbage, "no certificate").unwrap();
     let missing = dir.path().join("missing");
-    let told = |cert: &PathBuf, key: &PathBuf, ca: Option<&PathBuf>| {
+    let error_of = |cert: &PathBuf, key: &PathBuf, ca: Option<&PathBuf>| {
         let files = ServerFiles::of_flags(SERVER, Some(cert), Some(key), ca, false)
             .unwrap()
             .unwrap();
@@ -652,22 +658,22 @@ fn mistakes_are_told_with_flag_and_file() {
     let shown = |path: &PathBuf| path.display().to_string();
     let Pair { cert, key } = &pair;
     assert_eq!(
-        told(&missing, key, None),
+        error_of(&missing, key, None),
         format!(
             "--cert-file {}: No such file or directory (os error 2)",
             shown(&missing)
         )
     );
     assert_eq!(
-        told(&garbage, key, None),
+        error_of(&garbage, key, None),
         format!("--cert-file {}: no PEM certificate found", shown(&garbage))
     );
     assert_eq!(
-        told(cert, &garbage, None),
+        error_of(cert, &garbage, None),
         format!("--key-file {}: no PEM key found", shown(&garbage))
     );
     assert_eq!(
-        told(cert, &other.key, None),
+        error_of(cert, &other.key, None),
         format!(
             "--key-file {} is not the key of --cert-file {}",
             shown(&other.key),
@@ -675,7 +681,7 @@ fn mistakes_are_told_with_flag_and_file() {
         )
     );
     assert_eq!(
-        told(cert, key, Some(&garbage)),
+        error_of(cert, key, Some(&garbage)),
         format!("--trusted-ca-file {}: no PEM certificate found", shown(&garbage))
     );
     let of_flags = |cert, key, ca, auth| {

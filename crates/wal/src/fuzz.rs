@@ -247,10 +247,10 @@ fn check(disk: &SimDisk) {
         position,
         payload: Bytes::from_static(b"more"),
     };
-    let (told, results) = mpsc::channel();
+    let (sender, results) = mpsc::channel();
     let tell = || {
-        let told = told.clone();
-        move |result: io::Result<()>| told.send(result).expect("the results are read below")
+        let sender = sender.clone();
+        move |result: io::Result<()>| sender.send(result).expect("the results are read below")
     };
     wal.append(vec![entry.clone()], tell());
     wal.save_vote(Bytes::from_static(b"mine"), tell());

@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use crate::disk::{Disk, DiskFile};
 
 /// How much of a removed file is freed at once, and the pause after it. With the mount option `discard`, the
-/// disk is told about every free block and does nothing else meanwhile: for 50 to 100 ms after a segment of 64
+/// disk is notified of every free block and does nothing else meanwhile: for 50 to 100 ms after a segment of 64
 /// MiB.
 const GIVEN_BACK_BYTES: u64 = 4 << 20;
 const GIVE_BACK_PAUSE: Duration = Duration::from_millis(50);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_room_of_a_removed_file_is_given_back_when_nobody_reads_it_any_more() {
+    fn a_removed_file_is_freed_after_its_last_reader() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::new(dir.path()).unwrap();
         let file = disk.create("segment").unwrap();

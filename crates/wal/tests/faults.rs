@@ -77,7 +77,7 @@ fn a_full_disk_loses_nothing_and_goes_on_when_there_is_room() {
 }
 
 #[test]
-fn the_thread_waits_for_room_by_itself() {
+fn the_thread_resumes_once_there_is_space() {
     let disk = SimDisk::new();
     let wal = open(&disk, small(SEGMENT_BYTES));
     disk.refuse_writes(true);
@@ -97,7 +97,7 @@ fn the_thread_waits_for_room_by_itself() {
 }
 
 #[test]
-fn closing_on_a_full_disk_tells_those_who_wait() {
+fn closing_on_a_full_disk_notifies_the_waiters() {
     let disk = SimDisk::new();
     let wal = open(&disk, small(SEGMENT_BYTES));
     disk.refuse_writes(true);
@@ -141,7 +141,7 @@ fn an_error_at_any_operation_ends_the_log_and_keeps_what_was_acknowledged() {
 }
 
 #[test]
-fn after_a_failed_sync_everybody_who_waits_is_told_in_order() {
+fn after_a_failed_sync_all_waiters_are_notified_in_order() {
     let disk = SimDisk::new();
     let wal = open(&disk, driven(SEGMENT_BYTES));
     let (sender, results) = channel();
@@ -154,8 +154,8 @@ fn after_a_failed_sync_everybody_who_waits_is_told_in_order() {
     // The first write, then its sync.
     disk.fail_at(disk.operations() + 2, Fault::Error(ErrorKind::Other));
     assert_eq!(wal.drive(), Driven::Failed);
-    let told: Vec<(u64, bool)> = results.try_iter().collect();
-    assert_eq!(told, (0..5).map(|index| (index, false)).collect::<Vec<_>>());
+    let reported: Vec<(u64, bool)> = results.try_iter().collect();
+    assert_eq!(reported, (0..5).map(|index| (index, false)).collect::<Vec<_>>());
     assert!(
         wal.stats()
             .failed
@@ -363,7 +363,7 @@ fn purged_segments_are_deleted_and_the_vote_outlives_them() {
 
 /// The thread deletes them one after another, with pauses, even without new writes.
 #[test]
-fn purged_segments_go_by_themselves() {
+fn purged_segments_are_deleted_automatically() {
     let disk = SimDisk::new();
     let options = Options {
         drive: Drive::Thread,

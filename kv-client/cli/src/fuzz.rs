@@ -18,7 +18,7 @@ pub fn line(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let said = |error: &clap::Error| assert!(!error.render().to_string().is_empty());
     match Commands::new(vec!["--endpoints".into(), "a:1".into()]).read(&text) {
-        Line::Told(error) => said(&error),
+        Line::Usage(error) => said(&error),
         Line::Wrong(why) => assert!(!why.is_empty()),
         Line::Command(_) | Line::Empty | Line::Leave => {}
     }

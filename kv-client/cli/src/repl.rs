@@ -103,7 +103,7 @@ pub(crate) enum Line {
     /// Not a command, and why.
     Wrong(&'static str),
     /// Output of clap: an error, or the requested help.
-    Told(clap::Error),
+    Usage(clap::Error),
 }
 
 impl Commands {
@@ -133,7 +133,7 @@ impl Commands {
             .and_then(|matches: ArgMatches| Args::from_arg_matches(&matches));
         match parsed {
             Ok(args) => Line::Command(Box::new(args)),
-            Err(error) => Line::Told(error),
+            Err(error) => Line::Usage(error),
         }
     }
 
@@ -146,7 +146,7 @@ impl Commands {
                 errln!("error: {why}");
                 Step::Ran(Exit::Usage)
             }
-            Line::Told(error) => {
+            Line::Usage(error) => {
                 let _ = error.print();
                 Step::Ran(if error.use_stderr() { Exit::Usage } else { Exit::Ok })
             }

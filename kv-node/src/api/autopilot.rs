@@ -36,7 +36,7 @@ async fn report(api: &Api) -> Response {
     match report {
         Ok(report) => Json(report).into_response(),
         Err(NoReport::NoLeader) => Problem::from(ApiError::from(ChangeError::NoLeader)).into_response(),
-        Err(error @ NoReport::Untold(_)) => {
+        Err(error @ NoReport::Unavailable(_)) => {
             Problem::new(StatusCode::BAD_GATEWAY, "leader_does_not_tell", error.to_string()).into_response()
         }
     }

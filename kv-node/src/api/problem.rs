@@ -23,7 +23,7 @@ pub(super) struct Problem {
     message: String,
     executed: Executed,
     headers: Vec<(HeaderName, HeaderValue)>,
-    facts: Map<String, Value>,
+    fields: Map<String, Value>,
 }
 
 impl Problem {
@@ -35,7 +35,7 @@ impl Problem {
             message: message.into(),
             executed: Executed::No,
             headers: Vec::new(),
-            facts: Map::new(),
+            fields: Map::new(),
         }
     }
 
@@ -58,8 +58,8 @@ impl Problem {
     }
 
     /// Adds a field to the JSON.
-    pub(super) fn fact(mut self, name: &str, value: impl Into<Value>) -> Problem {
-        self.facts.insert(name.into(), value.into());
+    pub(super) fn with_field(mut self, name: &str, value: impl Into<Value>) -> Problem {
+        self.fields.insert(name.into(), value.into());
         self
     }
 }
@@ -111,7 +111,7 @@ impl IntoResponse for Problem {
             "outcome": self.executed.as_str(),
         });
         if let Value::Object(body) = &mut body {
-            body.extend(self.facts);
+            body.extend(self.fields);
         }
         (self.status, HeaderMap::from_iter(self.headers), Json(body)).into_response()
     }

@@ -359,7 +359,7 @@ mod tests {
         /// No matter how many attempts a few hosts make, a host with a single one waits for at most one turn of each
         /// other host, and is never dropped.
         #[test]
-        fn nobody_is_kept_out(crowd in proptest::collection::vec((1_u8..6, proptest::option::of(0_u8..9)), 0..1300)) {
+        fn no_client_is_starved(crowd in proptest::collection::vec((1_u8..6, proptest::option::of(0_u8..9)), 0..1300)) {
             let now = Instant::now();
             let mut turns = PasswordQueue::default();
             for (peer, client) in crowd {

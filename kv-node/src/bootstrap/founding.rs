@@ -26,14 +26,14 @@ const RECORDS_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) type Progress = watch::Sender<String>;
 
 /// Reports what the node is waiting for, and logs it if it has changed.
-fn say(progress: &Progress, what: String) {
+fn report_progress(progress: &Progress, what: String) {
     progress.send_if_modified(|current| {
-        let news = *current != what;
-        if news {
+        let is_new = *current != what;
+        if is_new {
             tracing::info!("{what}");
             *current = what;
         }
-        news
+        is_new
     });
 }
 
@@ -123,7 +123,7 @@ pub(crate) async fn found_static(
             ),
             None => format!("waiting for a majority of --initial-cluster: {found} of {majority} nodes found"),
         };
-        say(progress, what);
+        report_progress(progress, what);
         tokio::time::sleep(ROUND_PAUSE).await;
     }
 }
@@ -190,7 +190,7 @@ pub(crate) async fn listed(domain: &str, suffix: &str, progress: &Progress) -> V
             Ok(_) => "there are none".to_owned(),
             Err(error) => error.to_string(),
         };
-        say(
+        report_progress(
             progress,
             format!("waiting for SRV records of {domain} that list the members (--discovery-srv): {why}"),
         );
@@ -229,7 +229,7 @@ pub(crate) async fn found_or_join(
                 if let Some(id) = place
                     && !places::claim(client, cluster_id, id, &own, &members).await?
                 {
-                    say(
+                    report_progress(
                         progress,
                         format!(
                             "waiting for the cluster to confirm the member ID {id:x} that was reserved for this node"
@@ -265,7 +265,7 @@ pub(crate) async fn found_or_join(
                 if !unknown.is_empty() {
                     what += &format!("; cannot resolve {} (--join)", unknown.join(", "));
                 }
-                say(progress, what);
+                report_progress(progress, what);
                 tokio::time::sleep(ROUND_PAUSE).await;
             }
         }

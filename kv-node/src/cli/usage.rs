@@ -19,7 +19,7 @@ pub struct Usage(pub anyhow::Error);
 pub fn exit(command: &Command, error: &clap::Error) -> ! {
     let _ = error.print();
     if error.use_stderr() {
-        tell(&origins(command, &error.to_string()));
+        write_stderr(&origins(command, &error.to_string()));
     }
     std::process::exit(error.exit_code())
 }
@@ -27,7 +27,7 @@ pub fn exit(command: &Command, error: &clap::Error) -> ! {
 /// Prints why a server stopped, and returns the exit code.
 pub fn report(command: &Command, error: &anyhow::Error) -> ExitCode {
     let text = format!("{error:#}");
-    tell(&format!("error: {text}\n{}", origins(command, &text)));
+    write_stderr(&format!("error: {text}\n{}", origins(command, &text)));
     if error.is::<Usage>() {
         ExitCode::from(EXIT_CODE)
     } else {
@@ -36,7 +36,7 @@ pub fn report(command: &Command, error: &anyhow::Error) -> ExitCode {
 }
 
 /// Writes to standard error. Errors are ignored: there is no other place to report them.
-fn tell(text: &str) {
+fn write_stderr(text: &str) {
     let _ = io::stderr().write_all(text.as_bytes());
 }
 

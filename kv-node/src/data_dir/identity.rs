@@ -343,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_what_it_saved_and_lets_nobody_else_in() {
+    fn keeps_what_it_saved_and_is_locked_exclusively() {
         let dir = tempfile::tempdir().unwrap();
         let data = DataDir::open(dir.path()).unwrap();
         assert_eq!(data.load().unwrap(), None);

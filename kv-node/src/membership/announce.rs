@@ -34,7 +34,7 @@ pub(crate) enum Refused {
 #[derive(Debug, thiserror::Error)]
 enum NotAnnounced {
     #[error("no leader, and no member to ask")]
-    NobodyToAsk,
+    NoKnownPeer,
     #[error("the leader has no address")]
     NoAddress,
     #[error(transparent)]
@@ -105,10 +105,10 @@ impl Announced {
             Leader::There(_, leader) => leader.peer_urls.first().cloned(),
             Leader::Unknown => {
                 self.find_members().await;
-                self.somebody(round).await
+                self.next_peer_url(round).await
             }
         };
-        let at = at.ok_or(NotAnnounced::NobodyToAsk)?;
+        let at = at.ok_or(NotAnnounced::NoKnownPeer)?;
         let client = &self.membership.client;
         match client.members(&at, &self.request).await? {
             MemberAnswer::Leader(Some(leader)) => {
@@ -156,7 +156,7 @@ impl Announced {
 
     /// Returns the addresses of the other members in turn, and then those for discovery: all members that this
     /// node knew may have been replaced while it was disconnected.
-    async fn somebody(&self, round: usize) -> Option<String> {
+    async fn next_peer_url(&self, round: usize) -> Option<String> {
         let members = may_wait(|| self.local.lock().identity().members.clone());
         let others = members.into_iter().filter(|(id, _)| *id != self.request.node_id);
         let mut urls: Vec<String> = others.flat_map(|(_, member)| member.peer_urls).collect();

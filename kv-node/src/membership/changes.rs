@@ -150,7 +150,7 @@ impl Membership {
         match done {
             Ok(()) => {
                 if let Some(member) = removed {
-                    self.tell_removed(member);
+                    self.notify_removed(member);
                 }
                 ChangeAnswer::Done(Changed {
                     id,
@@ -172,7 +172,7 @@ impl Membership {
 
     /// Notifies a member that was removed. Otherwise it would only notice after some silence, while its clients
     /// wait.
-    fn tell_removed(&self, member: Member) {
+    fn notify_removed(&self, member: Member) {
         let client = self.client.clone();
         tokio::spawn(async move {
             for url in &member.peer_urls {

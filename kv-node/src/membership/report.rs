@@ -100,5 +100,5 @@ pub enum NoReport {
     NoLeader,
     /// The leader did not return a report.
     #[error("cannot get the report from the leader: {0}")]
-    Untold(String),
+    Unavailable(String),
 }

@@ -112,7 +112,7 @@ impl Membership {
             match self.ask_leader_for_report(leader.peer_urls.first()).await {
                 Ok(report) => report.map(Ok),
                 Err(error) => {
-                    *failure.lock() = NoReport::Untold(error.to_string());
+                    *failure.lock() = NoReport::Unavailable(error.to_string());
                     None
                 }
             }

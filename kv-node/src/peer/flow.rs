@@ -82,8 +82,8 @@ impl Flow {
                 while let Poll::Ready(Some(now)) = log.poll_next_unpin(context) {
                     extent = now;
                 }
-                let has_news = Some(extent.appended) > last || Some(extent.committed) >= last;
-                if !has_news || unanswered.is_counting && unanswered.requests.len() == 1 {
+                let has_update = Some(extent.appended) > last || Some(extent.committed) >= last;
+                if !has_update || unanswered.is_counting && unanswered.requests.len() == 1 {
                     unanswered.sender = Some(context.waker().clone());
                     return Poll::Pending;
                 }
@@ -193,7 +193,7 @@ mod tests {
         // New entries do not wait.
         log.send_modify(|extent| extent.appended = 5);
         assert!(requests.next().await.is_some());
-        // Nor does the news that all of them are committed.
+        // Nor does the notification that all of them are committed.
         log.send_modify(|extent| extent.committed = 5);
         assert!(requests.next().await.is_some());
 

@@ -203,7 +203,7 @@ impl Network {
         self
     }
 
-    /// To be told how far this node's log reaches.
+    /// To learn how far this node's log reaches.
     pub(crate) fn extent(&self) -> &Arc<watch::Sender<Extent>> {
         &self.extent
     }

@@ -205,7 +205,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_are_told_apart_however_they_arrive(
+        fn message_boundaries_are_found_in_any_chunking(
             lengths in prop::collection::vec(0..40_usize, 1..6), cut in 0..240_usize, step in 1..20_usize,
         ) {
             let frame = |length: &usize| {

@@ -56,7 +56,7 @@ struct ForwardRequest {
 }
 
 impl ForwardRequest {
-    fn tell(self, attempt: Attempt) {
+    fn reply(self, attempt: Attempt) {
         // The caller may have timed out.
         let _ = self.answer.send(attempt);
     }
@@ -235,7 +235,7 @@ impl Calls {
         };
         let (leader, proposals) = (format!("{:x}", self.leader), batch.len());
         tracing::warn!(leader, proposals, %why, "the outcome of forwarded proposals is unknown");
-        planted!("unknown-told-as-failed" => return answer_all(batch, || Attempt::Failed(ProposeError::NoLeader)));
+        planted!("unknown-reported-as-failed" => return answer_all(batch, || Attempt::Failed(ProposeError::NoLeader)));
         answer_all(batch, || Attempt::Failed(why));
     }
 
@@ -247,10 +247,10 @@ impl Calls {
         for (waiting, attempt) in batch.into_iter().zip(attempts) {
             match attempt {
                 Attempt::Done(ref outcome) if outcome.result.is_ok() => done.push((waiting, attempt)),
-                refused => waiting.tell(refused),
+                refused => waiting.reply(refused),
             }
         }
-        planted!("write-not-applied-here" => done.drain(..).for_each(|(one, attempt)| one.tell(attempt)));
+        planted!("write-not-applied-here" => done.drain(..).for_each(|(one, attempt)| one.reply(attempt)));
         if done.is_empty() {
             return;
         }
@@ -259,7 +259,7 @@ impl Calls {
             None => self.read_index.barrier(deadline).await,
         };
         for (waiting, attempt) in done {
-            waiting.tell(match applied {
+            waiting.reply(match applied {
                 Ok(()) => attempt,
                 Err(_) => Attempt::Failed(ProposeError::TimedOut),
             });
@@ -289,6 +289,6 @@ fn attempts(response: &ProposeResponse, count: usize) -> Vec<Attempt> {
 
 fn answer_all(batch: Vec<ForwardRequest>, attempt: impl Fn() -> Attempt) {
     for waiting in batch {
-        waiting.tell(attempt());
+        waiting.reply(attempt());
     }
 }

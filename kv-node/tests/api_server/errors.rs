@@ -12,7 +12,7 @@ const ROWS: [&str; 2] = [
 const WATCHES: &str = include_str!("../../src/api/etcd/watch/stream.rs");
 
 /// Errors that no request in these tests can cause.
-const NOT_TOLD: [(&str, &str); 8] = [
+const NOT_TESTED: [(&str, &str); 8] = [
     (
         "etcdserver: member ID already exist",
         "IDs are random: the same 64 bits would have to be chosen twice",
@@ -102,7 +102,7 @@ fn sources(dir: &Path) -> String {
 }
 
 #[test]
-fn each_is_told_to_a_client_by_a_test() {
+fn every_error_message_is_covered_by_a_test() {
     let tests = sources(Path::new(env!("CARGO_MANIFEST_DIR")));
     let texts = texts();
     assert!(texts.len() > 60, "{texts:?}");
@@ -113,14 +113,14 @@ fn each_is_told_to_a_client_by_a_test() {
             format!("\"{}\"", text.trim_start_matches("etcdserver: ")),
             format!("({text})"),
         ];
-        let is_told = forms.iter().any(|form| tests.contains(form));
-        let reason = NOT_TOLD.iter().find(|(not_told, _)| not_told == text);
+        let is_tested = forms.iter().any(|form| tests.contains(form));
+        let reason = NOT_TESTED.iter().find(|(untested, _)| untested == text);
         match reason {
-            None => assert!(is_told, "no test receives {text:?}"),
-            Some((_, reason)) => assert!(!is_told, "a test receives {text:?}, although: {reason}"),
+            None => assert!(is_tested, "no test receives {text:?}"),
+            Some((_, reason)) => assert!(!is_tested, "a test receives {text:?}, although: {reason}"),
         }
     }
-    for (text, _) in NOT_TOLD {
+    for (text, _) in NOT_TESTED {
         assert!(texts.contains(&text), "{text:?} is not in the tables");
     }
 }

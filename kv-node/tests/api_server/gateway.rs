@@ -165,7 +165,7 @@ async fn what_cannot_be_served_is_said_in_the_gateways_form() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_the_code_tells_to_go_elsewhere() {
+async fn without_a_quorum_the_code_allows_failover() {
     let server = Server::start_without_quorum().await;
     let answer = server.post("/v3/kv/put", r#"{"key":"Zm9v"}"#).await;
     let (status, answer) = masked(&answer);

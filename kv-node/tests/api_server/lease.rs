@@ -151,7 +151,7 @@ async fn keepalives_are_answered_in_order_and_unknown_leases_with_0() {
 }
 
 #[tokio::test]
-async fn a_lease_ends_by_itself_and_not_before_its_time() {
+async fn a_lease_expires_but_not_before_its_ttl() {
     let (server, clock) = start_with_clock().await;
     let (mut lease, mut kv) = (server.lease(), server.kv());
     grant(&mut lease, 7, 60).await.unwrap();

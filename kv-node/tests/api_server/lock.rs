@@ -234,8 +234,8 @@ async fn elections_as_etcd() {
     // A slow observer can miss values that were replaced, but it always sees the last one, and none twice.
     let mut seen = Vec::new();
     while seen.last().is_none_or(|last| last != "two") {
-        let told = timeout(DEADLINE, observed.message()).await.unwrap().unwrap();
-        seen.push(String::from_utf8(told.unwrap().kv.unwrap().value.to_vec()).unwrap());
+        let response = timeout(DEADLINE, observed.message()).await.unwrap().unwrap();
+        seen.push(String::from_utf8(response.unwrap().kv.unwrap().value.to_vec()).unwrap());
     }
     let all = ["one", "uno", "eins", "two"];
     let mut rest = all.iter();

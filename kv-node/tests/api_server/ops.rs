@@ -99,7 +99,7 @@ async fn what_is_not_there_is_said_clearly() {
 }
 
 #[tokio::test]
-async fn metrics_tell_what_happened() {
+async fn metrics_count_requests() {
     let server = Server::start().await;
     let mut kv = server.kv();
     kv.range(RangeRequest {

@@ -151,7 +151,7 @@ async fn conditional_writes() {
 }
 
 #[tokio::test]
-async fn writes_tell_what_was_there() {
+async fn writes_return_the_previous_state() {
     let server = Server::start().await;
     let first = server.ask("PUT", "/v1/kv/k?prev", &[], "1").await.json();
     assert_eq!(first, json!({"revision": 3, "prev": null}));
@@ -265,7 +265,7 @@ async fn a_page_of_large_values_ends_early() {
 }
 
 #[tokio::test]
-async fn bad_input_is_told_clearly() {
+async fn bad_input_gets_a_clear_error() {
     let server = Server::start().await;
     for (method, path, status, error) in [
         ("PUT", "/v1/kv/", 400, "empty_key"),

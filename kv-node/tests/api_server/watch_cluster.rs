@@ -18,10 +18,10 @@ use common::DEADLINE;
 const END: &[u8] = b"end";
 
 /// Revision, key and value of events, and the error that ended them, if one did.
-type Told = (Vec<(i64, Bytes, Bytes)>, Option<Status>);
+type Received = (Vec<(i64, Bytes, Bytes)>, Option<Status>);
 
 /// Watches all keys from a revision on, until the last put or an error.
-async fn follow(server: &Server, start_revision: i64) -> JoinHandle<Told> {
+async fn follow(server: &Server, start_revision: i64) -> JoinHandle<Received> {
     let (requests, queue) = mpsc::channel(1);
     let create = WatchCreateRequest {
         key: "\0".into(),
@@ -42,20 +42,20 @@ async fn follow(server: &Server, start_revision: i64) -> JoinHandle<Told> {
     assert!(answers.message().await.unwrap().unwrap().created);
     tokio::spawn(async move {
         let _requests = requests;
-        let mut told = Vec::new();
+        let mut received = Vec::new();
         loop {
             let answer: WatchResponse = match answers.message().await {
                 Ok(answer) => answer.unwrap(),
-                Err(status) => return (told, Some(status)),
+                Err(status) => return (received, Some(status)),
             };
             assert!(!answer.canceled, "{answer:?}");
             for event in answer.events {
                 let kv = event.kv.unwrap();
                 assert!(kv.mod_revision <= answer.header.as_ref().unwrap().revision);
-                told.push((kv.mod_revision, kv.key, kv.value));
+                received.push((kv.mod_revision, kv.key, kv.value));
             }
-            if told.last().is_some_and(|(_, key, _)| key == END) {
-                return (told, None);
+            if received.last().is_some_and(|(_, key, _)| key == END) {
+                return (received, None);
             }
         }
     })
@@ -105,13 +105,13 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
     let late = follow(&servers[1], revision).await;
     let end = put(&mut kv, END, String::new()).await;
 
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     for follower in followers {
         let (events, error) = tokio::time::timeout(DEADLINE, follower).await.unwrap().unwrap();
         assert!(error.is_none(), "{error:?}");
-        told.push(events);
+        received.push(events);
     }
-    let (first, second) = (&told[0], &told[1]);
+    let (first, second) = (&received[0], &received[1]);
     assert_eq!(first, second);
     assert!(
         first.iter().map(|(revision, ..)| *revision).eq(2..=end),

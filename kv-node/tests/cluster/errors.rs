@@ -93,7 +93,7 @@ async fn put(client: Client) -> Result<(), Status> {
     KvClient::new(client.channel()).put(request).await.map(drop)
 }
 
-fn told(result: Result<(), Status>) -> (Code, String) {
+fn error_of(result: Result<(), Status>) -> (Code, String) {
     let status = result.unwrap_err();
     (status.code(), status.message().to_owned())
 }
@@ -133,19 +133,19 @@ async fn credentials_that_change_while_a_command_is_on_its_way() {
         .unwrap();
     let old = "etcdserver: revision of auth store is old";
     assert_eq!(
-        told(put(alice.clone()).await),
+        error_of(put(alice.clone()).await),
         (Code::InvalidArgument, old.to_owned())
     );
     cluster.switches.heal();
     let token = "etcdserver: invalid auth token";
-    until_told(&alice, (Code::Unauthenticated, token.to_owned())).await;
+    until_error(&alice, (Code::Unauthenticated, token.to_owned())).await;
     cluster.stop().await;
 }
 
 /// Repeats a write until the response is the expected one, which is the case once the node has caught up.
-async fn until_told(client: &Client, expected: (Code, String)) {
+async fn until_error(client: &Client, expected: (Code, String)) {
     let deadline = Instant::now() + DEADLINE;
-    while told(put(client.clone()).await) != expected {
+    while error_of(put(client.clone()).await) != expected {
         assert!(Instant::now() < deadline, "never {expected:?}");
     }
 }
@@ -153,7 +153,7 @@ async fn until_told(client: &Client, expected: (Code, String)) {
 impl Cluster {
     /// Returns the response to a change whose entry is only in the log of the old leader when another node takes
     /// over.
-    async fn told_by_a_leader_that_is_replaced(
+    async fn error_from_a_replaced_leader(
         self,
         change: impl Future<Output = Result<(), Status>> + Send + 'static,
     ) -> (Code, String) {
@@ -167,9 +167,9 @@ impl Cluster {
         let others = || leader_of(&self.nodes, Some(self.leader)).is_some();
         until("another leader", others).await;
         self.switches.heal();
-        let told = told(asked.await.unwrap());
+        let error = error_of(asked.await.unwrap());
         self.stop().await;
-        told
+        error
     }
 }
 
@@ -179,7 +179,7 @@ async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_write() {
     let cluster = Cluster::start(300).await;
     let write = put(cluster.client(cluster.leader));
     assert_eq!(
-        cluster.told_by_a_leader_that_is_replaced(write).await,
+        cluster.error_from_a_replaced_leader(write).await,
         unavailable("etcdserver: request timed out, possibly due to previous leader failure")
     );
 }
@@ -196,7 +196,7 @@ async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_change_of_mem
         members.member_add(add).await.map(drop)
     };
     assert_eq!(
-        cluster.told_by_a_leader_that_is_replaced(add).await,
+        cluster.error_from_a_replaced_leader(add).await,
         unavailable("etcdserver: request timed out")
     );
 }
@@ -226,7 +226,7 @@ async fn a_follower_that_loses_the_leader_does_not_know_what_became_of_a_write()
             false => silence(from, to),
         });
     assert_eq!(
-        told(written.await.unwrap()),
+        error_of(written.await.unwrap()),
         unavailable("etcdserver: request timed out, possibly due to connection lost")
     );
     cluster.switches.heal();
@@ -325,7 +325,7 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
 
 /// A follower that has not learned that authentication was enabled must not let strangers change the members: the leader trusts it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_is_behind_lets_nobody_change_the_members() {
+async fn a_lagging_follower_rejects_membership_changes() {
     // The timeout is long enough to prevent an election, although the follower receives nothing.
     let cluster = Cluster::start(3000).await;
     let (leader, follower) = (cluster.leader, cluster.follower());
@@ -345,7 +345,7 @@ async fn a_follower_that_is_behind_lets_nobody_change_the_members() {
         is_learner: true,
     };
     let added = members.member_add(add).await.map(drop);
-    assert_eq!(told(added), unavailable("etcdserver: no leader"));
+    assert_eq!(error_of(added), unavailable("etcdserver: no leader"));
     assert_eq!(cluster.nodes[leader].node.members().len(), 3);
     cluster.switches.heal();
     cluster.stop().await;
@@ -353,14 +353,14 @@ async fn a_follower_that_is_behind_lets_nobody_change_the_members() {
 
 /// Not with an error of etcd, at which its client libraries would end the watch for which they log in.
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_can_log_in_without_a_leader() {
+async fn logins_fail_without_a_leader() {
     let cluster = Cluster::start(300).await;
     cluster.switches.set(|_, _| Passage::Broken);
     let login = AuthenticateRequest::default();
     let client = cluster.client(cluster.follower());
     let refused = client.auth().authenticate(login).await.map(drop);
     assert_eq!(
-        told(refused),
+        error_of(refused),
         unavailable("quorate: a login needs a leader, try again")
     );
     cluster.switches.heal();
@@ -398,6 +398,6 @@ async fn a_node_that_only_verifies_tokens_makes_none() {
     };
     let refused = client.auth().authenticate(login).await.map(drop);
     let text = "quorate: this node cannot issue tokens: its --auth-token has no priv-key";
-    assert_eq!(told(refused), (Code::FailedPrecondition, text.to_owned()));
+    assert_eq!(error_of(refused), (Code::FailedPrecondition, text.to_owned()));
     up.stop().await;
 }

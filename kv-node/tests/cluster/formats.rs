@@ -53,8 +53,8 @@ async fn a_new_field_of_a_member_is_passed_on() {
         "member": member,
         "join": false,
     });
-    let told = http.post(format!("http://{}/quorate/members", machines[leader].peer));
-    let answer: Value = told.json(&request).send().await.unwrap().json().await.unwrap();
+    let post = http.post(format!("http://{}/quorate/members", machines[leader].peer));
+    let answer: Value = post.json(&request).send().await.unwrap().json().await.unwrap();
     assert_eq!(answer, json!("Done"));
     let everywhere = || {
         machines

@@ -162,7 +162,7 @@ async fn backups_are_saved_on_schedule() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_quota_raises_an_alarm_that_ends_by_itself() {
+async fn a_full_quota_raises_an_alarm_that_clears_automatically() {
     let root = tempfile::tempdir().unwrap();
     let up = alone(root.path(), |config| config.quota_bytes = 100_000).await;
     let large = "v".repeat(60_000);
@@ -196,7 +196,7 @@ async fn a_full_quota_raises_an_alarm_that_ends_by_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_is_compacted_by_itself() {
+async fn history_is_compacted_automatically() {
     let root = tempfile::tempdir().unwrap();
     let period = Retention::Period(Duration::from_millis(500));
     let up = alone(root.path(), |config| config.retention = Some(period)).await;

@@ -289,11 +289,14 @@ impl World {
                 ..
             } => {
                 let watched = &self.watched[&(feed, watch)];
-                let told: Vec<_> = events
+                let delivered: Vec<_> = events
                     .iter()
                     .map(|event| (event.at, event.record.clone()))
                     .collect();
-                assert_eq!(told, self.wanted(&watched.spec, watched.through + 1..=through));
+                assert_eq!(
+                    delivered,
+                    self.wanted(&watched.spec, watched.through + 1..=through)
+                );
                 if watched.spec.previous {
                     events.iter().for_each(|event| self.check_previous(feed, event));
                 }

@@ -19,7 +19,7 @@ use crate::{
     cluster::{Cluster, Plan, Software, ask_as, is_in_memory, this_program},
     kind::{Kind, Wishes},
     partition::{RING_NODES_MIN, Shape},
-    report::{self, Conclusion, Facts, Summary},
+    report::{self, Conclusion, RunInfo, Summary},
     run::{self, Injected, Length, Schedule},
     sandbox,
     steadiness::Steadiness,
@@ -207,7 +207,7 @@ async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -
     let mut own_checks = run.checks;
     own_checks.push(coverage(&run.faults, &history, run.interrupted));
     own_checks.extend(steadiness.first().map(steady));
-    let facts = Facts {
+    let info = RunInfo {
         title: format!("quorate chaos {name}"),
         started,
         seed,
@@ -218,7 +218,7 @@ async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -
         steadiness,
         own_checks,
     };
-    let summary = Summary::new(facts, &history, checked);
+    let summary = Summary::new(info, &history, checked);
     report::write(&dir, &summary, &settings, &history)?;
     tidy_up(args, &dir)?;
     summary.print();

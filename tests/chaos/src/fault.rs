@@ -235,12 +235,12 @@ async fn watch_elections(
 ) -> anyhow::Result<Elections> {
     let before = cluster.elections().await?;
     let began = Instant::now();
-    let mut told = began;
+    let mut last_report = began;
     while began.elapsed() < hold && !interrupted.get() {
         tokio::time::sleep(LOOK.min(hold.saturating_sub(began.elapsed()))).await;
         cluster.check_alive()?;
-        if told.elapsed() >= PROGRESS {
-            told = Instant::now();
+        if last_report.elapsed() >= PROGRESS {
+            last_report = Instant::now();
             let elections = cluster.elections().await?.since(before);
             outln!(
                 "           {elections} after {:.0} s",

@@ -86,7 +86,7 @@ pub const MISTAKES: [Mistake; 23] = [
         "jetcd 0.8.2 (Jepsen)",
     ),
     mistake(
-        "unknown-told-as-failed",
+        "unknown-reported-as-failed",
         "a write is reported as not executed when its leader is lost",
         "Redis-Raft #23",
     ),

@@ -201,8 +201,8 @@ impl Net {
         assert!(before.is_none(), "a host runs only one process");
     }
 
-    /// Disconnects a process. If `is_told`, its kernel still runs and closes the connections. Otherwise they time out.
-    pub fn detach(self: &Arc<Net>, process: Process, is_told: bool) {
+    /// Disconnects a process. If `closes_connections`, its kernel still runs and closes the connections. Otherwise they time out.
+    pub fn detach(self: &Arc<Net>, process: Process, closes_connections: bool) {
         {
             let mut state = self.state.lock();
             if !state.is_up(process) {
@@ -210,7 +210,11 @@ impl Net {
             }
             state.up.remove(&process.host);
         }
-        let after = if is_told { Duration::ZERO } else { KEEPALIVE };
+        let after = if closes_connections {
+            Duration::ZERO
+        } else {
+            KEEPALIVE
+        };
         self.break_later(after, move |net, connection| {
             let state = net.state.lock();
             !state.is_up(connection.from) || !state.is_up(connection.to)

@@ -136,7 +136,7 @@ pub enum Fault {
         /// The node.
         node: usize,
     },
-    /// The leader is told to transfer leadership.
+    /// The leader is asked to transfer leadership.
     Transfer {
         /// The node that becomes leader, if it is a voter.
         to: usize,

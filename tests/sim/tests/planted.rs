@@ -71,7 +71,7 @@ found! {
     read_without_quorum 0 "transactions are strictly serializable";
     read_before_applied 1 "transactions are strictly serializable";
     retry_of_unknown 45 "transactions are strictly serializable";
-    unknown_told_as_failed 17 "transactions are strictly serializable";
+    unknown_reported_as_failed 17 "transactions are strictly serializable";
     watch_skips_at_sync 0 "watches are reliable";
     watch_hides_compaction 141 "watches are reliable";
     lease_ended_by_stale_list 44 "leases never end early";

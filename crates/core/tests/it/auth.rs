@@ -214,16 +214,16 @@ fn changes_have_the_same_results_as_in_etcd() {
         (enable(), "etcdserver: root user does not exist"),
     ];
     let mut world = World::new();
-    let (mut told, mut expected) = (String::new(), String::new());
+    let (mut actual, mut expected) = (String::new(), String::new());
     for (command, answer) in script {
         writeln!(expected, "{command:?}: {answer}").unwrap();
         let answer = match world.change(command.clone()) {
             Ok(()) => format!("ok {}", world.state.auth().revision()),
             Err(error) => error.to_string(),
         };
-        writeln!(told, "{command:?}: {answer}").unwrap();
+        writeln!(actual, "{command:?}: {answer}").unwrap();
     }
-    assert_eq!(told, expected);
+    assert_eq!(actual, expected);
 }
 
 #[test]

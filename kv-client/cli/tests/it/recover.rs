@@ -5,7 +5,7 @@ use std::fs;
 use crate::process::output;
 
 #[tokio::test]
-async fn without_it_somebody_is_told_what_is_missing() {
+async fn the_error_names_the_missing_program() {
     // A copy could fail to start (ETXTBSY) if another test forks while it is open for writing.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let alone = dir.path().join("kv-client");

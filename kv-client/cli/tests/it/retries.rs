@@ -202,7 +202,7 @@ async fn a_read_is_tried_elsewhere_after_any_failure() {
 }
 
 #[tokio::test]
-async fn a_read_that_nobody_answers_times_out() {
+async fn an_unanswered_read_times_out() {
     let (first, second) = (
         Scripted::start([Step::Hang]).await,
         Scripted::start([Step::Hang]).await,

@@ -150,7 +150,7 @@ async fn what_is_refused_was_not_executed() {
 }
 
 #[tokio::test]
-async fn any_certificate_will_do_where_told_so() {
+async fn certificate_verification_can_be_skipped() {
     let world = World::new(Wanted {
         host: Some("elsewhere.example"),
         ..Wanted::default()

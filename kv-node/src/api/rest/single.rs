@@ -36,7 +36,7 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
     let Some(kv) = found.kvs.into_iter().next() else {
         return Err(key_not_found(revision));
     };
-    let mut headers = facts(revision, &kv);
+    let mut headers = metadata_headers(revision, &kv);
     if is_known(&head.headers, kv.mod_revision) {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
@@ -166,7 +166,7 @@ fn at(revision: i64) -> HeaderMap {
 }
 
 /// The headers that describe a key.
-fn facts(revision: i64, kv: &KeyValue) -> HeaderMap {
+fn metadata_headers(revision: i64, kv: &KeyValue) -> HeaderMap {
     let mut headers = at(revision);
     headers.insert(MOD_REVISION, HeaderValue::from(kv.mod_revision));
     headers.insert(CREATE_REVISION, HeaderValue::from(kv.create_revision));
@@ -216,7 +216,7 @@ fn precondition_failed(revision: i64, current: Option<&KeyValue>) -> Problem {
     };
     problem
         .header(REVISION, HeaderValue::from(revision))
-        .fact("mod_revision", current.map(|kv| kv.mod_revision))
+        .with_field("mod_revision", current.map(|kv| kv.mod_revision))
 }
 
 #[cfg(test)]

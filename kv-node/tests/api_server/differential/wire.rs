@@ -37,7 +37,7 @@ pub(super) const BROKEN: &str = "broken";
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// Returns a new client address each time, because repeated failed logins from one address are delayed.
-fn somebody() -> String {
+fn new_client_address() -> String {
     static ASKED: AtomicU32 = AtomicU32::new(0);
     Ipv4Addr::from_bits(ASKED.fetch_add(1, Ordering::Relaxed)).to_string()
 }
@@ -150,7 +150,7 @@ impl Wire {
     ) -> reqwest::Result<reqwest::Response> {
         let url = format!("http://{}/v3/{}", self.address, method.gateway_paths()[0]);
         let mut request = self.http.post(&url).body(body);
-        request = request.header(FORWARDED_FOR, somebody());
+        request = request.header(FORWARDED_FOR, new_client_address());
         if let Some(token) = token {
             request = request.header("Authorization", token);
         }
@@ -169,7 +169,7 @@ impl Wire {
         let mut request = Request::new(requests);
         request
             .metadata_mut()
-            .insert(FORWARDED_FOR, somebody().parse().unwrap());
+            .insert(FORWARDED_FOR, new_client_address().parse().unwrap());
         if let Some(token) = token {
             request.metadata_mut().insert("token", token.parse().unwrap());
         }

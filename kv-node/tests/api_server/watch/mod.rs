@@ -174,7 +174,7 @@ impl Talk {
     /// Records the next response.
     async fn hear(&mut self) {
         let answer = self.answer().await;
-        self.said.push_str(&told(&answer, self.began));
+        self.said.push_str(&describe(&answer, self.began));
     }
 }
 
@@ -182,7 +182,7 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap()
 }
 
-fn told(answer: &WatchResponse, began: i64) -> String {
+fn describe(answer: &WatchResponse, began: i64) -> String {
     let header = answer.header.as_ref().unwrap();
     assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term > 0);
     let revision = match header.revision {

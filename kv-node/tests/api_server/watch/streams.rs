@@ -21,7 +21,7 @@ async fn what_is_too_large_for_a_message_comes_in_fragments() {
             let puts = ["a", "b", "c", "d", "e"].map(|key| put(key, letter.repeat(300_000)));
             talk.kv.txn(txn(puts.map(Op::RequestPut))).await.unwrap();
         }
-        let (mut told, mut heard) = (String::new(), 0);
+        let (mut transcript, mut heard) = (String::new(), 0);
         while heard < 20 {
             let answer = talk.answer().await;
             heard += answer.events.len();
@@ -32,16 +32,16 @@ async fn what_is_too_large_for_a_message_comes_in_fragments() {
                 .collect();
             let revision = answer.header.unwrap().revision - talk.began;
             if answer.watch_id == 1 {
-                writeln!(told, "{revision:+} {} {}", keys.concat(), answer.fragment).unwrap();
+                writeln!(transcript, "{revision:+} {} {}", keys.concat(), answer.fragment).unwrap();
             }
         }
-        told
+        transcript
     };
     compare(talk, "+1 abcde false\n+2 abc true\n+2 de false\n").await;
 }
 
 #[tokio::test]
-async fn quiet_watches_are_told_how_far_they_are() {
+async fn idle_watches_get_progress_notifications() {
     compare(
         async |mut talk| {
             talk.create(WatchCreateRequest {
@@ -56,7 +56,7 @@ async fn quiet_watches_are_told_how_far_they_are() {
             while report.header.as_ref().unwrap().revision == talk.began {
                 report = talk.answer().await;
             }
-            talk.said.push_str(&told(&report, talk.began));
+            talk.said.push_str(&describe(&report, talk.began));
             talk.said
         },
         r#"> watch "a" ""
@@ -121,7 +121,7 @@ async fn clients_that_require_a_leader_get_an_error_without_one() {
 }
 
 #[tokio::test]
-async fn a_client_that_never_reads_holds_nobody_up() {
+async fn a_client_that_never_reads_does_not_block_others() {
     let server = Server::start().await;
     let mut talk = Talk::begin(server.url("")).await;
     talk.create(everything()).await;

@@ -68,7 +68,7 @@ async fn ids_and_what_is_refused() {
             let mut heard = [talk.answer().await, talk.answer().await];
             heard.sort_by_key(|answer| answer.watch_id);
             for answer in heard {
-                talk.said.push_str(&told(&answer, talk.began));
+                talk.said.push_str(&describe(&answer, talk.began));
             }
             talk.said
         },
@@ -256,7 +256,7 @@ async fn previous_values_and_filters() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_lease_is_told_like_any_other() {
+async fn the_end_of_a_lease_causes_ordinary_delete_events() {
     compare(
         async |mut talk| {
             let lease = pb::LeaseGrantRequest { id: 0, ttl: 60 };
@@ -328,7 +328,7 @@ async fn keys_that_may_not_be_read_may_not_be_watched() {
         answers.push(stream.message().await.unwrap().unwrap());
     }
     let revision = answers[0].header.as_ref().unwrap().revision;
-    let answers: Vec<_> = answers.iter().map(|answer| told(answer, revision)).collect();
+    let answers: Vec<_> = answers.iter().map(|answer| describe(answer, revision)).collect();
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     assert_eq!(
         answers,
@@ -341,7 +341,7 @@ async fn keys_that_may_not_be_read_may_not_be_watched() {
 }
 
 #[tokio::test]
-async fn a_transaction_is_told_as_a_whole() {
+async fn a_transaction_is_delivered_atomically() {
     compare(
         async |mut talk| {
             talk.put("c", "1").await;

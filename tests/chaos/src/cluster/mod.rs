@@ -204,7 +204,7 @@ impl Cluster {
     pub(crate) fn check_alive(&mut self) -> anyhow::Result<()> {
         for node in &mut self.nodes {
             if let Body::Process(own) = &mut node.body
-                && let Some(status) = own.process.ended_by_itself()?
+                && let Some(status) = own.process.exit_status()?
             {
                 node.state = State::Down;
                 let log = own.process.log.display();

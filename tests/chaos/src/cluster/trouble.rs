@@ -191,7 +191,7 @@ impl Cluster {
         let started = Instant::now();
         loop {
             let node = self.node(name)?;
-            if let Some(status) = node.own()?.process.ended_by_itself()? {
+            if let Some(status) = node.own()?.process.exit_status()? {
                 ensure!(
                     status.code().is_some(),
                     "it was killed by a signal instead of rejecting its damaged files: {status}"

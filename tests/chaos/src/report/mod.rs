@@ -93,7 +93,7 @@ impl Conclusion {
 }
 
 /// The data of a run for its [`Summary`].
-pub(crate) struct Facts {
+pub(crate) struct RunInfo {
     pub(crate) title: String,
     pub(crate) started: chrono::DateTime<chrono::Utc>,
     pub(crate) seed: u64,
@@ -108,31 +108,31 @@ pub(crate) struct Facts {
 
 impl Summary {
     /// Summarizes a run.
-    pub(crate) fn new(facts: Facts, history: &[Record], report: Report) -> Summary {
+    pub(crate) fn new(info: RunInfo, history: &[Record], report: Report) -> Summary {
         let mut operations = Counts::default();
         for record in history {
             operations.add(&record.outcome);
         }
         let end_ns = history.iter().map(|record| record.end_ns).max().unwrap_or(0);
         let acknowledged = gaps::acknowledgements(history);
-        let begun: Vec<u64> = facts.faults.iter().map(|fault| fault.start_ns).collect();
-        let gaps = gaps::around(&begun, &acknowledged, facts.load_ended_ns);
+        let begun: Vec<u64> = info.faults.iter().map(|fault| fault.start_ns).collect();
+        let gaps = gaps::around(&begun, &acknowledged, info.load_ended_ns);
         let gaps_ms: Vec<Option<f64>> = gaps.iter().map(|gap| gap.map(Gap::ms)).collect();
         let known: Vec<f64> = gaps_ms.iter().flatten().copied().collect();
         Summary {
-            title: facts.title,
-            started: facts.started,
+            title: info.title,
+            started: info.started,
             seconds: end_ns as f64 / 1e9,
-            seed: facts.seed,
-            nodes: facts.nodes,
+            seed: info.seed,
+            nodes: info.nodes,
             operations,
-            checks: facts.own_checks.into_iter().chain(report.checks).collect(),
+            checks: info.own_checks.into_iter().chain(report.checks).collect(),
             gap_p50_and_max_ms: gaps::middle_and_largest(&known),
             gaps_ms,
-            reigns: facts.reigns,
-            steadiness: facts.steadiness,
+            reigns: info.reigns,
+            steadiness: info.steadiness,
             gaps,
-            faults: facts.faults,
+            faults: info.faults,
         }
     }
 

@@ -102,8 +102,8 @@ impl Watcher {
         let until = Instant::now() + RENEW_AFTER;
         let mut stop = self.stop.clone();
         let over = async move {
-            let told = async { stop.wait_for(|stop| *stop).await.is_ok() };
-            if let Ok(true) = tokio::time::timeout_at(until, told).await {
+            let stop_requested = async { stop.wait_for(|stop| *stop).await.is_ok() };
+            if let Ok(true) = tokio::time::timeout_at(until, stop_requested).await {
                 tokio::time::sleep(LISTEN_ON).await;
             }
         };

@@ -57,7 +57,7 @@ impl<'a> Makers<'a> {
         history: &'a [Record],
         known: &Known,
         traces: &HashMap<u64, Vec<Trace<'a>>>,
-        in_time: bool,
+        checks_lease_expiry: bool,
     ) -> Makers<'a> {
         let seen: HashSet<&str> = traces.values().flatten().filter_map(|trace| trace.put).collect();
         let mut makers = Makers {
@@ -98,7 +98,7 @@ impl<'a> Makers<'a> {
                 makers.add_write(asked, &seen);
             }
         }
-        if in_time {
+        if checks_lease_expiry {
             let until = |(lease, life): (i64, Life<'_>)| (lease, life.certain_until_ns());
             makers.leases.extend(lives(history).into_iter().map(until));
         }

@@ -5,9 +5,9 @@ mod apart;
 mod known;
 mod makers;
 mod names;
+mod observed;
 mod replay;
 mod store;
-mod told;
 
 pub(crate) use known::Known;
 pub(crate) use names::{Id, Names};
@@ -17,8 +17,8 @@ pub(crate) use store::Change;
 use crate::call::Said;
 use crate::history::Record;
 use crate::{Check, Settings, Verdict};
+use observed::Observed;
 use replay::{Failure, Replay};
-use told::Told;
 
 /// What the revisions of a history show.
 pub(crate) struct Revisions<'a> {
@@ -86,9 +86,9 @@ fn replay<'a>(
         known,
         writers: &writers,
         strangers: settings.strangers,
-        in_line: true,
-        in_time: true,
-        told: Told::of(history, names),
+        checks_lock_order: true,
+        checks_lease_expiry: true,
+        observed: Observed::of(history, names),
     };
     let doubt = match replay.run(|_| true) {
         Ok(replayed) => return Ok((replayed, None)),
@@ -96,7 +96,11 @@ fn replay<'a>(
         Err(Failure::Undecided(why)) => Some(why),
     };
     // Locks, leases and watches have their own checkers, so their violations are ignored here.
-    (replay.in_line, replay.in_time, replay.told) = (false, false, Told::default());
+    (
+        replay.checks_lock_order,
+        replay.checks_lease_expiry,
+        replay.observed,
+    ) = (false, false, Observed::default());
     let (replayed, failure) = match replay.run(|_| true) {
         Ok(replayed) => (replayed, None),
         Err(failure) => (replay.run(|record| !past(record))?, Some(failure)),

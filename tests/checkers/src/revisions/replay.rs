@@ -12,8 +12,8 @@ use super::apart::Apart;
 use super::known::{self, Known, Trace};
 use super::makers::{self, Maker, Makers};
 use super::names::{Id, Names};
+use super::observed::{Contradiction, Observed};
 use super::store::{Change, Difference, Store};
-use super::told::{Contradiction, Told};
 use crate::call::{Call, Said, Span};
 use crate::history::{Record, Reply, Request};
 use crate::report::Verdict;
@@ -62,11 +62,11 @@ pub(super) struct Replay<'r, 'a> {
     pub(super) writers: &'r HashMap<u64, usize>,
     pub(super) strangers: bool,
     /// Whether the owner of a lock must have the oldest key of that lock.
-    pub(super) in_line: bool,
+    pub(super) checks_lock_order: bool,
     /// Whether a lease must not end early.
-    pub(super) in_time: bool,
+    pub(super) checks_lease_expiry: bool,
     /// What watches show about the changes.
-    pub(super) told: Told<'a>,
+    pub(super) observed: Observed<'a>,
 }
 
 impl<'a> Replay<'_, 'a> {
@@ -108,7 +108,7 @@ impl<'a> Replay<'_, 'a> {
         let last = self.known.last().max(traces.keys().copied().max().unwrap_or(0));
         let mut run = Run {
             replay: self,
-            makers: Makers::of(self.history, self.known, &traces, self.in_time),
+            makers: Makers::of(self.history, self.known, &traces, self.checks_lease_expiry),
             strangers_until: if self.strangers { u64::MAX } else { base },
             reads,
             traces,
@@ -304,7 +304,8 @@ impl<'a> Run<'_, 'a> {
     fn seen(&mut self, revision: u64, done_from: usize) -> Result<(), Wrong> {
         let names = self.replay.names;
         let changes = &self.store.changes[done_from..];
-        if let Some(Contradiction { key, why }) = self.replay.told.contradiction(revision, changes, names) {
+        if let Some(Contradiction { key, why }) = self.replay.observed.contradiction(revision, changes, names)
+        {
             let keys: Vec<_> = std::iter::once(key..key + 1).collect();
             let why = format!("{why}{}", self.last_changes(&keys, done_from));
             return Err(Wrong { why, keys });
@@ -347,7 +348,8 @@ impl<'a> Run<'_, 'a> {
         let (fits, keys) = match *remains {
             Remains::Held(lock, key, since) => {
                 let line = names.ids(Span::Prefix(&format!("{lock}/")));
-                let is_first = !self.replay.in_line || self.store.oldest(line.clone()) == Some(since);
+                let is_first =
+                    !self.replay.checks_lock_order || self.store.oldest(line.clone()) == Some(since);
                 (self.store.created(key) == since && is_first, vec![line])
             }
             Remains::Free(key) => (self.store.is_absent(key), vec![names.ids(Span::Key(key))]),
@@ -434,7 +436,7 @@ impl<'a> Run<'_, 'a> {
             }
             self.store.undo(changes);
         }
-        let mut wrong = self.nobody(revision);
+        let mut wrong = self.unexplained(revision);
         if let Some(read) = read_wrong {
             wrong.why = read.why;
             if !wrong.keys.is_empty() {
@@ -504,7 +506,7 @@ impl<'a> Run<'_, 'a> {
                 .any(|change| self.wrong.contains(&Some(self.apart.group(change.key))))
     }
 
-    fn nobody(&self, revision: u64) -> Wrong {
+    fn unexplained(&self, revision: u64) -> Wrong {
         let traces = self.traces.get(&revision).map_or(&[][..], Vec::as_slice);
         let mut why = format!("no operation in the history can have created revision {revision}");
         for Trace { key, put } in traces {

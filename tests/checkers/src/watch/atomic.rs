@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use super::session::Session;
 
 pub(super) fn wrong(session: &Session<'_>) -> Option<String> {
-    let mut told = HashMap::new();
+    let mut response_of = HashMap::new();
     for (index, response) in session.responses.iter().enumerate() {
         for event in &response.events {
-            if *told.entry(event.revision()).or_insert(index) != index {
+            if *response_of.entry(event.revision()).or_insert(index) != index {
                 return Some(format!(
                     "the events of revision {} arrived in two responses",
                     event.revision()

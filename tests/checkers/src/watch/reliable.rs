@@ -8,51 +8,51 @@ use crate::{
 };
 
 pub(super) fn wrong(session: &Session<'_>, names: &Names, replayed: &Replayed<'_>) -> Option<String> {
-    let told = session.told();
+    let through = session.delivered_through();
     let first = replayed
         .changes
         .partition_point(|change| change.revision < session.start);
     let mut changes: Vec<&Change<'_>> = replayed.changes[first..]
         .iter()
-        .take_while(|change| change.revision <= told)
+        .take_while(|change| change.revision <= through)
         .filter(|change| session.ids.contains(&change.key))
         .collect();
     changes.sort_by_key(|change| (change.revision, change.key));
-    let mut events: Vec<Told<'_>> = session
+    let mut events: Vec<Delivered<'_>> = session
         .responses
         .iter()
         .flat_map(|response| response.events.iter().map(|event| (response.at_ns, event)))
-        .map(|(at_ns, event)| Told {
+        .map(|(at_ns, event)| Delivered {
             place: (event.revision(), names.id(event.key())),
             event,
             prev_kv: session.prev_kv && !session.may_lack(event.revision(), at_ns),
         })
         .collect();
-    events.sort_by_key(|told| told.place);
+    events.sort_by_key(|delivered| delivered.place);
     // `unique` checks for duplicates.
-    events.dedup_by_key(|told| told.place);
+    events.dedup_by_key(|delivered| delivered.place);
     let mut events = events.into_iter().peekable();
     for change in changes {
         let place = (change.revision, Some(change.key));
-        let told = events.next_if(|told| told.place <= place);
-        match told {
+        let delivered = events.next_if(|delivered| delivered.place <= place);
+        match delivered {
             None => return Some(format!("missing: {}", describe(change, names))),
-            Some(told) if told.place != place => return Some(made_up(session, told.event)),
-            Some(told) if !change.is_told_by(told.event, names, told.prev_kv) => {
+            Some(delivered) if delivered.place != place => return Some(made_up(session, delivered.event)),
+            Some(delivered) if !change.matches_event(delivered.event, names, delivered.prev_kv) => {
                 return Some(format!(
                     "the watch received {:?}, but the change was: {}",
-                    told.event,
+                    delivered.event,
                     describe(change, names)
                 ));
             }
             Some(_) => {}
         }
     }
-    events.next().map(|told| made_up(session, told.event))
+    events.next().map(|delivered| made_up(session, delivered.event))
 }
 
 /// A received event.
-struct Told<'a> {
+struct Delivered<'a> {
     /// Its revision and its key.
     place: (u64, Option<Id>),
     event: &'a Event,

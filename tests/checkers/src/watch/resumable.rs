@@ -14,11 +14,13 @@ pub(super) fn wrong(session: &Session<'_>) -> Option<String> {
         ));
     }
     match session.end {
-        WatchEnd::Compacted { compact_revision } if *compact_revision <= session.told() => Some(format!(
-            "the watch was canceled because of a compaction, but its next revision comes after {}, and the oldest \
+        WatchEnd::Compacted { compact_revision } if *compact_revision <= session.delivered_through() => {
+            Some(format!(
+                "the watch was canceled because of a compaction, but its next revision comes after {}, and the oldest \
              available revision is {compact_revision}",
-            session.told()
-        )),
+                session.delivered_through()
+            ))
+        }
         _ => None,
     }
 }
@@ -26,11 +28,11 @@ pub(super) fn wrong(session: &Session<'_>) -> Option<String> {
 /// Finds revisions that were skipped between two sessions of a watch.
 pub(super) fn gap(before: &Session<'_>, after: &Session<'_>) -> Option<String> {
     let compacted = matches!(before.end, WatchEnd::Compacted { .. });
-    (after.start > before.told() + 1 && !compacted).then(|| {
+    (after.start > before.delivered_through() + 1 && !compacted).then(|| {
         format!(
             "the watch continued at revision {}, although it had only received events up to revision {}",
             after.start,
-            before.told()
+            before.delivered_through()
         )
     })
 }

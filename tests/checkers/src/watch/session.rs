@@ -81,7 +81,7 @@ impl<'a> Session<'a> {
     }
 
     /// The last revision whose events were all delivered. If there was none, this is the revision before `start`.
-    pub(super) fn told(&self) -> u64 {
+    pub(super) fn delivered_through(&self) -> u64 {
         let revisions = self.responses.iter().map(|response| {
             response
                 .events
@@ -99,6 +99,6 @@ pub(crate) fn whole(history: &[Record], names: &Names) -> impl Iterator<Item = (
     let sessions = history
         .iter()
         .filter_map(|record| Session::of(record, names, &[]));
-    let whole = sessions.map(|session| (session.ids.clone(), session.start, session.told()));
+    let whole = sessions.map(|session| (session.ids.clone(), session.start, session.delivered_through()));
     whole.filter(|(ids, from, to)| !ids.is_empty() && from <= to)
 }

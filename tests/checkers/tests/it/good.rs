@@ -33,7 +33,7 @@ proptest! {
 }
 
 #[test]
-fn the_report_tells_what_was_checked() {
+fn the_report_lists_what_was_checked() {
     let report = check(&run(&Plan::new(1)).history, &Settings::default());
     let text = report.to_string();
     for line in [
@@ -88,7 +88,7 @@ fn a_revision_that_a_lease_made_is_of_one_that_could_end() {
 /// A write whose response was lost came before all acknowledged writes, and is visible only in its effects. (The
 /// run with this seed was reported as a violation.)
 #[test]
-fn the_first_write_of_all_may_be_one_that_nobody_heard_of() {
+fn the_first_write_may_be_unacknowledged() {
     let report = check(
         &run(&Plan {
             watched: false,
@@ -113,7 +113,7 @@ fn the_first_write_of_all_may_be_one_that_nobody_heard_of() {
 /// shows the previous state of a key that was deleted later. (A run of the simulation ended undecided, because a
 /// compaction had hidden the revision.)
 #[test]
-fn what_a_watch_tells_of_the_past_decides_who_made_a_revision() {
+fn watch_events_decide_which_operation_made_a_revision() {
     let put = |client: u32, key: &str, outcome: &str| {
         format!(
             r#"{{"client":{client},"endpoint":"n0","start_ns":{client}0,"end_ns":{client}5,"request":{{"put":{{"key":"{key}","value":"{client}"}}}},"outcome":{outcome}}}"#
@@ -138,7 +138,7 @@ fn what_a_watch_tells_of_the_past_decides_who_made_a_revision() {
 /// covers the key of one of them received all events up to revision 4, and none for that write. (A run of the
 /// simulation ended undecided, because the checker chose that write.)
 #[test]
-fn what_a_watch_does_not_tell_did_not_happen() {
+fn a_write_without_a_watch_event_did_not_happen() {
     let put = |client: u32, key: &str, outcome: &str| {
         format!(
             r#"{{"client":{client},"endpoint":"n0","start_ns":{client}0,"end_ns":{client}5,"request":{{"put":{{"key":"{key}","value":"{client}"}}}},"outcome":{outcome}}}"#

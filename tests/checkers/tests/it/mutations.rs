@@ -22,7 +22,7 @@ fn found(by: &str, change: impl Fn(&mut Vec<Record>, &mut Random)) {
 }
 
 /// Like [`found`], for changes to the responses of the watch over all keys.
-fn told(by: &str, change: impl Fn(&mut Vec<WatchResponse>, &mut Random)) {
+fn mutate_watch(by: &str, change: impl Fn(&mut Vec<WatchResponse>, &mut Random)) {
     found(by, |history, random| {
         let watch = history
             .iter_mut()
@@ -55,7 +55,7 @@ fn response(responses: &[WatchResponse], random: &mut Random) -> usize {
 
 #[test]
 fn an_event_that_is_left_out() {
-    told("reliable", |responses, random| {
+    mutate_watch("reliable", |responses, random| {
         let index = response(responses, random);
         responses[index].events.clear();
     });
@@ -63,7 +63,7 @@ fn an_event_that_is_left_out() {
 
 #[test]
 fn an_event_that_is_made_up() {
-    told("reliable", |responses, random| {
+    mutate_watch("reliable", |responses, random| {
         let index = response(responses, random);
         let Some(Event::Put { kv, .. }) = responses
             .iter()
@@ -91,7 +91,7 @@ fn an_event_that_is_made_up() {
 
 #[test]
 fn an_event_with_another_value_before() {
-    told("reliable", |responses, _| {
+    mutate_watch("reliable", |responses, _| {
         let before = responses
             .iter_mut()
             .flat_map(|response| &mut response.events)
@@ -105,7 +105,7 @@ fn an_event_with_another_value_before() {
 
 #[test]
 fn responses_in_another_order() {
-    told("ordered", |responses, random| {
+    mutate_watch("ordered", |responses, random| {
         let one = response(responses, random);
         let other = (one + 1..)
             .find(|index| !responses[*index].events.is_empty())
@@ -116,7 +116,7 @@ fn responses_in_another_order() {
 
 #[test]
 fn an_event_that_comes_twice() {
-    told("unique", |responses, random| {
+    mutate_watch("unique", |responses, random| {
         let index = response(responses, random);
         let again = responses[index].clone();
         responses.insert(index, again);
@@ -125,7 +125,7 @@ fn an_event_that_comes_twice() {
 
 #[test]
 fn a_revision_in_two_parts() {
-    told("atomic", |responses, _| {
+    mutate_watch("atomic", |responses, _| {
         let index = responses
             .iter()
             .position(|response| {
@@ -141,7 +141,7 @@ fn a_revision_in_two_parts() {
 
 #[test]
 fn progress_ahead_of_an_event() {
-    told("bookmarkable", |responses, random| {
+    mutate_watch("bookmarkable", |responses, random| {
         let index = response(responses, random);
         let ahead = WatchResponse {
             events: Vec::new(),
@@ -230,7 +230,7 @@ fn a_stale_read_that_says_it_is_new() {
 }
 
 #[test]
-fn an_element_that_nobody_added() {
+fn an_element_that_was_never_added() {
     found("sets", |history, _| {
         let elements = history
             .iter_mut()

@@ -167,9 +167,9 @@ mod tests {
         fn every_event_once_and_revisions_whole(events in events(), fragment_bytes in prop::option::of(1_000..2_000_000_usize)) {
             let answering = Answering { with_previous: false, fragment_bytes };
             let answers = answering.answers(&events, 100, blank);
-            let told: Vec<_> = answers.iter().flat_map(|answer| answer.events.clone()).collect();
+            let delivered: Vec<_> = answers.iter().flat_map(|answer| answer.events.clone()).collect();
             let expected: Vec<_> = events.iter().map(|event| message(event, false)).collect();
-            prop_assert_eq!(told, expected);
+            prop_assert_eq!(delivered, expected);
             let main = |event: &mvccpb::Event| event.kv.as_ref().unwrap().mod_revision;
             for two in answers.windows(2) {
                 let (last, first) = (main(two[0].events.last().unwrap()), main(&two[1].events[0]));

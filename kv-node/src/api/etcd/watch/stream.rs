@@ -138,7 +138,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 Happened::Notified(Ok(notification)) => {
                     notification
                         .into_iter()
-                        .for_each(|notification| self.tell(notification));
+                        .for_each(|notification| self.queue_notification(notification));
                     continue;
                 }
                 Happened::ReportDue => {
@@ -276,7 +276,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         }
     }
 
-    fn tell(&mut self, notification: Notification) {
+    fn queue_notification(&mut self, notification: Notification) {
         match notification {
             Notification::Events {
                 tag: id,

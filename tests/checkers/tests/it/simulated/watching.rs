@@ -37,14 +37,14 @@ pub(super) fn watches(plan: &Plan, store: &Store, random: &mut Random) -> Vec<Re
             let Some(record) = session(watch, &keys, from, until, store, random) else {
                 break;
             };
-            from = told(&record).max(from - 1) + 1;
+            from = delivered_through(&record).max(from - 1) + 1;
             records.push(record);
         }
     }
     records
 }
 
-fn told(record: &Record) -> u64 {
+fn delivered_through(record: &Record) -> u64 {
     let Some(Answer {
         reply: Reply::Watch { responses, .. },
         ..

@@ -12,7 +12,7 @@ use crate::watch::session::whole;
 
 /// The events of all watches in a history.
 #[derive(Default)]
-pub(super) struct Told<'a> {
+pub(super) struct Observed<'a> {
     /// By revision, one event for each change, with the previous state of the key if any watch received it.
     events: HashMap<u64, Vec<&'a Event>>,
     /// The ranges of revisions in which watches received all changes of these keys: sorted and without overlaps.
@@ -27,20 +27,20 @@ pub(super) struct Contradiction {
     pub(super) why: String,
 }
 
-impl<'a> Told<'a> {
-    pub(super) fn of(history: &'a [Record], names: &Names) -> Told<'a> {
-        let mut told = Told::default();
+impl<'a> Observed<'a> {
+    pub(super) fn of(history: &'a [Record], names: &Names) -> Observed<'a> {
+        let mut observed = Observed::default();
         for record in history {
             if let Some(Reply::Watch { responses, .. }) = record.answer().map(|answer| &answer.reply) {
                 let events = responses.iter().flat_map(|response| &response.events);
-                events.for_each(|event| told.add(event));
+                events.for_each(|event| observed.add(event));
             }
         }
         for (ids, from, to) in whole(history, names) {
-            told.whole.entry(ids).or_default().push((from, to));
+            observed.whole.entry(ids).or_default().push((from, to));
         }
-        told.whole.values_mut().for_each(join);
-        told
+        observed.whole.values_mut().for_each(join);
+        observed
     }
 
     fn add(&mut self, event: &'a Event) {
@@ -63,14 +63,14 @@ impl<'a> Told<'a> {
         let unfit = events.iter().find_map(|event| {
             let key = names.id(event.key())?;
             let change = changes.iter().find(|change| change.key == key);
-            let fits = change.is_some_and(|change| change.is_told_by(event, names, false));
+            let fits = change.is_some_and(|change| change.matches_event(event, names, false));
             let why = || format!("a watch received {event:?}, which does not match the change");
             (!fits).then(|| Contradiction { key, why: why() })
         });
         let unheard = || {
-            let told = |key: Id| events.iter().any(|event| names.id(event.key()) == Some(key));
+            let has_event = |key: Id| events.iter().any(|event| names.id(event.key()) == Some(key));
             let mut changed = changes.iter().map(|change| change.key);
-            let key = changed.find(|key| !told(*key) && self.is_whole(*key, revision))?;
+            let key = changed.find(|key| !has_event(*key) && self.is_whole(*key, revision))?;
             let name = names.name(key);
             let why = format!("a watch received all events of {name}, but none at revision {revision}");
             Some(Contradiction { key, why })
@@ -102,7 +102,7 @@ fn join(parts: &mut Vec<(u64, u64)>) {
 impl Change<'_> {
     /// Whether an event describes this change correctly. The event may omit the previous state unless `with_prev`
     /// is set.
-    pub(crate) fn is_told_by(&self, event: &Event, names: &Names, with_prev: bool) -> bool {
+    pub(crate) fn matches_event(&self, event: &Event, names: &Names, with_prev: bool) -> bool {
         let name = names.name(self.key);
         let same = |value: Option<Value<'_>>, kv: Option<&KeyValue>| match (value, kv) {
             (Some(value), Some(kv)) => value.is(name, kv),
