@@ -27,7 +27,7 @@ pub struct SimDir {
 struct World {
     boot: u64,
     current: Current,
-    generations: BTreeMap<u64, Files>,
+    generations: BTreeMap<u64, EngineContents>,
     is_full: bool,
     /// Whether a write was attempted while it was full.
     ran_full: bool,
@@ -35,7 +35,7 @@ struct World {
 
 /// The contents of one engine.
 #[derive(Debug, Default)]
-struct Files {
+struct EngineContents {
     visible: Arc<MemEngine>,
     durable: BTreeMap<Bytes, Bytes>,
     unsynced: Vec<Batch>,
@@ -161,7 +161,7 @@ impl World {
     }
 }
 
-impl Files {
+impl EngineContents {
     fn sync(&mut self, batches: usize) {
         for batch in self.unsynced.drain(..batches) {
             for (key, value) in batch.into_writes() {
@@ -188,7 +188,7 @@ struct SimEngine {
 }
 
 impl SimEngine {
-    fn files<T>(&self, change: impl FnOnce(&mut Files) -> T) -> Result<T, EngineError> {
+    fn files<T>(&self, change: impl FnOnce(&mut EngineContents) -> T) -> Result<T, EngineError> {
         let mut world = self.dir.world.lock();
         world.powered(self.dir.boot)?;
         Ok(change(world.generations.entry(self.generation).or_default()))

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::format::{Kind, LogState, decode_position};
 use crate::index::{Durability, LogIndex, Misfit};
 use crate::options::MAX_STATE_BYTES;
-use crate::scan::Found;
+use crate::scan::ScannedRecord;
 use crate::types::{Location, Position};
 
 /// Why the records of a log are inconsistent. The log is then damaged.
@@ -76,7 +76,7 @@ impl Replay {
         &mut self,
         segment: u32,
         offset: u32,
-        found: &Found<'_>,
+        found: &ScannedRecord<'_>,
     ) -> Result<Option<u64>, ReplayError> {
         if found.sequence != self.state.next_sequence {
             return Err(ReplayError::OutOfSequence {

@@ -12,7 +12,7 @@ const WINDOW_BYTES: u32 = 1 << 20;
 
 /// A record and its payload.
 #[derive(Debug)]
-pub(crate) struct Found<'a> {
+pub(crate) struct ScannedRecord<'a> {
     pub(crate) kind: Kind,
     pub(crate) durable: u32,
     pub(crate) sequence: u64,
@@ -66,7 +66,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The record at `offset`; the inner error says why there is none.
-    pub(crate) fn record(&mut self, offset: u32) -> io::Result<Result<Found<'_>, &'static str>> {
+    pub(crate) fn record(&mut self, offset: u32) -> io::Result<Result<ScannedRecord<'_>, &'static str>> {
         if offset + RECORD_HEADER_BYTES > self.size {
             return Ok(Err("the segment ends here"));
         }
@@ -85,7 +85,7 @@ impl<'a> Scanner<'a> {
             return Ok(Err("the checksum of a record is wrong"));
         }
         let payload_end = (RECORD_HEADER_BYTES + header.payload_bytes) as usize;
-        Ok(Ok(Found {
+        Ok(Ok(ScannedRecord {
             kind: header.kind,
             durable: header.durable,
             sequence: header.sequence,

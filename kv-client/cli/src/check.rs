@@ -35,7 +35,7 @@ with the prefix beforehand; they are deleted afterwards.";
 pub struct PerfArgs {
     /// Writes per second: s is 150 from 50 clients, m 1000 from 200, l 8000 from 500, xl 15000 from 1000
     #[arg(long, default_value = "s")]
-    pub load: Load,
+    pub load: LoadSize,
     /// Prefix of the keys
     #[arg(long, default_value = "/etcdctl-check-perf/")]
     pub prefix: String,
@@ -52,7 +52,7 @@ pub struct PerfArgs {
 
 /// A load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Load {
+pub enum LoadSize {
     /// Small
     #[value(name = "s", alias = "small")]
     Small,
@@ -67,13 +67,13 @@ pub enum Load {
     XLarge,
 }
 
-impl Load {
+impl LoadSize {
     fn demand(self, args: &PerfArgs) -> Demand {
         let (clients, rate) = match self {
-            Load::Small => (50, 150),
-            Load::Medium => (200, 1_000),
-            Load::Large => (500, 8_000),
-            Load::XLarge => (1_000, 15_000),
+            LoadSize::Small => (50, 150),
+            LoadSize::Medium => (200, 1_000),
+            LoadSize::Large => (500, 8_000),
+            LoadSize::XLarge => (1_000, 15_000),
         };
         Demand {
             clients,

@@ -47,7 +47,7 @@ mod watch;
 pub use accounts::{Access, AuthCommand, KeysArgs, RoleCommand, UserCommand};
 pub use args::{Args, Command};
 pub use autopilot::ClusterCommand;
-pub use check::{CheckCommand, Load, PerfArgs};
+pub use check::{CheckCommand, LoadSize, PerfArgs};
 pub use endpoints::{EndpointArgs, EndpointCommand};
 pub use exit::Exit;
 pub(crate) use exit::Failure;

@@ -130,12 +130,12 @@ impl Session {
             tokio::select! {
                 line = lines.next_line(), if is_open => match line {
                     Ok(Some(line)) => match line_of(&line) {
-                        Ok(Line::Watch(args)) => {
+                        Ok(WatchLine::Watch(args)) => {
                             let asked = progress.subscribe();
                             running.push(async move { self.watch_one(&args, asked).await });
                         }
-                        Ok(Line::Progress) => drop(progress.send(())),
-                        Ok(Line::Empty) => {}
+                        Ok(WatchLine::Progress) => drop(progress.send(())),
+                        Ok(WatchLine::Empty) => {}
                         Err(error) => errln!("{error}"),
                     },
                     Ok(None) | Err(_) => is_open = false,
@@ -232,7 +232,7 @@ fn forms<'a>(answer: &'a WatchResponse, lines: impl FnOnce() -> String + 'a) -> 
 }
 
 /// A line of an interactive watch.
-enum Line {
+enum WatchLine {
     Watch(WatchArgs),
     Progress,
     Empty,
@@ -250,11 +250,11 @@ enum WatchLineError {
 }
 
 /// Parses a line of an interactive watch.
-fn line_of(line: &str) -> Result<Line, WatchLineError> {
+fn line_of(line: &str) -> Result<WatchLine, WatchLineError> {
     let words = shlex::split(line).ok_or(WatchLineError::Unfinished)?;
     match words.as_slice() {
-        [] => return Ok(Line::Empty),
-        [word] if word == "progress" => return Ok(Line::Progress),
+        [] => return Ok(WatchLine::Empty),
+        [word] if word == "progress" => return Ok(WatchLine::Progress),
         _ => {}
     }
     let parser = WatchArgs::augment_args(clap::Command::new("watch"));
@@ -264,7 +264,7 @@ fn line_of(line: &str) -> Result<Line, WatchLineError> {
             .and_then(|matches| WatchArgs::from_arg_matches(&matches))
     });
     match args.transpose()? {
-        Some(args) if !args.interactive => Ok(Line::Watch(args)),
+        Some(args) if !args.interactive => Ok(WatchLine::Watch(args)),
         _ => Err(WatchLineError::Unknown),
     }
 }

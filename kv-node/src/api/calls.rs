@@ -9,7 +9,7 @@ use tokio::{sync::Semaphore, time::Instant};
 
 use super::{
     errors::{ApiError, UpkeepError},
-    turns::Turns,
+    large_responses::Turns,
 };
 use crate::{
     api::metrics::Metrics,

@@ -11,7 +11,7 @@
 //! | `rest` | `/v1/kv/…` for curl and browsers |
 //! | `session`, `calls` | the only path from a service to the data: authenticates the caller, checks the request, makes reads linearizable |
 //! | `guard`, `browsers` | who may call which method, and from which web pages |
-//! | `turns` | fairness between clients that request large responses |
+//! | `large_responses` | fairness between clients that request large responses |
 //! | `cluster`, `console` | the state of the whole cluster, and the web page that shows it |
 //! | `standby` | how a cluster copies another one |
 //! | `health` | gRPC's standard health service |
@@ -33,6 +33,7 @@ pub(crate) mod fuzz;
 mod gateway;
 mod guard;
 mod health;
+mod large_responses;
 mod metrics;
 #[cfg(feature = "planted")]
 mod planted;
@@ -42,7 +43,6 @@ mod rest;
 mod session;
 mod standby;
 mod starting;
-mod turns;
 mod version;
 
 pub use browsers::Browsers;

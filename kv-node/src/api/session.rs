@@ -42,7 +42,7 @@ pub(super) struct Session {
 #[derive(Clone, Debug)]
 enum Shown {
     Nothing,
-    Token(Arc<Token>),
+    Token(Arc<PresentedToken>),
     /// The common name of a verified certificate.
     Certificate(Arc<str>),
 }
@@ -52,7 +52,7 @@ enum Shown {
 /// A stream remains authenticated after its token has expired, because its messages cannot carry a new one. Only a
 /// change of the user's credentials ends that.
 #[derive(Debug)]
-struct Token {
+struct PresentedToken {
     value: HeaderValue,
     caller: OnceLock<Caller>,
 }
@@ -106,7 +106,7 @@ impl Api {
     pub(super) fn session_of(&self, headers: &HeaderMap, extensions: &Extensions) -> Session {
         let token = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
         let shown = match (token, extensions.get::<PeerCertificate>()) {
-            (Some(token), _) => Shown::Token(Arc::new(Token {
+            (Some(token), _) => Shown::Token(Arc::new(PresentedToken {
                 value: token.clone(),
                 caller: OnceLock::new(),
             })),

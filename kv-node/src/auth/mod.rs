@@ -10,10 +10,10 @@
 mod failures;
 mod jwt;
 mod options;
+mod password_queue;
 mod passwords;
 mod simple;
 mod source;
-mod turns;
 
 use std::{
     sync::Arc,

@@ -15,8 +15,8 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use super::{
+    password_queue::{Next, PasswordAttempt, PasswordQueue},
     source::Source,
-    turns::{Next, PasswordAttempt, PasswordQueue},
 };
 
 /// Nice value of the thread. It gets about a quarter of a fully loaded core: less than the store needs, but enough for all clients

@@ -9,7 +9,7 @@ use super::{
     BootstrapError, Start, StaticIds,
     agree::{self, Ballot, BootstrapStatus, Step},
     discover::{self, Answers},
-    places, srv,
+    srv, unstarted,
 };
 use crate::{
     peer::control::{ControlClient, Local},
@@ -225,9 +225,9 @@ pub(crate) async fn found_or_join(
         match step {
             Step::Join { cluster_id } => {
                 let members = members_of(&answers, cluster_id);
-                let place = places::find(&members, local.lock().identity(), &own.member);
-                if let Some(id) = place
-                    && !places::claim(client, cluster_id, id, &own, &members).await?
+                let reserved_id = unstarted::find(&members, local.lock().identity(), &own.member);
+                if let Some(id) = reserved_id
+                    && !unstarted::claim(client, cluster_id, id, &own, &members).await?
                 {
                     report_progress(
                         progress,
@@ -244,8 +244,8 @@ pub(crate) async fn found_or_join(
                     local.update(|identity| {
                         (identity.cluster_id, identity.ballot) = (Some(cluster_id), None);
                         identity.members = members;
-                        if let Some(place) = place {
-                            places::take(identity, place);
+                        if let Some(reserved_id) = reserved_id {
+                            unstarted::take(identity, reserved_id);
                         }
                     })?;
                     return Ok(Start::Join);

@@ -7,8 +7,8 @@
 pub(crate) mod agree;
 pub(crate) mod discover;
 pub(crate) mod founding;
-mod places;
 pub(crate) mod srv;
+mod unstarted;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -62,7 +62,7 @@ pub enum Bootstrap {
 
 impl Bootstrap {
     /// The peer URLs at which members may be found. Leaves out names that do not resolve now.
-    pub async fn places(&self) -> Vec<String> {
+    pub async fn discovery_urls(&self) -> Vec<String> {
         match self {
             Bootstrap::Static { members, .. } => members.values().flatten().cloned().collect(),
             Bootstrap::Dynamic { join, .. } => discover::resolve(join).await.0,
@@ -205,7 +205,7 @@ pub(crate) enum BootstrapError {
     },
     /// The cluster rejected this node's claim to the member ID that was reserved for it.
     #[error("the cluster refuses this node: {0}")]
-    PlaceRefused(String),
+    ClaimRefused(String),
 }
 
 fn restored_from(backup: &Option<String>) -> String {

@@ -59,7 +59,7 @@ async fn listed(servers: &[SocketAddr], domain: &str, suffix: &str) -> Result<Ve
     for (scheme, service) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
         let name = format!("_{service}{suffix}._tcp.{}", domain.trim_end_matches('.'));
         match ask_any(servers, &name).await {
-            Ok(places) => urls.extend(places.into_iter().map(|place| format!("{scheme}://{place}"))),
+            Ok(targets) => urls.extend(targets.into_iter().map(|target| format!("{scheme}://{target}"))),
             Err(error) => failure = Some(error),
         }
     }
@@ -78,7 +78,7 @@ async fn ask_any(servers: &[SocketAddr], name: &str) -> Result<Vec<String>> {
     for server in servers {
         let answer = timeout(PATIENCE, ask(*server, name)).await;
         match answer.unwrap_or_else(|_| Err(Error::new(ErrorKind::TimedOut, "no response"))) {
-            Ok(places) => return Ok(places),
+            Ok(targets) => return Ok(targets),
             Err(error) => failure = Some(Error::new(error.kind(), format!("DNS server {server}: {error}"))),
         }
     }
@@ -96,10 +96,10 @@ async fn ask(server: SocketAddr, name: &str) -> Result<Vec<String>> {
     let response = over_udp(server, &bytes).await?;
     let packet = Packet::parse(&response).map_err(Error::other)?;
     if !packet.has_flags(PacketFlag::TRUNCATION) {
-        return places(&packet);
+        return targets(&packet);
     }
     let response = over_tcp(server, &bytes).await?;
-    places(&Packet::parse(&response).map_err(Error::other)?)
+    targets(&Packet::parse(&response).map_err(Error::other)?)
 }
 
 async fn over_udp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
@@ -131,16 +131,16 @@ async fn over_tcp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
     Ok(response)
 }
 
-fn places(response: &Packet<'_>) -> Result<Vec<String>> {
+fn targets(response: &Packet<'_>) -> Result<Vec<String>> {
     match response.rcode() {
         RCODE::NoError | RCODE::NameError => {}
         code => return Err(Error::other(format!("{code:?}"))),
     }
-    let places = response.answers.iter().filter_map(|record| match &record.rdata {
+    let targets = response.answers.iter().filter_map(|record| match &record.rdata {
         RData::SRV(place) => Some(format!("{}:{}", place.target, place.port)),
         _ => None,
     });
-    Ok(places.collect())
+    Ok(targets.collect())
 }
 
 #[cfg(test)]

@@ -26,11 +26,11 @@ pub(crate) type Monotonic = Arc<dyn Fn() -> Duration + Send + Sync>;
 #[derive(Clone)]
 pub(crate) struct ClusterClock {
     monotonic: Monotonic,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<ClockState>>,
 }
 
 /// The cluster clock showed `base_ms` when the monotonic clock showed `at`.
-struct State {
+struct ClockState {
     base_ms: u64,
     at: Duration,
     /// The term of the last applied entry.
@@ -42,7 +42,7 @@ struct State {
 impl ClusterClock {
     /// A clock that starts at 0 and runs with `monotonic` until a timestamp is applied.
     pub(crate) fn new(monotonic: Monotonic) -> ClusterClock {
-        let state = State {
+        let state = ClockState {
             base_ms: 0,
             at: monotonic(),
             applied_term: 0,
@@ -89,7 +89,7 @@ impl ClusterClock {
     }
 }
 
-impl State {
+impl ClockState {
     fn at(&self, now: Duration) -> u64 {
         let passed_ms = now.saturating_sub(self.at).as_millis();
         self.base_ms

@@ -58,7 +58,7 @@ pub struct Schedule {
 
 /// Why a scheduled backup has failed.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum ScheduleError {
     #[error("cannot read --backup-dir {}: {}", .0.display(), .1)]
     Unreadable(PathBuf, io::Error),
     #[error(
@@ -142,7 +142,7 @@ impl Scheduled {
     }
 
     /// Saves a backup if one is due.
-    async fn back_up_if_due(&self) -> Result<(), Failure> {
+    async fn back_up_if_due(&self) -> Result<(), ScheduleError> {
         let mut last = self.saved().await?;
         let is_young = |last: &Saved| {
             let age = last.at.elapsed();
@@ -166,11 +166,11 @@ impl Scheduled {
     }
 
     /// The last backup. Deletes those that are not to be kept.
-    async fn saved(&self) -> Result<Option<Saved>, Failure> {
+    async fn saved(&self) -> Result<Option<Saved>, ScheduleError> {
         let (kept, has_command) = (self.schedule.kept, self.schedule.command.is_some());
         self.in_dir(move |files| {
             let last = files.last(kept, has_command);
-            last.map_err(|error| Failure::Unreadable(files.dir.clone(), error))
+            last.map_err(|error| ScheduleError::Unreadable(files.dir.clone(), error))
         })
         .await
     }
@@ -178,8 +178,8 @@ impl Scheduled {
     /// Runs `work` in the directory. If another machine has it and does not respond, this does not end, but is reported.
     async fn in_dir<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Files) -> Result<T, Failure> + Send + 'static,
-    ) -> Result<T, Failure> {
+        work: impl FnOnce(&Files) -> Result<T, ScheduleError> + Send + 'static,
+    ) -> Result<T, ScheduleError> {
         let files = self.files.clone();
         let mut done = std::pin::pin!(elsewhere(move || work(&files)));
         loop {
@@ -193,7 +193,7 @@ impl Scheduled {
         }
     }
 
-    async fn save(&self) -> Result<(), Failure> {
+    async fn save(&self) -> Result<(), ScheduleError> {
         let status = self.node.status();
         let bytes = status.db_used_bytes;
         let out = self.in_dir(move |files| files.begin(bytes)).await?;
@@ -211,7 +211,7 @@ impl Scheduled {
         Ok(())
     }
 
-    async fn write(&self, mut out: File) -> Result<(), Failure> {
+    async fn write(&self, mut out: File) -> Result<(), ScheduleError> {
         let (mut pace, mut unsynced, mut is_first) = (Pace::default(), 0, true);
         let mut pieces = std::pin::pin!(backup::stream(self.node.store().clone()));
         while let Some(piece) = pieces.next().await {
@@ -235,7 +235,7 @@ impl Scheduled {
     }
 
     /// Runs the command for a backup.
-    async fn pass_on(&self, file: &Path) -> Result<(), Failure> {
+    async fn pass_on(&self, file: &Path) -> Result<(), ScheduleError> {
         let Some(command) = &self.schedule.command else {
             return Ok(());
         };
@@ -247,16 +247,16 @@ impl Scheduled {
             .stderr(Stdio::piped())
             .process_group(0)
             .spawn()
-            .map_err(Failure::Command)?;
+            .map_err(ScheduleError::Command)?;
         // Kills what the command leaves behind.
         let _group = Group::of(&running);
         let output = timeout(self.schedule.interval, running.wait_with_output())
             .await
-            .map_err(|_| Failure::CommandOverdue)?
-            .map_err(Failure::Command)?;
+            .map_err(|_| ScheduleError::CommandOverdue)?
+            .map_err(ScheduleError::Command)?;
         let (files, file) = (self.files.clone(), file.to_owned());
         if !output.status.success() {
-            return Err(Failure::CommandFailed {
+            return Err(ScheduleError::CommandFailed {
                 file,
                 status: output.status,
                 said: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
@@ -332,19 +332,19 @@ impl Files {
     }
 
     /// Creates the file for the next backup, if there is enough space.
-    fn begin(&self, backup_bytes: u64) -> Result<File, Failure> {
+    fn begin(&self, backup_bytes: u64) -> Result<File, ScheduleError> {
         // Left behind if the node was stopped while it saved a backup.
         let _ = fs::remove_file(self.part());
         self.check_space(backup_bytes)?;
         Ok(private::create(&self.part())?)
     }
 
-    fn check_space(&self, backup_bytes: u64) -> Result<(), Failure> {
+    fn check_space(&self, backup_bytes: u64) -> Result<(), ScheduleError> {
         // The disk may also hold the node's data, and a full one raises an alarm.
         let needed_bytes = backup_bytes + quota::FREE_BYTES_MIN;
         let free_bytes = quota::free_bytes(&self.dir)?;
         if free_bytes < needed_bytes {
-            return Err(Failure::NoSpace {
+            return Err(ScheduleError::NoSpace {
                 dir: self.dir.clone(),
                 free_bytes,
                 needed_bytes,
@@ -354,9 +354,9 @@ impl Files {
     }
 
     /// Gives a complete backup its name.
-    fn finish(&self, revision: i64) -> Result<(), Failure> {
+    fn finish(&self, revision: i64) -> Result<(), ScheduleError> {
         // Reads it again: a backup that cannot be restored is worse than none.
-        Backup::hash_of(&self.part()).map_err(|error| Failure::Unusable(self.part(), error))?;
+        Backup::hash_of(&self.part()).map_err(|error| ScheduleError::Unusable(self.part(), error))?;
         // The clock of a file server can differ from ours.
         File::options()
             .write(true)

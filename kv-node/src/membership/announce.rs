@@ -142,9 +142,9 @@ impl Announced {
     /// containers do, and without a leader nothing can update the membership. So this node asks the nodes at its
     /// addresses for discovery.
     async fn find_members(&self) {
-        let places = self.bootstrap.places().await;
+        let discovery_urls = self.bootstrap.discovery_urls().await;
         let client = &self.membership.client;
-        let Ok(answers) = discover::ask_all(client, &places, self.request.node_id).await else {
+        let Ok(answers) = discover::ask_all(client, &discovery_urls, self.request.node_id).await else {
             return;
         };
         for (id, (_, hello)) in answers {
@@ -160,7 +160,7 @@ impl Announced {
         let members = may_wait(|| self.local.lock().identity().members.clone());
         let others = members.into_iter().filter(|(id, _)| *id != self.request.node_id);
         let mut urls: Vec<String> = others.flat_map(|(_, member)| member.peer_urls).collect();
-        urls.extend(self.bootstrap.places().await);
+        urls.extend(self.bootstrap.discovery_urls().await);
         urls.get(round.checked_rem(urls.len())?).cloned()
     }
 }

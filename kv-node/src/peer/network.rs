@@ -155,12 +155,12 @@ pub struct Network {
 struct AddressBook {
     members: BTreeMap<u64, Member>,
     voters: BTreeSet<u64>,
-    found: BTreeMap<u64, Found>,
+    found: BTreeMap<u64, DiscoveredUrls>,
 }
 
 /// The addresses where a member was found, if they differ from those in the membership. If all members move at
 /// once, there is no leader that could update the membership.
-struct Found {
+struct DiscoveredUrls {
     listed: Vec<String>,
     at: Vec<String>,
 }
@@ -256,7 +256,7 @@ impl Network {
         );
         known.found.insert(
             id,
-            Found {
+            DiscoveredUrls {
                 listed,
                 at: peer_urls,
             },

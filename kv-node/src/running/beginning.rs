@@ -143,7 +143,7 @@ impl Running {
                 return Err(BootstrapError::OtherMember { owner, name }.into());
             }
         }
-        let urls = self.config.bootstrap.places().await;
+        let urls = self.config.bootstrap.discovery_urls().await;
         Ok(founding::check_company(&self.local, client, &urls).await?)
     }
 

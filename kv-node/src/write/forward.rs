@@ -132,7 +132,7 @@ impl Forwarder {
         let client = self.network.forwarding(leader, member)?;
         // Each proposal holds one of `PENDING_MAX` permits, so the queue has room for all of them.
         let (lane, queue) = mpsc::channel(PENDING_MAX);
-        let calls = Calls {
+        let calls = LeaderCaller {
             client,
             leader,
             leadership: self.leadership.clone(),
@@ -147,7 +147,7 @@ impl Forwarder {
 
 /// What is needed for calls to one leader.
 #[derive(Clone)]
-struct Calls {
+struct LeaderCaller {
     client: Client,
     leader: u64,
     leadership: Leadership,
@@ -155,7 +155,7 @@ struct Calls {
     timeout: Duration,
 }
 
-async fn run_lane(calls: Calls, mut queue: mpsc::Receiver<ForwardRequest>) {
+async fn run_lane(calls: LeaderCaller, mut queue: mpsc::Receiver<ForwardRequest>) {
     let places = Arc::new(Semaphore::new(CALLS_MAX));
     let mut held = None;
     while let Some(first) = next(&mut held, &mut queue).await {
@@ -199,7 +199,7 @@ fn take_batch(
     batch
 }
 
-impl Calls {
+impl LeaderCaller {
     /// Sends a batch. `place` is released for the next call as soon as the leader has responded.
     async fn send(mut self, batch: Vec<ForwardRequest>, place: OwnedSemaphorePermit) {
         let deadline = Instant::now() + self.timeout;

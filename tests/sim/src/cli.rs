@@ -21,7 +21,7 @@ use crate::{
     check::check,
     entropy,
     plan::Plan,
-    process::Process,
+    process::ChildRun,
     run::{Outcome, Run},
     shrink::shrink,
 };
@@ -262,7 +262,7 @@ fn replay(folder: &Path) -> anyhow::Result<ExitCode> {
     plans.sort();
     let mut failed = 0;
     for path in &plans {
-        if let Some(first) = Process::of_plan(path)?.outcome()?.violations.first() {
+        if let Some(first) = ChildRun::of_plan(path)?.outcome()?.violations.first() {
             failed += 1;
             println!("{}: {first}", path.display());
         }
@@ -296,7 +296,7 @@ fn simulate(from: u64, seeds: u64, seconds: u64, jobs: usize) -> anyhow::Result<
         while under_way.len() < jobs.max(1)
             && let Some(seed) = next.next()
         {
-            under_way.push_back((seed, Process::of_seed(seed, seconds)?));
+            under_way.push_back((seed, ChildRun::of_seed(seed, seconds)?));
         }
         let Some((seed, process)) = under_way.pop_front() else {
             break;

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     net::{Host, Net, Ports, Process},
-    plan::{Cluster, JOINERS_MAX},
+    plan::{ClusterSettings, JOINERS_MAX},
     promise::Promise,
     random::Random,
     trace::Trace,
@@ -50,7 +50,7 @@ pub struct Machine {
     net: Arc<Net>,
     trace: Arc<Trace>,
     verdict: Arc<Verdict>,
-    cluster: Cluster,
+    cluster: ClusterSettings,
     log: SimDisk,
     promise: Arc<Promise>,
     store: SimDir,
@@ -104,7 +104,7 @@ impl Machine {
         net: Arc<Net>,
         trace: Arc<Trace>,
         verdict: Arc<Verdict>,
-        cluster: Cluster,
+        cluster: ClusterSettings,
         seed: u64,
     ) -> Machine {
         let disk = DiskPace {
@@ -435,7 +435,7 @@ async fn bring_into_engine(store: Store) {
     }
 }
 
-fn config(host: Host, founders: usize, cluster: &Cluster) -> Config {
+fn config(host: Host, founders: usize, cluster: &ClusterSettings) -> Config {
     let joins = host >= founders;
     // For a new node an operator lists all members, because the founders may have been removed by then.
     let known = if joins { founders + JOINERS_MAX } else { founders };

@@ -85,12 +85,12 @@ enum To {
 /// The network of a run.
 pub struct Net {
     trace: Arc<Trace>,
-    state: Mutex<State>,
+    state: Mutex<NetState>,
     /// Notified when links are restored.
     changed: Notify,
 }
 
-struct State {
+struct NetState {
     random: Random,
     weather: Weather,
     /// Faults that change the weather, in the order in which they began. The last one applies.
@@ -112,7 +112,7 @@ struct Connection {
     broken: CancellationToken,
 }
 
-impl State {
+impl NetState {
     fn is_cut(&self, from: Host, to: Host) -> bool {
         let is_still = |host| self.still.contains_key(&host);
         self.cut.contains_key(&(from, to)) || is_still(from) || is_still(to)
@@ -153,7 +153,7 @@ impl Net {
     pub fn new(trace: Arc<Trace>, random: Random, weather: Weather) -> Arc<Net> {
         Arc::new(Net {
             trace,
-            state: Mutex::new(State {
+            state: Mutex::new(NetState {
                 random,
                 weather,
                 storms: Vec::new(),

@@ -15,7 +15,7 @@ pub struct Plan {
     /// Duration of the load and the faults, in seconds of simulated time.
     pub duration_s: u64,
     /// The cluster.
-    pub cluster: Cluster,
+    pub cluster: ClusterSettings,
     /// The clients.
     pub load: Load,
     /// The faults, in the order in which they begin.
@@ -27,7 +27,7 @@ pub struct Plan {
 
 /// The settings of the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Cluster {
+pub struct ClusterSettings {
     /// Number of founders.
     pub nodes: usize,
     /// `--heartbeat-interval`.
@@ -164,7 +164,7 @@ impl Plan {
     /// The plan of a seed.
     pub fn of(seed: u64, duration_s: u64) -> Plan {
         let mut random = Random::of(seed, "plan");
-        let cluster = Cluster::draw(&mut random);
+        let cluster = ClusterSettings::draw(&mut random);
         let load = Load {
             clients: random.among(3..7) as usize,
             // At least one client watches all keys. Otherwise too little may be known about operations with an unknown
@@ -206,7 +206,7 @@ impl Plan {
         }
         faults.sort_by_key(|scheduled| scheduled.at_ms);
         Plan {
-            cluster: Cluster {
+            cluster: ClusterSettings {
                 nodes: 3,
                 heartbeat_ms: 100,
                 election_ms: 1000,
@@ -216,7 +216,7 @@ impl Plan {
                     delay_ms_max: 1,
                     lost_percent: 0,
                 },
-                ..Cluster::draw(&mut random)
+                ..ClusterSettings::draw(&mut random)
             },
             load: Load {
                 clients: 6,
@@ -237,14 +237,14 @@ impl Plan {
 const BUSY_LATE_MS_MAX: u64 = 400;
 const BUSY_SYNC_MS_MAX: u64 = 600;
 
-impl Cluster {
-    fn draw(random: &mut Random) -> Cluster {
+impl ClusterSettings {
+    fn draw(random: &mut Random) -> ClusterSettings {
         let nodes = *random.pick(&[3, 3, 3, 5]);
         // Slower clusters do the same work in more simulated time.
         let heartbeat_ms = *random.pick(&[100, 200, 400]);
         let election_ms = heartbeat_ms * random.among(3..8);
         let delay_ms_min = random.among(0..4);
-        Cluster {
+        ClusterSettings {
             nodes,
             heartbeat_ms,
             election_ms,
@@ -271,7 +271,7 @@ const SLOW_PPM_MAX: u64 = 500;
 const FAST_PPM_MAX: u64 = 20;
 
 /// Chooses the kinds of faults in a run, their number and their times.
-fn faults(random: &mut Random, cluster: &Cluster, duration_ms: u64) -> Vec<Scheduled> {
+fn faults(random: &mut Random, cluster: &ClusterSettings, duration_ms: u64) -> Vec<Scheduled> {
     let kinds: Vec<u64> = (0..KINDS).filter(|_| random.percent(40)).collect();
     if kinds.is_empty() {
         return Vec::new();
@@ -297,7 +297,7 @@ const KINDS: u64 = 15;
 fn fault(
     random: &mut Random,
     kind: u64,
-    cluster: &Cluster,
+    cluster: &ClusterSettings,
     joined: &mut usize,
     for_ms: u64,
 ) -> Option<Fault> {

@@ -5,7 +5,7 @@ use std::{process::ExitCode, time::Instant};
 use anyhow::Context;
 use quorate_planted::{MISTAKES, Mistake};
 
-use crate::process::Process;
+use crate::process::ChildRun;
 
 /// Enables a planted mistake in this process.
 ///
@@ -52,11 +52,11 @@ pub fn find(names: &[String], from: u64, seeds: u64, seconds: u64) -> anyhow::Re
 
 /// The first violation in a run with a mistake, if the same run without it has none.
 fn violation(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<Option<(u64, String)>> {
-    let outcome = Process::planted(seed, seconds, mistake)?.outcome()?;
+    let outcome = ChildRun::planted(seed, seconds, mistake)?.outcome()?;
     let Some(first) = outcome.violations.into_iter().next() else {
         return Ok(None);
     };
-    let without = Process::of_seed(seed, seconds)?.outcome()?;
+    let without = ChildRun::of_seed(seed, seconds)?.outcome()?;
     Ok(without.violations.is_empty().then_some((seed, first)))
 }
 

@@ -12,43 +12,43 @@ use quorate_planted::ON_A_BUSY_MACHINE;
 use crate::run::Outcome;
 
 /// A running simulation.
-pub struct Process(Child);
+pub struct ChildRun(Child);
 
-impl Process {
+impl ChildRun {
     /// Runs a seed.
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub fn of_seed(seed: u64, seconds: u64) -> anyhow::Result<Process> {
-        Process::start(&[&seed.to_string(), "--seconds", &seconds.to_string()])
+    pub fn of_seed(seed: u64, seconds: u64) -> anyhow::Result<ChildRun> {
+        ChildRun::start(&[&seed.to_string(), "--seconds", &seconds.to_string()])
     }
 
     /// Runs a seed with a planted mistake.
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub fn planted(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<Process> {
+    pub fn planted(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<ChildRun> {
         let (seed, seconds) = (seed.to_string(), seconds.to_string());
         let mut args = vec![&*seed, "--seconds", &seconds, "--plant", mistake];
         args.extend(ON_A_BUSY_MACHINE.contains(&mistake).then_some("--busy"));
-        Process::start(&args)
+        ChildRun::start(&args)
     }
 
     /// Runs a plan from a file.
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub fn of_plan(path: &Path) -> anyhow::Result<Process> {
+    pub fn of_plan(path: &Path) -> anyhow::Result<ChildRun> {
         let path = path.to_str().context("the path is not valid UTF-8")?;
-        Process::start(&["0", "--plan", path])
+        ChildRun::start(&["0", "--plan", path])
     }
 
-    fn start(args: &[&str]) -> anyhow::Result<Process> {
+    fn start(args: &[&str]) -> anyhow::Result<ChildRun> {
         let program = std::env::current_exe().context("cannot find this program's executable")?;
         let mut command = Command::new(program);
         command.arg("run").args(args).arg("--json");
         let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        Ok(Process(child.context("cannot start a run")?))
+        Ok(ChildRun(child.context("cannot start a run")?))
     }
 
     /// Waits for the outcome.

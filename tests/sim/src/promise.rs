@@ -5,10 +5,10 @@ use parking_lot::Mutex;
 
 /// What a log has reported as durable.
 #[derive(Default)]
-pub struct Promise(Mutex<State>);
+pub struct Promise(Mutex<PromiseState>);
 
 #[derive(Default)]
-struct State {
+struct PromiseState {
     given: Content,
     owed: Option<Owed>,
 }

@@ -71,7 +71,7 @@ impl Outcome {
     }
 }
 
-type Cluster = Arc<AsyncMutex<Vec<Machine>>>;
+type Machines = Arc<AsyncMutex<Vec<Machine>>>;
 
 /// Executes a plan.
 pub struct Run {
@@ -79,7 +79,7 @@ pub struct Run {
     trace: Arc<Trace>,
     verdict: Arc<Verdict>,
     net: Arc<Net>,
-    cluster: Cluster,
+    cluster: Machines,
     history: History,
     /// The nodes to which clients send requests.
     serving: Arc<Mutex<Vec<Host>>>,
@@ -322,7 +322,7 @@ struct Hand {
     trace: Arc<Trace>,
     verdict: Arc<Verdict>,
     net: Arc<Net>,
-    cluster: Cluster,
+    cluster: Machines,
     history: History,
     serving: Arc<Mutex<Vec<Host>>>,
 }

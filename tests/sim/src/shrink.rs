@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use anyhow::ensure;
 
-use crate::{plan::Plan, process::Process};
+use crate::{plan::Plan, process::ChildRun};
 
 /// Removes faults from a plan as long as it still fails, and writes the result to `out`.
 ///
@@ -34,5 +34,5 @@ pub fn shrink(mut plan: Plan, out: &Path) -> anyhow::Result<Plan> {
 
 fn fails(plan: &Plan, path: &Path) -> anyhow::Result<bool> {
     fs::write(path, serde_json::to_string(plan)?)?;
-    Ok(!Process::of_plan(path)?.outcome()?.violations.is_empty())
+    Ok(!ChildRun::of_plan(path)?.outcome()?.violations.is_empty())
 }

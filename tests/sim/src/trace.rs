@@ -9,11 +9,11 @@ use tokio::time::Instant;
 pub struct Trace {
     started: Instant,
     shown: bool,
-    state: Mutex<State>,
+    state: Mutex<TraceState>,
 }
 
 #[derive(Default)]
-struct State {
+struct TraceState {
     hash: u64,
     notes: u64,
 }

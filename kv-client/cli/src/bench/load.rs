@@ -41,7 +41,7 @@ pub(super) struct Plan {
     /// The timeout of a request.
     pub(super) request_timeout: Duration,
     pub(super) pace: Pace,
-    pub(super) order: Order,
+    pub(super) order: KeyOrder,
     /// Whether a write only creates a key, and changes nothing if it exists.
     pub(super) creates: bool,
     pub(super) auth: Auth,
@@ -50,13 +50,13 @@ pub(super) struct Plan {
 impl Plan {
     /// Whether the load fills the store. Then every key must be written, and a single error ends it.
     fn fills(&self) -> bool {
-        !self.creates && matches!(self.order, Order::From(_))
+        !self.creates && matches!(self.order, KeyOrder::From(_))
     }
 }
 
 /// Which key a request is for.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Order {
+pub(super) enum KeyOrder {
     Random,
     /// Each key once, starting with this number.
     From(u64),
@@ -269,8 +269,8 @@ pub(super) async fn client(plan: Arc<Plan>, connection: Arc<Connection>, done: A
     while let Some((number, due)) = plan.pace.next().await {
         let is_write = plan.writes_per_10_000 > rand::random_range(0..10_000);
         let key = plan.keys.key(match plan.order {
-            Order::From(first) => first + number,
-            Order::Random => rand::random_range(0..plan.keys.count),
+            KeyOrder::From(first) => first + number,
+            KeyOrder::Random => rand::random_range(0..plan.keys.count),
         });
         match within(plan.request_timeout, request(&plan, &connection, key, is_write)).await {
             Ok(count) => {

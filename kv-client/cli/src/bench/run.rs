@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::args::{BenchArgs, BenchCommand};
-use super::load::{self, Keys, Order, Pace, Plan, Results, Values};
+use super::load::{self, KeyOrder, Keys, Pace, Plan, Results, Values};
 use super::report::Report;
 use super::{lease, watch};
 use crate::{Consistency, Exit, Failure, GlobalArgs, Interrupts, WriteOut, print};
@@ -55,7 +55,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: &BenchCommand) -> Result<E
         let plan = plan(
             Pace::start(args.key_count, None, None),
             100,
-            Order::From(0),
+            KeyOrder::From(0),
             false,
         )?;
         let (_, filled) = run_clients(
@@ -76,8 +76,8 @@ pub(crate) async fn run(global: &GlobalArgs, command: &BenchCommand) -> Result<E
     let creates = matches!(command, BenchCommand::Create(_));
     let order = match creates {
         // The keys of earlier loads exist.
-        true => Order::From(rand::random_range(0..u64::MAX / 2)),
-        false => Order::Random,
+        true => KeyOrder::From(rand::random_range(0..u64::MAX / 2)),
+        false => KeyOrder::Random,
     };
     let bar = bar(name, args.duration.is_none().then_some(args.total));
     // Creating the plan starts the clock.
@@ -97,7 +97,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: &BenchCommand) -> Result<E
     let (elapsed, results) = run_clients(&plan, &connections, args.clients, bar).await;
     stop.abort();
     if args.clean {
-        if let Order::From(first) = plan.order {
+        if let KeyOrder::From(first) = plan.order {
             clean(global, &plan.keys, first, plan.pace.begun()).await?;
         }
         if args.fill || !creates {
@@ -164,7 +164,7 @@ pub(crate) async fn perform(global: &GlobalArgs, demand: &Demand) -> Result<Perf
         values: Values::new(DEMAND_VALUE_SIZE),
         request_timeout: global.command_timeout,
         pace: Pace::start(total, Some(demand.duration), Some(demand.rate)),
-        order: Order::Random,
+        order: KeyOrder::Random,
         creates: false,
         auth: Auth::new(global.config().credentials),
     });

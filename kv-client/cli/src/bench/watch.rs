@@ -32,7 +32,7 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 const OPENING_MAX: usize = 64;
 
 /// The state shared by all tasks of the load.
-struct Load {
+struct WatchBench {
     keys: Keys,
     key_count: u64,
     padding: Vec<u8>,
@@ -54,7 +54,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &WatchBenchArgs) -> Result<Ex
     let watches = open(&clients, args.watchers, &watched(args.prefix.clone())).await?;
     let idle = open(&clients, args.idle, &watched(format!("{}idle", args.prefix))).await?;
 
-    let load = Arc::new(Load {
+    let load = Arc::new(WatchBench {
         keys,
         key_count: args.key_count,
         padding: vec![b'.'; args.value_size as usize - STAMP_BYTES],
@@ -144,7 +144,7 @@ async fn opened(opening: &mut JoinSet<Result<Watch, Error>>) -> Result<Option<Wa
 /// Waits for all tasks, with progress on a terminal.
 async fn collect<T: 'static>(
     tasks: &mut JoinSet<T>,
-    load: &Load,
+    load: &WatchBench,
     args: &WatchBenchArgs,
     mut take: impl FnMut(T),
 ) {
@@ -169,7 +169,7 @@ async fn collect<T: 'static>(
 }
 
 /// Sends puts until the load is over.
-async fn write(client: Client, load: Arc<Load>) -> Results {
+async fn write(client: Client, load: Arc<WatchBench>) -> Results {
     let mut results = Results::new();
     while let Some((_, due)) = load.pace.next().await {
         let mut value = format!("{:016x}", load.started.elapsed().as_nanos() as u64).into_bytes();
@@ -208,7 +208,7 @@ struct Followed {
 
 /// Receives events until there is one for each successful put, or until none arrive any more. (A put with an
 /// unknown outcome may cause an additional event.)
-async fn follow(mut watch: Watch, load: Arc<Load>, mut puts: watch::Receiver<Option<u64>>) -> Followed {
+async fn follow(mut watch: Watch, load: Arc<WatchBench>, mut puts: watch::Receiver<Option<u64>>) -> Followed {
     let mut lag = Latencies::new();
     loop {
         let expected = *puts.borrow_and_update();

@@ -14,8 +14,8 @@ use crate::{
     api::{
         calls::{Api, Consistency},
         errors::ApiError,
+        large_responses::ResponseBytes,
         session::Session,
-        turns::ResponseBytes,
     },
     auth::Source,
 };

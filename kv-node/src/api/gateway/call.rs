@@ -19,7 +19,7 @@ use super::{
     json::translate,
     requests::{Requests, Trouble},
 };
-use crate::{api::turns::ResponseBytes, auth::Source};
+use crate::{api::large_responses::ResponseBytes, auth::Source};
 
 /// What identifies the sender of a request.
 pub(super) struct Caller {

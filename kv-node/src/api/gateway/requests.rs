@@ -35,7 +35,7 @@ pub(super) fn stream(body: Body, desc: MessageDescriptor, json_bytes_max: usize)
             Err(_) => std::future::pending().await,
         }
     };
-    let source = Source {
+    let source = BodyReader {
         body: body.into_data_stream(),
         splitter: Splitter::default(),
         desc,
@@ -44,14 +44,14 @@ pub(super) fn stream(body: Body, desc: MessageDescriptor, json_bytes_max: usize)
     (source.messages(report).boxed(), trouble.boxed())
 }
 
-struct Source {
+struct BodyReader {
     body: BodyDataStream,
     splitter: Splitter,
     desc: MessageDescriptor,
     json_bytes_max: usize,
 }
 
-impl Source {
+impl BodyReader {
     fn messages(self, report: oneshot::Sender<Status>) -> impl Stream<Item = DynamicMessage> {
         stream::unfold(Some((self, report)), |state| async {
             let (mut source, report) = state?;

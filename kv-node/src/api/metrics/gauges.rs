@@ -30,7 +30,7 @@ pub(super) struct Gauges {
     autopilot_healthy: Gauge,
     failure_tolerance: Gauge,
     alarms: [(AlarmKind, Gauge); 2],
-    process: process::Gauges,
+    process: process::ProcessGauges,
     watch: watch::Gauges,
 }
 
@@ -59,7 +59,7 @@ impl Gauges {
             failure_tolerance: gauge!("quorate_autopilot_failure_tolerance"),
             alarms: [(AlarmKind::NoSpace, "NOSPACE"), (AlarmKind::Corrupt, "CORRUPT")]
                 .map(|(kind, name)| (kind, gauge!("quorate_alarms", "alarm" => name))),
-            process: process::Gauges::new(),
+            process: process::ProcessGauges::new(),
             watch: watch::Gauges::new(),
         }
     }

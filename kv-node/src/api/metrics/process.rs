@@ -10,7 +10,7 @@ use metrics::{Gauge, describe_gauge, gauge};
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Handles of the process's metrics.
-pub(super) struct Gauges {
+pub(super) struct ProcessGauges {
     resident: Gauge,
     virtual_memory: Gauge,
     /// With the names of Prometheus and of etcd.
@@ -19,9 +19,9 @@ pub(super) struct Gauges {
     cpu: Gauge,
 }
 
-impl Gauges {
-    pub(super) fn new() -> Gauges {
-        Gauges {
+impl ProcessGauges {
+    pub(super) fn new() -> ProcessGauges {
+        ProcessGauges {
             resident: gauge!("process_resident_memory_bytes"),
             virtual_memory: gauge!("process_virtual_memory_bytes"),
             open_fds: [gauge!("process_open_fds"), gauge!("os_fd_used")],

@@ -100,7 +100,7 @@ async fn page(
     from: &Cursor,
     query: &Query,
     consistency: Consistency,
-) -> Result<Found, Problem> {
+) -> Result<PageContents, Problem> {
     let range = Range {
         key: from.start.clone(),
         range_end: prefix_end(&from.prefix),
@@ -111,9 +111,9 @@ async fn page(
     };
     range.validate().map_err(ApiError::from)?;
     let mut pieces = api.range_pieces(&range, consistency).await?;
-    let mut found = Found {
+    let mut found = PageContents {
         revision: pieces.header_revision(),
-        ..Found::default()
+        ..PageContents::default()
     };
     while !pieces.is_fetched() && found.bytes < PAGE_BYTES_MAX {
         let piece = api.scan(|| pieces.next_piece(PIECE_BYTES)).await;
@@ -130,7 +130,7 @@ async fn page(
 
 /// The contents of a page.
 #[derive(Default)]
-struct Found {
+struct PageContents {
     /// The current revision of the store when the page was read.
     revision: i64,
     kvs: Vec<KeyValue>,
@@ -140,7 +140,7 @@ struct Found {
     remaining: i64,
 }
 
-impl Found {
+impl PageContents {
     fn into_response(self, mut from: Cursor, keys_only: bool) -> Response {
         if from.revision == 0 {
             from.revision = self.revision;

@@ -19,10 +19,10 @@ const PURGE_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// The transfers of one node.
 #[derive(Clone)]
-pub struct Transfers(Arc<watch::Sender<State>>);
+pub struct Transfers(Arc<watch::Sender<TransferState>>);
 
 #[derive(Default)]
-struct State {
+struct TransferState {
     /// The views being sent.
     running: Vec<Arc<SnapshotView>>,
     /// The view of the last interrupted transfer.
@@ -40,7 +40,7 @@ struct Unfinished {
 
 impl Default for Transfers {
     fn default() -> Self {
-        Transfers(Arc::new(watch::Sender::new(State::default())))
+        Transfers(Arc::new(watch::Sender::new(TransferState::default())))
     }
 }
 

@@ -24,7 +24,7 @@ fn no_demo(dir: &Path) -> String {
 }
 
 /// A running node and its settings.
-struct Found {
+struct DemoNode {
     pid: Pid,
     name: String,
     client_url: String,
@@ -45,7 +45,7 @@ pub(crate) fn nodes(dir: &Path) -> anyhow::Result<Vec<Node>> {
         "the demo in {} runs with --tls: restart it without --tls to inject faults",
         dir.display()
     );
-    let node = |found: Found| {
+    let node = |found: DemoNode| {
         Ok(Node {
             client: asker(&found.client_url)?,
             client_url: found.client_url,
@@ -106,7 +106,7 @@ fn ends(process: &OwnedFd, within: Duration) -> anyhow::Result<bool> {
 }
 
 /// All nodes running on this machine.
-fn running() -> anyhow::Result<Vec<Found>> {
+fn running() -> anyhow::Result<Vec<DemoNode>> {
     let processes = std::fs::read_dir("/proc").context("cannot list the processes")?;
     let found = processes.filter_map(|process| {
         let process = process.ok()?;
@@ -118,7 +118,7 @@ fn running() -> anyhow::Result<Vec<Found>> {
     Ok(found.collect())
 }
 
-fn found(pid: Pid, line: &[u8]) -> Option<Found> {
+fn found(pid: Pid, line: &[u8]) -> Option<DemoNode> {
     let words: Vec<&str> = line
         .split(|byte| *byte == 0)
         .map(std::str::from_utf8)
@@ -131,7 +131,7 @@ fn found(pid: Pid, line: &[u8]) -> Option<Found> {
     if words.get(1) != Some(&"node") {
         return None;
     }
-    Some(Found {
+    Some(DemoNode {
         pid,
         name: value("--name")?,
         client_url: value("--advertise-client-urls")?,

@@ -11,7 +11,7 @@ use std::collections::{HashMap, HashSet};
 
 use crate::history::{Keys, Record};
 use crate::{Check, Verdict};
-use search::Found;
+use search::SearchResult;
 use step::{Register, Touched};
 
 /// Search positions that are tried before giving up: per operation on the key, and the minimum for short
@@ -66,11 +66,11 @@ fn registers(history: &[Record]) -> Vec<(&str, Register<'_>)> {
 fn check_key(history: &[Record], key: &str, register: &Register) -> Verdict {
     let positions_max = POSITIONS_MIN.max(register.steps.len() as u64 * POSITIONS_PER_STEP_MAX);
     match search::search(&register.steps, positions_max) {
-        Found::Order => Verdict::Ok,
-        Found::None(stuck) => Verdict::Violation {
+        SearchResult::Order => Verdict::Ok,
+        SearchResult::None(stuck) => Verdict::Violation {
             explanation: explain(history, key, register, &stuck),
         },
-        Found::TooMany(stuck) => Verdict::Undecided {
+        SearchResult::TooMany(stuck) => Verdict::Undecided {
             why: format!(
                 "no valid order of the operations was found after {positions_max} attempts\n{}",
                 explain(history, key, register, &stuck)

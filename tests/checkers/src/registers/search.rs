@@ -12,7 +12,7 @@ use std::collections::HashSet;
 use super::step::{ABSENT, Step, Value};
 
 /// The result of the search.
-pub(super) enum Found {
+pub(super) enum SearchResult {
     /// There is a valid order.
     Order,
     /// There is no valid order. Contains the longest one that was found.
@@ -36,7 +36,7 @@ pub(super) struct Stuck {
 
 /// Searches for a valid order of `steps`. They must be sorted: first the certain ones, then the others, each by
 /// start time.
-pub(super) fn search(steps: &[Step], positions_max: u64) -> Found {
+pub(super) fn search(steps: &[Step], positions_max: u64) -> SearchResult {
     let certain = steps.partition_point(|step| step.certain);
     let mut search = Search {
         steps,
@@ -52,13 +52,13 @@ pub(super) fn search(steps: &[Step], positions_max: u64) -> Found {
     };
     for _ in 0..positions_max {
         if search.certain_left == 0 {
-            return Found::Order;
+            return SearchResult::Order;
         }
         if !search.forward() && !search.back() {
-            return Found::None(search.furthest);
+            return SearchResult::None(search.furthest);
         }
     }
-    Found::TooMany(search.furthest)
+    SearchResult::TooMany(search.furthest)
 }
 
 /// A position in the search: the placed steps and the current value. Placed are all certain steps before `low`,

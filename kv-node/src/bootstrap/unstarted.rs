@@ -20,13 +20,13 @@ pub(super) fn find(members: &BTreeMap<u64, Member>, own: &Identity, member: &Mem
     if own.log_created {
         return None;
     }
-    let is_ours = |place: &Member| match place.is_started() {
-        true => place.claim == own.node_id,
-        false => place.shares_url(&member.peer_urls),
+    let is_ours = |added: &Member| match added.is_started() {
+        true => added.claim == own.node_id,
+        false => added.shares_url(&member.peer_urls),
     };
     members
         .iter()
-        .find(|(_, place)| is_ours(place))
+        .find(|(_, added)| is_ours(added))
         .map(|(id, _)| *id)
 }
 
@@ -59,7 +59,7 @@ pub(super) async fn claim(
         asked += 1;
         match client.members(&url, &request).await {
             Ok(MemberAnswer::Done) => return Ok(true),
-            Ok(MemberAnswer::Refused(why)) => return Err(BootstrapError::PlaceRefused(why)),
+            Ok(MemberAnswer::Refused(why)) => return Err(BootstrapError::ClaimRefused(why)),
             Ok(MemberAnswer::Removed) => return Ok(false),
             Ok(MemberAnswer::Leader(Some(leader))) => {
                 // Each address is asked once.
@@ -74,6 +74,6 @@ pub(super) async fn claim(
 }
 
 /// Adopts a claimed member ID.
-pub(super) fn take(identity: &mut Identity, place: u64) {
-    (identity.claim, identity.node_id) = (identity.node_id, place);
+pub(super) fn take(identity: &mut Identity, id: u64) {
+    (identity.claim, identity.node_id) = (identity.node_id, id);
 }
