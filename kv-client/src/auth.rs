@@ -91,7 +91,7 @@ impl Auth {
             // Hashing a password takes a while, especially on a busy server.
             Err(Failure {
                 code: Code::DeadlineExceeded,
-                ..not_authenticated("the login got no response in time")
+                ..not_authenticated("the login timed out")
             })
         })?;
         Ok(channel.with_token(token))

@@ -180,7 +180,7 @@ pub(crate) async fn send(
 }
 
 fn unknown_call() -> Status {
-    Status::unimplemented("this server does not know this call: it runs etcd or an older release")
+    Status::unimplemented("this server does not support this call: it runs etcd or an older release")
 }
 
 /// The error in a response that is not a success.

@@ -75,7 +75,7 @@ pub struct Args {
         value_delimiter = ','
     )]
     pub listen_metrics_urls: Vec<String>,
-    /// etcd's flag for more URLs to listen on for clients
+    /// Additional URLs to listen on for clients, as in etcd
     #[arg(long, hide = true, value_delimiter = ',')]
     pub listen_client_http_urls: Vec<String>,
     /// Where clients reach this member [default: the listen URLs, with the host name for 0.0.0.0]
@@ -170,7 +170,7 @@ pub struct Args {
         hide_default_value = true
     )]
     pub zone: String,
-    /// Leave the cluster for good when stopped (SIGTERM), unless that would break the quorum or --min-voters
+    /// Leave the cluster permanently when stopped (SIGTERM), unless that would break the quorum or --min-voters
     #[arg(long, env = "QUORATE_LEAVE_ON_TERMINATE")]
     pub leave_on_terminate: bool,
     /// Maximum number of learners that clients may add; those that join through --join do not count
@@ -189,7 +189,7 @@ pub struct Args {
     /// Maximum size of all caches together, not including the index of all keys
     #[arg(long, env = "QUORATE_MEMORY_BUDGET", value_name = "BYTES", default_value_t = CACHES_BYTES, value_parser = clap::value_parser!(u64).range(1 << 20..))]
     pub memory_budget: u64,
-    /// Whether --auto-compaction-retention is a time or a number of revisions
+    /// Whether --auto-compaction-retention is a duration or a number of revisions
     #[arg(
         long,
         env = "QUORATE_AUTO_COMPACTION_MODE",
@@ -198,7 +198,7 @@ pub struct Args {
         value_parser = ["periodic", "revision"]
     )]
     pub auto_compaction_mode: String,
-    /// History to keep: hours or a time like 5m, or a number of revisions; 0 keeps all
+    /// History to keep: hours or a duration such as 5m, or a number of revisions; 0 keeps all
     #[arg(
         long,
         env = "QUORATE_AUTO_COMPACTION_RETENTION",
@@ -209,7 +209,7 @@ pub struct Args {
     /// Existing directory where the leader regularly saves a backup, preferably one that all members share
     #[arg(long, env = "QUORATE_BACKUP_DIR", value_name = "DIR")]
     pub backup_dir: Option<PathBuf>,
-    /// Time between two backups
+    /// Time between backups
     #[arg(long, env = "QUORATE_BACKUP_INTERVAL", value_name = "DURATION", default_value = "24h", value_parser = duration, requires = "backup_dir")]
     pub backup_interval: Duration,
     /// Number of backups to keep
@@ -300,7 +300,7 @@ pub struct Args {
     /// TLS flags.
     #[command(flatten)]
     pub tls: TlsArgs,
-    /// etcd flags that a node does not need.
+    /// Flags that are accepted only for compatibility with etcd.
     #[command(flatten)]
     pub etcd: EtcdFlags,
 }
@@ -377,7 +377,7 @@ impl Args {
         ensure!(
             !peer_urls.iter().any(|url| url.starts_with("unix"))
                 && !listen_peer.iter().any(|place| place.is_socket),
-            "members cannot use Unix sockets: give http:// or https:// in --listen-peer-urls and --initial-advertise-peer-urls"
+            "members cannot use Unix sockets: use http:// or https:// in --listen-peer-urls and --initial-advertise-peer-urls"
         );
         let bootstrap = self.bootstrap(&name, &peer_urls)?;
         let is_static = matches!(bootstrap, Bootstrap::Static { .. } | Bootstrap::Srv { .. });
@@ -452,7 +452,7 @@ impl Args {
         if !self.discovery_srv.is_empty() {
             ensure!(
                 self.join.is_empty() && self.initial_cluster.is_empty(),
-                "--discovery-srv does not go with --join or --initial-cluster: each of them names the members"
+                "--discovery-srv cannot be combined with --join or --initial-cluster: each of them specifies the members"
             );
             return Ok(Bootstrap::Srv {
                 domain: self.discovery_srv.clone(),
@@ -702,7 +702,7 @@ mod tests {
             ),
             (
                 "--listen-peer-urls https://127.0.0.1:1",
-                "https://127.0.0.1:1 needs a certificate: give --peer-cert-file and --peer-key-file",
+                "https://127.0.0.1:1 needs a certificate: specify --peer-cert-file and --peer-key-file",
             ),
             (
                 "--listen-client-urls https://127.0.0.1:1 --cert-file c",
@@ -731,7 +731,7 @@ mod tests {
             ),
             (
                 "--peer-auto-tls --peer-trusted-ca-file a",
-                "--peer-auto-tls does not go with --peer-trusted-ca-file",
+                "--peer-auto-tls cannot be combined with --peer-trusted-ca-file",
             ),
             ("--tls-min-version TLS1.1", "expected TLS1.2 or TLS1.3"),
             (
@@ -763,7 +763,7 @@ mod tests {
             ("--force-new-cluster", "quorate recover"),
             (
                 "--discovery-srv example.com --initial-cluster a=http://a:1",
-                "does not go with --join or --initial-cluster",
+                "cannot be combined with --join or --initial-cluster",
             ),
             ("--wal-dir w", "mount a disk"),
             ("--enable-v2=true", "there is no v2 API"),

@@ -39,7 +39,7 @@ const PENDING_MAX: usize = 16384;
 /// Timeout for one confirmation, after which it is retried; at least the election timeout. A follower needs up to five
 /// round trips, if a round and a heartbeat are in progress.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(1000);
-/// A read that waits for its index for longer counts as slow in the metrics, as in etcd.
+/// The metrics count a read as slow if it waits longer than this for its index, as in etcd.
 const SLOW_AFTER: Duration = Duration::from_millis(500);
 /// Pause before looking for the leader again, unless it changes earlier.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);

@@ -33,7 +33,7 @@ pub struct TlsArgs {
     /// Certificate to present to clients, for https:// in --listen-client-urls; files are reloaded when they change
     #[arg(long, env = "QUORATE_CERT_FILE", value_name = "FILE")]
     pub cert_file: Option<PathBuf>,
-    /// Its key
+    /// Private key of the certificate
     #[arg(long, env = "QUORATE_KEY_FILE", value_name = "FILE")]
     pub key_file: Option<PathBuf>,
     /// Create a self-signed certificate in --data-dir (fixtures/client) if none is given
@@ -73,11 +73,11 @@ pub struct TlsArgs {
     /// Certificate to present to other members, as server and as client
     #[arg(long, env = "QUORATE_PEER_CERT_FILE", value_name = "FILE")]
     pub peer_cert_file: Option<PathBuf>,
-    /// Its key
+    /// Private key of the certificate
     #[arg(long, env = "QUORATE_PEER_KEY_FILE", value_name = "FILE")]
     pub peer_key_file: Option<PathBuf>,
     /// Create a self-signed certificate in --data-dir (fixtures/peer) if none is given. This only encrypts connections:
-    /// members do not check who the others are
+    /// members do not verify each other's identity
     #[arg(
         long,
         env = "QUORATE_PEER_AUTO_TLS",
@@ -87,7 +87,7 @@ pub struct TlsArgs {
         default_missing_value = "true"
     )]
     pub peer_auto_tls: bool,
-    /// Years for which these certificates are valid
+    /// Validity of self-signed certificates, in years
     #[arg(long, env = "QUORATE_SELF_SIGNED_CERT_VALIDITY", value_name = "YEARS", default_value = "1", value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub self_signed_cert_validity: u16,
     /// CA certificates for members; each member must then present a certificate signed by one of them. Use a CA that
@@ -229,7 +229,7 @@ impl TlsArgs {
         let makes_own = is_needed("--peer-auto-tls", self.peer_auto_tls, &files);
         ensure!(
             !makes_own || self.peer_trusted_ca_file.is_none(),
-            "--peer-auto-tls does not go with --peer-trusted-ca-file: no CA has issued the certificates that members create \
+            "--peer-auto-tls cannot be combined with --peer-trusted-ca-file: no CA has issued the certificates that members create \
              themselves. Use `quorate certs` instead, and --peer-cert-file and --peer-key-file"
         );
         let [cert, key] = if makes_own { own::paths("peer") } else { files };
@@ -276,7 +276,7 @@ impl TlsArgs {
 fn is_needed(flag: &str, is_given: bool, files: &[Option<PathBuf>; 2]) -> bool {
     let has_files = files.iter().any(Option::is_some);
     if is_given && has_files {
-        tracing::warn!("{flag} has no effect: there is a certificate");
+        tracing::warn!("{flag} has no effect: a certificate is configured");
     }
     is_given && !has_files
 }
@@ -309,12 +309,12 @@ fn fits(listen: &[Listen], has_files: bool, flag: &str, flags: Flags) -> anyhow:
     for place in listen {
         ensure!(
             has_files || !place.https,
-            "{flag}: {} needs a certificate: give {cert} and {key}",
+            "{flag}: {} needs a certificate: specify {cert} and {key}",
             place.url(true)
         );
         if place.http && has_files {
             let url = place.url(false);
-            tracing::warn!("{flag}: {url} does not use TLS although there is a certificate ({cert})");
+            tracing::warn!("{flag}: {url} does not use TLS although a certificate is configured ({cert})");
         }
     }
     Ok(())
@@ -342,7 +342,7 @@ fn revoked(flag: &'static str, path: Option<&PathBuf>) -> Option<RevocationFile>
 fn restrict(files: &mut Option<ServerFiles>, allowed: Allowed, flags: Flags) -> anyhow::Result<()> {
     ensure!(
         allowed.common_names.is_empty() || allowed.hosts.is_empty(),
-        "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive, as in etcd: give only one of them"
+        "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive, as in etcd: specify only one of them"
     );
     match files.as_mut().filter(|files| files.trusted_ca.is_some()) {
         Some(files) => files.allowed = allowed,

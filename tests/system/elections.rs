@@ -13,7 +13,7 @@ use crate::harness::{Process, eventually, free_ports};
 /// Timeout for a leader to be elected.
 const LED_WITHIN: Duration = Duration::from_secs(30);
 /// What a node logs when it considers the leader dead before the election timeout.
-const DEAD: &str = "lost the connection from the leader";
+const DEAD: &str = "lost the connection to the leader";
 
 struct Cluster {
     nodes: Vec<Process>,

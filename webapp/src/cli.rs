@@ -163,7 +163,7 @@ fn advertised(text: &str) -> Result<String, String> {
     let address: Address = text.parse().map_err(|error: AddressError| error.to_string())?;
     match address.tls {
         Some(_) => Ok(text.to_owned()),
-        None => Err("give a URL such as http://web-1:3000, or auto".to_owned()),
+        None => Err("expected a URL such as http://web-1:3000, or auto".to_owned()),
     }
 }
 

@@ -21,7 +21,7 @@ pub enum BackupError {
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The file is not a backup.
-    #[error("it is neither a backup nor a database of etcd")]
+    #[error("it is neither a backup nor an etcd database")]
     Foreign,
     /// A newer release wrote the backup.
     #[error("it was written by a newer release: use that release")]

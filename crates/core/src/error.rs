@@ -60,7 +60,7 @@ pub enum Error {
     #[error("quorate: too many alarms")]
     TooManyAlarms,
     /// Transactions are nested deeper than [`crate::NESTING_MAX`] allows.
-    #[error("quorate: transactions are nested too deep")]
+    #[error("quorate: transactions are nested too deeply")]
     NestedTooDeep,
     /// An error about a standby.
     #[error(transparent)]

@@ -50,7 +50,7 @@ impl Leases {
         let keys = BTreeSet::new();
         assert!(
             self.by_id.insert(id, Lease { term, keys }).is_none(),
-            "lease {id} exists already"
+            "lease {id} already exists"
         );
         self.by_end.insert((term.expires_at_ms, id));
     }

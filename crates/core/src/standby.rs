@@ -93,10 +93,10 @@ pub enum StandbyError {
     #[error("quorate: this cluster is not a standby")]
     NotStandby,
     /// Only a new cluster can become a standby.
-    #[error("quorate: this cluster contains data already, so it cannot become a standby")]
+    #[error("quorate: this cluster already contains data, so it cannot become a standby")]
     NotEmpty,
     /// The copied data are invalid, or do not follow the existing ones.
-    #[error("quorate: the copied data are invalid")]
+    #[error("quorate: the copied data is invalid")]
     Invalid,
     /// The standby has not reached the revision at which it is to be promoted, or is past it.
     #[error("quorate: the standby is at another revision")]

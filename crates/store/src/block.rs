@@ -74,7 +74,7 @@ impl Block {
     /// Decodes a key and value of the engine.
     pub(crate) fn decode(key: &[u8], value: &Bytes) -> Result<Block, Damage> {
         let Key::Block(first) = Key::from_bytes(key)? else {
-            return Err(Damage("a key that is not a block's"));
+            return Err(Damage("an invalid block key"));
         };
         Ok(Block {
             first,

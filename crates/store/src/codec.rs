@@ -130,10 +130,10 @@ pub(crate) fn take_i64(input: &mut &[u8]) -> Result<i64, Damage> {
 
 /// Takes `length` bytes off the front of `input`.
 pub(crate) fn take_bytes<'a>(input: &mut &'a [u8], length: u64) -> Result<&'a [u8], Damage> {
-    let length = usize::try_from(length).map_err(|_| Damage("a length beyond the value"))?;
+    let length = usize::try_from(length).map_err(|_| Damage("a length that exceeds the value"))?;
     let (taken, rest) = input
         .split_at_checked(length)
-        .ok_or(Damage("a length beyond the value"))?;
+        .ok_or(Damage("a length that exceeds the value"))?;
     *input = rest;
     Ok(taken)
 }

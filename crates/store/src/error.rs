@@ -58,7 +58,7 @@ pub enum ReadError {
     #[error(transparent)]
     Fault(#[from] Fault),
     /// Compactions interrupted a long read several times. It can be retried.
-    #[error("compactions overtook the read {tries} times: try again")]
+    #[error("the read was interrupted by compactions {tries} times: try again")]
     Overtaken {
         /// Number of attempts.
         tries: u32,
@@ -77,7 +77,7 @@ pub enum OpenError {
     /// The store was written by a newer version.
     #[error(
         "{} was written by a newer version (store format {found}, this one reads up to {known}): use the \
-         newer version, or start with an empty data directory and let the cluster fill it",
+         newer version, or start with an empty data directory and let the node copy the data from the cluster",
         dir.display()
     )]
     NewerVersion {
@@ -89,7 +89,7 @@ pub enum OpenError {
         known: u32,
     },
     /// The process has no write access.
-    #[error("{} is not writable ({reason}): give this user write access", dir.display())]
+    #[error("{} is not writable ({reason}): grant this user write access", dir.display())]
     NotWritable {
         /// The directory of the store.
         dir: PathBuf,

@@ -213,7 +213,7 @@ impl Install {
     /// must be dropped.
     pub fn push(&mut self, chunk: &Bytes) -> Result<(), SnapshotError> {
         if self.ended {
-            return Err(Damage("it continues after its end").into());
+            return Err(Damage("there is data after its end").into());
         }
         let (kind, number, payload) = unseal_chunk(chunk)?;
         if number != self.number {

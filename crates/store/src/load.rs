@@ -62,7 +62,7 @@ pub(crate) fn load(engine: &dyn Engine, durable_index: u64) -> Result<(State, Me
         )));
     }
     if applied > INDEX_MAX {
-        return Err(Damage("a log index that no cluster reaches").into());
+        return Err(Damage("an implausibly large log index").into());
     }
     let mut restorer = Restorer::new();
     let mut tally = Tally::default();
@@ -112,7 +112,7 @@ fn load_metadata(engine: &dyn Engine, meta: &Meta, restorer: &mut Restorer) -> R
     for pair in engine.scan((Bound::Included(&from), Bound::Excluded(&to))) {
         let (stored, value) = pair?;
         let Key::Metadata(key) = Key::from_bytes(&stored)? else {
-            return Err(Damage("a key that is not a metadata entry's").into());
+            return Err(Damage("an invalid metadata key").into());
         };
         let value = codec::unseal(&stored, &value)?;
         tally.add(key, &value);

@@ -17,16 +17,16 @@ pub struct Address {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
     /// It has an unknown scheme.
-    #[error("unknown scheme {0:?}: give http:// or https://")]
+    #[error("unknown scheme {0:?}: expected http:// or https://")]
     Scheme(String),
     /// It has no valid host name.
-    #[error("no host name in {0:?}: give HOST:PORT")]
+    #[error("no host name in {0:?}: expected HOST:PORT")]
     Host(String),
     /// The part after the colon is not a port.
     #[error("{0:?} is not a port (1 to 65535): expected HOST:PORT")]
     Port(String),
     /// It has a path, a query or a user, which would have no effect.
-    #[error("{0:?} has more than a host and a port: give HOST:PORT")]
+    #[error("{0:?} has more than a host and a port: expected HOST:PORT")]
     More(String),
 }
 
@@ -130,7 +130,7 @@ mod tests {
             ("[::1]:", "\"\" is not a port (1 to 65535): expected HOST:PORT"),
             (
                 "[::1]2379",
-                "\"[::1]2379\" has more than a host and a port: give HOST:PORT",
+                "\"[::1]2379\" has more than a host and a port: expected HOST:PORT",
             ),
             (
                 "a:70000",
@@ -139,15 +139,15 @@ mod tests {
             ("a:", "\"\" is not a port (1 to 65535): expected HOST:PORT"),
             (
                 "unix:///tmp/x",
-                "unknown scheme \"unix\": give http:// or https://",
+                "unknown scheme \"unix\": expected http:// or https://",
             ),
             (
                 "http://a:1/path",
-                "\"http://a:1/path\" has more than a host and a port: give HOST:PORT",
+                "\"http://a:1/path\" has more than a host and a port: expected HOST:PORT",
             ),
             (
                 "me@a:1",
-                "\"me@a:1\" has more than a host and a port: give HOST:PORT",
+                "\"me@a:1\" has more than a host and a port: expected HOST:PORT",
             ),
         ] {
             let found = text.parse::<Address>().map_err(|error| error.to_string());

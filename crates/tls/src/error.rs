@@ -123,10 +123,10 @@ fn explain_tls(error: &Error) -> String {
             "the other side does not trust the CA of our certificate"
         }
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
-            "the other side says that our certificate has expired"
+            "the other side reports that our certificate has expired"
         }
         Error::AlertReceived(AlertDescription::CertificateRevoked) => {
-            "the other side says that our certificate has been revoked"
+            "the other side reports that our certificate has been revoked"
         }
         Error::AlertReceived(AlertDescription::AccessDenied) => {
             "the other side does not allow the names in our certificate"

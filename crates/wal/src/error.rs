@@ -8,7 +8,7 @@ use thiserror::Error;
 #[derive(Debug, Error)]
 pub enum OpenError {
     /// The options are invalid.
-    #[error("invalid options of the log: {0}")]
+    #[error("invalid log options: {0}")]
     Options(String),
     /// The disk failed.
     #[error("cannot open the log: {what}: {source}")]

@@ -72,11 +72,11 @@ pub enum Command {
     /// List, add, remove and change members
     #[command(subcommand)]
     Member(MemberCommand),
-    /// Show the state and the decisions of autopilot
+    /// Show autopilot's state and decisions
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Transfer leadership to another member
-    #[command(after_help = "With etcd, one of the --endpoints must be that of the current leader.")]
+    #[command(after_help = "With etcd, --endpoints must include the current leader.")]
     MoveLeader {
         /// ID of the new leader (hexadecimal)
         #[arg(value_parser = parse_member)]
@@ -114,7 +114,7 @@ pub enum Command {
     /// Measure throughput and latency
     #[command(subcommand)]
     Bench(BenchCommand),
-    /// Print the version of this program, and of etcd's API
+    /// Print the versions of this program and of the etcd API
     Version,
     /// Print a completion script for a shell
     Completion {

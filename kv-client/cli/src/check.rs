@@ -20,7 +20,7 @@ use kv_client::prefix_end;
 /// Kinds of checks.
 #[derive(Clone, Debug, Subcommand)]
 pub enum CheckCommand {
-    /// Write at a steady rate for a minute, and judge the result
+    /// Write at a steady rate for a minute, and evaluate the result
     #[command(after_help = PERF_HELP)]
     Perf(PerfArgs),
 }

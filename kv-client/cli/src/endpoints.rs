@@ -88,7 +88,7 @@ impl Session {
                 .table(|| output::status_table(&all))
                 .fields(|| answered(&answers, Fields::status)),
         )?;
-        verdict(&answers, "the column ERRORS shows the reason")?;
+        verdict(&answers, "the ERRORS column shows the reason")?;
         let mut statuses = answers.iter().filter_map(|answer| answer.result.as_ref().ok());
         if statuses.any(|status| status.leader == 0) {
             let hint = "a majority of the nodes must be running and reach each other";

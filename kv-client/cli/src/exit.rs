@@ -97,7 +97,7 @@ impl From<Error> for Failure {
             Error::NoQuorum { .. } => Failure::new(
                 Exit::NoQuorum,
                 what,
-                "nothing was executed; a majority of the nodes must be running (the command status shows which are)",
+                "nothing was executed; a majority of the nodes must be running (the status command shows which are)",
             ),
             Error::Timeout { .. } => Failure::new(
                 Exit::Timeout,
@@ -190,7 +190,7 @@ fn rejection_hint(code: Code, message: &str) -> &'static str {
         ),
         (
             "Active Alarm",
-            "writes are rejected until the cause is solved: `status` shows the member and what to do",
+            "writes are rejected until the cause is fixed: `status` shows the member and what to do",
         ),
         (
             "space exceeded",

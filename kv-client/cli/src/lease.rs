@@ -78,7 +78,7 @@ fn not_found(id: i64) -> Failure {
     Failure::new(
         Exit::NotFound,
         format!("lease {} does not exist", id16(id)),
-        "it may have expired; the command lease list shows those that exist",
+        "it may have expired; `lease list` shows those that exist",
     )
 }
 

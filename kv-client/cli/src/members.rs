@@ -208,8 +208,8 @@ impl Session {
             }
             _ => Failure::new(
                 Exit::Other,
-                "none of the endpoints is that of the leader",
-                "set --endpoints to those of all members; the command status shows which one leads",
+                "none of the endpoints is the leader",
+                "list all members in --endpoints; the status command shows which one is the leader",
             ),
         })
     }

@@ -162,7 +162,7 @@ impl Migration {
             |what: &str, hint: &str| Err(Failure::new(Exit::Other, format!("the new cluster {what}"), hint));
         match of {
             None if *revision > 1 => refused(
-                "contains data already",
+                "already contains data",
                 "if this command has promoted it, the move is complete: stop etcd. Otherwise check --endpoints",
             ),
             None if args.abandon => refused(
@@ -536,7 +536,7 @@ fn too_slow() -> Failure {
             "the last writes were not copied within {} s",
             LAST_WRITES_WITHIN.as_secs()
         ),
-        "check the new cluster with the command status, and try again",
+        "check the new cluster with the status command, and try again",
     )
 }
 
@@ -585,11 +585,11 @@ impl Backup {
 }
 
 fn unreadable(error: BackupError) -> Failure {
-    let what = format!("the backup that etcd has sent: {error}");
+    let what = format!("the backup from etcd: {error}");
     Failure::new(
         Exit::Other,
         what,
-        "try again, or name another member first in --from",
+        "try again, or list another member first in --from",
     )
 }
 

@@ -41,7 +41,7 @@ const ONCE: (u16, u16) = (80, 24);
 /// Arguments of `top`.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct TopArgs {
-    /// Print the picture once as text, for scripts
+    /// Print the screen once as text, for scripts
     #[arg(long)]
     pub once: bool,
 }
@@ -269,7 +269,7 @@ impl Screen {
                 Action::Promote(member.id.clone()),
             ),
             (KeyCode::Char('d' | 'D'), Some(member)) => (
-                format!("Remove {} for good?", name(member)),
+                format!("Remove {} permanently?", name(member)),
                 Action::Remove(member.id.clone()),
             ),
             (KeyCode::Char('a' | 'A'), _) => {

@@ -26,7 +26,7 @@ const DURATION_MAX: Duration = Duration::from_secs(24 * 3600);
 
 fn positive(duration: Duration) -> Result<Duration, String> {
     if duration.is_zero() || duration > DURATION_MAX {
-        return Err("must be more than 0 and at most 24h".to_owned());
+        return Err("must be greater than 0 and at most 24h".to_owned());
     }
     Ok(duration)
 }

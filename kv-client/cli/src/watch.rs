@@ -54,7 +54,7 @@ pub struct WatchArgs {
     /// KEY and all keys after it
     #[arg(long)]
     pub from_key: bool,
-    /// Start with the changes of this revision; 0 for changes from now on
+    /// Start with the changes at this revision; 0 for changes from now on
     #[arg(long, default_value_t = 0, value_parser = parse_not_negative)]
     pub rev: i64,
     /// Also print the previous value

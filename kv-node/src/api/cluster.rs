@@ -96,7 +96,7 @@ async fn lead(State(cluster): State<Cluster>, Path(id): Path<String>, request: R
         false => Problem::new(
             StatusCode::CONFLICT,
             "not_transferred",
-            "the member does not lead yet: only a voter that has caught up can take over, which may take a few seconds",
+            "the member is not the leader yet: only a voter that has caught up can take over, which may take a few seconds",
         )
         .into_response(),
     }

@@ -77,7 +77,7 @@ async fn root(request: http::Request<axum::body::Body>) -> Response {
 
 fn file(name: &str, asked: &HeaderMap, policy: HeaderValue) -> Response {
     let Some((_, kind, text)) = FILES.iter().find(|(file, _, _)| *file == name) else {
-        return (StatusCode::NOT_FOUND, "there is no such file in the console\n").into_response();
+        return (StatusCode::NOT_FOUND, "the console has no such file\n").into_response();
     };
     let tag = format!("\"{:08x}\"", crc32c::crc32c(text.as_bytes()));
     let headers = [

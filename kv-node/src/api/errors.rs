@@ -48,10 +48,10 @@ pub enum ApiError {
     #[error("store: {0}")]
     Store(String),
     /// Compactions interrupted a long read, several times in a row.
-    #[error("compactions overtook the read")]
+    #[error("the read was interrupted by compactions")]
     Overtaken,
     /// A user could not log in, because this node found no leader in time.
-    #[error("no leader to log in")]
+    #[error("cannot log in without a leader")]
     Login(ReadBarrierError),
     /// A password was not hashed or checked.
     #[error(transparent)]
@@ -195,7 +195,7 @@ impl ApiError {
                 Code::Unavailable,
                 Http::SERVICE_UNAVAILABLE,
                 "overtaken",
-                "quorate: compactions overtook the read, try again",
+                "quorate: the read was interrupted by compactions, try again",
             ),
             // These two are not errors of etcd: its client library logs in for every stream, and ends a watch for good at those.
             ApiError::Login(_) => row(
@@ -301,7 +301,7 @@ fn refused(error: kv_core::Error) -> Row {
             "too_many_alarms",
             "quorate: too many alarms",
         ),
-        Error::NestedTooDeep => invalid("nested_too_deep", "quorate: transactions are nested too deep"),
+        Error::NestedTooDeep => invalid("nested_too_deep", "quorate: transactions are nested too deeply"),
         Error::LeaseTtlTooLarge => row(
             Code::OutOfRange,
             Http::BAD_REQUEST,
@@ -338,7 +338,7 @@ fn standby(error: StandbyError) -> Row {
         StandbyError::NotStandby => conflict("not_standby", "quorate: this cluster is not a standby"),
         StandbyError::NotEmpty => conflict(
             "not_empty",
-            "quorate: this cluster contains data already, so it cannot become a standby",
+            "quorate: this cluster already contains data, so it cannot become a standby",
         ),
         StandbyError::OtherRevision => {
             conflict("other_revision", "quorate: the standby is at another revision")
@@ -348,7 +348,7 @@ fn standby(error: StandbyError) -> Row {
             Code::InvalidArgument,
             Http::BAD_REQUEST,
             "invalid_copy",
-            "quorate: the copied data are invalid",
+            "quorate: the copied data is invalid",
         ),
     }
 }

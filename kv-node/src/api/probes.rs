@@ -181,7 +181,7 @@ async fn ready(api: &Api) -> Vec<Check> {
             .alarms()
             .iter()
             .any(is_corrupt)
-            .then(|| "its data differ from those of the others".to_owned()),
+            .then(|| "its data differs from that of the other members".to_owned()),
     });
     checks.push(serializable_read(api).await);
     let deadline = api.deadline().min(Instant::now() + PROBE_TIMEOUT);

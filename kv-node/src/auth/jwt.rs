@@ -46,7 +46,7 @@ pub enum JwtError {
         error: jsonwebtoken::errors::Error,
     },
     /// The public key does not belong to the private key.
-    #[error("pub-key does not verify what priv-key signs")]
+    #[error("pub-key does not match priv-key")]
     Mismatch,
 }
 
@@ -285,7 +285,7 @@ mod tests {
             ("HS256", None, None, "needs priv-key=FILE"),
             ("ES256", Some(&missing), Some(&ec), "missing: No such file"),
             ("RS256", Some(&ec_pub), Some(&ec), "no key for RS256"),
-            ("ES256", Some(&other_pub), Some(&ec), "does not verify"),
+            ("ES256", Some(&other_pub), Some(&ec), "does not match"),
         ] {
             let opened = Jwt::open(method, public.map(|p| &**p), private.map(|p| &**p), TTL);
             let error = opened.unwrap_err().to_string();

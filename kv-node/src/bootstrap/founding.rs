@@ -117,7 +117,7 @@ pub(crate) async fn found_static(
         }
         let what = match elsewhere {
             Some((_, (url, _))) => format!(
-                "the node at {url} belongs to another cluster: to join that, add this node (member add) and use \
+                "the node at {url} belongs to another cluster: to join it, add this node (member add) and use \
                  --initial-cluster-state existing; to create a new cluster without its data, empty the data directory of \
                  that node"
             ),

@@ -179,7 +179,7 @@ pub(crate) enum BootstrapError {
     },
     /// A peer supports no protocol version that this release supports.
     #[error(
-        "the peer at {url} supports versions {theirs} of the protocol between nodes, but this release supports {ours}: upgrade all nodes by one release at a time"
+        "the peer at {url} supports versions {theirs} of the protocol between nodes, but this release supports {ours}: upgrade all nodes one release at a time"
     )]
     VersionsApart {
         /// The peer.
@@ -191,7 +191,7 @@ pub(crate) enum BootstrapError {
     },
     /// There are two clusters to join.
     #[error(
-        "there are two clusters: {first:x} answers at {url}, {second:x} at {other_url}: name the hosts of only one (--join, --initial-cluster)"
+        "there are two clusters: {first:x} answers at {url}, {second:x} at {other_url}: list the hosts of only one (--join, --initial-cluster)"
     )]
     TwoClusters {
         /// One.

@@ -72,7 +72,7 @@ async fn listed(servers: &[SocketAddr], domain: &str, suffix: &str) -> Result<Ve
     Ok(urls)
 }
 
-/// The hosts and ports that the first server that responds returns for a name.
+/// Looks up the hosts and ports for a name, trying each server in turn until one responds.
 async fn ask_any(servers: &[SocketAddr], name: &str) -> Result<Vec<String>> {
     let mut failure = None;
     for server in servers {

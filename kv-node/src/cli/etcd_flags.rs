@@ -1,4 +1,4 @@
-//! etcd flags that a node does not need. They exist so that a script that starts etcd can start a node instead.
+//! Flags that are accepted only for compatibility with etcd. They exist so that a script that starts etcd can start a node instead.
 //!
 //! A flag is accepted, with a warning in the log, if clients and operators do not rely on its effect. Otherwise it
 //! is rejected, and the error says why, or what to do instead. A value that matches what a node does anyway is
@@ -73,7 +73,7 @@ const FLAGS: &[Flag] = &[
     flag(
         "wal-dir",
         &[""],
-        Unsupported::Refused("the log is in the directory wal of --data-dir: mount a disk there"),
+        Unsupported::Refused("the log is in the wal subdirectory of --data-dir: mount a disk there"),
     ),
     switch(
         "initial-election-tick-advance",
@@ -180,7 +180,7 @@ const FLAGS: &[Flag] = &[
     flag(
         "feature-gates",
         &[""],
-        Unsupported::NoEffect("what they enable is always enabled, or not needed"),
+        Unsupported::NoEffect("these features are always enabled, or not needed"),
     ),
     flag(
         "max-concurrent-streams",
@@ -191,7 +191,7 @@ const FLAGS: &[Flag] = &[
     flag(
         "downgrade-check-time",
         &[],
-        Unsupported::NoEffect("there is no older version to go back to"),
+        Unsupported::NoEffect("there is no older version to downgrade to"),
     ),
     flag(
         "bootstrap-defrag-threshold-megabytes",
@@ -221,7 +221,7 @@ const FLAGS: &[Flag] = &[
     flag(
         "experimental-downgrade-check-time",
         &[],
-        Unsupported::NoEffect("there is no older version to go back to"),
+        Unsupported::NoEffect("there is no older version to downgrade to"),
     ),
     switch(
         "enable-grpc-gateway",

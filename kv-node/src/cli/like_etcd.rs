@@ -81,7 +81,7 @@ pub fn rewrite(
         words.retain(|word| match word {
             Word::Flag(name, _) if !OWN.contains(&name.as_str()) => {
                 kv_process::errln!(
-                    "--{name} has no effect beside --config-file, as in etcd: set it in the file"
+                    "--{name} has no effect together with --config-file, as in etcd: set it in the file"
                 );
                 false
             }

@@ -113,7 +113,7 @@ pub enum DirError {
     InUse(PathBuf),
     /// It belongs to etcd.
     #[error(
-        "{0} is a data directory of etcd. Stop etcd, create a new directory from it, and start the node with that: \
+        "{0} is an etcd data directory. Stop etcd, create a new directory from it, and start the node with that: \
          quorate snapshot restore {0} --data-dir NEW-DIR (all members of a cluster must restore the same copy)"
     )]
     Etcd(PathBuf),

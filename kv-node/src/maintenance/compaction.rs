@@ -125,7 +125,7 @@ async fn load(file: &Path) -> RecordedRevisions {
     });
     read.await.map_err(Into::into).flatten().unwrap_or_else(|error| {
         let file = file.display();
-        tracing::warn!(%error, %file, "cannot read the ages of revisions; auto-compaction starts from now");
+        tracing::warn!(%error, %file, "cannot read the revision timestamps; auto-compaction starts from now");
         RecordedRevisions::new()
     })
 }
@@ -135,7 +135,7 @@ async fn save(file: &Path, seen: RecordedRevisions) {
     let saved = elsewhere(move || private::replace(&path, &serde_json::to_vec(&seen)?)).await;
     if let Err(error) = saved.map_err(Into::into).flatten() {
         let file = file.display();
-        tracing::warn!(%error, %file, "cannot save the ages of revisions, which auto-compaction needs after a restart");
+        tracing::warn!(%error, %file, "cannot save the revision timestamps, which auto-compaction needs after a restart");
     }
 }
 

@@ -162,7 +162,7 @@ async fn check(node: &Node, client: &ControlClient) {
         }
         return;
     }
-    tracing::debug!("could not compare this member with any other");
+    tracing::debug!("could not compare this member with any other member");
 }
 
 /// Asks the members for their hashes. Those that do not respond are left out.
@@ -184,7 +184,7 @@ async fn ask(client: &ControlClient, member: MemberInfo, request: HashRequest) -
     for url in &member.peer_urls {
         match client.call::<HashAnswer>(url, CALL, &request, HASH_TIMEOUT).await {
             Ok(hash) => return Some((member.id, hash?)),
-            Err(error) => tracing::debug!(%error, "no hash from a member"),
+            Err(error) => tracing::debug!(%error, "a member did not return its hash"),
         }
     }
     None

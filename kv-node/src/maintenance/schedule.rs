@@ -48,7 +48,7 @@ const FAILURES: &str = "quorate_backup_failures_total";
 pub struct Schedule {
     /// The directory.
     pub dir: PathBuf,
-    /// Time between two backups.
+    /// Time between backups.
     pub interval: Duration,
     /// How many are kept.
     pub kept: usize,
@@ -84,9 +84,9 @@ enum ScheduleError {
     Unusable(PathBuf, BackupError),
     #[error("--backup-command: {0}")]
     Command(io::Error),
-    #[error("--backup-command did not end before the next backup was due")]
+    #[error("--backup-command did not finish before the next backup was due")]
     CommandOverdue,
-    #[error("--backup-command has failed for {}, and will be repeated: {status}: {said}", file.display())]
+    #[error("--backup-command failed for {}, and will be retried: {status}: {said}", file.display())]
     CommandFailed {
         file: PathBuf,
         status: ExitStatus,
@@ -134,7 +134,7 @@ impl Scheduled {
             };
             if let Some(error) = &failure {
                 self.failures.increment(1);
-                tracing::error!(error, "a scheduled backup has failed");
+                tracing::error!(error, "a scheduled backup failed");
             }
             self.node.instruments().set_backup_failure(failure);
             tokio::time::sleep(LOOK_INTERVAL.min(self.schedule.interval / 4)).await;

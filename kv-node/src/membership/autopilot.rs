@@ -81,7 +81,7 @@ pub(crate) enum Kept {
     #[error("no learner has caught up, and fewer than --min-voters would be left")]
     TooFewVoters,
     /// Other voters do not respond either, but may still return.
-    #[error("the quorum is in doubt: not all other voters answer")]
+    #[error("the quorum is at risk: some of the other voters do not respond")]
     QuorumInDoubt,
     /// A client added it, and it has no vote, so removing it is up to the client.
     #[error("a client added it as a learner, or has not started it yet")]

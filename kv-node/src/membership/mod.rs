@@ -144,7 +144,7 @@ impl Membership {
             let (theirs, ours) = (request.speaks, Speaks::OURS);
             return MemberAnswer::Refused(format!(
                 "it supports versions {theirs} of the protocol between nodes, but the leader supports {ours}: upgrade \
-                 all nodes by one release at a time"
+                 all nodes one release at a time"
             ));
         }
         if request.join

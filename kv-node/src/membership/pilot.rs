@@ -21,7 +21,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of decisions that are kept.
 const DECISIONS_MAX: usize = 32;
 
-/// A change that autopilot made or tried to make, or one for a member that left.
+/// A membership change that autopilot attempted, or that a leaving member requested.
 #[derive(Debug, Clone)]
 pub(super) struct Decision {
     /// When it began.
@@ -104,7 +104,7 @@ impl Membership {
         }
     }
 
-    /// Makes a change that was decided, and adds it to the log and the report. The caller must hold the right to
+    /// Executes a planned change, and records it in the log and the report. The caller must have permission to
     /// change the membership.
     pub(super) async fn carry_out(&self, action: Action) -> Result<(), Undone> {
         let name_of = |id: u64| {
@@ -124,9 +124,9 @@ impl Membership {
         let done = self.change(action.steps(&self.raft)).await;
         let error = match &done {
             Ok(()) => None,
-            Err(Undone::NotMade) => {
-                Some("not made: this node no longer leads, or another change is in progress".to_owned())
-            }
+            Err(Undone::NotMade) => Some(
+                "skipped: this node is no longer the leader, or another change is in progress".to_owned(),
+            ),
             Err(Undone::Unknown(error)) => Some(error.clone()),
         };
         if let Some(error) = &error {

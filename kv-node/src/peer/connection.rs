@@ -263,7 +263,7 @@ fn unless_stuck(
                     return Some((answer, Some((answers, flow, log, over))));
                 }
                 Err(_) if has_waited && !flow.is_idle() => {
-                    let stuck = Status::unavailable("the peer does not store entries");
+                    let stuck = Status::unavailable("the peer is not storing entries");
                     return Some((Err(rpc_error(&stuck)), None));
                 }
                 Err(_) => has_waited = !flow.is_idle(),

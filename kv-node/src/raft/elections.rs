@@ -175,7 +175,7 @@ pub(crate) async fn run(raft: Raft, heard: LeaderContact, heartbeat: Duration, e
             ElectionAction::GiveUp => {
                 tracing::info!(
                     term = view.term,
-                    "lost the connection from the leader; starting an election"
+                    "lost the connection to the leader; starting an election"
                 );
                 let give_up = TransferLeaderRequest::new(vote, NOBODY, None);
                 raft.handle_transfer_leader(give_up).await.is_err()

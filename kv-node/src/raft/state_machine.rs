@@ -30,7 +30,7 @@ use crate::{
 
 /// Maximum number of entries applied to the store in one batch.
 const BATCH_ENTRIES_MAX: usize = 512;
-/// A batch with this many bytes gets no further entry: the store needs several times as much memory to write it.
+/// A batch is closed once it has this many bytes, because the store needs several times as much memory to write it.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Pause before an operation that failed because of a full disk is retried.
 const NO_SPACE_RETRY: Duration = Duration::from_millis(500);
@@ -59,7 +59,7 @@ pub(crate) struct RaftPoint {
 }
 
 impl RaftPoint {
-    /// Reads the point from a store. An empty store has the default one.
+    /// Reads the point from a store. Returns the default if the store is empty.
     ///
     /// # Errors
     /// If it cannot be decoded, because the store has an unknown version or is damaged.

@@ -34,7 +34,7 @@ pub struct Args {
     /// Data directories of the surviving members, whose nodes must be stopped
     #[arg(required = true, value_name = "DATA-DIR")]
     pub survivors: Vec<PathBuf>,
-    /// Members that are gone for good, by name or ID
+    /// Members that are permanently lost, by name or ID
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub lost: Vec<String>,
     /// Empty directory for the data of the new cluster's first member; without it, nothing is changed
@@ -67,13 +67,13 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     print(format!("\n{}", explain(survivors[best], &loss)))?;
     let Some(into) = &args.into else {
         outln!(
-            "\nNothing was changed. To create a new cluster from it, name an empty directory with --into."
+            "\nNothing was changed. To create a new cluster from it, specify an empty directory with --into."
         );
         return Ok(());
     };
     ensure!(
         std::fs::read_dir(into).map_or(true, |mut entries| entries.next().is_none()),
-        "{} is not empty: name an empty directory, or one that does not exist, with --into",
+        "{} is not empty: specify an empty directory, or one that does not exist, with --into",
         into.display()
     );
     if !args.yes {
@@ -97,7 +97,7 @@ fn confirm() -> anyhow::Result<()> {
     let stdin = std::io::stdin();
     ensure!(
         stdin.is_terminal(),
-        "there is no terminal to confirm on: read what may be lost, then run it again with --yes"
+        "there is no terminal to ask for confirmation: read what may be lost, then run it again with --yes"
     );
     print(format!("\nType {CONFIRMATION:?} to continue: "))?;
     let mut answer = String::new();

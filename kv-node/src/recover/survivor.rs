@@ -151,7 +151,9 @@ impl Drop for HandOver<'_> {
     fn drop(&mut self) {
         if let Err(error) = private::hand_over(self.0) {
             let dir = self.0.display();
-            errln!("cannot give new files in {dir} to its owner ({error}): do so before you start the node");
+            errln!(
+                "cannot change the owner of new files in {dir} to that of the directory ({error}): do so before you start the node"
+            );
         }
     }
 }

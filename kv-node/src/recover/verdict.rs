@@ -28,7 +28,9 @@ pub(super) struct Loss {
 /// Why the recovery is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RecoverError {
-    #[error("the directories belong to different clusters, {0:x} and {1:x}: give only those of one cluster")]
+    #[error(
+        "the directories belong to different clusters, {0:x} and {1:x}: specify directories of a single cluster"
+    )]
     OtherCluster(u64, u64),
     #[error("{0} is given twice")]
     Twice(String),
@@ -38,7 +40,7 @@ pub(super) enum RecoverError {
     NotLost(String),
     #[error(
         "a quorum could still come back: {0} are enough of the voters ({1}). Start them, and nothing is lost. If some \
-         are gone for good, name them with --lost"
+         are permanently lost, list them with --lost"
     )]
     QuorumPossible(String, String),
 }

@@ -80,7 +80,7 @@ impl Running {
         match tokio::time::timeout(STOP_TIMEOUT, stopped).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::error!(%error, "Raft did not stop cleanly"),
-            Err(_) => tracing::warn!("Raft does not stop: closing the log"),
+            Err(_) => tracing::warn!("Raft did not stop in time: closing the log"),
         }
         self.close().await;
         node.inner.background.close();

@@ -23,8 +23,7 @@ use super::{SMALL_BYTES, no_room};
 use crate::metrics::Traffic;
 
 /// The error of a gRPC call whose response does not fit into the memory for clients.
-const NOT_SENT: &str =
-    "quorate: no memory for the response, because too many are unread: the request may have been executed";
+const NOT_SENT: &str = "quorate: no memory for the response, because too many responses are unread: the request may have been executed";
 
 /// The body of an outgoing response.
 pub(super) struct Unread {

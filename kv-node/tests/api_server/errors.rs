@@ -22,11 +22,11 @@ const NOT_TESTED: [(&str, &str); 8] = [
         "only sent to a node that wants to leave, for its log",
     ),
     (
-        "quorate: transactions are nested too deep",
+        "quorate: transactions are nested too deeply",
         "decoding such a message fails earlier",
     ),
     (
-        "quorate: compactions overtook the read, try again",
+        "quorate: the read was interrupted by compactions, try again",
         "requires a compaction between each of several attempts",
     ),
     (

@@ -57,7 +57,7 @@ async fn a_cluster_is_copied_and_promoted() {
     assert_eq!(server.change_standby(copied(7, "a")).await, done());
     assert_eq!(
         server.change_standby(copied(8, "")).await,
-        (400, "quorate: the copied data are invalid".to_owned())
+        (400, "quorate: the copied data is invalid".to_owned())
     );
 
     // Until the promotion, only reads that may be outdated are possible.
@@ -107,7 +107,7 @@ async fn a_cluster_is_copied_and_promoted() {
     assert_eq!(server.get("/readyz").await.status, 200);
     assert_eq!(
         server.change_standby(StandbyChange::Begin(SOURCE)).await,
-        conflict("quorate: this cluster contains data already, so it cannot become a standby")
+        conflict("quorate: this cluster already contains data, so it cannot become a standby")
     );
     let unreadable = server.ask("POST", PATH, &[], "nonsense").await;
     assert_eq!(unreadable.problem(), (400, "not_understood".to_owned()));

@@ -125,7 +125,7 @@ async fn releases_too_far_apart_refuse_each_other() {
     let server = former_release(&machines[1].peer, router).await;
     let refused = refusal(machines[2].config("n2", join(&[&machines[1]]))).await;
     assert!(
-        refused.contains("upgrade all nodes by one release at a time"),
+        refused.contains("upgrade all nodes one release at a time"),
         "{refused}"
     );
     server.abort();

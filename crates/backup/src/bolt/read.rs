@@ -175,7 +175,7 @@ impl<F: ReadAt> Reader<F> {
     fn page(&self, id: u64) -> Result<Bytes, BackupError> {
         let mut head = [0; HEAD_BYTES];
         if id >= self.pages {
-            return Err(damaged("a page is outside of the file"));
+            return Err(damaged("a page is outside the file"));
         }
         self.file.read_at(&mut head, id * self.page_bytes)?;
         let mut fields = &head[..];

@@ -69,7 +69,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: &BenchCommand) -> Result<E
             return Err(Failure::new(
                 Exit::Other,
                 format!("cannot write all {} keys: {kind}", args.key_count),
-                "check the servers with the command status",
+                "check the servers with the status command",
             ));
         }
     }
@@ -119,7 +119,7 @@ pub(super) fn verdict(is_total_failure: bool) -> Result<Exit, Failure> {
         return Err(Failure::new(
             Exit::Other,
             "no request succeeded",
-            "check the servers with the command status",
+            "check the servers with the status command",
         ));
     }
     Ok(Exit::Ok)

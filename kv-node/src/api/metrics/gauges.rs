@@ -122,7 +122,7 @@ pub(super) fn describe() {
     );
     describe_gauge!(
         "etcd_cluster_version",
-        "Version of etcd whose features all members have."
+        "Version of etcd whose features all members support."
     );
     describe_gauge!("quorate_version", "Version of Quorate.");
     describe_counter!(
@@ -143,7 +143,7 @@ pub(super) fn describe() {
     );
     describe_gauge!("quorate_raft_term", "Current Raft term.");
     describe_gauge!("quorate_raft_last_index", "Index of the last log entry.");
-    describe_gauge!("quorate_wal_segments", "Number of segment files of the log.");
+    describe_gauge!("quorate_wal_segments", "Number of log segment files.");
     describe_gauge!("quorate_wal_disk_bytes", "Size of the log on disk.");
     describe_gauge!(
         "quorate_wal_queued_bytes",
@@ -181,7 +181,7 @@ pub(super) fn describe() {
     describe_counter!("grpc_server_handled_total", "gRPC calls ended, by code.");
     describe_counter!(
         "quorate_rest_requests_total",
-        "Responses of the REST API by status class."
+        "REST API responses by status class."
     );
     describe_counter!("etcd_server_health_success", "Successful health checks.");
     describe_counter!("etcd_server_health_failures", "Failed health checks.");

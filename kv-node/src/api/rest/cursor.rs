@@ -35,7 +35,7 @@ impl Cursor {
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// Decodes a cursor; `None` if [`Cursor::encode`] cannot have created it.
+    /// Decodes a cursor; `None` if the text is not valid output of [`Cursor::encode`].
     pub(super) fn decode(text: &str) -> Option<Cursor> {
         let bytes = Bytes::from(URL_SAFE_NO_PAD.decode(text).ok()?);
         let (body, crc) = bytes.split_last_chunk::<4>()?;

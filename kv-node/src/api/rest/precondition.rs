@@ -37,7 +37,7 @@ impl Precondition {
             },
             (None, Some("*")) => Ok(Some(Precondition::Absent)),
             (None, Some(_)) => Err(bad("If-None-Match of a write must be *")),
-            (Some(_), Some(_)) => Err(bad("give If-Match or If-None-Match, not both")),
+            (Some(_), Some(_)) => Err(bad("specify If-Match or If-None-Match, not both")),
         }
     }
 
@@ -110,7 +110,7 @@ fn one(headers: &HeaderMap, name: HeaderName) -> Result<Option<&str>, Problem> {
             .to_str()
             .map(Some)
             .map_err(|_| bad("If-Match and If-None-Match must be text")),
-        (Some(_), Some(_)) => Err(bad("give If-Match or If-None-Match only once")),
+        (Some(_), Some(_)) => Err(bad("specify If-Match or If-None-Match only once")),
     }
 }
 

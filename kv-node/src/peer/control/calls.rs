@@ -37,7 +37,7 @@ impl Calls {
 
     /// The calls of a node that is up.
     pub(crate) fn when_up() -> Calls {
-        Calls::new(Status::unimplemented("this release does not know the call"))
+        Calls::new(Status::unimplemented("this release does not support the call"))
     }
 
     fn new(unknown: Status) -> Calls {

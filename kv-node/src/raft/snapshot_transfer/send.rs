@@ -164,7 +164,7 @@ impl NetSnapshot<TypeConfig> for Connection {
         let answer = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             answer = sent => answer,
-            () = stuck(&taken) => Err(Status::unavailable("the peer does not store the snapshot")),
+            () = stuck(&taken) => Err(Status::unavailable("the peer is not storing the snapshot")),
         };
         // The transfer of a rejected snapshot is not resumed.
         transfer.over = answer
