@@ -68,7 +68,7 @@ async fn names_survive_the_leader_and_a_restart_of_everything() {
         "the nodes differ: {hashes:?}"
     );
     for node in 0..3 {
-        let names = system.keys_on(node, webapp::keys::BY_NAME).await;
+        let names = system.keys_on(node, webapp::BY_NAME).await;
         assert_eq!(names.len(), 3, "on n{}: {names:?}", node + 1);
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 
 /// Maximum number of concurrent requests, not counting health and metrics. Further ones get status 503 at once,
 /// which is better than a queue in which all requests time out.
-pub const REQUESTS_MAX: usize = 512;
+pub(crate) const REQUESTS_MAX: usize = 512;
 
 /// The state shared by all requests.
 pub struct App {
@@ -26,7 +26,7 @@ pub struct App {
 }
 
 impl App {
-    /// Creates an app that serves at most [`REQUESTS_MAX`] requests at once. `names` provides new names for open
+    /// Creates an app that serves at most `REQUESTS_MAX` requests at once. `names` provides new names for open
     /// pages. `host` is shown on the pages and stored with each name that is registered here.
     pub fn new(registry: Registry, names: Arc<Names>, clock: Arc<dyn Clock>, host: String) -> App {
         App {

@@ -11,7 +11,7 @@ pub trait Clock: Send + Sync {
 
 /// The system clock.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct SystemClock;
+pub(crate) struct SystemClock;
 
 impl Clock for SystemClock {
     fn now(&self) -> DateTime<Utc> {
@@ -26,13 +26,13 @@ impl<C: Clock + ?Sized> Clock for Arc<C> {
 }
 
 /// A timestamp as RFC 3339 in UTC with milliseconds: `2026-11-20T10:17:57.123Z`.
-pub fn rfc3339(at: DateTime<Utc>) -> String {
+pub(crate) fn rfc3339(at: DateTime<Utc>) -> String {
     at.to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 /// How long ago something was, such as `3 minutes ago`. Times in the future become `just now`, because the clocks
 /// of hosts differ.
-pub fn ago(now: DateTime<Utc>, at: DateTime<Utc>) -> String {
+pub(crate) fn ago(now: DateTime<Utc>, at: DateTime<Utc>) -> String {
     let seconds = (now - at).num_seconds();
     let (count, unit) = match seconds {
         ..5 => return "just now".to_owned(),

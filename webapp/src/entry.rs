@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 /// A registered name, as returned by the JSON API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// The name as its owner typed it.
     pub name: String,
     /// When the web host registered it, in whole milliseconds. RFC 3339 in JSON.
@@ -21,7 +21,7 @@ pub struct Entry {
 /// An entry as it is stored, with the random id of its registration. After a lost response, the web app recognizes
 /// its own entry by this id. The id is not public.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoredEntry {
+pub(crate) struct StoredEntry {
     /// The public part.
     pub entry: Entry,
     /// The registration's id.
@@ -31,7 +31,7 @@ pub struct StoredEntry {
 /// The stored bytes are not an entry.
 #[derive(Debug, thiserror::Error)]
 #[error("a stored entry cannot be read: {0}")]
-pub struct BadEntry(String);
+pub(crate) struct BadEntry(String);
 
 /// The stored form as JSON. Unknown fields are ignored, because a newer version may have written them.
 #[derive(Serialize, Deserialize)]
@@ -45,7 +45,7 @@ struct Record {
 impl StoredEntry {
     /// Creates the entry of a new registration. `now` is truncated to milliseconds, and times before 1970 become
     /// 1970.
-    pub fn new(name: &Name, now: DateTime<Utc>, host: &str, id: u128) -> StoredEntry {
+    pub(crate) fn new(name: &Name, now: DateTime<Utc>, host: &str, id: u128) -> StoredEntry {
         let unix_ms = now.timestamp_millis().max(0);
         let registered_at = DateTime::from_timestamp_millis(unix_ms).unwrap_or(DateTime::UNIX_EPOCH);
         let entry = Entry {
@@ -57,13 +57,13 @@ impl StoredEntry {
     }
 
     /// Its position in the list, which is ordered by time.
-    pub fn position(&self) -> Position {
+    pub(crate) fn position(&self) -> Position {
         let unix_ms = u64::try_from(self.entry.registered_at.timestamp_millis()).unwrap_or(0);
         Position { unix_ms, id: self.id }
     }
 
     /// The bytes to store.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let record = Record {
             name: self.entry.name.clone(),
             registered_at: rfc3339(self.entry.registered_at),
@@ -77,7 +77,7 @@ impl StoredEntry {
     ///
     /// # Errors
     /// [`BadEntry`] if they were not written by this app.
-    pub fn decode(bytes: &[u8]) -> Result<StoredEntry, BadEntry> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<StoredEntry, BadEntry> {
         let record: Record = serde_json::from_slice(bytes).map_err(|error| BadEntry(error.to_string()))?;
         let registered_at = DateTime::parse_from_rfc3339(&record.registered_at)
             .map_err(|error| BadEntry(format!("registered_at: {error}")))?

@@ -18,13 +18,13 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 /// Prefix of the keys that hold one entry per name.
 pub const BY_NAME: &str = "names/by-name/";
 /// Prefix of the index from the newest entry to the oldest.
-pub const BY_TIME: &str = "names/by-time/";
+pub(crate) const BY_TIME: &str = "names/by-time/";
 /// Prefix of the index from the oldest entry to the newest.
-pub const BY_TIME_ASC: &str = "names/by-time-asc/";
+pub(crate) const BY_TIME_ASC: &str = "names/by-time-asc/";
 
 /// The end of the range of keys with a prefix. Every prefix here ends with `/`, and the next character in ASCII is
 /// `0`.
-pub fn prefix_end(prefix: &str) -> String {
+pub(crate) fn prefix_end(prefix: &str) -> String {
     let stem = prefix
         .strip_suffix('/')
         .expect("a prefix of this module ends with a slash");
@@ -33,7 +33,7 @@ pub fn prefix_end(prefix: &str) -> String {
 
 /// The position of an entry in the list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub(crate) struct Position {
     /// When the entry was registered: milliseconds since 1970-01-01T00:00:00Z.
     pub unix_ms: u64,
     /// The random id of the registration, which makes positions unique.
@@ -42,17 +42,17 @@ pub struct Position {
 
 impl Position {
     /// Its key in the index from the newest to the oldest entry.
-    pub fn newest_first_key(self) -> String {
+    pub(crate) fn newest_first_key(self) -> String {
         format!("{BY_TIME}{:016x}{:032x}", !self.unix_ms, !self.id)
     }
 
     /// Its key in the index from the oldest to the newest entry.
-    pub fn oldest_first_key(self) -> String {
+    pub(crate) fn oldest_first_key(self) -> String {
         format!("{BY_TIME_ASC}{:016x}{:032x}", self.unix_ms, self.id)
     }
 
     /// Parses a key of either index. `None` if it is not valid.
-    pub fn from_key(key: &[u8]) -> Option<Position> {
+    pub(crate) fn from_key(key: &[u8]) -> Option<Position> {
         let key = std::str::from_utf8(key).ok()?;
         if let Some(digits) = key.strip_prefix(BY_TIME_ASC) {
             return Position::from_digits(digits);
@@ -79,7 +79,7 @@ impl Position {
 
 /// Identifies a page of the list. For clients, it is opaque text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cursor {
+pub(crate) enum Cursor {
     /// The entries older than this one.
     OlderThan(Position),
     /// The entries newer than this one, starting with the nearest.
@@ -89,14 +89,14 @@ pub enum Cursor {
 /// The text is not a cursor from this app.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is not a cursor of this list; start again without one")]
-pub struct BadCursor;
+pub(crate) struct BadCursor;
 
 impl Cursor {
     const OLDER: u8 = b'o';
     const NEWER: u8 = b'n';
 
     /// Encodes the cursor as text that needs no escaping in a URL.
-    pub fn encode(self) -> String {
+    pub(crate) fn encode(self) -> String {
         let (direction, position) = match self {
             Cursor::OlderThan(position) => (Cursor::OLDER, position),
             Cursor::NewerThan(position) => (Cursor::NEWER, position),
@@ -112,7 +112,7 @@ impl Cursor {
     ///
     /// # Errors
     /// [`BadCursor`] for anything else.
-    pub fn decode(text: &str) -> Result<Cursor, BadCursor> {
+    pub(crate) fn decode(text: &str) -> Result<Cursor, BadCursor> {
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| BadCursor)?;
         let bytes: [u8; 25] = bytes.try_into().map_err(|_| BadCursor)?;
         let (mut unix_ms, mut id) = ([0; 8], [0; 16]);

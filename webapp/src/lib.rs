@@ -17,7 +17,7 @@
 //! | `GET /api/names?limit=&cursor=` | 200 `{"names": [entry…], "next": cursor or null}`; limit 1 to 100, default 20 |
 //! | `GET /api/names/NAME` | 200 and the entry |
 //! | `GET /events?after=REVISION` | the names registered after that revision, as server-sent events |
-//! | `GET /livez`, `GET /readyz` | health, see [`health`] |
+//! | `GET /livez`, `GET /readyz` | health, see `health.rs` |
 //! | `GET /metrics` | request counts in Prometheus' text format |
 //!
 //! An entry is `{"name", "registered_at", "host"}`; `registered_at` is RFC 3339 in UTC with milliseconds.
@@ -39,7 +39,7 @@
 //! | 409 | `taken` | the earlier entry is in `entry` |
 //! | 413 | `body_too_large` | more than 16 KiB |
 //! | 415 | `unsupported_media_type` | not `application/json` (API) or `application/x-www-form-urlencoded` (page) |
-//! | 422 | `invalid_name` | see [`name`] |
+//! | 422 | `invalid_name` | see `name.rs` |
 //! | 500 | `corrupt_entry` | another program wrote to the app's keys |
 //! | 503 | `no_quorum`, `store_refused`, `busy` | nothing was stored |
 //! | 504 | `timeout` | a read took too long; nothing has changed |
@@ -53,21 +53,25 @@ mod app;
 mod assets;
 mod body;
 pub mod cli;
-pub mod clock;
-pub mod entry;
+mod clock;
+mod entry;
 mod events;
-pub mod health;
-pub mod keys;
+mod health;
+mod keys;
 mod layers;
-pub mod live;
+mod live;
 mod meter;
-pub mod name;
+mod name;
 mod pages;
 mod problem;
-pub mod registry;
+mod registry;
 mod routes;
-pub mod server;
+mod server;
 mod urls;
 
-pub use app::{App, REQUESTS_MAX};
+pub use app::App;
 pub use body::BODY_BYTES_MAX;
+pub use clock::Clock;
+pub use keys::BY_NAME;
+pub use registry::Registry;
+pub use server::{BindError, Server};

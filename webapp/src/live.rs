@@ -18,15 +18,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::sleep;
 
 /// Number of revisions that are kept for slow and reconnecting listeners.
-pub const RECENT_MAX: usize = 512;
+pub(crate) const RECENT_MAX: usize = 512;
 /// Maximum number of listeners. Further ones get status 503.
-pub const LISTENERS_MAX: usize = 1024;
+pub(crate) const LISTENERS_MAX: usize = 1024;
 /// Pause before a watch that has ended or failed is started again.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The names of one revision, newest first.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Batch {
+pub(crate) struct Batch {
     /// The revision.
     pub revision: i64,
     /// At least one.
@@ -35,7 +35,7 @@ pub struct Batch {
 
 /// The names after a revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Next {
+pub(crate) enum Next {
     /// There are none yet.
     Nothing,
     /// The names of the next revision. There may be more.
@@ -73,7 +73,7 @@ impl Default for Names {
 
 impl Names {
     /// Follows the store until `stop` resolves. Then all listeners get [`Next::End`].
-    pub async fn follow(self: Arc<Self>, client: Client, stop: impl Future<Output = ()> + Send) {
+    pub(crate) async fn follow(self: Arc<Self>, client: Client, stop: impl Future<Output = ()> + Send) {
         let following = async {
             loop {
                 if let Err(error) = self.follow_once(&client).await {
@@ -104,7 +104,7 @@ impl Names {
     }
 
     /// Starts or restarts after a revision.
-    pub fn begin(&self, revision: i64) {
+    pub(crate) fn begin(&self, revision: i64) {
         self.change(|known| {
             known.floor = Some(revision);
             known.recent.clear();
@@ -112,7 +112,7 @@ impl Names {
     }
 
     /// Adds events. They must contain whole revisions, in order.
-    pub fn take(&self, events: &[Event]) {
+    pub(crate) fn take(&self, events: &[Event]) {
         self.change(|known| {
             for event in events {
                 if let Some((revision, entry)) = registration(event) {
@@ -128,7 +128,7 @@ impl Names {
     }
 
     /// Returns the names that follow a revision.
-    pub fn next(&self, after: i64) -> Next {
+    pub(crate) fn next(&self, after: i64) -> Next {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         match known.floor {
             _ if known.ended => Next::End,
@@ -142,12 +142,12 @@ impl Names {
     }
 
     /// Signals that the result of [`Names::next`] may have changed. Subscribe before calling that.
-    pub fn changes(&self) -> watch::Receiver<u64> {
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
     /// Reserves a slot for a listener. `None` if there are too many.
-    pub fn listen(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn listen(&self) -> Option<OwnedSemaphorePermit> {
         self.listeners.clone().try_acquire_owned().ok()
     }
 }

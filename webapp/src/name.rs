@@ -27,22 +27,22 @@ use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
 
 /// Maximum number of Unicode scalar values in a name, after normalization and trimming.
-pub const CHARS_MAX: usize = 64;
+pub(crate) const CHARS_MAX: usize = 64;
 
 /// Maximum number of bytes in a comparison key: four for each of [`CHARS_MAX`] scalars, times four for
 /// compatibility characters that stand for several letters.
-pub const KEY_BYTES_MAX: usize = CHARS_MAX * 4 * 4;
+pub(crate) const KEY_BYTES_MAX: usize = CHARS_MAX * 4 * 4;
 
 /// A valid name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Name {
+pub(crate) struct Name {
     shown: String,
     key: String,
 }
 
 /// Why a text is not a valid name. The message is for the user who typed it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NameError {
+pub(crate) enum NameError {
     /// Nothing is left after trimming.
     #[error("a name needs at least one character")]
     Empty,
@@ -81,7 +81,7 @@ impl Name {
     ///
     /// # Errors
     /// [`NameError`], which says which rule of this module the text violates.
-    pub fn parse(text: &str) -> Result<Name, NameError> {
+    pub(crate) fn parse(text: &str) -> Result<Name, NameError> {
         let normalised: String = text.nfc().collect();
         let shown = normalised.trim_matches(is_blank);
         if shown.is_empty() {
@@ -128,12 +128,12 @@ impl Name {
     }
 
     /// The text to show.
-    pub fn shown(&self) -> &str {
+    pub(crate) fn shown(&self) -> &str {
         &self.shown
     }
 
     /// The text to compare; at most [`KEY_BYTES_MAX`] bytes.
-    pub fn key(&self) -> &str {
+    pub(crate) fn key(&self) -> &str {
         &self.key
     }
 }

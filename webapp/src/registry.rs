@@ -23,12 +23,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Timeout for a call to the store, including all attempts.
-pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a registration, including the reads after a lost response.
-pub const REGISTER_TIMEOUT: Duration = Duration::from_secs(8);
+pub(crate) const REGISTER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for the store check of `/readyz`. Balancers wait 500 ms for the response. Without a quorum, every check takes this long,
 /// and they would take all instances for dead.
-pub const CHECK_TIMEOUT: Duration = Duration::from_millis(300);
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause between two reads after a lost response.
 const SETTLE_PAUSE: Duration = Duration::from_millis(250);
 /// After this many reads without an entry, a registration whose response was lost is reported as unknown: most
@@ -37,7 +37,7 @@ const SETTLE_MISSES_MAX: u32 = 5;
 
 /// How a registration ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Registration {
+pub(crate) enum Registration {
     /// This request has registered the name.
     Created(Entry),
     /// The name is taken, by this entry.
@@ -46,7 +46,7 @@ pub enum Registration {
 
 /// A page of the list, newest entries first.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Page {
+pub(crate) struct Page {
     /// At most as many as requested.
     pub entries: Vec<Entry>,
     /// Cursor for the next newer entries; `None` if there are none.
@@ -61,7 +61,7 @@ pub struct Page {
 
 /// Errors of the registry.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub(crate) enum StoreError {
     /// No majority of the store could be reached; nothing was stored.
     #[error("no quorum: {0}")]
     NoQuorum(String),
@@ -86,7 +86,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Uses the store behind this client, whose request timeout should be [`CALL_TIMEOUT`].
+    /// Uses the store behind this client, whose request timeout should be `CALL_TIMEOUT`.
     pub fn new(client: Client) -> Registry {
         Registry { client }
     }
@@ -95,7 +95,11 @@ impl Registry {
     ///
     /// # Errors
     /// [`StoreError`]; within [`REGISTER_TIMEOUT`].
-    pub async fn register(&self, name: &Name, stored: &StoredEntry) -> Result<Registration, StoreError> {
+    pub(crate) async fn register(
+        &self,
+        name: &Name,
+        stored: &StoredEntry,
+    ) -> Result<Registration, StoreError> {
         let deadline = Instant::now() + REGISTER_TIMEOUT;
         let lost = match timeout_at(deadline, self.client.txn(create_if_absent(name, stored))).await {
             Ok(Ok(response)) if response.succeeded => return Ok(Registration::Created(stored.entry.clone())),
@@ -157,7 +161,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
-    pub async fn lookup(&self, name: &Name) -> Result<Option<Entry>, StoreError> {
+    pub(crate) async fn lookup(&self, name: &Name) -> Result<Option<Entry>, StoreError> {
         Ok(self.find(name).await?.map(|stored| stored.entry))
     }
 
@@ -177,7 +181,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
-    pub async fn page(&self, cursor: Option<Cursor>, limit: usize) -> Result<Page, StoreError> {
+    pub(crate) async fn page(&self, cursor: Option<Cursor>, limit: usize) -> Result<Page, StoreError> {
         let (start, end) = match cursor {
             None => (BY_TIME.to_owned(), prefix_end(BY_TIME)),
             Some(Cursor::OlderThan(position)) => (after(&position.newest_first_key()), prefix_end(BY_TIME)),
@@ -233,7 +237,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
-    pub async fn check(&self) -> Result<(), StoreError> {
+    pub(crate) async fn check(&self) -> Result<(), StoreError> {
         let request = RangeRequest {
             key: BY_NAME.into(),
             keys_only: true,

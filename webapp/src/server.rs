@@ -25,7 +25,7 @@ const REQUESTS_MAX: usize = 2 * CONNECTIONS_MAX;
 /// How much of a request a client can send before the app reads it: more than any name needs.
 const WINDOW_BYTES: u32 = 64 << 10;
 /// Time that requests in flight have to finish on shutdown: longer than a registration can take.
-pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The address could not be bound.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +78,7 @@ impl Server {
     }
 
     /// Serves until `shutdown` resolves. Then stops accepting connections, lets requests in flight finish, and
-    /// returns after [`DRAIN_TIMEOUT`] at the latest.
+    /// returns after `DRAIN_TIMEOUT` at the latest.
     pub async fn serve(self, router: Router, shutdown: impl Future<Output = ()> + Send) {
         let connections_max = kv_serve::raise_open_files().saturating_sub(OWN_FILES);
         let stop = CancellationToken::new();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use webapp::server::Server;
+use webapp::Server;
 
 async fn start() -> (Store, Web) {
     let store = Store::start().await;

@@ -21,9 +21,9 @@ use store::Store;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use webapp::App;
-use webapp::clock::Clock;
-use webapp::registry::Registry;
-use webapp::server::Server;
+use webapp::Clock;
+use webapp::Registry;
+use webapp::Server;
 
 /// A clock that tests set manually.
 pub struct HandClock(AtomicI64);
