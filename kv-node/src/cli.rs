@@ -1,7 +1,7 @@
 //! The command line of a node. Flags that etcd also has keep etcd's names, so that a script that starts etcd can
 //! start `quorate node` instead.
 
-pub mod etcd_flags;
+mod etcd_flags;
 pub mod like_etcd;
 pub mod usage;
 
@@ -114,7 +114,7 @@ pub struct Args {
         value_enum,
         default_value = "new"
     )]
-    pub initial_cluster_state: ClusterState,
+    pub(crate) initial_cluster_state: ClusterState,
     /// Distinguishes clusters with the same initial members
     #[arg(
         long,
@@ -299,10 +299,10 @@ pub struct Args {
     pub demo: bool,
     /// TLS flags.
     #[command(flatten)]
-    pub tls: TlsArgs,
+    pub(crate) tls: TlsArgs,
     /// Flags that are accepted only for compatibility with etcd.
     #[command(flatten)]
-    pub etcd: EtcdFlags,
+    pub(crate) etcd: EtcdFlags,
 }
 
 /// etcd's `--initial-cluster-state`.
@@ -540,7 +540,7 @@ fn duration_or_zero(text: &str) -> anyhow::Result<Duration> {
 }
 
 /// This machine's name, as other machines on its network know it.
-pub fn host_name() -> String {
+pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 

@@ -65,7 +65,7 @@ pub use blocking::worker_threads;
 pub use bootstrap::Bootstrap;
 pub use config::{Config, CorruptionChecks, Limits};
 pub use env::Env;
-pub use faults::{FaultSettings, Faults};
+pub use faults::FaultSettings;
 pub use maintenance::{retention::Retention, schedule::Schedule};
 pub use membership::{
     autopilot::Policy,

@@ -100,7 +100,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::propose`].
-    pub async fn propose_by(
+    pub(crate) async fn propose_by(
         &self,
         caller: Caller,
         command: Command,
@@ -114,12 +114,12 @@ impl Node {
     ///
     /// # Errors
     /// [`AuthError::InvalidToken`].
-    pub fn caller(&self, token: &[u8]) -> Result<Option<Caller>, AuthError> {
+    pub(crate) fn caller(&self, token: &[u8]) -> Result<Option<Caller>, AuthError> {
         self.inner.authenticator.caller(&self.inner.store, token)
     }
 
     /// Identifies callers by their tokens.
-    pub fn authenticator(&self) -> &Authenticator {
+    pub(crate) fn authenticator(&self) -> &Authenticator {
         &self.inner.authenticator
     }
 
@@ -135,7 +135,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`ReadBarrierError`].
-    pub async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
+    pub(crate) async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
         self.inner.read_index.since_start(deadline).await
     }
 
@@ -145,7 +145,7 @@ impl Node {
     }
 
     /// The shortest TTL of a lease in seconds. Shorter ones are raised to it.
-    pub fn lease_ttl_s_min(&self) -> i64 {
+    pub(crate) fn lease_ttl_s_min(&self) -> i64 {
         self.inner.lease_ttl_s_min
     }
 
@@ -169,7 +169,7 @@ impl Node {
     }
 
     /// Interval of progress notifications on idle watches.
-    pub fn watch_progress_interval(&self) -> Duration {
+    pub(crate) fn watch_progress_interval(&self) -> Duration {
         self.inner.watch_progress_interval
     }
 
@@ -238,7 +238,7 @@ impl Node {
     }
 
     /// Limits for requests.
-    pub fn limits(&self) -> &Limits {
+    pub(crate) fn limits(&self) -> &Limits {
         &self.inner.limits
     }
 
@@ -300,7 +300,7 @@ impl Node {
     }
 
     /// Whether this node rejects writes that grow the store, for lack of space.
-    pub fn is_out_of_space(&self) -> bool {
+    pub(crate) fn is_out_of_space(&self) -> bool {
         self.inner.space.is_exhausted()
     }
 
@@ -336,7 +336,7 @@ impl Node {
     }
 
     /// Whether a member votes. A member that a client added as a voter only votes once it has caught up.
-    pub fn is_voter(&self, id: u64) -> bool {
+    pub(crate) fn is_voter(&self, id: u64) -> bool {
         handover::is_voter(&self.inner.raft, id)
     }
 

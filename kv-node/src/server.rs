@@ -79,7 +79,7 @@ pub struct Bounds {
 impl Bounds {
     /// Limits for untrusted clients. The process can open `files_max` files.
     #[must_use]
-    pub fn for_clients(files_max: usize) -> Bounds {
+    pub(crate) fn for_clients(files_max: usize) -> Bounds {
         let reserved = OWN_FILES + MEMBER_CONNECTIONS_MAX + PROBE_CONNECTIONS_MAX;
         let files = files_max.saturating_sub(reserved);
         Bounds {
@@ -93,7 +93,7 @@ impl Bounds {
     /// Limits for ports that only serve probes and metrics. Clients of other ports do not use them up: a node with too
     /// many clients still works, and a failing probe would restart it.
     #[must_use]
-    pub fn for_probes() -> Bounds {
+    pub(crate) fn for_probes() -> Bounds {
         Bounds {
             clients: Clients::new(PROBE_CONNECTIONS_MAX, PROBE_CONNECTIONS_MAX),
             window_bytes: WINDOW_BYTES,

@@ -29,7 +29,7 @@ const PEER_FLAGS: Flags = Flags {
 /// TLS flags.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(next_help_heading = "TLS")]
-pub struct TlsArgs {
+pub(crate) struct TlsArgs {
     /// Certificate to present to clients, for https:// in --listen-client-urls; files are reloaded when they change
     #[arg(long, env = "QUORATE_CERT_FILE", value_name = "FILE")]
     pub cert_file: Option<PathBuf>,
@@ -158,7 +158,7 @@ impl TlsArgs {
     ///
     /// # Errors
     /// When another file or an https URL requires a file that is not given; the message names the flags.
-    pub fn config(
+    pub(crate) fn config(
         &self,
         client: &[Listen],
         peer: &[Listen],
@@ -173,7 +173,7 @@ impl TlsArgs {
         }
         fits(client, clients.is_some(), "--listen-client-urls", CLIENT_FLAGS)?;
         fits(peer, peers.is_some(), "--listen-peer-urls", PEER_FLAGS)?;
-        let dials = peers.is_some() || crate::urls::any_https(peer_urls);
+        let dials = peers.is_some() || urls::any_https(peer_urls);
         Ok(Tls {
             dial: dials.then(|| ClientFiles {
                 ca: self.peer_trusted_ca_file.clone(),
@@ -364,7 +364,7 @@ fn restrict(files: &mut Option<ServerFiles>, allowed: Allowed, flags: Flags) -> 
 
 /// The loaded files.
 #[derive(Clone, Default)]
-pub struct Loaded {
+pub(crate) struct Loaded {
     /// For connections from clients.
     pub client: Option<ServerTls>,
     /// For connections from members.
@@ -378,7 +378,7 @@ impl Tls {
     ///
     /// # Errors
     /// When a file cannot be used; the message names the flag and the file.
-    pub fn load(&self) -> Result<Loaded, TlsError> {
+    pub(crate) fn load(&self) -> Result<Loaded, TlsError> {
         Ok(Loaded {
             client: self.client.clone().map(ServerTls::load).transpose()?,
             peer: self.peer.clone().map(ServerTls::load).transpose()?,
@@ -390,7 +390,7 @@ impl Tls {
     ///
     /// # Errors
     /// When they cannot be created or used.
-    pub fn load_own(&self, loaded: &mut Loaded, data_dir: &Path) -> anyhow::Result<()> {
+    pub(crate) fn load_own(&self, loaded: &mut Loaded, data_dir: &Path) -> anyhow::Result<()> {
         for (files, tls) in [
             (&self.own.client, &mut loaded.client),
             (&self.own.peer, &mut loaded.peer),
@@ -407,7 +407,7 @@ impl Tls {
     ///
     /// # Errors
     /// When a file cannot be read.
-    pub fn ways_in(&self, peer: &[Listen]) -> Result<Vec<String>, TlsError> {
+    pub(crate) fn ways_in(&self, peer: &[Listen]) -> Result<Vec<String>, TlsError> {
         let checked = self.peer.as_ref().filter(|files| files.trusted_ca.is_some());
         let open = peer.iter().filter(|listen| listen.http || checked.is_none());
         let mut ways: Vec<String> = open

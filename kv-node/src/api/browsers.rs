@@ -115,7 +115,7 @@ impl Browsers {
 
     /// The rules for the peer port: members can use any host name, and pages of other origins are never allowed.
     #[must_use]
-    pub fn for_peers(&self) -> Browsers {
+    pub(crate) fn for_peers(&self) -> Browsers {
         Browsers {
             own: self.own.clone(),
             ..Browsers::default()

@@ -13,7 +13,7 @@ use super::{Bearer, VerifyOnly};
 
 /// Why the JWT options in `--auth-token` cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum JwtError {
+pub(crate) enum JwtError {
     /// The signing method is not supported.
     #[error(
         "sign-method={0}: use one of HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA"
@@ -52,7 +52,7 @@ pub enum JwtError {
 
 /// Issues and verifies JSON Web Tokens.
 #[derive(Clone)]
-pub struct Jwt {
+pub(crate) struct Jwt {
     algorithm: Algorithm,
     sign: Option<EncodingKey>,
     verify: DecodingKey,
@@ -79,7 +79,7 @@ impl Jwt {
     ///
     /// # Errors
     /// See [`JwtError`].
-    pub fn open(
+    pub(crate) fn open(
         method: &str,
         pub_key: Option<&Path>,
         priv_key: Option<&Path>,

@@ -42,7 +42,7 @@ pub(crate) fn system_clock() -> UnixClock {
 
 /// The user that a token was issued to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Bearer {
+pub(crate) struct Bearer {
     /// The user's name.
     pub name: String,
     /// The auth revision at which the user authenticated.
@@ -56,7 +56,7 @@ pub struct VerifyOnly;
 
 /// Issues and verifies tokens.
 #[derive(Debug, Clone)]
-pub enum Tokens {
+pub(crate) enum Tokens {
     /// Tokens that only this cluster accepts, based on a secret that all its nodes share.
     Simple {
         /// Lifetime of a token that is not used.
@@ -73,7 +73,12 @@ impl Tokens {
     ///
     /// # Errors
     /// [`VerifyOnly`] if there is no key to sign with.
-    pub fn issue(&self, bearer: &Bearer, secret: &Secret, now: Duration) -> Result<String, VerifyOnly> {
+    pub(crate) fn issue(
+        &self,
+        bearer: &Bearer,
+        secret: &Secret,
+        now: Duration,
+    ) -> Result<String, VerifyOnly> {
         match self {
             Tokens::Simple { ttl, .. } => Ok(simple::issue(bearer, secret, now + *ttl)),
             Tokens::Jwt(jwt) => jwt.issue(bearer, now),
@@ -82,7 +87,7 @@ impl Tokens {
 
     /// Returns the user that the token was issued to, or `None` if the token is invalid or has expired. `now` is
     /// the time since 1970.
-    pub fn verify(&self, token: &[u8], secret: &Secret, now: Duration) -> Option<Bearer> {
+    pub(crate) fn verify(&self, token: &[u8], secret: &Secret, now: Duration) -> Option<Bearer> {
         match self {
             Tokens::Simple { ttl, uses } => {
                 let token = simple::read(token, secret)?;
@@ -109,7 +114,7 @@ pub enum LoginError {
 
 /// Authenticates clients. Clones share the thread that checks passwords, and its limits.
 #[derive(Clone)]
-pub struct Authenticator {
+pub(crate) struct Authenticator {
     tokens: Tokens,
     passwords: Passwords,
     /// Held while the hash of a user from etcd is replaced.
@@ -124,7 +129,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// See [`JwtError`].
-    pub fn new(options: &AuthOptions, now: UnixClock) -> Result<Authenticator, JwtError> {
+    pub(crate) fn new(options: &AuthOptions, now: UnixClock) -> Result<Authenticator, JwtError> {
         Ok(Authenticator {
             tokens: options.open()?,
             passwords: Passwords::new(options.bcrypt_cost),
@@ -137,7 +142,7 @@ impl Authenticator {
 
     /// The caller for a verified client certificate with this common name. Changing the user's password does not
     /// affect it.
-    pub fn certified(&self, common_name: &str) -> Caller {
+    pub(crate) fn certified(&self, common_name: &str) -> Caller {
         if !self.certificates {
             return Caller::Anonymous;
         }
@@ -151,7 +156,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// [`AuthError::InvalidToken`].
-    pub fn caller(&self, store: &Store, token: &[u8]) -> Result<Option<Caller>, AuthError> {
+    pub(crate) fn caller(&self, store: &Store, token: &[u8]) -> Result<Option<Caller>, AuthError> {
         let Some(secret) = store.auth(|auth| auth.secret().copied()) else {
             return Ok(None);
         };
@@ -164,7 +169,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// See [`LoginError`]. Neither the error nor the response time reveals whether the user exists.
-    pub async fn login(
+    pub(crate) async fn login(
         &self,
         store: &Store,
         from: Source,
@@ -187,13 +192,13 @@ impl Authenticator {
     }
 
     /// The user's hash, if it should be replaced once the user has logged in with this password. It may come from etcd.
-    pub fn outdated_hash(&self, store: &Store, name: &str, password: &str) -> Option<PasswordHash> {
+    pub(crate) fn outdated_hash(&self, store: &Store, name: &str, password: &str) -> Option<PasswordHash> {
         let hashed = store.auth(|auth| auth.user(name).and_then(|user| user.password.clone()));
         hashed.filter(|hashed| self.passwords.is_outdated(password, hashed))
     }
 
     /// Whether no client is waiting for its password to be checked.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.passwords.are_idle()
     }
 
@@ -201,7 +206,11 @@ impl Authenticator {
     ///
     /// # Errors
     /// See [`PasswordError`].
-    pub async fn hash(&self, from: Source, password: String) -> Result<Option<PasswordHash>, PasswordError> {
+    pub(crate) async fn hash(
+        &self,
+        from: Source,
+        password: String,
+    ) -> Result<Option<PasswordHash>, PasswordError> {
         if password.is_empty() {
             return Ok(None);
         }

@@ -54,7 +54,7 @@ impl Default for AuthOptions {
 
 /// An error in `--auth-token`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TokenOptionsError {
+pub(crate) enum TokenOptionsError {
     /// Neither `simple` nor `jwt`.
     #[error("{0:?} is neither simple nor jwt,sign-method=…")]
     Kind(String),
@@ -74,7 +74,7 @@ impl TokenKind {
     ///
     /// # Errors
     /// See `TokenOptionsError`.
-    pub fn parse(flag: &str) -> Result<TokenKind, TokenOptionsError> {
+    pub(crate) fn parse(flag: &str) -> Result<TokenKind, TokenOptionsError> {
         let mut words = flag.split(',');
         match words.next() {
             Some("simple") if flag == "simple" => return Ok(TokenKind::Simple),
@@ -110,7 +110,7 @@ impl AuthOptions {
     ///
     /// # Errors
     /// See `JwtError`.
-    pub fn open(&self) -> Result<Tokens, JwtError> {
+    pub(crate) fn open(&self) -> Result<Tokens, JwtError> {
         match &self.kind {
             TokenKind::Simple => Ok(Tokens::Simple {
                 ttl: self.simple_ttl,

@@ -32,7 +32,7 @@ pub(super) struct Token {
 
 /// When each token was last used on this node.
 #[derive(Debug, Default)]
-pub struct Uses(RwLock<HashMap<[u8; MAC_BYTES], Duration>>);
+pub(crate) struct Uses(RwLock<HashMap<[u8; MAC_BYTES], Duration>>);
 
 impl Uses {
     /// Whether a token is valid now. If so, it stays valid for at least another `ttl`.

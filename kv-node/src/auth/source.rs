@@ -12,7 +12,7 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// Where a request comes from, as far as known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Source {
+pub(crate) struct Source {
     /// The other end of the connection.
     pub peer: Option<IpAddr>,
     /// The client for which the peer claims to send the request. Any client can send the header.
@@ -21,7 +21,7 @@ pub struct Source {
 
 impl Source {
     /// The source of a request with these headers and extensions.
-    pub fn of(headers: &HeaderMap, extensions: &Extensions) -> Source {
+    pub(crate) fn of(headers: &HeaderMap, extensions: &Extensions) -> Source {
         // Set by the JSON gateway, which calls services on behalf of its clients.
         if let Some(source) = extensions.get::<Source>() {
             return *source;
@@ -41,7 +41,7 @@ impl Source {
 
     /// The same for all addresses of a host. With IPv6, a host can use any address in its /64 network.
     #[must_use]
-    pub fn host(self) -> Source {
+    pub(crate) fn host(self) -> Source {
         Source {
             peer: self.peer.map(client_of),
             client: self.client.map(client_of),

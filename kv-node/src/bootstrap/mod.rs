@@ -62,7 +62,7 @@ pub enum Bootstrap {
 
 impl Bootstrap {
     /// The peer URLs at which members may be found. Leaves out names that do not resolve now.
-    pub async fn discovery_urls(&self) -> Vec<String> {
+    pub(crate) async fn discovery_urls(&self) -> Vec<String> {
         match self {
             Bootstrap::Static { members, .. } => members.values().flatten().cloned().collect(),
             Bootstrap::Dynamic { join, .. } => discover::resolve(join).await.0,
@@ -74,7 +74,7 @@ impl Bootstrap {
     }
 
     /// The URLs or host names of nodes, as given in the flags.
-    pub fn urls(&self) -> Vec<&str> {
+    pub(crate) fn urls(&self) -> Vec<&str> {
         match self {
             Bootstrap::Static { members, .. } => members.values().flatten().map(String::as_str).collect(),
             Bootstrap::Dynamic { join, .. } => join.iter().map(String::as_str).collect(),

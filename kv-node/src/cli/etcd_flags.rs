@@ -268,14 +268,14 @@ const FLAGS: &[Flag] = &[
 
 /// The etcd flags that were given, with their values.
 #[derive(Clone, Debug, Default)]
-pub struct EtcdFlags(Vec<(&'static str, String)>);
+pub(crate) struct EtcdFlags(Vec<(&'static str, String)>);
 
 impl EtcdFlags {
     /// Logs a warning for each flag that has no effect.
     ///
     /// # Errors
     /// When a flag is not supported; the message names it and says why.
-    pub fn check(&self) -> anyhow::Result<()> {
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
         for (name, value) in &self.0 {
             let flag = FLAGS.iter().find(|flag| flag.name == *name);
             let Some(flag) = flag.filter(|flag| !flag.fine.contains(&value.as_str())) else {

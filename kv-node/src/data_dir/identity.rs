@@ -78,7 +78,7 @@ pub struct Identity {
 
 impl Identity {
     /// The identity of a new node.
-    pub fn new(node_id: u64) -> Identity {
+    pub(crate) fn new(node_id: u64) -> Identity {
         Identity {
             format: FORMAT,
             node_id,
@@ -97,7 +97,7 @@ impl Identity {
     }
 
     /// Agrees to a ballot.
-    pub fn hold(&mut self, ballot: Ballot) {
+    pub(crate) fn hold(&mut self, ballot: Ballot) {
         self.floor = Some(ballot.author);
         self.ballot = Some(ballot);
     }
@@ -204,12 +204,12 @@ impl DataDir {
     }
 
     /// Whether a directory contains the data of an etcd.
-    pub fn is_of_etcd(path: &Path) -> bool {
+    pub(crate) fn is_of_etcd(path: &Path) -> bool {
         path.join(ETCD).exists()
     }
 
     /// Whether a directory contains the identity of a node.
-    pub fn is_used(path: &Path) -> bool {
+    pub(crate) fn is_used(path: &Path) -> bool {
         path.join(FILE).exists()
     }
 
@@ -217,7 +217,7 @@ impl DataDir {
     ///
     /// # Errors
     /// See `DirError`.
-    pub fn load(&self) -> Result<Option<Identity>, DirError> {
+    pub(crate) fn load(&self) -> Result<Option<Identity>, DirError> {
         #[derive(Deserialize)]
         struct Format {
             format: u32,
@@ -246,7 +246,7 @@ impl DataDir {
     ///
     /// # Errors
     /// When a file operation fails.
-    pub fn clear(&self) -> Result<(), DirError> {
+    pub(crate) fn clear(&self) -> Result<(), DirError> {
         if let Backing::Disk { path, .. } = &self.0 {
             let clear = || {
                 empty(&path.join("wal"))?;

@@ -99,7 +99,7 @@ type ChangePermit = OwnedMutexGuard<()>;
 
 impl Membership {
     /// Creates it for a running node. Clients may add up to `learners_max` learners.
-    pub fn new(
+    pub(crate) fn new(
         cluster_id: u64,
         raft: Raft,
         leadership: Leadership,

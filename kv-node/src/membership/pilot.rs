@@ -72,7 +72,7 @@ impl Action {
 
 impl Membership {
     /// Makes automatic membership changes while this node leads.
-    pub async fn pilot(self) {
+    pub(crate) async fn pilot(self) {
         loop {
             tokio::time::sleep(LOOK_INTERVAL).await;
             self.look();

@@ -131,7 +131,7 @@ impl Membership {
     }
 
     /// Whether the cluster is healthy, and how many more voters may fail. `None` if this node does not lead.
-    pub fn health_here(&self) -> Option<(bool, i64)> {
+    pub(crate) fn health_here(&self) -> Option<(bool, i64)> {
         (self.leadership.current() == Leader::Here).then(|| {
             let roster = self.roster();
             (roster.is_healthy(), roster.failure_tolerance())

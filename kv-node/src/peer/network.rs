@@ -198,7 +198,7 @@ impl Network {
 
     /// Waits longer for connections if elections do, as between distant members: a connection with TLS takes two round
     /// trips.
-    pub fn with_election_timeout(mut self, election: Duration) -> Network {
+    pub(crate) fn with_election_timeout(mut self, election: Duration) -> Network {
         self.connect_timeout = CONNECT_TIMEOUT.max(election / 2);
         self
     }
@@ -209,7 +209,7 @@ impl Network {
     }
 
     /// The snapshots being sent to other nodes.
-    pub fn transfers(&self) -> &Transfers {
+    pub(crate) fn transfers(&self) -> &Transfers {
         &self.transfers
     }
 

@@ -111,7 +111,7 @@ impl PeerService {
     }
 
     /// Creates a tonic server that accepts only calls for this cluster and this node.
-    pub fn into_server(self, cluster_id: u64, node_id: u64) -> PeerServerGuarded {
+    pub(crate) fn into_server(self, cluster_id: u64, node_id: u64) -> PeerServerGuarded {
         let gate: Gate = Arc::new(move |request| check(request, cluster_id, node_id));
         let server = PeerServer::new(self)
             .max_decoding_message_size(format::MAX_FRAME_BYTES)

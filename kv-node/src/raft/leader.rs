@@ -21,7 +21,7 @@ const TRANSFER_GRACE: u32 = 10;
 
 /// Where to send a request for the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Leader {
+pub(crate) enum Leader {
     /// This node leads, or believes so. Reads and writes still need a quorum.
     Here,
     /// Another node leads.
@@ -32,7 +32,7 @@ pub enum Leader {
 
 /// What this node has heard from leaders. Clones share the state.
 #[derive(Clone)]
-pub struct LeaderContact(Arc<Mutex<ContactState>>);
+pub(crate) struct LeaderContact(Arc<Mutex<ContactState>>);
 
 struct ContactState {
     last: Instant,
@@ -43,7 +43,7 @@ struct ContactState {
 
 /// Signs of life from leaders.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Signs {
+pub(crate) struct Signs {
     /// The latest term whose leader has shown one.
     pub term: u64,
     /// How many there were. Those from leaders of earlier terms are ignored: such a leader may not know yet that
@@ -55,7 +55,7 @@ pub struct Signs {
 
 impl LeaderContact {
     /// Starts as if a leader had been heard just now, but is not connected.
-    pub fn now() -> LeaderContact {
+    pub(crate) fn now() -> LeaderContact {
         let hearing = ContactState {
             last: Instant::now(),
             signs: Signs::default(),
@@ -65,7 +65,7 @@ impl LeaderContact {
     }
 
     /// Records a sign of life from the leader of a term.
-    pub fn note(&self, term: u64) {
+    pub(crate) fn note(&self, term: u64) {
         let mut hearing = self.0.lock();
         if term >= hearing.signs.term {
             hearing.last = Instant::now();
@@ -78,7 +78,7 @@ impl LeaderContact {
     }
 
     /// Records that a connection from the leader of a term was lost.
-    pub fn lost(&self, term: u64) {
+    pub(crate) fn lost(&self, term: u64) {
         let mut hearing = self.0.lock();
         if term == hearing.signs.term {
             hearing.signs.is_connected = false;
@@ -86,26 +86,26 @@ impl LeaderContact {
     }
 
     /// Records that the leader of a term is transferring its leadership.
-    pub fn transferred(&self, term: u64) {
+    pub(crate) fn transferred(&self, term: u64) {
         // An earlier leader's message may arrive later.
         let mut hearing = self.0.lock();
         hearing.transferred = hearing.transferred.max(term);
     }
 
     /// The time since the last sign of life.
-    pub fn ago(&self) -> Duration {
+    pub(crate) fn ago(&self) -> Duration {
         self.0.lock().last.elapsed()
     }
 
     /// The signs of life so far.
-    pub fn signs(&self) -> Signs {
+    pub(crate) fn signs(&self) -> Signs {
         self.0.lock().signs
     }
 }
 
 /// Tracks the leader.
 #[derive(Clone)]
-pub struct Leadership {
+pub(crate) struct Leadership {
     node_id: u64,
     metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     /// Unlike `metrics`, these change with every entry.
@@ -125,7 +125,7 @@ struct OtherLeader {
 
 impl Leadership {
     /// Tracks the leader for a running node. `election` is the election timeout.
-    pub fn new(raft: &Raft, heard: LeaderContact, election: Duration) -> Leadership {
+    pub(crate) fn new(raft: &Raft, heard: LeaderContact, election: Duration) -> Leadership {
         Leadership {
             node_id: *raft.node_id(),
             metrics: raft.server_metrics(),
@@ -147,12 +147,12 @@ impl Leadership {
     }
 
     /// The deadline for finding a leader, for a request that arrives now.
-    pub fn give_up(&self) -> Instant {
+    pub(crate) fn give_up(&self) -> Instant {
         Instant::now() + self.election * 5 / 2
     }
 
     /// The current leader.
-    pub fn current(&self) -> Leader {
+    pub(crate) fn current(&self) -> Leader {
         let metrics = self.metrics.borrow_watched();
         match metrics.current_leader {
             None => Leader::Unknown,
@@ -191,18 +191,18 @@ impl Leadership {
 
     /// Whether the leader of a term has shown a sign of life since this node was started. Otherwise, the node only remembers
     /// for whom it voted.
-    pub fn has_heard(&self, term: u64) -> bool {
+    pub(crate) fn has_heard(&self, term: u64) -> bool {
         self.heard.signs().term >= term
     }
 
     /// The term in which this node leads, if it does.
-    pub fn own_term(&self) -> Option<u64> {
+    pub(crate) fn own_term(&self) -> Option<u64> {
         let metrics = self.metrics.borrow_watched();
         leads(&metrics).then_some(metrics.vote.leader_id.term)
     }
 
     /// The leader's ID, unless the leader is considered lost.
-    pub fn alive(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
+    pub(crate) fn alive(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
         let silent = if metrics.state == ServerState::Leader {
             let alone = metrics.membership_config.membership().voter_ids().count() == 1;
             !alone
@@ -217,14 +217,14 @@ impl Leadership {
     }
 
     /// Whether this node leads and a quorum responds to it.
-    pub fn has_quorum(&self) -> bool {
+    pub(crate) fn has_quorum(&self) -> bool {
         let metrics = self.all_metrics.borrow_watched();
         self.alive(&metrics) == Some(self.node_id)
     }
 
     /// Resolves `grace` after another node has replaced `leader`, which can still answer pending requests during
     /// that time. After a leadership transfer, it waits [`TRANSFER_GRACE`] times as long.
-    pub async fn replaced(&self, leader: u64, grace: Duration) {
+    pub(crate) async fn replaced(&self, leader: u64, grace: Duration) {
         let mut leadership = self.clone();
         let term = self.metrics.borrow_watched().vote.leader_id.term;
         loop {
@@ -246,7 +246,7 @@ impl Leadership {
     /// Calls `attempt` with the current leader until it returns a result. `None` from an attempt means that the
     /// node was not the leader. Between attempts, waits for a change of leader, but not longer than `pause`.
     /// Returns `None` after `give_up`.
-    pub async fn ask<T, F: Future<Output = Option<T>>>(
+    pub(crate) async fn ask<T, F: Future<Output = Option<T>>>(
         &mut self,
         give_up: Instant,
         pause: Duration,
@@ -264,7 +264,7 @@ impl Leadership {
     }
 
     /// Waits for a change of the leader or the membership. Returns `false` at the deadline.
-    pub async fn changed(&mut self, deadline: Instant) -> bool {
+    pub(crate) async fn changed(&mut self, deadline: Instant) -> bool {
         match tokio::time::timeout_at(deadline, self.metrics.changed()).await {
             Ok(Ok(())) => true,
             // Raft has stopped, so nothing will change. Wait anyway, because callers retry in a loop.

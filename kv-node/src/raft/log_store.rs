@@ -89,7 +89,7 @@ impl LogStore {
     ///
     /// # Errors
     /// If the log cannot be read, or `take` fails.
-    pub fn each<E: From<io::Error>>(
+    pub(crate) fn each<E: From<io::Error>>(
         &self,
         range: std::ops::Range<u64>,
         mut take: impl FnMut(Entry) -> Result<(), E>,

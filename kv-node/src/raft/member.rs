@@ -33,12 +33,12 @@ pub struct Member {
 
 impl Member {
     /// Whether a node has ever started as this member.
-    pub fn is_started(&self) -> bool {
+    pub(crate) fn is_started(&self) -> bool {
         !self.name.is_empty()
     }
 
     /// Whether `peer_urls` contains any of its peer URLs.
-    pub fn shares_url(&self, peer_urls: &[String]) -> bool {
+    pub(crate) fn shares_url(&self, peer_urls: &[String]) -> bool {
         self.peer_urls.iter().any(|url| peer_urls.contains(url))
     }
 }

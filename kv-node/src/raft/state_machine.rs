@@ -86,7 +86,7 @@ impl RaftPoint {
 }
 
 /// Applies entries to the store.
-pub struct StateMachine {
+pub(crate) struct StateMachine {
     store: Store,
     hub: Hub,
     point: RaftPoint,
@@ -329,7 +329,7 @@ async fn until_there_is_room<T: Send + 'static>(
 }
 
 /// "Building" a snapshot makes the applied state durable, so that the log can be purged up to that point.
-pub struct Builder {
+pub(crate) struct Builder {
     store: Store,
     transfers: Transfers,
 }

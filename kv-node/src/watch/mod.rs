@@ -33,9 +33,9 @@ pub use subscription::{Subscription, SubscriptionError};
 /// Maximum number of watches in one feed. Further ones are refused.
 pub const FEED_WATCHES_MAX: usize = 1 << 16;
 /// Maximum number of watches on a node. Further ones are refused.
-pub const WATCHES_MAX: usize = 1 << 18;
+pub(crate) const WATCHES_MAX: usize = 1 << 18;
 /// Maximum number of feeds on a node. Further ones are refused. A watch stream has one, and a call that waits for a lock has two.
-pub const FEEDS_MAX: usize = 1 << 15;
+pub(crate) const FEEDS_MAX: usize = 1 << 15;
 /// Maximum size of the events in one inbox, in bytes. Beyond it, the feed reads from the store instead.
 const INBOX_BYTES_MAX: usize = 1 << 20;
 /// The same limit for all inboxes of a node together. Beyond it, the fullest ones are emptied.

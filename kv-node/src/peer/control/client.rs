@@ -88,7 +88,7 @@ impl ControlClient {
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub async fn agree(&self, peer_url: &str, ballot: &Ballot) -> Result<Hello, ControlError> {
+    pub(crate) async fn agree(&self, peer_url: &str, ballot: &Ballot) -> Result<Hello, ControlError> {
         self.call(peer_url, "agree", ballot, CALL_TIMEOUT).await
     }
 
@@ -120,7 +120,7 @@ impl ControlClient {
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub async fn look_again(&self, peer_url: &str) -> Result<(), ControlError> {
+    pub(crate) async fn look_again(&self, peer_url: &str) -> Result<(), ControlError> {
         self.call(peer_url, "look-again", &(), CALL_TIMEOUT).await
     }
 
@@ -128,7 +128,7 @@ impl ControlClient {
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub async fn autopilot(&self, peer_url: &str) -> Result<Option<Report>, ControlError> {
+    pub(crate) async fn autopilot(&self, peer_url: &str) -> Result<Option<Report>, ControlError> {
         self.call(peer_url, "autopilot", &(), CALL_TIMEOUT).await
     }
 

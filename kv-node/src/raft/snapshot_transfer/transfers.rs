@@ -19,7 +19,7 @@ const PURGE_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// The transfers of one node.
 #[derive(Clone)]
-pub struct Transfers(Arc<watch::Sender<TransferState>>);
+pub(crate) struct Transfers(Arc<watch::Sender<TransferState>>);
 
 #[derive(Default)]
 struct TransferState {
@@ -46,7 +46,7 @@ impl Default for Transfers {
 
 impl Transfers {
     /// The view of a recently interrupted transfer.
-    pub fn unfinished(&self) -> Option<Arc<SnapshotView>> {
+    pub(crate) fn unfinished(&self) -> Option<Arc<SnapshotView>> {
         let state = self.0.borrow();
         state
             .unfinished
@@ -56,7 +56,7 @@ impl Transfers {
 
     /// Waits until no transfer is running or can be resumed, unless none has made progress for `PURGE_WAIT_MAX`, or the disk is
     /// nearly full.
-    pub async fn all_over(&self) {
+    pub(crate) async fn all_over(&self) {
         let mut changes = self.0.subscribe();
         let mut made = self.made();
         loop {
