@@ -1,4 +1,4 @@
-# One image for both examples and everything that they need: the programs `quorate`, `shop` and `library`.
+# One image for both examples and everything that they need: the programs `quorate`, `shop` and `library`, and the library's page.
 #
 #   docker build -t quorate-examples -f examples/Dockerfile .
 #
@@ -19,6 +19,7 @@ RUN mkdir -p /out/bin /out/data /out/secrets \
 
 FROM debian:bookworm-slim
 COPY --from=builder /out/bin/ /usr/local/bin/
+COPY --chown=10001:10001 examples/library/public/ /usr/local/share/library/
 # Volumes that are mounted here belong to the user that runs the services.
 COPY --from=builder --chown=10001:10001 /out/data /var/lib/quorate
 COPY --from=builder --chown=10001:10001 /out/secrets /secrets

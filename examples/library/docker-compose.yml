@@ -35,7 +35,13 @@ services:
 
   balancer:
     <<: *common
-    command: [quorate, balancer, --seed=node:2379, --web-routes, --access-log=-]
+    command:
+      - quorate
+      - balancer
+      - --seed=node:2379
+      - --web-routes
+      - --web-files=/=/usr/local/share/library
+      - --access-log=-
     ports:
       - "${LIBRARY_BIND:-127.0.0.1}:${LIBRARY_PORT:-8080}:8080"
     depends_on: [node]

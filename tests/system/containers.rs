@@ -343,6 +343,11 @@ fn build(image: &str, dockerfile: &str, binaries: &[&str]) {
                 context.path().join("Dockerfile"),
             )
             .unwrap();
+            // The image of the examples also contains the library's page.
+            run(Command::new("cp")
+                .current_dir(ROOT)
+                .args(["-r", "--parents", "examples/library/public"])
+                .arg(context.path()));
             let arguments = [
                 "--build-arg",
                 "BUILDER=debian:bookworm-slim",
@@ -533,6 +538,7 @@ async fn the_library_lends_in_containers() {
     let Some(library) = Project::up("examples/library", "examples/Dockerfile", EXAMPLES) else {
         return;
     };
+    answer(&library, 200, "/", "", None).await;
     let ada = answer(&library, 201, "/users", "", Some(&json!({"name": "Ada"}))).await;
     let book = json!({"title": "Emma", "author": "Jane Austen", "copies": 1});
     let book = answer(&library, 201, "/books", "", Some(&book)).await;

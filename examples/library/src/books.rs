@@ -4,22 +4,25 @@
 //! | --- | --- |
 //! | `POST /books` `{"title", "author", "copies"}` | 201 and the book |
 //! | `GET /books`, `GET /books/{id}` | `{"book_id", "title", "author", "copies", "available"}` |
-//! | `PUT /books/{id}/reservations/{user}` | 204: reserves a copy for ten minutes |
-//! | `PUT /books/{id}/loans/{user}` | 204: lends the reserved copy |
-//! | `DELETE /books/{id}/loans/{user}` | 204: takes it back |
+//! | `PUT /books/{id}/loans/{loan}/reserved` | 204: reserves a copy for ten minutes |
+//! | `PUT /books/{id}/loans/{loan}/lent` | 204: lends the reserved copy |
+//! | `PUT /books/{id}/loans/{loan}/returned` | 204: takes it back |
+//!
+//! The last three are only for the service `loans`, which sends a password. Otherwise, anybody could take copies without a loan.
 //!
 //! Copies have numbers. A copy is taken as long as there is a document with its number, and documents are created only if there is none,
 //! so two users never get the same copy. The document of a reservation belongs to a lease, with which it disappears.
-
-use std::collections::BTreeSet;
 
 use axum::extract::{Path, State};
 use axum::routing::{get, put};
 use axum::{Json, Router};
 use example_service::{Input, Problem, new_id};
-use http::StatusCode;
+use http::{HeaderMap, StatusCode, header::AUTHORIZATION};
 use kv_client::{Client, Document, DocumentError, Documents};
 use serde::{Deserialize, Serialize};
+
+use crate::loan::Stage;
+use crate::neighbours::authorization;
 
 /// How long a copy is reserved.
 const RESERVED_S: i64 = 10 * 60;
@@ -46,12 +49,34 @@ pub(crate) struct Book {
     copies: u32,
 }
 
-/// Who has a copy, stored under `BOOK/COPY`.
+/// The loan that holds a copy, stored under `BOOK/COPY`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Holder {
-    user_id: String,
-    /// Or only reserved.
+    loan_id: String,
+    /// False while the copy is only reserved.
     is_lent: bool,
+}
+
+impl Book {
+    fn check(&self) -> Result<(), Problem> {
+        for (field, text) in [("title", &self.title), ("author", &self.author)] {
+            if text.trim().is_empty() || text.len() > 200 {
+                return Err(Problem::invalid(field, "give up to 200 characters"));
+            }
+        }
+        if !(1..=COPIES_MAX).contains(&self.copies) {
+            return Err(Problem::invalid("copies", format!("give 1 to {COPIES_MAX}")));
+        }
+        Ok(())
+    }
+
+    /// The number of a copy that nobody holds.
+    fn free_copy(&self, holders: &[Document<Holder>]) -> Result<String, Problem> {
+        let mut copies = (1..=self.copies).map(|copy| copy.to_string());
+        let free = copies.find(|copy| holders.iter().all(|holder| holder.name != *copy));
+        let message = "all copies are taken: try again when one has been returned";
+        free.ok_or_else(|| Problem::new(StatusCode::CONFLICT, message))
+    }
 }
 
 /// The books.
@@ -83,8 +108,7 @@ impl Books {
         Router::new()
             .route("/books", get(list).post(add))
             .route("/books/{id}", get(show))
-            .route("/books/{id}/reservations/{user}", put(reserve))
-            .route("/books/{id}/loans/{user}", put(lend).delete(take_back))
+            .route("/books/{id}/loans/{loan}/{stage}", put(move_copy))
             .with_state(self)
     }
 
@@ -103,65 +127,68 @@ impl Books {
         Ok(())
     }
 
-    /// Reserves a copy, unless the user already has one.
-    pub(crate) async fn reserve(&self, id: &str, user_id: &str) -> Result<(), Problem> {
-        let book = self.get(id).await?;
-        let holders = self.holders(id).await?;
-        if holders.iter().any(|holder| holder.value.user_id == user_id) {
-            return Ok(());
+    /// Moves the copy of a loan to a stage. It is safe to repeat.
+    pub(crate) async fn move_copy(&self, id: &str, loan_id: &str, stage: Stage) -> Result<(), Problem> {
+        match stage {
+            Stage::Reserved => self.reserve(id, loan_id).await,
+            Stage::Lent => self.lend(id, loan_id).await,
+            Stage::Returned => self.take_back(id, loan_id).await,
         }
-        let taken: BTreeSet<&str> = holders.iter().map(|holder| &*holder.name).collect();
-        let free: Vec<u32> = (1..=book.value.copies)
-            .filter(|copy| !taken.contains(&*copy.to_string()))
-            .collect();
-        let mut reserved = Err(all_taken());
-        if free.is_empty() {
-            return reserved;
-        }
-        let lease = self.store.lease_grant(RESERVED_S, 0).await?.id;
-        let copies = self.copies.below(id).with_lease(lease);
-        for copy in free {
-            let holder = Holder {
-                user_id: user_id.to_owned(),
-                is_lent: false,
-            };
-            match copies.create(&copy.to_string(), holder).await {
-                Ok(_) => return Ok(()),
-                // Somebody else was faster, or the user has pressed the button twice.
-                Err(DocumentError::Exists(_)) => {
-                    if self.own(id, user_id).await.is_ok() {
-                        reserved = Ok(());
-                        break;
-                    }
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        // Nothing belongs to the lease. If this fails, it ends by itself.
-        let _ = self.store.lease_revoke(lease).await;
-        reserved
     }
 
-    /// Lends the copy that the user has reserved. Without a lease, it is taken until it is returned.
-    pub(crate) async fn lend(&self, id: &str, user_id: &str) -> Result<(), Problem> {
+    /// Reserves a copy, unless the loan already has one.
+    async fn reserve(&self, id: &str, loan_id: &str) -> Result<(), Problem> {
+        let book = self.get(id).await?.value;
         loop {
-            let mut copy = self.own(id, user_id).await?;
+            let holders = self.holders(id).await?;
+            if holders.iter().any(|holder| holder.value.loan_id == loan_id) {
+                return Ok(());
+            }
+            let copy = book.free_copy(&holders)?;
+            let holder = Holder {
+                loan_id: loan_id.to_owned(),
+                is_lent: false,
+            };
+            let lease = self.store.lease_grant(RESERVED_S, 0).await?.id;
+            match self
+                .copies
+                .below(id)
+                .with_lease(lease)
+                .create(&copy, holder)
+                .await
+            {
+                // Somebody else was faster.
+                Err(DocumentError::Exists(_)) => self.store.lease_revoke(lease).await?,
+                created => return Ok(created.map(drop)?),
+            };
+        }
+    }
+
+    /// Lends the reserved copy. Without a lease, it is taken until it is returned.
+    async fn lend(&self, id: &str, loan_id: &str) -> Result<(), Problem> {
+        while let Some(mut copy) = self.held(id, loan_id).await? {
             if copy.value.is_lent {
                 return Ok(());
             }
             copy.value.is_lent = true;
             match self.copies.below(id).update(copy).await {
-                // Another request of the user was faster, or the reservation has ended.
+                // Another request was faster, or the reservation has ended.
                 Err(DocumentError::Changed(_)) => {}
                 updated => return Ok(updated.map(drop)?),
             }
         }
+        Err(Problem::not_found("such reservation"))
     }
 
-    /// Takes back what the user has borrowed or reserved.
-    pub(crate) async fn take_back(&self, id: &str, user_id: &str) -> Result<(), Problem> {
-        let copy = self.own(id, user_id).await?;
-        Ok(self.copies.below(id).delete(copy).await?)
+    /// Frees the copy of a loan, if it has one.
+    async fn take_back(&self, id: &str, loan_id: &str) -> Result<(), Problem> {
+        while let Some(copy) = self.held(id, loan_id).await? {
+            match self.copies.below(id).delete(copy).await {
+                Err(DocumentError::Changed(_)) => {}
+                deleted => return Ok(deleted?),
+            }
+        }
+        Ok(())
     }
 
     async fn get(&self, id: &str) -> Result<Document<Book>, Problem> {
@@ -176,11 +203,9 @@ impl Books {
         Ok(self.copies.below(id).list(None, COPIES_MAX).await?)
     }
 
-    async fn own(&self, id: &str, user_id: &str) -> Result<Document<Holder>, Problem> {
+    async fn held(&self, id: &str, loan_id: &str) -> Result<Option<Document<Holder>>, Problem> {
         let mut holders = self.holders(id).await?.into_iter();
-        let own = holders.find(|holder| holder.value.user_id == user_id);
-        let none = || Problem::not_found("copy of this book that the user has borrowed or reserved");
-        own.ok_or_else(none)
+        Ok(holders.find(|holder| holder.value.loan_id == loan_id))
     }
 
     async fn view(&self, book: Document<Book>) -> Result<View, Problem> {
@@ -193,23 +218,11 @@ impl Books {
     }
 }
 
-fn all_taken() -> Problem {
-    let message = "all copies are taken: try again when one has been returned";
-    Problem::new(StatusCode::CONFLICT, message)
-}
-
 async fn add(
     State(books): State<Books>,
     Input(book): Input<Book>,
 ) -> Result<(StatusCode, Json<View>), Problem> {
-    for (field, text) in [("title", &book.title), ("author", &book.author)] {
-        if text.trim().is_empty() || text.len() > 200 {
-            return Err(Problem::invalid(field, "give up to 200 characters"));
-        }
-    }
-    if !(1..=COPIES_MAX).contains(&book.copies) {
-        return Err(Problem::invalid("copies", format!("give 1 to {COPIES_MAX}")));
-    }
+    book.check()?;
     let added = books.books.create(&new_id(), book).await?;
     Ok((StatusCode::CREATED, Json(books.view(added).await?)))
 }
@@ -227,16 +240,16 @@ async fn show(State(books): State<Books>, Path(id): Path<String>) -> Result<Json
     books.view(book).await.map(Json)
 }
 
-type BookAndUser = Path<(String, String)>;
-
-async fn reserve(State(books): State<Books>, Path((id, user)): BookAndUser) -> Result<StatusCode, Problem> {
-    books.reserve(&id, &user).await.map(|()| StatusCode::NO_CONTENT)
-}
-
-async fn lend(State(books): State<Books>, Path((id, user)): BookAndUser) -> Result<StatusCode, Problem> {
-    books.lend(&id, &user).await.map(|()| StatusCode::NO_CONTENT)
-}
-
-async fn take_back(State(books): State<Books>, Path((id, user)): BookAndUser) -> Result<StatusCode, Problem> {
-    books.take_back(&id, &user).await.map(|()| StatusCode::NO_CONTENT)
+async fn move_copy(
+    State(books): State<Books>,
+    Path((id, loan_id, stage)): Path<(String, String, Stage)>,
+    headers: HeaderMap,
+) -> Result<StatusCode, Problem> {
+    let expected = authorization(&books.store).await?;
+    if headers.get(AUTHORIZATION).is_none_or(|sent| *sent != expected) {
+        let message = "only the service for loans may do this: use /loans";
+        return Err(Problem::new(StatusCode::FORBIDDEN, message));
+    }
+    books.move_copy(&id, &loan_id, stage).await?;
+    Ok(StatusCode::NO_CONTENT)
 }

@@ -2,40 +2,28 @@
 //!
 //! | request | response |
 //! | --- | --- |
-//! | `POST /loans` `{"user_id", "book_id"}` | 201 `{"user_id", "book_id", "due_at"}` |
+//! | `POST /loans` `{"user_id", "book_id"}` | 201 `{"loan_id", "user_id", "book_id", "due_at", "stage"}` |
 //! | `GET /loans/{user}` | the user's loans |
 //! | `DELETE /loans/{user}/{book}` | returns the book |
 //! | `GET /loans/overdue` | loans of all users that should have been returned |
 //!
-//! A user has five places for loans, numbered like the copies of a book. A loan and its place are created in one transaction, so five is
-//! the limit even if requests arrive at the same time.
+//! All loans of a user are one document, so five is the limit even if requests arrive at the same time. The copies belong to another
+//! service, and no transaction covers both. So a loan records its [`Stage`], and what a request leaves unfinished is finished later.
 
 use axum::extract::{Path, State};
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
-use chrono::{DateTime, TimeDelta, Utc};
-use example_service::{Input, Problem};
+use chrono::{TimeDelta, Utc};
+use example_service::{Input, Problem, new_id, retry};
 use http::StatusCode;
-use kv_client::{Client, Documents};
-use serde::{Deserialize, Serialize};
+use kv_client::{Client, Document, Documents};
+use serde::Deserialize;
 
+use crate::loan::{Loan, Stage, admit, hand_in, settle};
 use crate::neighbours::Neighbours;
 
-/// The most books that a user can have at the same time.
-const LOANS_MAX: u32 = 5;
-/// The most loans that a list contains.
+/// The most users whose loans a list contains.
 const LIST_MAX: u32 = 10_000;
-
-/// A loan, stored under `USER/BOOK`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Loan {
-    user_id: String,
-    book_id: String,
-    due_at: DateTime<Utc>,
-    /// The place that it takes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    place: Option<u32>,
-}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -48,22 +36,23 @@ struct Wish {
 #[derive(Clone, Debug)]
 pub(crate) struct Loans {
     store: Client,
-    loans: Documents<Loan>,
-    /// The book in each place, stored under `USER/PLACE`.
-    places: Documents<String>,
+    /// By ID of the user.
+    loans: Documents<Vec<Loan>>,
     neighbours: Neighbours,
     days: u32,
 }
 
 impl Loans {
-    pub(crate) fn new(store: &Client, neighbours: Neighbours, days: u32) -> Loans {
-        Loans {
+    /// Also starts to finish what requests have left unfinished.
+    pub(crate) fn start(store: &Client, neighbours: Neighbours, days: u32) -> Loans {
+        let loans = Loans {
             store: store.clone(),
             loans: Documents::new(store, "library/loans/"),
-            places: Documents::new(store, "library/loan-places/"),
             neighbours,
             days,
-        }
+        };
+        tokio::spawn(loans.clone().finish_all());
+        loans
     }
 
     pub(crate) fn router(self) -> Router {
@@ -75,71 +64,104 @@ impl Loans {
             .with_state(self)
     }
 
-    /// Enters a loan, unless the user has already borrowed this book.
-    async fn enter(&self, user_id: &str, book_id: &str) -> Result<Loan, Problem> {
-        let name = format!("{user_id}/{book_id}");
-        for place in 1..=LOANS_MAX {
-            let loan = Loan {
-                user_id: user_id.to_owned(),
-                book_id: book_id.to_owned(),
-                due_at: Utc::now() + TimeDelta::days(self.days.into()),
-                place: Some(place),
-            };
-            let place = format!("{user_id}/{place}");
-            let conditions = vec![self.loans.absent(&name), self.places.absent(&place)];
-            let changes = vec![
-                self.loans.put(&name, &loan)?,
-                self.places.put(&place, &loan.book_id)?,
-            ];
+    /// Applies a rule to the loans of a user. It starts over if somebody else changes them at the same time.
+    async fn change<T>(
+        &self,
+        user: &str,
+        rule: impl Fn(&mut Vec<Loan>) -> Result<T, Problem>,
+    ) -> Result<T, Problem> {
+        loop {
+            let read = self.loans.get(user).await?;
+            let conditions = vec![self.loans.as_read(user, read.as_ref())];
+            let mut loans = read.map(|read| read.value).unwrap_or_default();
+            let outcome = rule(&mut loans)?;
+            let changes = vec![self.loans.put(user, &loans)?];
             if self.store.change_if(conditions, changes).await?.is_some() {
-                return Ok(loan);
-            }
-            if let Some(known) = self.loans.get(&name).await? {
-                return Ok(known.value);
+                return Ok(outcome);
             }
         }
-        Err(too_many())
     }
 
-    /// Fails if the user cannot borrow another book. Otherwise a copy would be reserved in vain, and nobody else could have it for ten
-    /// minutes.
-    async fn check_limit(&self, user_id: &str, book_id: &str) -> Result<(), Problem> {
-        let own = self.loans.below(user_id).list(None, LOANS_MAX).await?;
-        if own.len() == LOANS_MAX as usize && own.iter().all(|loan| loan.name != book_id) {
-            return Err(too_many());
+    /// Reserves a copy and stores the loan, unless the user already has this book.
+    async fn begin(&self, new: Loan) -> Result<Loan, Problem> {
+        // A trial run, so that no copy is reserved in vain.
+        let read = self.loans.get(&new.user_id).await?;
+        let loan = admit(&mut read.map(|read| read.value).unwrap_or_default(), &new)?;
+        if loan != new {
+            return Ok(loan);
         }
-        Ok(())
+        self.neighbours.move_copy(&new, Stage::Reserved).await?;
+        let admitted = self.change(&new.user_id, |loans| admit(loans, &new)).await;
+        // After an error of the store, the loan may exist, and needs its reservation.
+        let is_refusal = |problem: &Problem| problem.status == StatusCode::CONFLICT;
+        if admitted.as_ref().map_or_else(is_refusal, |loan| *loan != new) {
+            // Another request of the user was faster. If this fails, the reservation ends with its lease.
+            let _ = self.neighbours.move_copy(&new, Stage::Returned).await;
+        }
+        admitted
+    }
+
+    /// Does what the stage of a loan calls for, and tells whether the user has the copy. It is safe to repeat.
+    async fn finish(&self, loan: &Loan) -> Result<bool, Problem> {
+        let has_copy = match loan.stage {
+            Stage::Reserved => match self.neighbours.move_copy(loan, Stage::Lent).await {
+                // The reservation has ended, and somebody else may have the copy by now.
+                Err(problem) if problem.status == StatusCode::NOT_FOUND => false,
+                lent => lent.map(|()| true)?,
+            },
+            Stage::Lent => return Ok(true),
+            Stage::Returned => {
+                self.neighbours.move_copy(loan, Stage::Returned).await?;
+                false
+            }
+        };
+        self.change(&loan.user_id, |loans| {
+            settle(loans, loan, has_copy);
+            Ok(has_copy)
+        })
+        .await
+    }
+
+    async fn finish_all(self) {
+        let mut mirror = self.loans.mirror();
+        loop {
+            let all = mirror.changed().await;
+            for own in all.values() {
+                for loan in &own.value {
+                    retry("finish a loan", || self.finish(loan)).await;
+                }
+            }
+        }
     }
 }
 
-fn too_many() -> Problem {
-    let message = format!("a user can borrow {LOANS_MAX} books at the same time: return one first");
-    Problem::new(StatusCode::CONFLICT, message)
-}
-
-/// Borrows a book in steps that can stop anywhere: the same request again continues, and a copy that is only reserved becomes free
-/// after ten minutes.
 async fn borrow(
     State(service): State<Loans>,
-    Input(wish): Input<Wish>,
+    Input(Wish { user_id, book_id }): Input<Wish>,
 ) -> Result<(StatusCode, Json<Loan>), Problem> {
-    let Wish { user_id, book_id } = wish;
     service.neighbours.check_user(&user_id).await?;
-    service.check_limit(&user_id, &book_id).await?;
-    service.neighbours.reserve(&book_id, &user_id).await?;
-    let loan = service.enter(&user_id, &book_id).await?;
-    service.neighbours.lend(&book_id, &user_id).await?;
-    Ok((StatusCode::CREATED, Json(shown(loan))))
+    let new = Loan {
+        loan_id: new_id(),
+        user_id,
+        book_id,
+        due_at: Utc::now() + TimeDelta::days(service.days.into()),
+        stage: Stage::Reserved,
+    };
+    let mut loan = service.begin(new).await?;
+    if !service.finish(&loan).await? {
+        let message = "the reservation has ended: try again";
+        return Err(Problem::new(StatusCode::CONFLICT, message));
+    }
+    loan.stage = Stage::Lent;
+    Ok((StatusCode::CREATED, Json(loan)))
 }
 
 async fn list(State(service): State<Loans>, Path(user): Path<String>) -> Result<Json<Vec<Loan>>, Problem> {
-    let own = service.loans.below(&user).list(None, LIST_MAX).await?;
-    Ok(Json(own.into_iter().map(|loan| shown(loan.value)).collect()))
+    Ok(Json(lent(service.loans.get(&user).await?).collect()))
 }
 
 async fn overdue(State(service): State<Loans>) -> Result<Json<Vec<Loan>>, Problem> {
-    let all = service.loans.list(None, LIST_MAX).await?;
-    let all = all.into_iter().map(|loan| shown(loan.value));
+    let all = lent(service.loans.list(None, LIST_MAX).await?);
     Ok(Json(all.filter(|loan| loan.due_at <= Utc::now()).collect()))
 }
 
@@ -147,22 +169,14 @@ async fn give_back(
     State(service): State<Loans>,
     Path((user, book)): Path<(String, String)>,
 ) -> Result<StatusCode, Problem> {
-    let name = format!("{user}/{book}");
-    let loan = service.loans.get(&name).await?;
-    let loan = loan.ok_or_else(|| Problem::not_found("such loan"))?;
-    match service.neighbours.give_back(&book, &user).await {
-        // An earlier attempt got this far.
-        Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
-        given_back => given_back?,
-    }
-    let place = format!("{user}/{}", loan.value.place.unwrap_or_default());
-    let changes = vec![service.loans.remove(&name), service.places.remove(&place)];
-    let conditions = vec![service.loans.unchanged(&loan)];
-    service.store.change_if(conditions, changes).await?;
+    let loan = service.change(&user, |loans| hand_in(loans, &book)).await?;
+    // The book counts as returned. If this fails, the copy becomes available later.
+    let _ = service.finish(&loan).await;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// A loan as clients see it.
-fn shown(loan: Loan) -> Loan {
-    Loan { place: None, ..loan }
+/// Clients only see loans that have a copy.
+fn lent(users: impl IntoIterator<Item = Document<Vec<Loan>>>) -> impl Iterator<Item = Loan> {
+    let all = users.into_iter().flat_map(|own| own.value);
+    all.filter(|loan| loan.stage == Stage::Lent)
 }

@@ -7,9 +7,10 @@
 //! | [`loans`] | `/loans` | `library/loans/` |
 //!
 //! No module reads the documents of another one. What loans need of users and books is in [`neighbours`]: function calls as long as
-//! everything is one program, and HTTP requests afterwards.
+//! everything is one program, and HTTP requests afterwards. The rules of lending are in [`loan`].
 
 mod books;
+mod loan;
 mod loans;
 mod neighbours;
 mod users;
@@ -75,7 +76,7 @@ async fn main() -> anyhow::Result<()> {
                 users: users.clone(),
                 books: books.clone(),
             };
-            let loans = Loans::new(&service.store, neighbours, days);
+            let loans = Loans::start(&service.store, neighbours, days);
             let router = users.router().merge(books.router()).merge(loans.router());
             service.serve(&["/users", "/books", "/loans"], router).await
         }
@@ -98,7 +99,8 @@ async fn main() -> anyhow::Result<()> {
         }
         Command::Loans { days, balancer } => {
             let service = Service::open(&args, "loans")?;
-            let router = Loans::new(&service.store, Neighbours::behind(&balancer), days).router();
+            let neighbours = Neighbours::behind(&balancer, &service.store);
+            let router = Loans::start(&service.store, neighbours, days).router();
             service.serve(&["/loans"], router).await
         }
     }

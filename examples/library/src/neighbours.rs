@@ -1,12 +1,14 @@
-//! What loans need of users and books. When the library became several services, only this file had to change.
+//! What loans need of users and books. This is the only file that knows whether they are in the same program.
 
 use std::time::Duration;
 
-use example_service::{Http, Problem};
-use http::{Method, StatusCode};
+use example_service::{Http, Problem, new_secret};
+use http::{Method, StatusCode, header::AUTHORIZATION};
+use kv_client::{Client, Documents};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::books::Books;
+use crate::loan::{Loan, Stage};
 use crate::users::Users;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -15,61 +17,60 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub(crate) enum Neighbours {
     /// In this program.
-    Here {
-        /// The users.
-        users: Users,
-        /// The books.
-        books: Books,
-    },
+    Here { users: Users, books: Books },
     /// In other programs, behind a balancer.
-    There(Http),
+    There { http: Http, store: Client },
 }
 
 impl Neighbours {
     /// The services behind a balancer.
-    pub(crate) fn behind(balancer: &str) -> Neighbours {
-        Neighbours::There(Http::new(balancer, TIMEOUT))
+    pub(crate) fn behind(balancer: &str, store: &Client) -> Neighbours {
+        let (http, store) = (Http::new(balancer, TIMEOUT), store.clone());
+        Neighbours::There { http, store }
     }
 
     /// Fails if there is no such user.
     pub(crate) async fn check_user(&self, user: &str) -> Result<(), Problem> {
         match self {
-            Neighbours::Here { users, .. } => users.get(user).await.map(drop),
-            Neighbours::There(http) => send(http, Method::GET, &["users", user]).await,
+            Self::Here { users, .. } => users.get(user).await.map(drop),
+            Self::There { http, .. } => send(http, Method::GET, &["users", user], None).await,
         }
     }
 
-    /// Reserves a copy of a book.
-    pub(crate) async fn reserve(&self, book: &str, user: &str) -> Result<(), Problem> {
+    /// Reserves, lends or takes back the copy of a loan.
+    pub(crate) async fn move_copy(&self, loan: &Loan, stage: Stage) -> Result<(), Problem> {
         match self {
-            Neighbours::Here { books, .. } => books.reserve(book, user).await,
-            Neighbours::There(http) => send(http, Method::PUT, &["books", book, "reservations", user]).await,
-        }
-    }
-
-    /// Lends the reserved copy.
-    pub(crate) async fn lend(&self, book: &str, user: &str) -> Result<(), Problem> {
-        match self {
-            Neighbours::Here { books, .. } => books.lend(book, user).await,
-            Neighbours::There(http) => send(http, Method::PUT, &["books", book, "loans", user]).await,
-        }
-    }
-
-    /// Gives the copy back.
-    pub(crate) async fn give_back(&self, book: &str, user: &str) -> Result<(), Problem> {
-        match self {
-            Neighbours::Here { books, .. } => books.take_back(book, user).await,
-            Neighbours::There(http) => send(http, Method::DELETE, &["books", book, "loans", user]).await,
+            Self::Here { books, .. } => books.move_copy(&loan.book_id, &loan.loan_id, stage).await,
+            Self::There { http, store } => {
+                let stage = format!("{stage:?}").to_lowercase();
+                let path = ["books", &loan.book_id, "loans", &loan.loan_id, &stage];
+                send(http, Method::PUT, &path, Some(authorization(store).await?)).await
+            }
         }
     }
 }
 
+/// The header with the password that the services share. It is kept in the store, which visitors cannot reach. The first call creates it.
+pub(crate) async fn authorization(store: &Client) -> Result<String, Problem> {
+    let secrets: Documents<String> = Documents::new(store, "library/secrets/");
+    loop {
+        if let Some(password) = secrets.get("password").await? {
+            return Ok(format!("Bearer {}", password.value));
+        }
+        let new = vec![secrets.put("password", &new_secret())?];
+        store.change_if(vec![secrets.absent("password")], new).await?;
+    }
+}
+
 /// Sends a request without a body. The first part of the path names the service.
-async fn send(http: &Http, method: Method, path: &[&str]) -> Result<(), Problem> {
+async fn send(http: &Http, method: Method, path: &[&str], password: Option<String>) -> Result<(), Problem> {
     let segments = path
         .iter()
         .map(|part| format!("/{}", utf8_percent_encode(part, NON_ALPHANUMERIC)));
-    let request = http.request(method, &segments.collect::<String>());
+    let mut request = http.request(method, &segments.collect::<String>());
+    if let Some(password) = password {
+        request = request.header(AUTHORIZATION, password);
+    }
     let unavailable = |why: String| {
         let message = format!("the service for {} {why}", path[0]);
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, message)
@@ -92,7 +93,8 @@ mod tests {
     #[tokio::test]
     async fn an_unreachable_balancer_is_named_with_its_flag() {
         // Nothing listens on this port.
-        let neighbours = Neighbours::behind("http://127.0.0.1:1");
+        let store = Client::new(kv_client::Config::new(["127.0.0.1:1"])).unwrap();
+        let neighbours = Neighbours::behind("http://127.0.0.1:1", &store);
         let problem = neighbours.check_user("ada").await.unwrap_err();
         let expected = "the service for users does not respond through --balancer http://127.0.0.1:1: ";
         assert!(problem.message.starts_with(expected), "{problem}");

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kv_client::{Client, Config};
+use kv_client::{Client, Config, Documents};
 use kv_process::child::{Program, Running};
 use serde_json::{Value, json};
 
@@ -110,6 +110,30 @@ impl Library {
         all.iter().map(|lease| lease.id).collect()
     }
 
+    /// Reserves a copy as the service for loans does, with the password.
+    async fn reserve(&self, book: &str, loan: &str) -> u16 {
+        let secrets: Documents<String> = Documents::new(&self.store, "library/secrets/");
+        let password = secrets.get("password").await.unwrap().unwrap().value;
+        let request = self
+            .http
+            .put(format!("{}/books/{book}/loans/{loan}/reserved", self.url));
+        request
+            .bearer_auth(password)
+            .send()
+            .await
+            .unwrap()
+            .status()
+            .as_u16()
+    }
+
+    async fn add_book(&self, title: &str) -> String {
+        self.add(
+            "/books",
+            json!({"title": title, "author": "Somebody", "copies": 1}),
+        )
+        .await
+    }
+
     async fn borrow(&self, user: &str, book: &str) -> (u16, String) {
         let wish = json!({"user_id": user, "book_id": book});
         let (status, answer) = self.send("POST", "/loans", wish).await;
@@ -120,10 +144,7 @@ impl Library {
 /// Several users want the only copy of a book. One gets it, until the lease of the reservation ends.
 async fn reserves(library: &Library, book: &str) {
     let before = library.leases().await;
-    let reserve = async |user: u32| {
-        let path = format!("/books/{book}/reservations/{user}");
-        library.send("PUT", &path, Value::Null).await.0
-    };
+    let reserve = async |loan: u32| library.reserve(book, &loan.to_string()).await;
     let mut answers = futures::future::join_all((0..8).map(reserve)).await;
     answers.sort_unstable();
     assert_eq!(answers, [204, 409, 409, 409, 409, 409, 409, 409]);
@@ -136,17 +157,71 @@ async fn reserves(library: &Library, book: &str) {
     assert_eq!(library.available(book).await, 1);
 }
 
-async fn lends(parts: &[&str]) {
-    let library = Library::open(parts).await;
+/// Requests have stopped halfway: one after its reservation, one whose reservation has ended since, and one while returning a book.
+async fn finishes_what_was_interrupted(library: &Library, unreserved: &str) {
+    let eve = library.add("/users", json!({"name": "Eve"})).await;
+    let (reserved, returned) = (library.add_book("Kim").await, library.add_book("Nana").await);
+    assert_eq!(library.reserve(&reserved, "a").await, 204);
+    assert_eq!(library.reserve(&returned, "c").await, 204);
+    let loan = |id: &str, book: &str, stage: &str| json!({"loan_id": id, "user_id": eve, "book_id": book, "due_at": "2100-01-01T00:00:00Z", "stage": stage});
+    let unfinished = json!([
+        loan("a", &reserved, "reserved"),
+        loan("b", unreserved, "reserved"),
+        loan("c", &returned, "returned"),
+    ]);
+    let leases = library.leases().await;
+    let loans: Documents<Value> = Documents::new(&library.store, "library/loans/");
+    loans.create(&eve, unfinished).await.unwrap();
+
+    let finished = json!([loan("a", &reserved, "lent")]);
+    let started = Instant::now();
+    while loans.get(&eve).await.unwrap().unwrap().value != finished {
+        assert!(started.elapsed() < WITHIN, "the loans stay unfinished");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(library.available(&returned).await, 1);
+    // The copy is still taken after all reservations have ended. Announcements have much shorter leases.
+    for lease in leases {
+        if library
+            .store
+            .lease_time_to_live(lease, false)
+            .await
+            .unwrap()
+            .granted_ttl
+            == 600
+        {
+            library.store.lease_revoke(lease).await.unwrap();
+        }
+    }
+    assert_eq!(library.available(&reserved).await, 0);
+}
+
+/// Visitors can neither take a copy without a loan, nor free one that is lent.
+async fn copies_need_loans(library: &Library, loan: &Value, free: &str) {
+    let (id, lent) = (
+        loan["loan_id"].as_str().unwrap(),
+        loan["book_id"].as_str().unwrap(),
+    );
+    for path in [
+        format!("/books/{free}/loans/invented/reserved"),
+        format!("/books/{free}/loans/invented/lent"),
+        format!("/books/{lent}/loans/{id}/returned"),
+    ] {
+        let (status, _) = library.send("PUT", &path, Value::Null).await;
+        assert_eq!(status, 403, "{path}");
+    }
+    assert_eq!(library.available(free).await, 1);
+    assert_eq!(library.available(lent).await, 0);
+}
+
+async fn lends(library: &Library) {
     let ada = library.add("/users", json!({"name": "Ada"})).await;
     let bob = library.add("/users", json!({"name": "Bob"})).await;
     let mut books = Vec::new();
     for title in ["Emma", "Ulysses", "Dracula", "Walden", "Middlemarch", "Moby-Dick"] {
-        let book = json!({"title": title, "author": "Somebody", "copies": 1});
-        books.push(library.add("/books", book).await);
+        books.push(library.add_book(title).await);
     }
 
-    reserves(&library, &books[0]).await;
     assert_eq!(library.borrow(&ada, &books[0]).await.0, 201);
     assert_eq!(
         library.borrow(&ada, &books[0]).await.0,
@@ -170,6 +245,10 @@ async fn lends(parts: &[&str]) {
     // Books are lent for no days here.
     let (_, overdue) = library.send("GET", "/loans/overdue", Value::Null).await;
     assert_eq!(overdue, loans);
+    // The copy that she did not get is not left reserved.
+    let refused = answers.iter().position(|(status, _)| *status == 409).unwrap();
+    assert_eq!(library.available(&books[1 + refused]).await, 1);
+    copies_need_loans(library, &loans[0], &books[1 + refused]).await;
 
     let loan = format!("/loans/{ada}/{}", books[0]);
     assert_eq!(library.send("DELETE", &loan, Value::Null).await.0, 204);
@@ -179,12 +258,16 @@ async fn lends(parts: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_program_lends_books() {
-    lends(&["all"]).await;
+    lends(&Library::open(&["all"]).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_services_lend_books() {
-    lends(&["users", "books", "loans"]).await;
+    let library = Library::open(&["users", "books", "loans"]).await;
+    lends(&library).await;
+    let book = library.add_book("Persuasion").await;
+    reserves(&library, &book).await;
+    finishes_what_was_interrupted(&library, &book).await;
 }
 
 /// What the steps of the README must have led to.

@@ -20,7 +20,7 @@ mod problem;
 mod service;
 
 pub use http::Http;
-pub use id::new_id;
+pub use id::{new_id, new_secret};
 pub use input::{BODY_BYTES_MAX, Input};
 pub use problem::Problem;
 pub use service::{Args, Service, log, retry};

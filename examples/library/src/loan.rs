@@ -1,0 +1,106 @@
+//! What a loan is, and the rules for the loans of one user.
+
+use chrono::{DateTime, Utc};
+use example_service::Problem;
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+
+/// The most books that a user can have at the same time.
+const LOANS_MAX: usize = 5;
+
+/// A loan.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Loan {
+    /// The copy is held under this ID, so a late request for an old loan cannot affect a new one.
+    pub(crate) loan_id: String,
+    pub(crate) user_id: String,
+    pub(crate) book_id: String,
+    pub(crate) due_at: DateTime<Utc>,
+    pub(crate) stage: Stage,
+}
+
+/// How far a loan has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Stage {
+    /// A copy has been reserved, and must be collected before the reservation ends.
+    Reserved,
+    /// The user has the copy.
+    Lent,
+    /// The user has brought the copy back, and it must be put on the shelf.
+    Returned,
+}
+
+/// Adds a loan, and returns it. If the user already has this book, returns that loan instead.
+pub(crate) fn admit(loans: &mut Vec<Loan>, new: &Loan) -> Result<Loan, Problem> {
+    let open = || loans.iter().filter(|loan| loan.stage != Stage::Returned);
+    if let Some(known) = open().find(|loan| loan.book_id == new.book_id) {
+        return Ok(known.clone());
+    }
+    if open().count() >= LOANS_MAX {
+        let message = format!("a user can borrow {LOANS_MAX} books at the same time: return one first");
+        return Err(Problem::new(StatusCode::CONFLICT, message));
+    }
+    loans.push(new.clone());
+    Ok(new.clone())
+}
+
+/// Marks the loan of a book as returned.
+pub(crate) fn hand_in(loans: &mut [Loan], book_id: &str) -> Result<Loan, Problem> {
+    let mut lent = loans.iter_mut().filter(|loan| loan.stage == Stage::Lent);
+    let loan = lent.find(|loan| loan.book_id == book_id);
+    let loan = loan.ok_or_else(|| Problem::not_found("such loan"))?;
+    loan.stage = Stage::Returned;
+    Ok(loan.clone())
+}
+
+/// Marks a loan as lent if it has a copy, and removes it if not. Does nothing if the loan has moved on in the meantime.
+pub(crate) fn settle(loans: &mut Vec<Loan>, loan: &Loan, has_copy: bool) {
+    match loans.iter().position(|known| known == loan) {
+        Some(at) if has_copy => loans[at].stage = Stage::Lent,
+        Some(at) => drop(loans.remove(at)),
+        None => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn loan(book: usize) -> Loan {
+        Loan {
+            loan_id: example_service::new_id(),
+            user_id: "ada".to_owned(),
+            book_id: book.to_string(),
+            due_at: Utc::now(),
+            stage: Stage::Reserved,
+        }
+    }
+
+    #[test]
+    fn a_user_has_at_most_five_books() {
+        let mut loans = Vec::new();
+        for book in 0..LOANS_MAX {
+            admit(&mut loans, &loan(book)).unwrap();
+        }
+        let first = loans[0].clone();
+        assert_eq!(admit(&mut loans, &loan(0)), Ok(first.clone()));
+        assert!(admit(&mut loans, &loan(LOANS_MAX)).is_err());
+        settle(&mut loans, &first, true);
+        hand_in(&mut loans, "0").unwrap();
+        assert!(admit(&mut loans, &loan(LOANS_MAX)).is_ok());
+    }
+
+    #[test]
+    fn a_late_answer_does_not_undo_a_return() {
+        let reserved = loan(0);
+        let mut loans = vec![reserved.clone()];
+        assert!(hand_in(&mut loans, "0").is_err(), "not collected yet");
+        settle(&mut loans, &reserved, true);
+        let returned = hand_in(&mut loans, "0").unwrap();
+        settle(&mut loans, &reserved, true);
+        assert_eq!(loans[0], returned);
+        settle(&mut loans, &returned, false);
+        assert_eq!(loans, []);
+    }
+}
