@@ -1,7 +1,7 @@
 # The shop in containers: three storage nodes, a balancer, and every service. Only the balancer can be reached from outside.
 #
 #   docker compose up                                  then open http://127.0.0.1:8080
-#   docker compose up --scale storefront=5             more pages; the host name at the top left changes with each reload
+#   docker compose up --scale storefront=5             more hosts; see the top left of a page (cached for a second without a cookie)
 #   docker compose run --rm setup cat /secrets/staff   the password of the user "staff" for http://127.0.0.1:8080/admin
 #   docker compose down -v                             removes everything, including all data
 #

@@ -2,6 +2,7 @@
 "use strict";
 
 let source = null;
+let newest = null;
 
 // Browsers allow only a few connections to a site, so hidden pages have none.
 function listen() {
@@ -12,20 +13,36 @@ function listen() {
   source?.addEventListener("open", refresh);
 }
 
+// Tries, with growing pauses, until the goods are shown or a newer event takes over.
 async function refresh(event) {
-  try {
-    const url = new URL(location.href);
-    // The answer may come from another instance, which must have seen the same change.
-    for (const [name, revision] of new URLSearchParams(event.data)) url.searchParams.set(name, revision);
-    const answer = await fetch(url, { headers: { accept: "text/html" } });
-    if (!answer.ok) return;
-    const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-    const [old, fresh] = [document, page].map((page) => page.getElementById("goods"));
-    // A button that is about to be pressed must not move away.
-    if (old.innerHTML !== fresh.innerHTML && !old.contains(document.activeElement)) old.replaceWith(fresh);
-  } catch {
-    // The next event tries again.
+  newest = event;
+  for (let pause = 50; newest === event && !document.hidden; pause = Math.min(2 * pause, 5000)) {
+    const fresh = await load(event.data).catch(() => null);
+    if (fresh && newest === event && show(fresh)) return;
+    await new Promise((resolve) => setTimeout(resolve, pause));
   }
+}
+
+async function load(version) {
+  const url = new URL(location.href);
+  // The request may go to another instance, which refuses it until it has seen the same change.
+  for (const [name, revision] of new URLSearchParams(version)) url.searchParams.set(name, revision);
+  const answer = await fetch(url, { headers: { accept: "text/html" } });
+  return new DOMParser().parseFromString(await answer.text(), "text/html").getElementById("goods");
+}
+
+function show(fresh) {
+  const old = document.getElementById("goods");
+  if (old.innerHTML === fresh.innerHTML) return true;
+  // A button must not be replaced while it is held down.
+  if (old.matches(":active")) return false;
+  const focused = old.querySelector("button:focus")?.getAttribute("aria-label");
+  old.replaceWith(fresh);
+  // People who use the keyboard keep their place.
+  for (const button of fresh.querySelectorAll("button")) {
+    if (button.getAttribute("aria-label") === focused) button.focus({ preventScroll: true });
+  }
+  return true;
 }
 
 document.addEventListener("visibilitychange", listen);

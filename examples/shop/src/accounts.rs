@@ -15,15 +15,15 @@ use argon2::{Argon2, PasswordHasher, PasswordVerifier};
 use axum::response::Redirect;
 use axum::routing::{get, post};
 use axum::{Json, Router, extract::State};
-use example_service::{Input, Problem, Service, new_id, retry};
+use example_service::{Input, Problem, Service, new_id, new_secret, retry};
 use http::StatusCode;
-use kv_client::{Client, Document, DocumentError, Documents};
+use kv_client::{Client, Code, Document, DocumentError, Documents, Error};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::token::{Issuer, User};
 
-/// How long a refresh token is valid.
+/// How long a session lasts after the login.
 const SESSION_TTL_S: i64 = 30 * 24 * 3600;
 /// How long a refresh token is still valid after it has been used.
 const RETIRED_TTL_S: i64 = 5;
@@ -35,26 +35,26 @@ const PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 8..=200;
 
 /// An account, stored under its name in lower case.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Account {
+pub(crate) struct Account {
     /// Never changes, and is never given to another account.
-    pub user_id: String,
+    pub(crate) user_id: String,
     /// For messages.
-    pub email: String,
+    pub(crate) email: String,
     /// The hash of the password.
-    pub password_hash: String,
+    pub(crate) password_hash: String,
     /// Whether this is a member of staff.
     #[serde(default)]
-    pub is_staff: bool,
+    pub(crate) is_staff: bool,
 }
 
 /// Somebody who stays logged in, stored under the refresh token.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Session {
     username: String,
-    /// The store deletes the session when this lease ends.
+    /// The store deletes the session when this lease ends. All its refresh tokens name the same lease.
     lease: i64,
-    /// Whether there is a new refresh token.
-    is_replaced: bool,
+    /// The refresh token that has replaced this one.
+    successor: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -81,17 +81,17 @@ struct Refresh {
 
 /// What a client gets when it logs in.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LoggedIn {
+pub(crate) struct LoggedIn {
     /// The ID of the account.
-    pub user_id: String,
+    pub(crate) user_id: String,
     /// For the header `Authorization`, valid for some minutes.
-    pub access_token: String,
+    pub(crate) access_token: String,
     /// For `POST /refresh`.
-    pub refresh_token: String,
+    pub(crate) refresh_token: String,
 }
 
 /// All accounts by name.
-pub fn accounts(store: &Client) -> Documents<Account> {
+pub(crate) fn accounts(store: &Client) -> Documents<Account> {
     Documents::new(store, "shop/users/")
 }
 
@@ -107,10 +107,7 @@ struct Accounts {
 }
 
 /// Runs the service.
-///
-/// # Errors
-/// If the store rejects the service, or the port is in use.
-pub async fn run(service: Service) -> anyhow::Result<()> {
+pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let issuer = retry("read the key for tokens", || Issuer::open(&service.store));
     let Some(issuer) = service.stop.run_until_cancelled(issuer).await else {
         // Asked to stop before the store has answered.
@@ -192,46 +189,65 @@ async fn login(
         .await?;
     let wrong = || Problem::new(StatusCode::UNAUTHORIZED, "wrong user name or password");
     let account = known.filter(|_| is_right).ok_or_else(wrong)?;
-    service.log_in(username, account).await.map(Json)
+    let refresh_token = service.start_session(username.clone()).await?;
+    service.logged_in(username, account, refresh_token).map(Json)
 }
 
 async fn refresh(
     State(service): State<Accounts>,
     Input(old): Input<Refresh>,
 ) -> Result<Json<LoggedIn>, Problem> {
-    let message = "this refresh token is not valid: log in again";
-    let ended = || Problem::new(StatusCode::UNAUTHORIZED, message);
-    let old = service.sessions.get(&old.refresh_token).await?;
-    let old = old.ok_or_else(ended)?;
+    let old = service.session(&old.refresh_token).await?;
     let username = old.value.username.clone();
     let account = service.accounts.get(&username).await?.ok_or_else(ended)?;
-    let logged_in = service.log_in(username, account.value).await?;
-    // The new tokens are valid even if this fails. Without them, the user would be logged out as soon as the old one ends.
-    if let Err(problem) = service.retire(old).await {
-        tracing::warn!(%problem, "a refresh token that was replaced may stay valid");
-    }
-    Ok(Json(logged_in))
+    let refresh_token = service.successor(old).await?;
+    service
+        .logged_in(username, account.value, refresh_token)
+        .map(Json)
+}
+
+fn ended() -> Problem {
+    let message = "this refresh token is not valid: log in again";
+    Problem::new(StatusCode::UNAUTHORIZED, message)
 }
 
 async fn logout(State(service): State<Accounts>, Input(old): Input<Refresh>) -> Result<StatusCode, Problem> {
     if let Some(old) = service.sessions.get(&old.refresh_token).await? {
-        service.store.lease_revoke(old.value.lease).await?;
+        match service.store.lease_revoke(old.value.lease).await {
+            // A replaced token outlives its session by some seconds.
+            Ok(_)
+            | Err(Error::Rejected {
+                code: Code::NotFound, ..
+            }) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
     Ok(StatusCode::NO_CONTENT)
 }
 
 impl Accounts {
-    /// Starts a session.
-    async fn log_in(&self, username: String, account: Account) -> Result<LoggedIn, Problem> {
-        let refresh_token = format!("{:032x}", rand::random::<u128>());
+    /// Starts a session, and returns its refresh token.
+    async fn start_session(&self, username: String) -> Result<String, Problem> {
         let lease = self.store.lease_grant(SESSION_TTL_S, 0).await?.id;
         let session = Session {
-            username: username.clone(),
+            username,
             lease,
-            is_replaced: false,
+            successor: None,
         };
         let sessions = self.sessions.with_lease(lease);
-        sessions.create(&refresh_token, session).await?;
+        Ok(sessions.create(&new_secret(), session).await?.name)
+    }
+
+    async fn session(&self, refresh_token: &str) -> Result<Document<Session>, Problem> {
+        self.sessions.get(refresh_token).await?.ok_or_else(ended)
+    }
+
+    fn logged_in(
+        &self,
+        username: String,
+        account: Account,
+        refresh_token: String,
+    ) -> Result<LoggedIn, Problem> {
         let user = User {
             id: account.user_id.clone(),
             username,
@@ -244,22 +260,27 @@ impl Accounts {
         })
     }
 
-    /// Ends a session that has been replaced, but not at once: a browser may have sent several requests with the old token.
-    async fn retire(&self, mut old: Document<Session>) -> Result<(), Problem> {
-        if old.value.is_replaced {
-            return Ok(());
-        }
-        let lease = self.store.lease_grant(RETIRED_TTL_S, 0).await?.id;
-        let unused = std::mem::replace(&mut old.value.lease, lease);
-        old.value.is_replaced = true;
-        match self.sessions.with_lease(lease).update(old).await {
-            // Another request was faster, and uses the lease.
-            Err(DocumentError::Changed(_)) => Ok(()),
-            updated => {
-                updated?;
-                Ok(self.store.lease_revoke(unused).await.map(drop)?)
+    /// The refresh token that replaces this one. A browser may have sent several requests with the old token, so it works for a few
+    /// more seconds, and they all get the same successor.
+    async fn successor(&self, mut old: Document<Session>) -> Result<String, Problem> {
+        if old.value.successor.is_none() {
+            let (token, new) = (new_secret(), old.value.clone());
+            old.value.successor = Some(token.clone());
+            let short = self.store.lease_grant(RETIRED_TTL_S, 0).await?.id;
+            let conditions = vec![self.sessions.unchanged(&old)];
+            let changes = vec![
+                self.sessions.with_lease(new.lease).put(&token, &new)?,
+                self.sessions.with_lease(short).put(&old.name, &old.value)?,
+            ];
+            if self.store.change_if(conditions, changes).await?.is_some() {
+                return Ok(token);
             }
+            // Another request was faster.
+            old = self.session(&old.name).await?;
         }
+        // The successor is gone if the user has logged out.
+        let successor = old.value.successor.ok_or_else(ended)?;
+        Ok(self.session(&successor).await?.name)
     }
 
     /// Hashes when it is the caller's turn, on a thread where that does not block other requests.
@@ -280,10 +301,7 @@ impl Accounts {
 }
 
 /// Hashes a password with a random salt.
-///
-/// # Errors
-/// If the system has no memory for it.
-pub fn hash(password: &str) -> Result<String, Problem> {
+pub(crate) fn hash(password: &str) -> Result<String, Problem> {
     let salt: [u8; 16] = rand::random();
     let hashed = Argon2::default().hash_password_with_salt(password.as_bytes(), &salt);
     let hashed = hashed.map_err(|error| Problem::internal(&error, "cannot hash the password"))?;

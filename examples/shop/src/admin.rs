@@ -16,7 +16,6 @@ use crate::accounts::Login;
 use crate::backend::{self, Call};
 use crate::catalogue_admin::Saved;
 use crate::goods::{Goods, Item, Version, categories};
-use crate::money::Cents;
 use crate::web::{Frame, Visitor, Web, call, explained, page_with, visit, with_cookies};
 
 const PICTURES: [&str; 8] = [
@@ -63,10 +62,7 @@ struct AdminPage {
 }
 
 /// Runs the service.
-///
-/// # Errors
-/// If the port is in use.
-pub async fn run(mut service: Service, args: backend::Args) -> anyhow::Result<()> {
+pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Result<()> {
     service.response_timeout = backend::PAGE_TIMEOUT;
     let web = Web::open(&service, &args);
     let admin = Admin {
@@ -87,7 +83,9 @@ async fn show(
     Extension(visitor): Extension<Visitor>,
     Query(version): Query<Version>,
 ) -> Result<Response, Problem> {
-    admin.goods.reach(version).await;
+    if visitor.is_staff() {
+        admin.goods.reach(version).await;
+    }
     admin.page(&visitor, Typed::default(), None)
 }
 
@@ -139,23 +137,24 @@ async fn save(
 
 impl Typed {
     fn delivery(&self) -> Value {
-        // What is not a number stays text, and the service answers what it expects.
-        let number = |text: &str| serde_json::from_str(text.trim()).unwrap_or_else(|_| Value::from(text));
+        // What is not a number stays text, so that the service rejects it and says what it expects.
+        let number = |text: &str| text.trim().parse().map_or_else(|_| text.into(), Value::Number);
+        let optional = |text: &str| (!text.is_empty()).then(|| number(text));
         json!({
             "name": self.name.trim(),
             "category": self.category.trim(),
             "price": number(&self.price),
             "picture": self.picture,
             "quantity": number(&self.quantity),
-            "expected_quantity": self.expected_quantity.parse::<u32>().ok(),
-            "expected_price": self.expected_price.parse::<Cents>().ok(),
+            "expected_quantity": optional(&self.expected_quantity),
+            "expected_price": optional(&self.expected_price),
         })
     }
 }
 
 impl Admin {
     fn page(&self, visitor: &Visitor, typed: Typed, problem: Option<Problem>) -> Result<Response, Problem> {
-        let is_staff = visitor.user.as_ref().is_some_and(|user| user.is_staff);
+        let is_staff = visitor.is_staff();
         let items = if is_staff { self.goods.items()? } else { Vec::new() };
         let admin = AdminPage {
             frame: self.web.frame(visitor, 0),

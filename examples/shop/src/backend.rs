@@ -8,7 +8,7 @@ use http::{HeaderValue, Method, StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// A little longer than the balancer waits for a service, because it knows more about what happened.
+/// A little longer than the balancer waits for a service, so that its more precise error arrives first.
 const TIMEOUT: Duration = Duration::from_secs(12);
 /// Pause before a request is repeated.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -18,7 +18,7 @@ pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Flags of services with pages.
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
-pub struct Args {
+pub(crate) struct Args {
     /// The balancer, through which pages call the other services
     #[arg(
         long,
@@ -26,43 +26,37 @@ pub struct Args {
         value_name = "URL",
         default_value = "http://127.0.0.1:8080"
     )]
-    pub balancer: String,
+    pub(crate) balancer: String,
 }
 
 /// The other services.
 #[derive(Clone, Debug)]
-pub struct Backend(Http);
+pub(crate) struct Backend(Http);
 
 /// A call to a service.
 #[derive(Debug)]
-pub struct Call<'a> {
+pub(crate) struct Call<'a> {
     /// What customers miss if the service does not answer, such as "Ordering".
-    pub purpose: &'a str,
+    pub(crate) purpose: &'a str,
     /// The access token.
-    pub token: Option<&'a str>,
+    pub(crate) token: Option<&'a str>,
     /// Makes a repeated call harmless. So the call is repeated until it is known what happened, or the time is up.
-    pub idempotency_key: Option<&'a str>,
+    pub(crate) idempotency_key: Option<&'a str>,
 }
 
 impl Backend {
     /// The services behind a balancer.
-    pub fn new(args: &Args) -> Backend {
+    pub(crate) fn new(args: &Args) -> Backend {
         Backend(Http::new(&args.balancer, TIMEOUT))
     }
 
     /// Sends a GET request.
-    ///
-    /// # Errors
-    /// What the service says, or that it does not answer.
-    pub async fn get<T: DeserializeOwned>(&self, path: &str, call: Call<'_>) -> Result<T, Problem> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str, call: Call<'_>) -> Result<T, Problem> {
         self.send(Method::GET, path, &[], &call).await
     }
 
     /// Sends a POST request with a JSON body.
-    ///
-    /// # Errors
-    /// As [`Backend::get`].
-    pub async fn post<T: DeserializeOwned>(
+    pub(crate) async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &(impl Serialize + Sync),
@@ -78,7 +72,7 @@ impl Backend {
             loop {
                 sleep(PAUSE).await;
                 match self.send(Method::POST, path, &body, &call).await {
-                    // That the service is gone now does not tell what it did before.
+                    // The first attempt may still have worked, so keep asking.
                     Err(problem) if problem.status.is_server_error() => {}
                     answer => return answer,
                 }

@@ -23,9 +23,9 @@ type Cached<T> = ([(HeaderName, &'static str); 1], Json<T>);
 
 /// All goods.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Listing {
+pub(crate) struct Listing {
     /// In the order of their IDs.
-    pub products: Vec<Item>,
+    pub(crate) products: Vec<Item>,
 }
 
 #[derive(Clone)]
@@ -36,10 +36,7 @@ struct Catalogue {
 }
 
 /// Runs the service.
-///
-/// # Errors
-/// If the port is in use.
-pub async fn run(service: Service) -> anyhow::Result<()> {
+pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let catalogue = Catalogue {
         goods: Goods::follow(&service.store),
         products: products(&service.store),

@@ -39,11 +39,11 @@ fn pieces<'de, D: Deserializer<'de>>(input: D) -> Result<u32, D::Error> {
 
 /// The response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Saved {
+pub(crate) struct Saved {
     /// The ID of the product.
-    pub product_id: String,
+    pub(crate) product_id: String,
     /// The revision of the store with this change.
-    pub revision: i64,
+    pub(crate) revision: i64,
 }
 
 #[derive(Clone)]
@@ -61,10 +61,7 @@ impl FromRef<CatalogueAdmin> for Verifier {
 }
 
 /// Runs the service.
-///
-/// # Errors
-/// If the port is in use.
-pub async fn run(service: Service) -> anyhow::Result<()> {
+pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let admin = CatalogueAdmin {
         products: products(&service.store),
         stock: stock(&service.store),

@@ -15,7 +15,7 @@ use example_service::Problem;
 
 use crate::money::Cents;
 
-/// The longest that a page waits for changes that are known elsewhere.
+/// The longest that the staff page waits for changes that are known elsewhere.
 const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest name of a product or a category, in characters.
 const NAME_CHARS_MAX: usize = 80;
@@ -24,39 +24,39 @@ const QUANTITY_MAX: u32 = 1_000_000;
 
 /// A product, stored under its ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Product {
+pub(crate) struct Product {
     /// The name as people see it.
-    pub name: String,
+    pub(crate) name: String,
     /// What it is listed under.
-    pub category: String,
+    pub(crate) category: String,
     /// The price of one piece.
-    pub price: Cents,
+    pub(crate) price: Cents,
     /// The path of its picture.
-    pub picture: String,
+    pub(crate) picture: String,
 }
 
 /// The pieces in stock, stored under the product's ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stock {
+pub(crate) struct Stock {
     /// How many there are.
-    pub quantity: u32,
+    pub(crate) quantity: u32,
 }
 
 /// A product with its stock, as customers see it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Item {
+pub(crate) struct Item {
     /// The ID.
-    pub product_id: String,
+    pub(crate) product_id: String,
     /// The product.
     #[serde(flatten)]
-    pub product: Product,
+    pub(crate) product: Product,
     /// The pieces in stock.
-    pub quantity: u32,
+    pub(crate) quantity: u32,
 }
 
 impl Item {
     /// A product with its stock.
-    pub fn new(product: &Document<Product>, stock: Option<&Document<Stock>>) -> Item {
+    pub(crate) fn new(product: &Document<Product>, stock: Option<&Document<Stock>>) -> Item {
         Item {
             product_id: product.name.clone(),
             product: product.value.clone(),
@@ -66,9 +66,7 @@ impl Item {
 }
 
 /// The value of a field after staff have entered `new` on a page that has shown `seen`. What they left alone stays as it is `now`.
-///
-/// # Errors
-/// If somebody else has changed it as well.
+/// Fails if somebody else has changed it as well.
 pub(crate) fn edited<T>(field: &str, now: T, seen: Option<T>, new: T) -> Result<T, Problem>
 where
     T: PartialEq + Display,
@@ -84,24 +82,24 @@ where
 }
 
 /// What the items are listed under.
-pub fn categories(items: &[Item]) -> BTreeSet<String> {
+pub(crate) fn categories(items: &[Item]) -> BTreeSet<String> {
     let categories = items.iter().map(|item| &item.product.category);
     categories.cloned().collect()
 }
 
 /// All products by ID.
-pub fn products(store: &Client) -> Documents<Product> {
+pub(crate) fn products(store: &Client) -> Documents<Product> {
     Documents::new(store, "shop/products/")
 }
 
 /// All stock by ID of the product.
-pub fn stock(store: &Client) -> Documents<Stock> {
+pub(crate) fn stock(store: &Client) -> Documents<Stock> {
     Documents::new(store, "shop/stock/")
 }
 
 impl Product {
     /// The ID: the name in lower case with hyphens, so that `T-shirt` and `t shirt` are the same product.
-    pub fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         let name = self.name.to_lowercase();
         let words = name.split(|c: char| !c.is_alphanumeric());
         words
@@ -111,10 +109,7 @@ impl Product {
     }
 
     /// Checks what JSON cannot express.
-    ///
-    /// # Errors
-    /// With the name of the field.
-    pub fn check(&self) -> Result<(), Problem> {
+    pub(crate) fn check(&self) -> Result<(), Problem> {
         let is_forbidden = |c: char| c.is_control() || c == '<' || c == '>';
         let is_text = |text: &str| text.trim() == text && !text.contains(is_forbidden);
         let fits = |text: &str| is_text(text) && (1..=NAME_CHARS_MAX).contains(&text.chars().count());
@@ -139,10 +134,7 @@ impl Product {
 
 impl Stock {
     /// The stock as staff have counted it. `seen` is what they took for the old stock, so that sales in the meantime are not lost.
-    ///
-    /// # Errors
-    /// With the name of the field.
-    pub fn count(self, quantity: u32, seen: Option<u32>) -> Result<Stock, Problem> {
+    pub(crate) fn count(self, quantity: u32, seen: Option<u32>) -> Result<Stock, Problem> {
         if quantity > QUANTITY_MAX {
             let message = format!("give 0 to {QUANTITY_MAX} pieces");
             return Err(Problem::invalid("quantity", message));
@@ -151,11 +143,8 @@ impl Stock {
         Ok(Stock { quantity })
     }
 
-    /// What is left after a sale.
-    ///
-    /// # Errors
-    /// With a message for the customer, if there are too few pieces.
-    pub fn sell(self, pieces: u32, name: &str) -> Result<Stock, String> {
+    /// What is left after a sale, or a message for the customer if there are too few pieces.
+    pub(crate) fn sell(self, pieces: u32, name: &str) -> Result<Stock, String> {
         match self.quantity.checked_sub(pieces) {
             Some(quantity) => Ok(Stock { quantity }),
             None if self.quantity == 0 => Err(format!("{name} is sold out")),
@@ -164,7 +153,7 @@ impl Stock {
     }
 
     /// The stock after pieces have come back.
-    pub fn take_back(self, pieces: u32) -> Stock {
+    pub(crate) fn take_back(self, pieces: u32) -> Stock {
         Stock {
             quantity: (self.quantity + pieces).min(QUANTITY_MAX),
         }
@@ -174,16 +163,16 @@ impl Stock {
 /// The revisions of the newest product and the newest stock. In the query of a page, they say what it must show.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct Version {
+pub(crate) struct Version {
     /// Of the products.
-    pub products: i64,
+    pub(crate) products: i64,
     /// Of the stock.
-    pub stock: i64,
+    pub(crate) stock: i64,
 }
 
 impl Version {
     /// The query that asks for this version.
-    pub fn query(self) -> String {
+    pub(crate) fn query(self) -> String {
         format!("products={}&stock={}", self.products, self.stock)
     }
 }
@@ -194,16 +183,16 @@ fn newest<T>(mirror: &Mirror<T>) -> i64 {
     revisions.max().unwrap_or_default()
 }
 
-/// All goods in memory, kept up to date by watches.
+/// All goods in memory, kept up to date by watches. Asking for them fails until they have been read for the first time.
 #[derive(Clone, Debug)]
-pub struct Goods {
+pub(crate) struct Goods {
     products: Mirror<Product>,
     stock: Mirror<Stock>,
 }
 
 impl Goods {
     /// Starts to follow the goods.
-    pub fn follow(store: &Client) -> Goods {
+    pub(crate) fn follow(store: &Client) -> Goods {
         Goods {
             products: products(store).mirror(),
             stock: stock(store).mirror(),
@@ -211,20 +200,14 @@ impl Goods {
     }
 
     /// One item; none if there is no such product.
-    ///
-    /// # Errors
-    /// Until the goods have been read.
-    pub fn item(&self, id: &str) -> Result<Option<Item>, Problem> {
+    pub(crate) fn item(&self, id: &str) -> Result<Option<Item>, Problem> {
         let (products, stock) = self.documents()?;
         let product = products.get(id);
         Ok(product.map(|product| Item::new(product, stock.get(id))))
     }
 
     /// All items in the order of their names.
-    ///
-    /// # Errors
-    /// Until the goods have been read.
-    pub fn items(&self) -> Result<Vec<Item>, Problem> {
+    pub(crate) fn items(&self) -> Result<Vec<Item>, Problem> {
         let (products, stock) = self.documents()?;
         let items = products
             .iter()
@@ -238,19 +221,24 @@ impl Goods {
         both.ok_or_else(|| Problem::new(StatusCode::SERVICE_UNAVAILABLE, message))
     }
 
-    /// How new the goods are here, for [`Goods::reach`].
-    pub fn version(&self) -> Version {
+    /// How new the goods are here, for [`Goods::have`].
+    pub(crate) fn version(&self) -> Version {
         Version {
             products: newest(&self.products),
             stock: newest(&self.stock),
         }
     }
 
-    /// Waits until the goods are as new as they were elsewhere, but not for long. Otherwise, a page that is loaded again because of a
-    /// change could come from an instance that does not know of it yet.
-    pub async fn reach(&mut self, version: Version) {
+    /// Whether the goods are as new here as they were at another instance.
+    pub(crate) fn have(&self, version: Version) -> bool {
+        let here = self.version();
+        here.products >= version.products && here.stock >= version.stock
+    }
+
+    /// Waits for a version, but not for long, so that staff see what they have just saved.
+    pub(crate) async fn reach(&mut self, version: Version) {
         let reached = async {
-            while self.version().products < version.products || self.version().stock < version.stock {
+            while !self.have(version) {
                 self.changed().await;
             }
         };
@@ -259,7 +247,7 @@ impl Goods {
     }
 
     /// Waits until something has changed.
-    pub async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         tokio::select! {
             _ = self.products.changed() => {}
             _ = self.stock.changed() => {}

@@ -1,13 +1,43 @@
-//! The program `shop`: one subcommand for each service, and `all` for all of them in one process.
+//! A clothes shop made of small services. README.md shows how to run it.
+//!
+//! The program has one subcommand for each service, and `all` for all of them in one process.
+//!
+//! | module | service | writes |
+//! | --- | --- | --- |
+//! | [`storefront`] | the pages of the shop | |
+//! | [`admin`] | the page for staff | |
+//! | [`catalogue`] | products as JSON | |
+//! | [`catalogue_admin`] | changes products | products, stock |
+//! | [`accounts`] | registers users and logs them in | users, sessions, keys |
+//! | [`orders`] | places orders | orders, stock |
+//! | [`payments`] | charges and ships orders | order status |
+//!
+//! [`setup`] gives each of them a user of the store that can write nothing else. [`provider`] stands for another company.
+//!
+//! The rules of the shop are in [`money`], [`goods`] and [`order`]. [`token`] checks who sends a request, and [`web`] and [`backend`] are
+//! shared by the two services with pages.
+
+mod accounts;
+mod admin;
+mod backend;
+mod catalogue;
+mod catalogue_admin;
+mod goods;
+mod money;
+mod order;
+mod orders;
+mod payments;
+mod provider;
+mod setup;
+mod storefront;
+mod token;
+mod web;
 
 use std::net::SocketAddr;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
 use example_service::{Args, Service};
-use example_shop::{
-    accounts, admin, backend, catalogue, catalogue_admin, orders, payments, provider, setup, storefront,
-};
 use futures::future::{BoxFuture, try_join_all};
 
 /// A clothes shop made of small services.

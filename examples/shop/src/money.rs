@@ -6,11 +6,11 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// The largest amount, a million. Sums over a whole order stay far below the limits of `u64` and of JSON numbers.
-pub const MAX: Cents = Cents(100_000_000);
+pub(crate) const MAX: Cents = Cents(100_000_000);
 
 /// An amount in cents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Cents(pub u64);
+pub(crate) struct Cents(pub(crate) u64);
 
 impl fmt::Display for Cents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

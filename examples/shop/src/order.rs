@@ -12,7 +12,7 @@
 
 use std::fmt;
 
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 use kv_client::{Client, Document, Documents};
 use serde::{Deserialize, Serialize};
 
@@ -22,38 +22,40 @@ use crate::goods::Product;
 use crate::money::{self, Cents};
 
 /// The most different products in an order or a cart.
-pub const LINES_MAX: usize = 50;
+pub(crate) const LINES_MAX: usize = 50;
 /// The most pieces of a product in an order.
-pub const PIECES_MAX: u32 = 1000;
+pub(crate) const PIECES_MAX: u32 = 1000;
+/// A payment that takes longer is delayed.
+const PAYMENT_TIME: TimeDelta = TimeDelta::seconds(3);
 
 /// An order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub(crate) struct Order {
     /// What was bought.
-    pub products: Vec<Line>,
+    pub(crate) products: Vec<Line>,
     /// The sum.
-    pub total_price: Cents,
+    pub(crate) total_price: Cents,
     /// When it was placed.
-    pub created_at: DateTime<Utc>,
+    pub(crate) created_at: DateTime<Utc>,
 }
 
 /// A product in an order, with its name and price at that time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Line {
+pub(crate) struct Line {
     /// The ID of the product.
-    pub product_id: String,
+    pub(crate) product_id: String,
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// The number of pieces.
-    pub quantity: u32,
+    pub(crate) quantity: u32,
     /// The price of one piece.
-    pub price: Cents,
+    pub(crate) price: Cents,
 }
 
 /// How far an order has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Status {
+pub(crate) enum Status {
     /// Placed, and not paid yet.
     New,
     /// Paid, and not sent yet.
@@ -66,14 +68,17 @@ pub enum Status {
 
 impl Status {
     /// Whether nothing more will happen.
-    pub fn is_final(self) -> bool {
+    pub(crate) fn is_final(self) -> bool {
         matches!(self, Status::Shipped | Status::Cancelled)
     }
 
-    /// What it means for the customer.
-    pub fn explained(self) -> &'static str {
+    /// What it means for a customer whose order is of this age.
+    pub(crate) fn explained(self, age: TimeDelta) -> &'static str {
         match self {
-            Status::New => "We are waiting for your payment.",
+            Status::New if age > PAYMENT_TIME => {
+                "Payments are delayed at the moment. Your order is safe: we keep the goods for you, and you need not do anything."
+            }
+            Status::New => "We are processing your payment.",
             Status::Paid => "Thank you! We are packing your order.",
             Status::Shipped => "It is on its way to you.",
             Status::Cancelled => "Your payment was declined, and you have not been charged.",
@@ -95,7 +100,7 @@ impl fmt::Display for Status {
 /// What is due next for an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", tag = "due")]
-pub enum Task {
+pub(crate) enum Task {
     /// Charge the customer.
     Charge {
         /// The total price.
@@ -108,35 +113,32 @@ pub enum Task {
 }
 
 /// The orders by `USER/ORDER`.
-pub fn orders(store: &Client) -> Documents<Order> {
+pub(crate) fn orders(store: &Client) -> Documents<Order> {
     Documents::new(store, "shop/orders/")
 }
 
 /// The status of each order.
-pub fn statuses(store: &Client) -> Documents<Status> {
+pub(crate) fn statuses(store: &Client) -> Documents<Status> {
     Documents::new(store, "shop/order-status/")
 }
 
 /// What is due, by order.
-pub fn tasks(store: &Client) -> Documents<Task> {
+pub(crate) fn tasks(store: &Client) -> Documents<Task> {
     Documents::new(store, "shop/tasks/")
 }
 
 /// What a customer wants to buy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Wish {
+pub(crate) struct Wish {
     /// The ID of the product.
-    pub product_id: String,
+    pub(crate) product_id: String,
     /// The number of pieces.
-    pub quantity: u32,
+    pub(crate) quantity: u32,
 }
 
 /// Checks what can be checked without the store.
-///
-/// # Errors
-/// With the field that is wrong.
-pub fn check(wishes: &[Wish]) -> Result<(), Problem> {
+pub(crate) fn check(wishes: &[Wish]) -> Result<(), Problem> {
     if wishes.is_empty() || wishes.len() > LINES_MAX {
         let message = format!("give 1 to {LINES_MAX} products, not {}", wishes.len());
         return Err(Problem::invalid("products", message));
@@ -159,16 +161,13 @@ pub fn check(wishes: &[Wish]) -> Result<(), Problem> {
 
 impl Order {
     /// The names of what was bought.
-    pub fn names(&self) -> String {
+    pub(crate) fn names(&self) -> String {
         let names: Vec<&str> = self.products.iter().map(|line| &*line.name).collect();
         names.join(", ")
     }
 
-    /// The order for pieces of these products.
-    ///
-    /// # Errors
-    /// If it is too expensive.
-    pub fn new<'a>(
+    /// The order for pieces of these products, unless it is too expensive.
+    pub(crate) fn new<'a>(
         wanted: impl IntoIterator<Item = (&'a Document<Product>, u32)>,
         created_at: DateTime<Utc>,
     ) -> Result<Order, Problem> {

@@ -47,23 +47,23 @@ struct NewOrder {
 
 /// What the customer learns about a new order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Placed {
+pub(crate) struct Placed {
     /// For `GET /orders/{id}`.
-    pub order_id: String,
+    pub(crate) order_id: String,
     /// What will be charged.
-    pub total_price: Cents,
+    pub(crate) total_price: Cents,
 }
 
 /// An order with its status.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct OrderView {
+pub(crate) struct OrderView {
     /// The ID.
-    pub order_id: String,
+    pub(crate) order_id: String,
     /// The order.
     #[serde(flatten)]
-    pub order: Order,
+    pub(crate) order: Order,
     /// How far it has come.
-    pub status: Status,
+    pub(crate) status: Status,
 }
 
 #[derive(Clone)]
@@ -87,10 +87,7 @@ impl FromRef<Orders> for Verifier {
 }
 
 /// Runs the service.
-///
-/// # Errors
-/// If the port is in use.
-pub async fn run(service: Service) -> anyhow::Result<()> {
+pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let store = &service.store;
     let orders = Orders {
         store: store.clone(),
@@ -188,7 +185,7 @@ impl Orders {
                 Ok(Some(order)) => return Ok(order),
                 Ok(None) if turn.is_none() => turn = Some(self.contended.lock().await),
                 Ok(None) => {}
-                // The answer of the store was lost. From now on only a clear answer counts, or the end of the caller's time.
+                // The answer of the store was lost. Keep trying until the outcome is known, or the caller gives up.
                 Err(problem) if problem.status == StatusCode::GATEWAY_TIMEOUT => may_be_placed = true,
                 Err(problem) if may_be_placed && problem.status == StatusCode::SERVICE_UNAVAILABLE => {
                     tokio::time::sleep(PAUSE).await;

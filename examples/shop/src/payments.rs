@@ -34,7 +34,7 @@ const PACKING: Duration = Duration::from_secs(2);
 /// Flags of the service.
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
-pub struct Args {
+pub(crate) struct Args {
     /// The payment provider
     #[arg(
         long,
@@ -42,14 +42,11 @@ pub struct Args {
         value_name = "URL",
         default_value = "http://127.0.0.1:3900"
     )]
-    pub provider: String,
+    pub(crate) provider: String,
 }
 
 /// Runs the service.
-///
-/// # Errors
-/// If the port is in use.
-pub async fn run(service: Service, args: Args) -> anyhow::Result<()> {
+pub(crate) async fn run(service: Service, args: Args) -> anyhow::Result<()> {
     let payments = Arc::new(Payments {
         statuses: statuses(&service.store),
         tasks: tasks(&service.store),
@@ -77,7 +74,7 @@ struct Payments {
     host: String,
     provider: Http,
     breaker: Mutex<Breaker>,
-    /// To charge a customer.
+    /// Limits how many charges run at the same time.
     turns: Semaphore,
 }
 

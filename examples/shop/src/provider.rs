@@ -1,4 +1,4 @@
-//! A payment provider, as another company would run it: slow, and not always up to it.
+//! A payment provider, as another company would run it: slow, and sometimes failing.
 //!
 //! `POST /charges` `{"order_id", "amount"}` answers `"approved"` or `"declined"`. An order is charged once, however often the request
 //! is repeated. `GET /charges` lists all charges. They are kept in memory only.
@@ -21,34 +21,34 @@ use crate::money::Cents;
 /// Flags of the provider.
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
-pub struct Args {
+pub(crate) struct Args {
     /// Address to listen on
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:3900")]
-    pub listen_provider: SocketAddr,
+    pub(crate) listen_provider: SocketAddr,
     /// Longest time that a charge takes, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 300)]
-    pub slow: u64,
+    pub(crate) slow: u64,
     /// Requests that fail, in percent; half of them after the customer was charged
     #[arg(long, value_name = "PERCENT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(0..=100))]
-    pub fail: u32,
+    pub(crate) fail: u32,
     /// Larger amounts are declined
     #[arg(long, value_name = "AMOUNT", default_value = "1000")]
-    pub limit: Cents,
+    pub(crate) limit: Cents,
 }
 
 /// A request to charge a customer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Charge {
+pub(crate) struct Charge {
     /// Requests with the same ID are the same charge. Customers choose the IDs of their orders, so this contains the user's ID too.
-    pub order_id: String,
+    pub(crate) order_id: String,
     /// How much.
-    pub amount: Cents,
+    pub(crate) amount: Cents,
 }
 
 /// The provider's decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// The customer has paid.
     Approved,
     /// The customer cannot pay.
@@ -57,13 +57,13 @@ pub enum Verdict {
 
 /// A charge as the provider has it in its books.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// The amount.
-    pub amount: Cents,
+    pub(crate) amount: Cents,
     /// The decision.
-    pub verdict: Verdict,
+    pub(crate) verdict: Verdict,
     /// How often it was asked for.
-    pub requests: u32,
+    pub(crate) requests: u32,
 }
 
 struct Provider {
@@ -72,10 +72,7 @@ struct Provider {
 }
 
 /// Runs the provider.
-///
-/// # Errors
-/// If the port is in use.
-pub async fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let address = args.listen_provider;
     let listener = tokio::net::TcpListener::bind(address).await;
     let listener = listener

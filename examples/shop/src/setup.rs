@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use example_service::{Args, new_id, retry};
+use example_service::{Args, new_id, new_secret, retry};
 use kv_client::proto::authpb::{Permission, permission::Type};
 use kv_client::proto::etcdserverpb::{
     AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, PutRequest,
@@ -65,10 +65,7 @@ const GOODS: [(&str, &str, u64, &str, u32); 12] = [
 ];
 
 /// Runs the setup.
-///
-/// # Errors
-/// If the store does not answer in time, or the passwords cannot be written.
-pub async fn run(args: &Args) -> anyhow::Result<()> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     let secrets = args.secrets.as_deref();
     let secrets = secrets.context("--secrets is missing: give a folder for the passwords of the services")?;
     write_passwords(secrets)?;
@@ -96,10 +93,7 @@ pub async fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Creates the passwords of all users, unless they exist.
-///
-/// # Errors
-/// If a file cannot be written.
-pub fn write_passwords(secrets: &Path) -> anyhow::Result<()> {
+pub(crate) fn write_passwords(secrets: &Path) -> anyhow::Result<()> {
     let services = SERVICES.map(|(name, ..)| name);
     let mut names = services.into_iter().chain(["balancer", "root", "staff"]);
     names.try_for_each(|name| password(secrets, name).map(drop))
@@ -115,7 +109,7 @@ fn password(secrets: &Path, name: &str) -> anyhow::Result<String> {
     if let Ok(known) = fs::read_to_string(&file) {
         return Ok(known.trim_end().to_owned());
     }
-    let password = format!("{:032x}", rand::random::<u128>());
+    let password = new_secret();
     // Services wait for the file, so it must appear complete. It must also survive a power failure, because the store remembers the user:
     // without the password, the service would be locked out.
     private::create_dir(secrets)

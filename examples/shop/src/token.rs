@@ -21,14 +21,14 @@ const KEY: &str = "accounts";
 
 /// Somebody who is logged in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct User {
+pub(crate) struct User {
     /// The ID of the account.
     #[serde(rename = "sub")]
-    pub id: String,
+    pub(crate) id: String,
     /// The name of the account.
-    pub username: String,
+    pub(crate) username: String,
     /// Whether this is a member of staff.
-    pub is_staff: bool,
+    pub(crate) is_staff: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,16 +51,13 @@ fn public_keys(store: &Client) -> Documents<Pem> {
 
 /// Issues tokens.
 #[derive(Clone, Debug)]
-pub struct Issuer {
+pub(crate) struct Issuer {
     private_key: Pem,
 }
 
 impl Issuer {
     /// Reads the private key, which all instances share. The first one creates it.
-    ///
-    /// # Errors
-    /// Those of the store.
-    pub async fn open(store: &Client) -> anyhow::Result<Issuer> {
+    pub(crate) async fn open(store: &Client) -> anyhow::Result<Issuer> {
         let private_keys: Documents<Pem> = Documents::new(store, "shop/private-keys/");
         loop {
             if let Some(known) = private_keys.get(KEY).await? {
@@ -80,10 +77,7 @@ impl Issuer {
     }
 
     /// A token for a user who has logged in.
-    ///
-    /// # Errors
-    /// If the stored key is damaged.
-    pub fn issue(&self, user: User) -> Result<String, Problem> {
+    pub(crate) fn issue(&self, user: User) -> Result<String, Problem> {
         let exp = jsonwebtoken::get_current_timestamp() + TTL_S;
         EncodingKey::from_ec_pem(self.private_key.pem.as_bytes())
             .and_then(|key| encode(&Header::new(Algorithm::ES256), &Claims { user, exp }, &key))
@@ -93,7 +87,7 @@ impl Issuer {
 
 /// Checks tokens.
 #[derive(Clone, Debug)]
-pub struct Verifier {
+pub(crate) struct Verifier {
     keys: Mirror<Pem>,
     /// Tokens that were valid: to check a signature takes longer than most requests.
     known: Arc<Mutex<HashMap<String, Claims>>>,
@@ -101,18 +95,15 @@ pub struct Verifier {
 
 impl Verifier {
     /// Starts to follow the public key.
-    pub fn follow(store: &Client) -> Verifier {
+    pub(crate) fn follow(store: &Client) -> Verifier {
         Verifier {
             keys: public_keys(store).mirror(),
             known: Arc::default(),
         }
     }
 
-    /// The user whose token this is.
-    ///
-    /// # Errors
-    /// 401 if the token is not valid or has expired.
-    pub fn user(&self, token: &str) -> Result<User, Problem> {
+    /// The user whose token this is, or 401 if it is not valid or has expired.
+    pub(crate) fn user(&self, token: &str) -> Result<User, Problem> {
         let now = jsonwebtoken::get_current_timestamp();
         let known = self.known.lock().get(token).cloned();
         if let Some(claims) = known.filter(|claims| claims.exp > now) {
@@ -133,8 +124,11 @@ impl Verifier {
             let message = "tokens cannot be checked yet: try again in a moment";
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, message)
         })?;
+        let mut validation = Validation::new(Algorithm::ES256);
+        // By default, tokens are accepted for a minute after they have expired.
+        validation.leeway = 0;
         DecodingKey::from_ec_pem(key.value.pem.as_bytes())
-            .and_then(|key| decode::<Claims>(token, &key, &Validation::new(Algorithm::ES256)))
+            .and_then(|key| decode::<Claims>(token, &key, &validation))
             .map(|token| token.claims)
             .map_err(|_| unauthorized())
     }

@@ -56,21 +56,27 @@ pub(crate) struct Visitor {
     /// The user's access token.
     pub(crate) token: Option<String>,
     refresh_token: Option<String>,
-    /// Whether the service `accounts` could not say who this is.
+    /// True if the login could not be checked, because the service `accounts` is not available.
     is_unknown: bool,
+}
+
+impl Visitor {
+    pub(crate) fn is_staff(&self) -> bool {
+        self.user.as_ref().is_some_and(|user| user.is_staff)
+    }
 }
 
 /// Cookies that a response sets.
 pub(crate) type Cookies = Vec<HeaderValue>;
 
-/// What is around the content of a page.
+/// What the header of every page shows.
 #[derive(Debug)]
 pub(crate) struct Frame {
     /// The host that answered.
     pub(crate) host: Arc<str>,
     /// The name of the user.
     pub(crate) username: Option<String>,
-    /// Whether there may be a user, but nobody can say who.
+    /// True if the login could not be checked.
     pub(crate) is_unknown: bool,
     /// Pieces in the cart.
     pub(crate) pieces: u32,
@@ -94,9 +100,6 @@ impl Web {
     }
 
     /// Logs a visitor in; the response must set the cookies.
-    ///
-    /// # Errors
-    /// Those of the service `accounts`.
     pub(crate) async fn log_in(&self, login: &Login) -> Result<Cookies, Problem> {
         let logged_in: LoggedIn = self.backend.post("/login", login, call("Logging in")).await?;
         Ok(cookies(&logged_in.access_token, &logged_in.refresh_token))
@@ -182,7 +185,7 @@ pub(crate) async fn visit(State(web): State<Web>, mut request: Request, next: Ne
         let (visitor, cookies) = web.visitor(request.headers()).await;
         request.extensions_mut().insert(visitor.clone());
         let mut response = next.run(request).await;
-        if let Some(problem) = response.extensions_mut().remove::<Problem>() {
+        if let Some(problem) = problem_of(&mut response) {
             response = web.problem(&visitor, problem);
         }
         let mut set = response.headers().get_all(SET_COOKIE).iter();
@@ -203,7 +206,17 @@ pub(crate) async fn visit(State(web): State<Web>, mut request: Request, next: Ne
     response
 }
 
-/// Files for pages below a path.
+/// The problem that a handler has returned, or that axum has found: it rejects unreadable forms and queries in plain text.
+fn problem_of(response: &mut Response) -> Option<Problem> {
+    let content_type = response.headers().get(CONTENT_TYPE);
+    if content_type.is_some_and(|it| it.as_bytes().starts_with(b"text/plain")) {
+        let message = "the form or the address is not valid, and nothing has changed: go back and try again";
+        return Some(Problem::new(response.status(), message));
+    }
+    response.extensions_mut().remove()
+}
+
+/// Serves the style sheet, the script and the pictures.
 pub(crate) fn files<S: Clone + Send + Sync + 'static>() -> Router<S> {
     Router::new().route("/{name}", get(file))
 }

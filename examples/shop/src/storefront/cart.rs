@@ -44,10 +44,7 @@ impl Cart {
             .fold(0, |sum, wish| sum.saturating_add(wish.quantity))
     }
 
-    /// Sets how many pieces of a product are in the cart; none removes it.
-    ///
-    /// # Errors
-    /// If the cart is full.
+    /// Sets how many pieces of a product are in the cart; 0 removes it. Fails if the cart is full.
     pub(crate) fn set(&mut self, product_id: &str, quantity: u32) -> Result<(), Problem> {
         if quantity > PIECES_MAX {
             return Err(Problem::invalid(
@@ -73,9 +70,6 @@ impl Cart {
     }
 
     /// Adds a piece of a product.
-    ///
-    /// # Errors
-    /// As [`Cart::set`].
     pub(crate) fn add(&mut self, product_id: &str) -> Result<(), Problem> {
         let known = self.wishes.iter().find(|wish| wish.product_id == product_id);
         self.set(

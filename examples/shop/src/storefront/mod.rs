@@ -25,9 +25,9 @@ use axum::routing::get;
 use axum::{Router, middleware};
 use example_service::{Problem, Service, new_id};
 use futures::Stream;
-use http::HeaderMap;
 use http::header::{CACHE_CONTROL, COOKIE, VARY};
 use http::request::Parts;
+use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
@@ -52,10 +52,7 @@ struct Storefront {
 }
 
 /// Runs the service.
-///
-/// # Errors
-/// If the port is in use.
-pub async fn run(mut service: Service, args: backend::Args) -> anyhow::Result<()> {
+pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Result<()> {
     service.response_timeout = backend::PAGE_TIMEOUT;
     let web = Web::open(&service, &args);
     let storefront = Storefront {
@@ -140,11 +137,15 @@ struct HomePage {
 }
 
 async fn home(
-    mut guest: Guest,
+    guest: Guest,
     Query(version): Query<Version>,
     Query(filter): Query<Filter>,
 ) -> Result<Response, Problem> {
-    guest.goods.reach(version).await;
+    if !guest.goods.have(version) {
+        // Another instance has told the page of a change that has not arrived here yet. The page's script asks again.
+        let message = "these goods have not arrived yet: try again in a moment";
+        return Err(Problem::new(StatusCode::CONFLICT, message));
+    }
     let mut items = guest.goods.items()?;
     let categories = categories(&items);
     items.retain(|item| filter.admits(item));
@@ -202,7 +203,7 @@ struct Addition {
 #[derive(Debug, Deserialize)]
 struct Quantity {
     product_id: String,
-    quantity: u32,
+    quantity: String,
 }
 
 #[derive(Template)]
@@ -221,6 +222,7 @@ struct CartLine {
 }
 
 async fn add_to_cart(guest: Guest, Form(addition): Form<Addition>) -> Result<Response, Problem> {
+    guest.check_product(&addition.product_id)?;
     let mut cart = guest.cart();
     cart.add(&addition.product_id)?;
     let filter: Filter = serde_urlencoded::from_str(&addition.from).unwrap_or_default();
@@ -229,8 +231,12 @@ async fn add_to_cart(guest: Guest, Form(addition): Form<Addition>) -> Result<Res
 }
 
 async fn set_quantity(guest: Guest, Form(change): Form<Quantity>) -> Result<Response, Problem> {
+    guest.check_product(&change.product_id)?;
+    let not_a_number =
+        |_| Problem::invalid("quantity", "give a number of pieces, or 0 to remove the product");
+    let quantity = change.quantity.parse().map_err(not_a_number)?;
     let mut cart = guest.cart();
-    cart.set(&change.product_id, change.quantity)?;
+    cart.set(&change.product_id, quantity)?;
     Ok(with_cookies(Redirect::to("/cart"), cart.cookie()))
 }
 
@@ -239,6 +245,11 @@ async fn show_cart(guest: Guest) -> Result<Response, Problem> {
 }
 
 impl Guest {
+    fn check_product(&self, id: &str) -> Result<(), Problem> {
+        let unknown = || Problem::invalid("product_id", "we do not sell this product");
+        self.goods.item(id)?.map(drop).ok_or_else(unknown)
+    }
+
     fn cart_page(&self, problem: Option<Problem>) -> Result<Response, Problem> {
         let mut lines = Vec::new();
         for wish in self.cart().wishes {
@@ -280,6 +291,7 @@ struct OrdersPage {
 struct OrderPage {
     frame: Frame,
     order: OrderView,
+    explanation: &'static str,
 }
 
 fn ordering<'a>(visitor: &'a Visitor, idempotency_key: Option<&'a str>) -> Call<'a> {
@@ -299,10 +311,13 @@ async fn check_out(guest: Guest, Form(checkout): Form<Checkout>) -> Result<Respo
         // This was sent from an old page, and the cart has been bought or emptied since.
         return Ok(Redirect::to("/my-orders").into_response());
     }
+    let not_a_price =
+        |advice| Problem::invalid("total_price", format!("the total price is not valid: {advice}"));
+    let total_price: Cents = checkout.total_price.parse().map_err(not_a_price)?;
     let order = serde_json::json!({
         "user_id": user.id,
         "products": cart.wishes,
-        "total_price": checkout.total_price.parse::<Cents>().ok(),
+        "total_price": total_price,
     });
     let call = ordering(&guest.visitor, Some(&cart.order_id));
     match guest.web.backend.post("/orders", &order, call).await {
@@ -342,9 +357,13 @@ async fn show_order(guest: Guest, Path(id): Path<String>) -> Result<Response, Pr
     }
     let path = format!("/orders/{id}");
     let call = ordering(&guest.visitor, None);
-    let order = guest.web.backend.get(&path, call).await?;
-    let frame = guest.frame();
-    Ok(page(&OrderPage { frame, order }))
+    let order: OrderView = guest.web.backend.get(&path, call).await?;
+    let age = chrono::Utc::now() - order.order.created_at;
+    Ok(page(&OrderPage {
+        frame: guest.frame(),
+        explanation: order.status.explained(age),
+        order,
+    }))
 }
 
 // Account
@@ -379,24 +398,18 @@ async fn register(guest: Guest, Form(typed): Form<Typed>) -> Response {
     });
     let registered = guest.web.backend.post("/register", &account, call("Registering"));
     let registered: Result<serde_json::Value, Problem> = registered.await;
-    match registered {
-        Ok(_) => log_in(guest, Form(typed)).await,
-        Err(problem) => guest.account_page(typed, Some(&problem)),
+    if let Err(problem) = registered {
+        return guest.account_page(typed, Some(&problem));
     }
+    guest.log_in(&typed).await.unwrap_or_else(|problem| {
+        let message = "your account has been created, but we could not log you in: log in again in a moment";
+        guest.account_page(typed, Some(&Problem::new(problem.status, message)))
+    })
 }
 
 async fn log_in(guest: Guest, Form(typed): Form<Typed>) -> Response {
-    let login = Login {
-        username: typed.username.clone(),
-        password: typed.password.clone(),
-    };
-    match guest.web.log_in(&login).await {
-        Ok(cookies) => {
-            let next = if typed.next == "cart" { "/cart" } else { "/" };
-            with_cookies(Redirect::to(next), cookies)
-        }
-        Err(problem) => guest.account_page(typed, Some(&problem)),
-    }
+    let logged_in = guest.log_in(&typed).await;
+    logged_in.unwrap_or_else(|problem| guest.account_page(typed, Some(&problem)))
 }
 
 async fn log_out(guest: Guest) -> Response {
@@ -404,6 +417,15 @@ async fn log_out(guest: Guest) -> Response {
 }
 
 impl Guest {
+    async fn log_in(&self, typed: &Typed) -> Result<Response, Problem> {
+        let login = Login {
+            username: typed.username.clone(),
+            password: typed.password.clone(),
+        };
+        let next = if typed.next == "cart" { "/cart" } else { "/" };
+        Ok(with_cookies(Redirect::to(next), self.web.log_in(&login).await?))
+    }
+
     fn account_page(&self, typed: Typed, problem: Option<&Problem>) -> Response {
         let account = AccountPage {
             frame: self.frame(),

@@ -1,7 +1,6 @@
 //! The JSON that other programs rely on.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use kv_client::proto::authpb::{Permission, permission::Type};
@@ -11,7 +10,7 @@ use kv_process::child::Signal;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::shop::{Customer, Shop, WITHIN};
+use crate::shop::{Customer, Shop, eventually};
 
 fn fields(value: &Value) -> BTreeSet<&str> {
     value.as_object().unwrap().keys().map(String::as_str).collect()
@@ -27,6 +26,9 @@ async fn programs_can_buy() {
         "picture": "/pictures/hat.svg", "quantity": 50,
     });
     assert_eq!(hat, expected);
+    let (_, all) = shop.get("/products", None).await.unwrap();
+    assert_eq!(fields(&all), BTreeSet::from(["products"]));
+    assert!(all["products"].as_array().unwrap().contains(&hat), "{all}");
     until_x_cache(&shop, "hit").await;
 
     let ada = shop.customer("Ada").await;
@@ -42,9 +44,16 @@ async fn programs_can_buy() {
     let shipped = shop
         .until(&path, Some(&ada), |order| order["status"] == "shipped")
         .await;
-    assert_eq!(shipped["total_price"], placed["total_price"]);
-    let line = json!({"product_id": "straw-hat", "name": "Straw hat", "quantity": 2, "price": 29.9});
-    assert_eq!(shipped["products"][0], line);
+    let expected = json!({
+        "order_id": placed["order_id"], "total_price": 98.5, "status": "shipped",
+        "created_at": shipped["created_at"].as_str().unwrap(),
+        "products": [
+            {"product_id": "straw-hat", "name": "Straw hat", "quantity": 2, "price": 29.9},
+            {"product_id": "merino-socks", "name": "Merino socks", "quantity": 3, "price": 12.9},
+        ],
+    });
+    assert_eq!(shipped, expected);
+    accounts_are_private(&shop, &path).await;
     shop.until("/products/straw-hat", None, |hat| hat["quantity"] == 48)
         .await;
     let (_, history) = shop.get("/orders", Some(&ada)).await.unwrap();
@@ -65,6 +74,42 @@ async fn programs_can_buy() {
     errors_change_nothing(&shop).await;
     sessions_end(&shop).await;
     products_come_from_the_store_until_all_are_in_memory(&shop).await;
+}
+
+/// Mallory can neither take Ada's name, nor log in as her, nor read her order.
+async fn accounts_are_private(shop: &Shop, order_of_ada: &str) {
+    let register = async |name: &str| {
+        let account = json!({"username": name, "password": "wrong horse", "email": "mallory@example.com"});
+        shop.post("/register", None, account).await.unwrap()
+    };
+    let log_in = async |name: &str| {
+        let login = json!({"username": name, "password": "wrong horse"});
+        shop.post("/login", None, login).await.unwrap()
+    };
+    let taken = json!({"error": "this name is taken: choose another one", "field": "username"});
+    assert_eq!(register("ADA").await, (409, taken));
+    assert_eq!(
+        log_in("ada").await,
+        (401, json!({"error": "wrong user name or password"}))
+    );
+
+    let (status, registered) = register("mallory").await;
+    assert_eq!((status, fields(&registered)), (201, BTreeSet::from(["user_id"])));
+    let (status, tokens) = log_in("mallory").await;
+    let expected = BTreeSet::from(["access_token", "refresh_token", "user_id"]);
+    assert_eq!((status, fields(&tokens)), (200, expected));
+    assert_eq!(tokens["user_id"], registered["user_id"]);
+
+    let mallory = Customer::of(&tokens);
+    let unknown = json!({"error": "there is no such order"});
+    assert_eq!(
+        shop.get(order_of_ada, Some(&mallory)).await.unwrap(),
+        (404, unknown)
+    );
+    assert_eq!(
+        shop.get("/orders", Some(&mallory)).await.unwrap(),
+        (200, json!([]))
+    );
 }
 
 /// Two customers use the same key. Both get their goods, and both pay.
@@ -124,13 +169,7 @@ async fn until_x_cache(shop: &Shop, expected: &str) {
         let response = reqwest::get(&url).await.ok()?;
         Some(response.headers().get("x-cache")? == expected)
     };
-    let found = async {
-        while is_expected().await != Some(true) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    let found = tokio::time::timeout(WITHIN, found).await;
-    assert!(found.is_ok(), "never a {expected}");
+    eventually(expected, async || is_expected().await == Some(true)).await;
 }
 
 async fn products_come_from_the_store_until_all_are_in_memory(shop: &Shop) {
@@ -170,6 +209,94 @@ async fn one_process_can_run_all_services() {
         assert!(addresses.contains(part), "{addresses}");
     }
     people_find_pages(&shop, &ada).await;
+    bad_forms_change_nothing(&shop, &ada).await;
+    an_account_is_created_without_a_login(&shop).await;
+}
+
+async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
+    let staff = shop.log_in("staff", &shop.password("staff")).await;
+    let state = async || {
+        let orders = shop.get("/orders", Some(ada)).await.unwrap();
+        (orders, shop.get("/products", None).await.unwrap())
+    };
+    shop.until("/products/straw-hat", None, |hat| hat["quantity"] == 49)
+        .await;
+    let before = state().await;
+    let rejects = async |customer: &Customer, path: &str, form: &str, status: u16, part: &str| {
+        let response = shop.submit(path, customer, "cart-1.straw-hat=1", form).await;
+        let found = (
+            response.status().as_u16(),
+            response.headers().contains_key("set-cookie"),
+        );
+        let page = response.text().await.unwrap();
+        let is_explained = page.contains("role=\"alert\"") && page.contains(part);
+        assert!(
+            found == (status, false) && is_explained,
+            "{path} {form}: {found:?} {page}"
+        );
+    };
+    let (pieces, unreadable) = ("Give a number of pieces", "The form or the address is not valid");
+    for (path, form, status, part) in [
+        ("/checkout", "total_price=abc", 422, "price is not valid"),
+        ("/checkout", "total_price=", 422, "price is not valid"),
+        ("/checkout", "total_price=1", 409, "price has changed"),
+        ("/checkout", "", 422, unreadable),
+        ("/cart", "product_id=yacht", 422, "We do not sell"),
+        ("/cart", "", 422, unreadable),
+        (
+            "/cart/quantity",
+            "product_id=yacht&quantity=1",
+            422,
+            "We do not sell",
+        ),
+        ("/cart/quantity", "product_id=straw-hat&quantity=-1", 422, pieces),
+        ("/cart/quantity", "product_id=straw-hat&quantity=abc", 422, pieces),
+        (
+            "/cart/quantity",
+            "product_id=straw-hat&quantity=1001",
+            422,
+            "up to 1000",
+        ),
+        ("/admin/login", "username=staff", 422, unreadable),
+        (
+            "/admin/login",
+            "username=staff&password=x",
+            401,
+            "Wrong user name",
+        ),
+    ] {
+        rejects(ada, path, form, status, part).await;
+    }
+    let nobody = Customer::default();
+    rejects(&nobody, "/account/login", "", 401, "Wrong user name").await;
+    rejects(&nobody, "/account/register", "username=<b>", 422, "Username: ").await;
+    for (fields, part) in [
+        ("price=abc&quantity=1", "Price: "),
+        ("price=1&quantity=-1", "Quantity: "),
+        ("price=1&quantity=1&expected_price=abc", "Expected price: "),
+        ("price=1&quantity=1&expected_quantity=abc", "Expected quantity: "),
+        ("price=1", unreadable),
+    ] {
+        let form = format!("name=Straw+hat&category=Hats&picture=/pictures/hat.svg&{fields}");
+        rejects(&staff, "/admin", &form, 422, part).await;
+    }
+    assert_eq!(state().await, before);
+}
+
+/// Registering works, but the login that follows does not, because no session can be stored.
+async fn an_account_is_created_without_a_login(shop: &Shop) {
+    let sessions = AuthRoleRevokePermissionRequest {
+        role: "accounts".to_owned(),
+        key: "shop/sessions/".into(),
+        range_end: prefix_end(b"shop/sessions/"),
+    };
+    shop.store("root").role_revoke_permission(sessions).await.unwrap();
+    let form = "username=grace&password=correct+horse&email=grace@example.com";
+    let response = shop
+        .submit("/account/register", &Customer::default(), "", form)
+        .await;
+    let page = response.text().await.unwrap();
+    assert!(page.contains("Your account has been created, but"), "{page}");
 }
 
 /// Wherever people go, there is a page that says what to do.
@@ -181,18 +308,22 @@ async fn people_find_pages(shop: &Shop, customer: &Customer) {
         ("/admin", 200, "This page is for staff only"),
         ("/my-orders", 200, "up to 50 orders"),
         ("/", 200, "€29.90"),
+        ("/?products=abc", 400, "the address is not valid"),
+        // The storefront does not wait for a version that may never come.
+        ("/?products=999999999", 409, "try again in a moment"),
     ] {
         let (found, page) = shop.page(path, customer).await;
         assert!(found == status && page.contains(part), "{path}: {found} {page}");
     }
 }
 
-/// A token that the shop has issued to a user long ago.
+/// A token of the shop that expired two seconds ago.
 async fn expired_token(shop: &Shop, user_id: &str) -> String {
     let keys: Documents<Value> = Documents::new(&shop.store("accounts"), "shop/private-keys/");
     let key = keys.get("accounts").await.unwrap().unwrap();
     let key = EncodingKey::from_ec_pem(key.value["pem"].as_str().unwrap().as_bytes()).unwrap();
-    let claims = json!({"sub": user_id, "username": "ada", "is_staff": false, "exp": 1_000_000_000});
+    let exp = jsonwebtoken::get_current_timestamp() - 2;
+    let claims = json!({"sub": user_id, "username": "ada", "is_staff": false, "exp": exp});
     jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, &key).unwrap()
 }
 
@@ -294,20 +425,25 @@ async fn sessions_end(shop: &Shop) {
         (status, fields(&new)),
         (200, BTreeSet::from(["access_token", "refresh_token", "user_id"]))
     );
-    // Valid for some seconds more, for requests that were sent at the same time.
-    let ended = async {
-        while refresh(&ada.refresh_token).await.0 != 401 {
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
-    };
-    tokio::time::timeout(WITHIN, ended).await.unwrap();
-    let token = new["refresh_token"].as_str().unwrap();
-    assert_eq!(
-        shop.post("/logout", None, json!({"refresh_token": token}))
-            .await
-            .unwrap()
-            .0,
-        204
-    );
-    assert_eq!(refresh(token).await.0, 401);
+    // The old token works for some more seconds, for requests that were sent at the same time. It starts no other session.
+    eventually("the old token ends", async || {
+        let (status, again) = refresh(&ada.refresh_token).await;
+        assert!(
+            status == 401 || again["refresh_token"] == new["refresh_token"],
+            "{again}"
+        );
+        status == 401
+    })
+    .await;
+
+    // Logging out ends the session, and the token that has just been replaced with it.
+    let replaced = new["refresh_token"].as_str().unwrap();
+    let ((_, newest), (_, twin)) = tokio::join!(refresh(replaced), refresh(replaced));
+    assert_eq!(newest["refresh_token"], twin["refresh_token"]);
+    for token in [newest["refresh_token"].as_str().unwrap(), replaced] {
+        let logout = shop.post("/logout", None, json!({"refresh_token": token}));
+        assert_eq!(logout.await.unwrap().0, 204);
+        assert_eq!(refresh(token).await.0, 401);
+        assert_eq!(refresh(replaced).await.0, 401);
+    }
 }

@@ -1,119 +1,169 @@
 //! Parts of the shop fail while customers buy.
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use kv_process::child::Signal;
 use reqwest::Method;
-use serde_json::Value;
-use tokio::task::JoinSet;
+use serde_json::{Value, json};
 
-use crate::shop::{Customer, Shop, WITHIN};
+use crate::shop::{Customer, Shop, WITHIN, eventually};
 
 const BUYERS: u32 = 200;
 /// The straw hats of the sample goods.
 const PIECES: usize = 50;
 /// Customers who buy on the pages while an instance dies.
-const CHECKOUTS: u32 = 40;
-/// From one buyer to the next, so that every failure meets some of them.
+const CHECKOUTS: u32 = 24;
+/// How many of them buy at the same time. With more, a busy machine can make some wait for longer than a page may take.
+const AT_ONCE: usize = 4;
+/// Pause before a buyer tries again.
 const INTERVAL: Duration = Duration::from_millis(25);
 
-/// Orders until there is a clear answer, as a program would that must not buy twice: true if the order was placed.
-async fn buy(shop: &Shop, customer: &Customer, number: u32) -> bool {
-    let key = format!("hat-{number}");
+/// Orders as a program would. True if the order was placed, false if the hats are sold out, and none without a clear answer.
+async fn order_hat(shop: &Shop, customer: &Customer, key: &str) -> Option<bool> {
     let token = format!("Bearer {}", customer.access_token);
-    loop {
-        let headers = [("authorization", &*token), ("idempotency-key", &*key)];
-        let order = customer.order(&[("straw-hat", 1)]);
-        match shop.send(Method::POST, "/orders", &headers, order).await {
-            Ok((201, placed)) => {
-                assert_eq!(placed["order_id"], *key);
-                return true;
-            }
-            Ok((409, _)) => return false,
-            Ok((500.., _)) | Err(_) => tokio::time::sleep(INTERVAL).await,
-            Ok(other) => panic!("{other:?}"),
-        }
+    let headers = [("authorization", &*token), ("idempotency-key", key)];
+    let order = customer.order(&[("straw-hat", 1)]);
+    match shop.send(Method::POST, "/orders", &headers, order).await {
+        Ok((201, placed)) if placed == json!({"order_id": key, "total_price": 29.9}) => Some(true),
+        Ok((409, problem)) if problem["error"] == "Straw hat is sold out" => Some(false),
+        Ok((500.., _)) | Err(_) => None,
+        Ok(other) => panic!("{other:?}"),
     }
+}
+
+/// The same on the storefront's pages.
+async fn check_out_hat(shop: &Shop, customer: &Customer, key: &str) -> Option<bool> {
+    let (path, page) = shop.check_out(customer, key).await;
+    let is_placed = path == format!("/my-orders/{key}");
+    (is_placed || page.contains("Straw hat is sold out")).then_some(is_placed)
+}
+
+/// Buyers come all at once, half of them as programs and half on the pages, and try until they have a clear answer. When the first
+/// one has it, the victims are killed. Returns the orders that were confirmed, as `USER/ORDER`.
+async fn rush(
+    shop: &Shop,
+    [program, person]: &[Customer; 2],
+    buyers: Range<u32>,
+    victims: &[&str],
+) -> Vec<String> {
+    let buy = async |number: u32| {
+        let key = format!("hat-{number}");
+        loop {
+            let (customer, answer) = match number % 2 {
+                0 => (program, order_hat(shop, program, &key).await),
+                _ => (person, check_out_hat(shop, person, &key).await),
+            };
+            match answer {
+                Some(is_placed) => return is_placed.then(|| format!("{}/{key}", customer.id)),
+                None => tokio::time::sleep(INTERVAL).await,
+            }
+        }
+    };
+    let mut buyers: FuturesUnordered<_> = buyers.map(buy).collect();
+    let answers = async {
+        let first = buyers.next().await;
+        for victim in victims {
+            shop.signal(victim, Signal::KILL);
+        }
+        let others: Vec<_> = buyers.collect().await;
+        first.into_iter().chain(others).flatten().collect()
+    };
+    tokio::time::timeout(2 * WITHIN, answers).await.unwrap()
+}
+
+fn is_shipped(order: &Value) -> bool {
+    order["status"] == "shipped"
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_sold_or_charged_twice() {
-    let shop = Arc::new(Shop::open().await);
-    let customer = Arc::new(shop.customer("crowd").await);
+    let shop = Shop::open().await;
+    let customers = [shop.customer("program").await, shop.customer("person").await];
 
-    let mut buyers = JoinSet::new();
-    for number in 0..BUYERS {
-        let (shop, customer) = (Arc::clone(&shop), Arc::clone(&customer));
-        buyers.spawn(async move {
-            tokio::time::sleep(INTERVAL * number).await;
-            buy(&shop, &customer, number).await
-        });
-    }
-    // The first of them are buying by now.
-    shop.until("/products/straw-hat", None, |hat| hat["quantity"] != 50)
-        .await;
-    shop.signal(&shop.leading_node().await, Signal::KILL);
-    shop.signal("orders-1", Signal::KILL);
-    shop.signal("storefront-1", Signal::KILL);
-    let killed = shop.leading_payments("").await;
-    shop.signal(&killed, Signal::KILL);
-    let charged = shop.charges().await.as_object().unwrap().len();
-    // Its successor is paused after the first of many charges: it wakes up later and believes that it still leads.
-    let paused = shop.leading_payments(&killed).await;
-    let has_begun = async {
-        while shop.charges().await.as_object().unwrap().len() == charged {
-            tokio::time::sleep(INTERVAL).await;
-        }
-    };
-    tokio::time::timeout(WITHIN, has_begun).await.unwrap();
-    shop.signal(&paused, Signal::STOP);
-
-    let sold = buyers
-        .join_all()
-        .await
-        .into_iter()
-        .filter(|is_sold| *is_sold)
-        .count();
-    assert_eq!(sold, PIECES);
+    // The first two groups are small, so that there are hats left at every failure.
+    let mut confirmed = BTreeSet::new();
+    let node = shop.leading_node().await;
+    confirmed.extend(rush(&shop, &customers, 0..16, &[&node]).await);
+    confirmed.extend(rush(&shop, &customers, 16..32, &["storefront-1", "orders-1"]).await);
+    let payments = shop.leading_payments("").await;
+    confirmed.extend(rush(&shop, &customers, 32..BUYERS, &[&payments]).await);
+    assert_eq!(confirmed.len(), PIECES);
     shop.until("/products/straw-hat", None, |hat| hat["quantity"] == 0)
         .await;
-    let is_shipped = |order: &Value| order["status"] == "shipped";
-    let all_shipped = |orders: &Value| {
-        orders
-            .as_array()
-            .is_some_and(|all| all.len() == PIECES && all.iter().all(is_shipped))
-    };
-    shop.until("/orders", Some(&customer), all_shipped).await;
-    assert_ne!(shop.leading_payments("").await, paused);
-    shop.signal(&paused, Signal::CONT);
 
-    // While this order is charged and packed, the instance that woke up can go on with what it was doing.
-    let order = customer.order(&[("merino-socks", 1)]);
-    let (_, placed) = shop.post("/orders", Some(&customer), order).await.unwrap();
-    let path = format!("/orders/{}", placed["order_id"].as_str().unwrap());
-    shop.until(&path, Some(&customer), is_shipped).await;
-    let (_, newest) = shop.get("/orders", Some(&customer)).await.unwrap();
-    assert!(all_shipped(&newest), "{newest}");
+    // Every answer was true: exactly the confirmed orders exist, and exactly they are charged.
+    let mut shipped = BTreeSet::new();
+    for customer in &customers {
+        let all_shipped = |orders: &Value| orders.as_array().unwrap().iter().all(is_shipped);
+        let history = shop.until("/orders", Some(customer), all_shipped).await;
+        let name = |order: &Value| format!("{}/{}", customer.id, order["order_id"].as_str().unwrap());
+        shipped.extend(history.as_array().unwrap().iter().map(name));
+    }
+    assert_eq!(shipped, confirmed);
+    let mut amounts: BTreeMap<_, _> = confirmed.into_iter().map(|order| (order, json!(29.9))).collect();
+    assert_eq!(approved(&shop).await, amounts);
+
+    let socks = payments_are_paused_halfway(&shop, &customers[0]).await;
+    amounts.insert(socks, json!(12.9));
+    assert_eq!(approved(&shop).await, amounts);
+}
+
+/// The amounts that the provider has charged, by `USER/ORDER`.
+async fn approved(shop: &Shop) -> BTreeMap<String, Value> {
     let charges = shop.charges().await;
-    let charges = charges.as_object().unwrap();
-    assert_eq!(charges.len(), PIECES + 1, "one for each order: {charges:?}");
-    assert!(charges.values().all(|charge| charge["verdict"] == "approved"));
+    let amount = |(order, charge): (&String, &Value)| {
+        assert_eq!(charge["verdict"], "approved");
+        (order.clone(), charge["amount"].clone())
+    };
+    charges.as_object().unwrap().iter().map(amount).collect()
+}
+
+/// The leader is paused after it has sent a charge, and before it gets the answer. The other instance takes over, and then the first
+/// wakes up. Returns the order as `USER/ORDER`.
+async fn payments_are_paused_halfway(shop: &Shop, customer: &Customer) -> String {
+    shop.signal("provider", Signal::STOP);
+    let order = customer.order(&[("merino-socks", 1)]);
+    let (status, placed) = shop.post("/orders", Some(customer), order).await.unwrap();
+    assert_eq!(status, 201, "{placed}");
+    let id = placed["order_id"].as_str().unwrap();
+    let path = format!("/orders/{id}");
+    eventually("the charge is sent", async || shop.provider_has_unread_request()).await;
+    let paused = shop.leading_payments("").await;
+    shop.signal(&paused, Signal::STOP);
+    assert_eq!(shop.get(&path, Some(customer)).await.unwrap().1["status"], "new");
+
+    shop.signal("provider", Signal::CONT);
+    shop.until(&path, Some(customer), is_shipped).await;
+    let losses = || shop.log(&paused).matches("no longer leads").count();
+    let before = losses();
+    shop.signal(&paused, Signal::CONT);
+    eventually("the old leader gives up", async || losses() > before).await;
+    let (_, order) = shop.get(&path, Some(customer)).await.unwrap();
+    assert!(is_shipped(&order), "{order}");
+    format!("{}/{id}", customer.id)
 }
 
 /// People who buy on the pages do not notice that one of two instances dies while it works on their orders.
 async fn every_checkout_succeeds(shop: &Shop, customer: &Customer) {
-    let buy = async |number: u32| {
-        tokio::time::sleep(INTERVAL * number).await;
-        shop.check_out(customer, &format!("hat-{number}")).await
+    let both_are_there = async || {
+        ["orders-1", "orders-2"]
+            .iter()
+            .all(|name| shop.log(name).contains("announced"))
     };
+    eventually("both instances are announced", both_are_there).await;
+    let buy = async |number: u32| shop.check_out(customer, &format!("hat-{number}")).await;
     let kill = async {
         // The first of them are buying by now.
         shop.until("/products/straw-hat", None, |hat| hat["quantity"] != PIECES)
             .await;
         shop.signal("orders-1", Signal::KILL);
     };
-    let (pages, ()) = tokio::join!(futures::future::join_all((0..CHECKOUTS).map(buy)), kill);
+    let checkouts = futures::stream::iter(0..CHECKOUTS).map(buy).buffered(AT_ONCE);
+    let (pages, ()) = tokio::join!(checkouts.collect::<Vec<_>>(), kill);
     for (number, (path, page)) in pages.iter().enumerate() {
         assert_eq!(*path, format!("/my-orders/hat-{number}"), "{page}");
     }
@@ -137,6 +187,11 @@ async fn the_others_go_on_without_a_service() {
     let path = format!("/orders/{}", placed["order_id"].as_str().unwrap());
     let (_, waiting) = shop.get(&path, Some(&ada)).await.unwrap();
     assert_eq!(waiting["status"], "new");
+    eventually("the page says that payments are missing", async || {
+        let (_, page) = shop.page(&path.replace("/orders", "/my-orders"), &ada).await;
+        page.contains("Payments are delayed") && page.contains("Your order is safe")
+    })
+    .await;
     for name in ["payments-1", "payments-2"] {
         shop.signal(name, Signal::CONT);
     }

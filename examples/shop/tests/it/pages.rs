@@ -2,7 +2,15 @@
 
 use quorate_browser::{Browser, ENTER};
 
-use crate::shop::Shop;
+use crate::shop::{Shop, WITHIN};
+
+const PHONE_WIDTH: u32 = 390;
+/// Notes when the new item appears. The note is lost if the page is loaded again.
+const NOTE_APPEARANCE: &str = "new MutationObserver(() => { \
+                                   if (document.body.textContent.includes('Night cap')) window.appearedAt ??= Date.now() \
+                               }).observe(document.body, {childList: true, subtree: true})";
+/// Notes when a form is sent.
+const NOTE_SUBMISSION: &str = "addEventListener('submit', () => sessionStorage.sentAt = Date.now())";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn people_can_buy() {
@@ -12,9 +20,10 @@ async fn people_can_buy() {
     let shop = Shop::open().await;
     let visitor = Browser::open(1200, true).await;
     visitor.go(&shop.url).await;
-    visitor.run("window.isStillOpen = true").await;
+    visitor.run(NOTE_APPEARANCE).await;
+    visitor.tab_to("Add Canvas shoes to the cart").await;
 
-    // Staff add an item, which appears on the open page.
+    // Staff add an item, which appears on the open page, even while the focus is among the goods.
     let staff = Browser::open(1200, true).await;
     staff.go(&format!("{}/admin", shop.url)).await;
     staff
@@ -29,14 +38,21 @@ async fn people_can_buy() {
         ("price", "12.50"),
         ("quantity", "7"),
     ];
+    staff.sees("Add or update").await;
+    staff.run(NOTE_SUBMISSION).await;
     staff.fill("Add or update", &cap).await;
     staff.sees("Night cap").await;
     visitor.sees("Night cap").await;
-    assert_eq!(
-        visitor.run("return window.isStillOpen").await,
-        true,
-        "the page was loaded again"
-    );
+    let sent = staff.run("return Number(sessionStorage.sentAt)").await;
+    let appeared = visitor.run("return window.appearedAt").await;
+    let took_ms = appeared.as_u64().expect("the page was loaded again") - sent.as_u64().unwrap();
+    // The aim is a second, which a busy machine can miss.
+    println!("the new item appeared after {took_ms} ms");
+    assert!(u128::from(took_ms) < WITHIN.as_millis() / 2);
+    let focused = visitor.run("return document.activeElement.ariaLabel").await;
+    assert_eq!(focused, "Add Canvas shoes to the cart");
+    staff.resize(PHONE_WIDTH, 900).await;
+    fits(&staff, &shop, "/admin").await;
 
     visitor.press("Log in").await;
     let account = [
@@ -58,7 +74,7 @@ async fn people_can_buy() {
 
 /// Everything works without JavaScript and without a mouse, and fits on a narrow screen.
 async fn with_a_phone_without_scripts(shop: &Shop) {
-    let phone = Browser::open(390, false).await;
+    let phone = Browser::open(PHONE_WIDTH, false).await;
     phone.go(&format!("{}/account", shop.url)).await;
     phone
         .fill("Log in", &[("username", "grace"), ("password", "correct horse")])
@@ -77,14 +93,18 @@ async fn with_a_phone_without_scripts(shop: &Shop) {
     phone.tab_to("Buy now").await;
     phone.type_keys(ENTER).await;
     phone.sees("on its way").await;
-    for page in ["/", "/cart", "/my-orders", "/account"] {
-        phone.go(&format!("{}{page}", shop.url)).await;
-        let overflow = phone
-            .run("return document.documentElement.scrollWidth - innerWidth")
-            .await;
-        assert!(
-            overflow.as_i64().unwrap() <= 0,
-            "{page} is {overflow} pixels too wide"
-        );
+    for page in ["/", "/cart", "/my-orders", "/account", "/admin"] {
+        fits(&phone, shop, page).await;
     }
+}
+
+async fn fits(browser: &Browser, shop: &Shop, page: &str) {
+    browser.go(&format!("{}{page}", shop.url)).await;
+    let overflow = browser
+        .run("return document.documentElement.scrollWidth - innerWidth")
+        .await;
+    assert!(
+        overflow.as_i64().unwrap() <= 0,
+        "{page} is {overflow} pixels too wide"
+    );
 }

@@ -18,6 +18,15 @@ const START_WITHIN: Duration = Duration::from_secs(120);
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// Waits until something is true.
+pub(crate) async fn eventually(what: &str, is_true: impl AsyncFn() -> bool) {
+    let started = Instant::now();
+    while !is_true().await {
+        assert!(started.elapsed() < WITHIN, "never happened: {what}");
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
 /// A shop that was started by `scripts/example shop`. It ends with the test.
 pub(crate) struct Shop {
     /// The URL of the balancer.
@@ -75,7 +84,14 @@ impl Shop {
                 .post("/login", None, json!({"username": "nobody", "password": "x"}))
                 .await
                 .ok()?;
-            (is_full && status == 401).then_some(())
+            let can_log_in = status == 401;
+            // Requests go to the instances in turn. Each of them rejects a wrong token as soon as it has that key.
+            for _ in 0..2 {
+                let wrong = [("authorization", "Bearer wrong")];
+                let answer = shop.send(Method::GET, "/orders", &wrong, Value::Null).await;
+                answer.ok().filter(|(status, _)| *status == 401)?;
+            }
+            (is_full && can_log_in).then_some(())
         };
         let started = Instant::now();
         while is_open().await.is_none() {
@@ -138,16 +154,46 @@ impl Shop {
         (response.status().as_u16(), response.text().await.unwrap())
     }
 
-    /// Buys a straw hat on the page of the cart, as a browser would. Returns the path and the text of the page that follows.
-    pub(crate) async fn check_out(&self, customer: &Customer, order_id: &str) -> (String, String) {
-        let cookie = format!("{}; cart={order_id}.straw-hat=1", customer.cookies());
-        let request = self.http.post(format!("{}/checkout", self.url));
+    /// Sends a form as a browser would, with this cookie for the cart, and follows redirects.
+    pub(crate) async fn submit(
+        &self,
+        path: &str,
+        customer: &Customer,
+        cart: &str,
+        form: &str,
+    ) -> reqwest::Response {
+        let request = self.http.post(format!("{}{path}", self.url));
         let request = request
-            .header("cookie", cookie)
-            .header("content-type", "application/x-www-form-urlencoded")
-            .body("total_price=29.90");
-        let response = request.send().await.unwrap();
+            .header("cookie", format!("{}; cart={cart}", customer.cookies()))
+            .header("content-type", "application/x-www-form-urlencoded");
+        request.body(form.to_owned()).send().await.unwrap()
+    }
+
+    /// Buys a straw hat on the page of the cart. Returns the path and the text of the page that follows.
+    pub(crate) async fn check_out(&self, customer: &Customer, order_id: &str) -> (String, String) {
+        let cart = format!("{order_id}.straw-hat=1");
+        let response = self
+            .submit("/checkout", customer, &cart, "total_price=29.90")
+            .await;
         (response.url().path().to_owned(), response.text().await.unwrap())
+    }
+
+    /// What the process of this name has logged.
+    pub(crate) fn log(&self, name: &str) -> String {
+        fs::read_to_string(self.dir.path().join(format!("cluster/logs/{name}.log"))).unwrap()
+    }
+
+    /// Whether a request has reached the payment provider, which has not read it yet.
+    pub(crate) fn provider_has_unread_request(&self) -> bool {
+        let port = format!(":{:04X}", self.port + 5);
+        fs::read_to_string("/proc/net/tcp")
+            .unwrap()
+            .lines()
+            .any(|socket| {
+                // The local address, the state (01 is "established"), and the bytes in both queues.
+                let columns: Vec<&str> = socket.split_whitespace().collect();
+                columns[1].ends_with(&port) && columns[3] == "01" && !columns[4].ends_with(":00000000")
+            })
     }
 
     /// What the script has printed.
@@ -169,12 +215,7 @@ impl Shop {
         let login = json!({"username": name, "password": password});
         let (status, tokens) = self.post("/login", None, login).await.unwrap();
         assert_eq!(status, 200, "{tokens}");
-        let text = |field: &str| tokens[field].as_str().unwrap().to_owned();
-        Customer {
-            id: text("user_id"),
-            access_token: text("access_token"),
-            refresh_token: text("refresh_token"),
-        }
+        Customer::of(&tokens)
     }
 
     /// The password of a user that the setup has created.
@@ -300,8 +341,8 @@ impl Drop for Shop {
     }
 }
 
-/// Somebody who is logged in.
-#[derive(Clone)]
+/// Somebody who is logged in. The default is a visitor who is not.
+#[derive(Clone, Default)]
 pub(crate) struct Customer {
     pub(crate) id: String,
     pub(crate) access_token: String,
@@ -309,6 +350,16 @@ pub(crate) struct Customer {
 }
 
 impl Customer {
+    /// The customer who got this answer to `POST /login`.
+    pub(crate) fn of(tokens: &Value) -> Customer {
+        let text = |field: &str| tokens[field].as_str().unwrap().to_owned();
+        Customer {
+            id: text("user_id"),
+            access_token: text("access_token"),
+            refresh_token: text("refresh_token"),
+        }
+    }
+
     fn header(&self) -> String {
         format!("Bearer {}", self.access_token)
     }
