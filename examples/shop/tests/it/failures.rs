@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use kv_process::child::Signal;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -42,7 +41,7 @@ async fn check_out_hat(shop: &Shop, customer: &Customer, key: &str) -> Option<bo
     (is_placed || page.contains("Straw hat is sold out")).then_some(is_placed)
 }
 
-/// Buyers come all at once, half of them as programs and half on the pages, and try until they have a clear answer. When the first
+/// Buyers come several at a time, half of them as programs and half on the pages, and try until they have a clear answer. When the first
 /// one has it, the victims are killed. Returns the orders that were confirmed, as `USER/ORDER`.
 async fn rush(
     shop: &Shop,
@@ -63,7 +62,9 @@ async fn rush(
             }
         }
     };
-    let mut buyers: FuturesUnordered<_> = buyers.map(buy).collect();
+    let mut buyers = futures::stream::iter(buyers)
+        .map(buy)
+        .buffer_unordered(2 * AT_ONCE);
     let answers = async {
         let first = buyers.next().await;
         for victim in victims {
