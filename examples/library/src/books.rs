@@ -61,11 +61,11 @@ impl Book {
     fn check(&self) -> Result<(), Problem> {
         for (field, text) in [("title", &self.title), ("author", &self.author)] {
             if text.trim().is_empty() || text.len() > 200 {
-                return Err(Problem::invalid(field, "give up to 200 characters"));
+                return Err(Problem::invalid(field, "expected up to 200 characters"));
             }
         }
         if !(1..=COPIES_MAX).contains(&self.copies) {
-            return Err(Problem::invalid("copies", format!("give 1 to {COPIES_MAX}")));
+            return Err(Problem::invalid("copies", format!("expected 1 to {COPIES_MAX}")));
         }
         Ok(())
     }

@@ -55,7 +55,7 @@ pub(crate) fn hand_in(loans: &mut [Loan], book_id: &str) -> Result<Loan, Problem
 }
 
 /// Marks a loan as lent if it has a copy, and removes it if not. Does nothing if the loan has moved on in the meantime.
-pub(crate) fn settle(loans: &mut Vec<Loan>, loan: &Loan, has_copy: bool) {
+pub(crate) fn conclude(loans: &mut Vec<Loan>, loan: &Loan, has_copy: bool) {
     match loans.iter().position(|known| known == loan) {
         Some(at) if has_copy => loans[at].stage = Stage::Lent,
         Some(at) => drop(loans.remove(at)),
@@ -86,7 +86,7 @@ mod tests {
         let first = loans[0].clone();
         assert_eq!(admit(&mut loans, &loan(0)), Ok(first.clone()));
         assert!(admit(&mut loans, &loan(LOANS_MAX)).is_err());
-        settle(&mut loans, &first, true);
+        conclude(&mut loans, &first, true);
         hand_in(&mut loans, "0").unwrap();
         assert!(admit(&mut loans, &loan(LOANS_MAX)).is_ok());
     }
@@ -96,11 +96,11 @@ mod tests {
         let reserved = loan(0);
         let mut loans = vec![reserved.clone()];
         assert!(hand_in(&mut loans, "0").is_err(), "not collected yet");
-        settle(&mut loans, &reserved, true);
+        conclude(&mut loans, &reserved, true);
         let returned = hand_in(&mut loans, "0").unwrap();
-        settle(&mut loans, &reserved, true);
+        conclude(&mut loans, &reserved, true);
         assert_eq!(loans[0], returned);
-        settle(&mut loans, &returned, false);
+        conclude(&mut loans, &returned, false);
         assert_eq!(loans, []);
     }
 }

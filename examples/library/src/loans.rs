@@ -19,7 +19,7 @@ use http::StatusCode;
 use kv_client::{Client, Document, Documents};
 use serde::Deserialize;
 
-use crate::loan::{Loan, Stage, admit, hand_in, settle};
+use crate::loan::{Loan, Stage, admit, conclude, hand_in};
 use crate::neighbours::Neighbours;
 
 /// The most users whose loans a list contains.
@@ -116,7 +116,7 @@ impl Loans {
             }
         };
         self.change(&loan.user_id, |loans| {
-            settle(loans, loan, has_copy);
+            conclude(loans, loan, has_copy);
             Ok(has_copy)
         })
         .await

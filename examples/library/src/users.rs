@@ -72,7 +72,10 @@ async fn add(
     Input(user): Input<User>,
 ) -> Result<(StatusCode, Json<View>), Problem> {
     if user.name.trim().is_empty() || user.name.len() > 200 {
-        return Err(Problem::invalid("name", "give a name of up to 200 characters"));
+        return Err(Problem::invalid(
+            "name",
+            "expected a name of up to 200 characters",
+        ));
     }
     let added = users.create(&new_id(), user).await?;
     Ok((StatusCode::CREATED, Json(added.into())))

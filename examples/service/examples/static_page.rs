@@ -6,7 +6,7 @@ use axum::{Router, body::Bytes, response::Html, routing::get};
 async fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [address, file] = &arguments[..] else {
-        anyhow::bail!("give ADDR:PORT and FILE");
+        anyhow::bail!("expected ADDR:PORT and FILE");
     };
     let page = Bytes::from(std::fs::read(file)?);
     let router = Router::new().route("/", get(async move || Html(page.clone())));

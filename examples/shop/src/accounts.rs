@@ -158,17 +158,17 @@ async fn register(
 fn check(new: &Registration) -> Result<(), Problem> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if !(3..=32).contains(&new.username.len()) || !new.username.chars().all(is_plain) {
-        let message = "give 3 to 32 letters, digits, '-', '_' and '.'";
+        let message = "expected 3 to 32 letters, digits, '-', '_' and '.'";
         return Err(Problem::invalid("username", message));
     }
     if !PASSWORD_BYTES.contains(&new.password.len()) {
-        return Err(Problem::invalid("password", "give 8 to 200 characters"));
+        return Err(Problem::invalid("password", "expected 8 to 200 characters"));
     }
     let is_email = |(name, host): (&str, &str)| !name.is_empty() && host.contains('.') && !host.contains('@');
     let is_text =
         new.email.len() <= 254 && !new.email.contains(|c: char| c.is_whitespace() || c.is_control());
     if !is_text || !new.email.split_once('@').is_some_and(is_email) {
-        let message = "give an address such as ada@example.com";
+        let message = "expected an address such as ada@example.com";
         return Err(Problem::invalid("email", message));
     }
     Ok(())

@@ -34,7 +34,7 @@ struct Delivery {
 
 /// Staff see the message beside the field.
 fn pieces<'de, D: Deserializer<'de>>(input: D) -> Result<u32, D::Error> {
-    u32::deserialize(input).map_err(|_| D::Error::custom("give a number of pieces, such as 20"))
+    u32::deserialize(input).map_err(|_| D::Error::custom("expected a number of pieces, such as 20"))
 }
 
 /// The response.

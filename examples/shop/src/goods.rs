@@ -114,18 +114,19 @@ impl Product {
         let is_text = |text: &str| text.trim() == text && !text.contains(is_forbidden);
         let fits = |text: &str| is_text(text) && (1..=NAME_CHARS_MAX).contains(&text.chars().count());
         if !fits(&self.name) || self.id().is_empty() {
-            let message =
-                format!("give up to {NAME_CHARS_MAX} characters, with letters or digits, without < and >");
+            let message = format!(
+                "expected up to {NAME_CHARS_MAX} characters, with letters or digits, without < and >"
+            );
             return Err(Problem::invalid("name", message));
         }
         if !fits(&self.category) {
-            let message = format!("give up to {NAME_CHARS_MAX} characters, without < and >");
+            let message = format!("expected up to {NAME_CHARS_MAX} characters, without < and >");
             return Err(Problem::invalid("category", message));
         }
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
         let is_path = self.picture.starts_with('/') && !self.picture.starts_with("//");
         if !is_path || !self.picture.chars().all(is_plain) || self.picture.len() > 200 {
-            let message = "give a path such as /pictures/shirt.svg";
+            let message = "expected a path such as /pictures/shirt.svg";
             return Err(Problem::invalid("picture", message));
         }
         Ok(())
@@ -136,7 +137,7 @@ impl Stock {
     /// The stock as staff have counted it. `seen` is what they took for the old stock, so that sales in the meantime are not lost.
     pub(crate) fn count(self, quantity: u32, seen: Option<u32>) -> Result<Stock, Problem> {
         if quantity > QUANTITY_MAX {
-            let message = format!("give 0 to {QUANTITY_MAX} pieces");
+            let message = format!("expected 0 to {QUANTITY_MAX} pieces");
             return Err(Problem::invalid("quantity", message));
         }
         let quantity = edited("quantity", self.quantity, seen, quantity)?;

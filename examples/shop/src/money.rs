@@ -31,7 +31,7 @@ impl FromStr for Cents {
             .flatten();
         cents
             .filter(|cents| *cents <= MAX)
-            .ok_or_else(|| format!("give an amount from 0 to {MAX}, such as 19.99"))
+            .ok_or_else(|| format!("expected an amount from 0 to {MAX}, such as 19.99"))
     }
 }
 
@@ -45,7 +45,7 @@ impl Serialize for Cents {
 impl<'de> Deserialize<'de> for Cents {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Cents, D::Error> {
         let number = serde_json::Number::deserialize(deserializer)
-            .map_err(|_| de::Error::custom(format!("give an amount from 0 to {MAX}, such as 19.99")))?;
+            .map_err(|_| de::Error::custom(format!("expected an amount from 0 to {MAX}, such as 19.99")))?;
         let text = number.to_string();
         text.strip_suffix(".0")
             .unwrap_or(&text)

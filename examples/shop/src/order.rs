@@ -140,12 +140,12 @@ pub(crate) struct Wish {
 /// Checks what can be checked without the store.
 pub(crate) fn check(wishes: &[Wish]) -> Result<(), Problem> {
     if wishes.is_empty() || wishes.len() > LINES_MAX {
-        let message = format!("give 1 to {LINES_MAX} products, not {}", wishes.len());
+        let message = format!("expected 1 to {LINES_MAX} products, not {}", wishes.len());
         return Err(Problem::invalid("products", message));
     }
     for (at, wish) in wishes.iter().enumerate() {
         if wish.quantity == 0 || wish.quantity > PIECES_MAX {
-            let message = format!("give 1 to {PIECES_MAX} pieces of a product");
+            let message = format!("expected 1 to {PIECES_MAX} pieces of a product");
             return Err(Problem::invalid(format!("products[{at}].quantity"), message));
         }
         if wishes[..at]

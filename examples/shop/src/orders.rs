@@ -145,7 +145,7 @@ fn order_id(headers: &HeaderMap) -> Result<String, Problem> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
     let key = key.to_str().unwrap_or_default();
     if key.is_empty() || key.len() > KEY_BYTES_MAX || !key.chars().all(is_plain) {
-        let message = format!("Idempotency-Key: give up to {KEY_BYTES_MAX} letters, digits and hyphens");
+        let message = format!("Idempotency-Key: expected up to {KEY_BYTES_MAX} letters, digits and hyphens");
         return Err(Problem::new(StatusCode::BAD_REQUEST, message));
     }
     Ok(key.to_owned())

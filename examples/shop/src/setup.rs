@@ -67,7 +67,8 @@ const GOODS: [(&str, &str, u64, &str, u32); 12] = [
 /// Runs the setup.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     let secrets = args.secrets.as_deref();
-    let secrets = secrets.context("--secrets is missing: give a folder for the passwords of the services")?;
+    let secrets =
+        secrets.context("--secrets is missing: specify a folder for the passwords of the services")?;
     write_passwords(secrets)?;
     let root = Credentials {
         name: "root".to_owned(),

@@ -235,7 +235,7 @@ async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
             "{path} {form}: {found:?} {page}"
         );
     };
-    let (pieces, unreadable) = ("Give a number of pieces", "The form or the address is not valid");
+    let (pieces, unreadable) = ("Enter a number of pieces", "The form or the address is not valid");
     for (path, form, status, part) in [
         ("/checkout", "total_price=abc", 422, "price is not valid"),
         ("/checkout", "total_price=", 422, "price is not valid"),
