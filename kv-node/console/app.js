@@ -22,7 +22,8 @@ const PAGES = [
 const RETRY_MS = 250;
 /** A node sends a line four times a second. After this long without one, it may hang, and a balancer can find another node. */
 const SILENT_MS = 800;
-/** Each attempt without a report doubles that time up to this one, because the connection may just be slow. */
+/** A balancer may choose that node again. After this many attempts, the connection is probably just slow, so each waits twice as long. */
+const QUICK_ATTEMPTS = 3;
 const SILENT_MS_MAX = 10_000;
 /** Without a report for this long, the figures are old. */
 const OLD_MS = 3000;
@@ -69,7 +70,7 @@ function refresh() {
 // --- Reports ---------------------------------------------------------------------------------------------------------
 
 async function follow() {
-  for (let patience = SILENT_MS; ; patience = Math.min(2 * patience, SILENT_MS_MAX)) {
+  for (let attempts = 0; ; attempts++) {
     // Browsers limit the connections to a site, so hidden pages have none.
     if (document.hidden) await new Promise((done) => document.addEventListener("visibilitychange", done, { once: true }));
     const ending = new AbortController();
@@ -78,7 +79,7 @@ async function follow() {
     let watchdog;
     const heard = () => {
       clearTimeout(watchdog);
-      watchdog = setTimeout(() => ending.abort(), patience);
+      watchdog = setTimeout(() => ending.abort(), Math.min(SILENT_MS * 2 ** Math.max(0, attempts - QUICK_ATTEMPTS), SILENT_MS_MAX));
     };
     heard();
     try {
@@ -86,7 +87,7 @@ async function follow() {
         // The node may be cut off, and a balancer connect the page to one that still reaches the others.
         if (report.leader === null && (await isLedElsewhere())) break;
         take(report);
-        patience = SILENT_MS;
+        attempts = 0;
       }
       app.problem = "The node has closed the connection.";
     } catch (error) {
@@ -136,12 +137,8 @@ function take(report) {
 function merged(report) {
   const known = app.report?.timeline ?? [];
   report.timeline.push(...(app.lesson.demo?.timeline ?? []));
-  const isSame = (old, event) =>
-    event.text === old.text && (old.kind === "election" || Math.abs(event.at_unix_ms - old.at_unix_ms) < SAME_MS);
+  const isSame = (old, event) => event.text === old.text && Math.abs(event.at_unix_ms - old.at_unix_ms) < SAME_MS;
   const isNew = (old) => !report.timeline.some((event) => isSame(old, event));
-  // Of an election, a node may hear later than others.
-  const elections = new Map(known.filter((event) => event.kind === "election").map((event) => [event.text, event.at_unix_ms]));
-  for (const event of report.timeline) event.at_unix_ms = Math.min(event.at_unix_ms, elections.get(event.text) ?? Infinity);
   const timeline = [...report.timeline, ...known.filter(isNew)];
   return { ...report, timeline: timeline.sort((a, b) => b.at_unix_ms - a.at_unix_ms).slice(0, EVENTS_MAX) };
 }
@@ -202,6 +199,9 @@ function frame() {
   leave.hidden = !isLoggedIn();
   const isOld = app.at > 0 && app.age() > OLD_MS;
   document.body.classList.toggle("old", isOld);
+  // The first page says more about this. On the others, requests wait for a leader for some seconds before they fail.
+  find("leaderless").hidden = isOld || app.report?.leader !== null || page?.module === cluster;
+  say(find("leaderless"), `${app.report?.summary}. Until there is a leader, nothing can be changed, and this page may be empty or old.`);
   const banner = find("banner");
   banner.hidden = !isOld && !(app.problem && !app.report);
   if (banner.hidden) return;

@@ -299,7 +299,10 @@ const silence = (member) => (member.silent_for_at_least ? "at least " : "") + sp
 
 function remarks(member, report, age, fault) {
   const notes = fault ? [fault] : [];
-  if (member.health === "silent") notes.push(member.silent_for_ms ? `Unreachable for ${silence(member)}.` : "It does not respond.");
+  if (member.health === "silent") {
+    const since = member.silent_for_ms ? ` for ${silence(member)}` : "";
+    notes.push(member.id === report.reported_by ? `The leader has not heard from it${since}.` : `Unreachable${since}.`);
+  }
   if (member.node && age > OLD_MS) notes.push(`Figures from ${ago(age)}.`);
   if (member.next && !member.next.startsWith("stays")) notes.push(`It ${member.next}.`);
   if (member.voted_for_leader !== null && member.role !== "leader") {

@@ -30,7 +30,7 @@ async function details(ID) {
 export function open(root, app) {
   const locks = h("div", { class: "stack", hidden: true });
   const leases = h("tbody", {});
-  const count = h("span", { class: "soft" });
+  const count = h("span", { class: "soft" }, "loading …");
   const partial = h("p", { class: "soft" });
   const problem = h("p", { class: "bad", role: "status", hidden: true });
   const none = h("div", { class: "card", hidden: true }, empty("Nobody holds a lock", ["To try it: ", command("quorate lock backup sleep 60")]));

@@ -27,7 +27,7 @@ const pathOf = (key) => `/v1/kv/${[...key].map((value) => (/[\w.~-]/.test(String
 const keyOf = (item) => (item.key === undefined ? decodeBytes(item.key_base64) : utf8.encode(item.key));
 
 export function open(root, app, prefix) {
-  const list = h("ul", { class: "tree" });
+  const list = h("ul", { class: "tree", "data-empty": "Loading …" });
   const crumbs = h("nav", { class: "crumbs", "aria-label": "Folder" });
   const more = h("button", { class: "quiet", type: "button", hidden: true, onclick: () => load(true) }, "Load more");
   const deleted = h("div", {});

@@ -3,7 +3,7 @@
 // The buttons talk to the control port of the demo, whose port and token are in the address that the demo prints. No other
 // deployment has one.
 
-import { events } from "./api.js";
+import { events, isLoggedIn } from "./api.js";
 import { ago, duration, h, keep, number, put, say, span } from "./dom.js";
 
 const RETRY_MS = 1000;
@@ -70,7 +70,7 @@ export function start(changed) {
       try {
         for await (const demo of events("/events", ending.signal, { fetch: (path, signal) => ask("GET", path, signal) })) {
           if (demo.operations !== lesson.demo?.operations) lesson.workedAt = Date.now();
-          [lesson.demo, lesson.isKnown] = [demo, true];
+          [lesson.demo, lesson.isKnown, lesson.pause] = [demo, true, worstPause(lesson.pause, demo)];
           changed();
         }
       } catch {
@@ -87,6 +87,13 @@ export function start(changed) {
   return lesson;
 }
 
+/** The pause of writes that still lasts, or the longest one since the visitor last did something. A busy machine causes short ones, too. */
+function worstPause(known, { pause, timeline }) {
+  if (pause?.ended_at_unix_ms === null) return pause;
+  const caused = [known, pause].filter((one) => one?.ended_at_unix_ms > timeline.at(-1)?.at_unix_ms);
+  return caused.sort((a, b) => b.ms - a.ms)[0];
+}
+
 const stateOf = ({ demo }, member) => demo?.nodes.find((node) => node.name === member.name)?.state;
 
 /** The button that undoes what was done to a node: its title, an empty text if nothing was done, or null if there is no such node in a demo. */
@@ -101,7 +108,9 @@ function buttons(lesson, element, member) {
   // Only if the state has changed, so that a button does not disappear under the pointer.
   if (element.dataset.state === state) return;
   element.dataset.state = state;
+  const hasFocus = element.contains(document.activeElement);
   element.replaceChildren(...(ACTIONS[state] ?? []).map((action) => button(lesson, member.name, action, action[0], `${action[0]}: ${member.name}`)));
+  if (hasFocus) element.firstChild?.focus({ preventScroll: true });
 }
 
 const button = (lesson, name, [, action, explanation], text, label) =>
@@ -169,11 +178,11 @@ const STEPS = [
     offersAfter: mend,
     isDone: (app) => app.report.leader === null && !hasMajority(app),
     explanation: () =>
-      "Without a majority, also called a quorum, nobody can lead, and nothing can be written. That is on purpose: if two halves carried on separately, they would contradict each other. Start the nodes again, and the cluster continues where it stopped.",
+      "Without a majority, also called a quorum, nobody can lead, and nothing can be written. That is on purpose: if two halves carried on separately, they would contradict each other. As soon as a majority runs again, the cluster continues where it stopped.",
   },
   {
     title: "Cut the leader off",
-    todo: "Start every node again. When each card says leader or follower, press Cut off on the leader.",
+    todo: "This step needs all nodes, so start any that are down. Then press Cut off on the leader.",
     offers: (app, begin) => (!begin.wasWhole ? mend(app) : hasNewLeader(app, begin) ? [COMPARE] : stopLeader("cut-off", app)),
     offersAfter: mend,
     next: (app, begin) => begin.wasWhole && hasNewLeader(app, begin) && `${leader(app).name} leads now. Press Compare reads: it writes the time, and then reads it from every node.`,
@@ -196,11 +205,12 @@ function panel(lesson, app) {
   const comparison = () => h("button", { type: "button", class: "quiet", onclick: compareReads }, "Compare reads");
   const about = h("p", { class: "soft" }, "Compare reads writes the time, and then reads it on every node: one that is cut off may return an old time.");
   const pause = h("p", { class: "soft" });
+  const joining = h("p", { class: "soft", role: "status" });
   const trouble = h("p", { class: "bad", role: "alert" });
   const reads = h("div", { class: "scroll", role: "status" });
   // Visitors who press a button further down see there that the tour goes on. The page itself does not move.
   const back = h("button", { type: "button", class: "back", hidden: true, onclick: () => root.focus() }, "The tour goes on ↑");
-  const root = h("section", { class: "card lesson", tabIndex: -1 }, h("div", {}, dots, title, text, offered, h("div", { class: "buttons" }, next, again)), h("div", {}, verdict, pause, h("div", { class: "buttons" }, add, comparison()), about, trouble, reads), back);
+  const root = h("section", { class: "card lesson", tabIndex: -1 }, h("div", {}, dots, title, text, offered, h("div", { class: "buttons" }, next, again)), h("div", {}, verdict, pause, h("div", { class: "buttons" }, add, comparison()), joining, about, trouble, reads), back);
   // It outlives this page, so that the tour goes on after a look at another one, or after a reload.
   let tour = JSON.parse(sessionStorage.getItem("tour")) ?? { step: 0, begin: {}, done: false };
   let shown = null;
@@ -288,9 +298,12 @@ function panel(lesson, app) {
     const isLeaderless = app.report?.leader === null && Date.now() - app.ledAt > STALLED_MS;
     const isStalled = isLeaderless || Date.now() - lesson.workedAt > STALLED_MS;
     put(verdict, "class", `verdict ${demo?.violation ? "bad" : isStalled || demo?.undecided ? "warn" : "good"}`);
-    say(verdict, demo ? judged(demo, isStalled) : "The demo does not respond.");
-    say(pause, demo?.pause ? paused(demo.pause) : "");
-    pause.hidden = !demo?.pause;
+    say(verdict, demo ? judged(demo, isStalled && cause(app)) : "The demo does not respond.");
+    pause.hidden = !demo || !lesson.pause;
+    say(pause, pause.hidden ? "" : paused(lesson.pause));
+    const absent = demo?.nodes.find(({ name }) => app.report?.members.every((member) => member.name !== name));
+    joining.hidden = !absent;
+    say(joining, absent ? `${absent.name} is starting, and has not joined yet. If that takes long, the terminal of the demo says why.` : "");
     add.hidden = !demo || demo.nodes.length >= demo.nodes_max;
     draw();
   };
@@ -327,12 +340,15 @@ function paused({ ms, ended_at_unix_ms }) {
   return `No write was acknowledged for ${duration(ms * 1000)} (${ago(Date.now() - ended_at_unix_ms)}).`;
 }
 
+/** Why the checker cannot write, as the end of a sentence. */
+const cause = ({ report }) => (report?.leader === null ? ": it needs a majority of the nodes." : isLoggedIn() ? ": it has no user, and authentication is enabled." : ".");
+
 /** `41,207 operations, 3 faults caused by you: nothing lost and no wrong answer so far` */
-function judged(demo, isStalled) {
+function judged(demo, stalled) {
   const faults = `${number(demo.faults)} ${demo.faults === 1 ? "fault" : "faults"} caused by you`;
   const count = `${number(demo.operations)} operations, ${faults}`;
   if (demo.violation) return `${count}: a guarantee was violated. ${demo.violation}`;
-  if (isStalled) return `${count}. At the moment, the checker cannot write: it needs a majority of the nodes.`;
+  if (stalled) return `${count}. At the moment, the checker cannot write${stalled}`;
   const doubt = demo.undecided ? `. The checker could not decide about ${number(demo.undecided)} operations.` : "";
   if (demo.checked) return `${count}: nothing lost and no wrong answer so far${doubt}`;
   return doubt ? `${count}${doubt}` : `${count}: the first check follows in a few seconds`;

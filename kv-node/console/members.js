@@ -5,6 +5,7 @@ import { health } from "./cluster.js";
 import { action, command, endpoints, h, keep, say } from "./dom.js";
 
 const ADD = "quorate member add NAME --peer-urls URL";
+const REJOINS = " This demo then starts it again without data, and it joins as a new member.";
 const PEER_URL = { required: true, placeholder: "http://10.0.0.4:2380" };
 
 const COLUMNS = ["Name", "Role", "State", "Health", "Addresses", "Planned change"];
@@ -103,7 +104,7 @@ export function open(root, app) {
     });
     const remove = change("Remove", `quorate member remove ${id}`, {
       title: `Remove ${name}?`,
-      explained: "Its data directory cannot be used again. The cluster refuses if the remaining members would have no majority.",
+      explained: `Its data directory cannot be used again. The cluster refuses if the remaining members would have no majority.${app.lesson.demo ? REJOINS : ""}`,
       call: () => etcd("cluster/member/remove", { ID: decimal(id) }),
       style: "quiet danger",
     });

@@ -4,7 +4,7 @@ import { decodeBytes, encode, etcd, isAboutLogin, isTemporary, prefixEnd, reason
 import { action, command, endpoints, h, quoted, say } from "./dom.js";
 
 export function open(root, app) {
-  const state = h("p", { class: "soft" });
+  const state = h("p", { class: "soft" }, "Loading …");
   const toggle = h("div", {});
   const users = h("ul", { class: "plain" });
   const roles = h("ul", { class: "plain" });

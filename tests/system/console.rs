@@ -256,9 +256,19 @@ async fn an_election_and_a_partition_can_be_watched() {
     browser.press("Add a node").await;
     browser.sees("A node cannot be added now").await;
     browser.press("Backups").await;
+    browser
+        .sees("Until there is a leader, nothing can be changed")
+        .await;
     browser.press("Save a backup").await;
     browser.sees("n3 is not known to be up to date").await;
     browser.press("Cluster").await;
+    // The balancer's page has the reason, too.
+    let stats = crate::harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 2));
+    eventually("the failed check", WITHIN, || async {
+        let (_, page) = stats.page("/").await?;
+        page.contains("[-]leader failed").then_some(()).ok_or(page)
+    })
+    .await;
     browser.press("Start: n1").await;
     browser
         .sees("2 of 3 voters respond: cannot lose another node")

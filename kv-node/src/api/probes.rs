@@ -169,7 +169,7 @@ async fn readyz(State(api): State<Api>, name: Option<Path<String>>, uri: Uri) ->
     answer(ready(&api).await, name, &uri)
 }
 
-/// The node's own checks and, if they pass, reads.
+/// The node's own checks, and reads.
 async fn ready(api: &Api) -> Vec<Check> {
     let node = api.node();
     let mut checks = node.checks();
@@ -184,7 +184,9 @@ async fn ready(api: &Api) -> Vec<Check> {
             .then(|| "its data differs from that of the other members".to_owned()),
     });
     checks.push(serializable_read(api).await);
-    let deadline = api.deadline().min(Instant::now() + PROBE_TIMEOUT);
+    // Without a leader, the response is certain. If it were delayed, a probe with a short timeout would not learn the reason.
+    let timeout = node.leader().map_or(Duration::ZERO, |_| PROBE_TIMEOUT);
+    let deadline = api.deadline().min(Instant::now() + timeout);
     let read = node.read_barrier(deadline).await;
     checks.push(Check {
         name: "linearizable_read",

@@ -10,12 +10,13 @@ use tokio::sync::Notify;
 const EVENTS_MAX: usize = 100;
 
 const BACKUP: &str = "backup";
+const ELECTION: &str = "election";
 const OUTAGE: &str = "outage";
 
 /// The kind of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A leader was elected. This happens only once in a term.
+    /// This node was elected as leader.
     Election,
     /// A member was added, removed, or changed its role.
     Member,
@@ -44,7 +45,7 @@ impl Timeline {
     /// Adds an event that happens now.
     pub(crate) fn note(&self, kind: Kind, text: String) {
         let (name, member) = match kind {
-            Kind::Election => ("election", None),
+            Kind::Election => (ELECTION, None),
             Kind::Member => ("member", None),
             Kind::Health => ("health", None),
             Kind::Outage(id) => (OUTAGE, Some(id)),
@@ -96,7 +97,7 @@ impl Timeline {
 }
 
 fn is_shared(event: &Event) -> bool {
-    event.kind == BACKUP || event.member.is_some()
+    [BACKUP, ELECTION].contains(&&*event.kind) || event.member.is_some()
 }
 
 /// When a leader noted that a member had stopped responding, in milliseconds since 1970. `None` if it has recovered since.

@@ -26,7 +26,7 @@ pub(super) struct StateResponse {
     pub(super) events: Vec<Event>,
 }
 
-/// The backups and outages in the timeline of a member. The response contains those of the other one.
+/// The backups, elections and outages in the timeline of a member. The response contains those of the other one.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SharedEvents {
     pub(super) cluster_id: u64,

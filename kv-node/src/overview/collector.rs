@@ -90,6 +90,8 @@ enum Asked {
 #[derive(Default)]
 struct Memory {
     heard: BTreeMap<u64, Heard>,
+    /// When each member was first asked. For one of an older release: after its last response.
+    asked_since: BTreeMap<u64, Instant>,
     /// Members that run a release without this call, and responded the last time.
     older: BTreeSet<u64>,
     /// Members that did not respond the last time.
@@ -207,10 +209,14 @@ impl Overview {
         }
     }
 
-    /// Asks every member for its state. If this is cancelled, `memory` stays as it was.
+    /// Asks every member for its state. If this is cancelled, no response is stored.
     async fn ask_all(&self, memory: &mut Memory) {
         let members = self.members();
         memory.heard.retain(|id, _| members.contains_key(id));
+        memory.asked_since.retain(|id, _| members.contains_key(id));
+        for id in members.keys() {
+            memory.asked_since.entry(*id).or_insert_with(Instant::now);
+        }
         let within = |id: &u64| {
             if memory.silent.contains(id) {
                 ANSWER_AGAIN_WITHIN
@@ -235,7 +241,10 @@ impl Overview {
                     };
                     memory.heard.insert(id, heard);
                 }
-                Asked::IsOlder(id) => drop(memory.older.insert(id)),
+                Asked::IsOlder(id) => {
+                    memory.older.insert(id);
+                    memory.asked_since.remove(&id);
+                }
                 Asked::Silent(id) => drop(memory.silent.insert(id)),
             }
         }
@@ -291,6 +300,7 @@ impl Overview {
         let node = &self.0.node;
         let members = self.members().into_iter().map(|(id, (member, votes))| {
             let heard = memory.heard.get(&id);
+            let since = heard.map(|heard| &heard.at).or(memory.asked_since.get(&id));
             Known {
                 id,
                 name: member.name,
@@ -300,7 +310,7 @@ impl Overview {
                 votes,
                 latest: heard.map(|heard| heard.latest.clone()),
                 before: heard.and_then(|heard| heard.before.clone()),
-                age: heard.map_or(Duration::ZERO, |heard| heard.at.elapsed()),
+                age: since.map_or(Duration::ZERO, Instant::elapsed),
                 is_older: memory.older.contains(&id),
             }
         });

@@ -14,6 +14,8 @@ use crate::{
 pub(super) const FRESH: Duration = Duration::from_secs(3);
 /// Several members notice the same event within this time, in milliseconds.
 const NOTICED_WITHIN_MS: u64 = 5_000;
+/// Shorter silences are reported without their duration, in milliseconds.
+const SILENT_MS_MIN: u64 = 1_000;
 /// Number of events in the timeline.
 const EVENTS_MAX: usize = 60;
 
@@ -49,7 +51,7 @@ pub(super) struct Known {
     pub(super) latest: Option<StateResponse>,
     /// The response before the latest one.
     pub(super) before: Option<StateResponse>,
-    /// The age of the latest response.
+    /// The age of the latest response. Without one, for how long it has been asked.
     pub(super) age: Duration,
     /// Whether it responds, but runs a release that does not describe itself.
     pub(super) is_older: bool,
@@ -86,7 +88,7 @@ pub(super) fn merge(gathered: &Gathered) -> Cluster {
         at_unix_ms: gathered.at_unix_ms,
         term: term.unwrap_or(0),
         voters: members.filter(|known| known.votes).count(),
-        failure_tolerance: report.map(|report| report.failure_tolerance),
+        failure_tolerance: None,
         summary: String::new(),
         problems: Vec::new(),
         timeline,
@@ -96,6 +98,9 @@ pub(super) fn merge(gathered: &Gathered) -> Cluster {
         members: shown,
         leader,
     };
+    // The report may be older than a change of the members.
+    let spare = problems::responding(&cluster).saturating_sub(cluster.voters / 2 + 1);
+    cluster.failure_tolerance = report.map(|report| report.failure_tolerance.min(spare as i64));
     cluster.summary = problems::summary(&cluster);
     cluster.problems = problems::find(&cluster);
     cluster
@@ -167,7 +172,7 @@ fn member(
             () => "learner",
         }
         .to_owned(),
-        silent_for_ms: silence.map(|(ms, _)| ms).filter(|ms| *ms > 0),
+        silent_for_ms: silence.map(|(ms, _)| ms).filter(|ms| *ms >= SILENT_MS_MIN),
         silent_for_at_least: silence.is_some_and(|(_, is_minimum)| is_minimum),
         health: health.to_owned(),
         next: report
@@ -196,11 +201,10 @@ fn member(
 /// has heard from the silent one itself. A leader only counts from its election on, but the timeline also has what earlier leaders noted.
 fn silence(known: &Known, seen: Option<&MemberReport>, outage_ms: Option<u64>) -> (u64, bool) {
     let by_leader = seen.map_or(0, |seen| seen.for_ms);
-    match known.latest.as_ref().map(|_| millis(known.age)) {
-        Some(unheard) if unheard >= by_leader => (unheard, false),
-        // Without a leader, the timeline would not show that an outage has ended.
-        None if seen.is_some() => (by_leader.max(outage_ms.unwrap_or(0)), true),
-        _ => (by_leader, true),
+    let unheard = millis(known.age);
+    match known.latest {
+        Some(_) => (unheard.max(by_leader), unheard < by_leader),
+        None => (unheard.max(by_leader).max(outage_ms.unwrap_or(0)), true),
     }
 }
 
@@ -283,10 +287,7 @@ fn timeline(gathered: &Gathered, report: Option<&Report>) -> Vec<Event> {
         .collect();
     events.sort_by(|a, b| (&a.text, a.at_unix_ms).cmp(&(&b.text, b.at_unix_ms)));
     events.dedup_by(|later, first| {
-        // There is only one leader in a term, but a node that was restarted hears of it later.
-        let is_same =
-            || first.kind == "election" || later.at_unix_ms.abs_diff(first.at_unix_ms) < NOTICED_WITHIN_MS;
-        later.text == first.text && is_same()
+        later.text == first.text && later.at_unix_ms.abs_diff(first.at_unix_ms) < NOTICED_WITHIN_MS
     });
     events.sort_by_key(|event| Reverse(event.at_unix_ms));
     events.truncate(EVENTS_MAX);

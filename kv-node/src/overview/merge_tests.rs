@@ -9,14 +9,9 @@ use crate::{
 };
 
 fn event(at_unix_ms: u64, text: &str) -> Event {
-    let kind = if text.contains("elected") {
-        "election"
-    } else {
-        "health"
-    };
     Event {
         at_unix_ms,
-        kind: kind.to_owned(),
+        kind: "health".to_owned(),
         text: text.to_owned(),
         member: None,
     }
@@ -150,7 +145,7 @@ fn the_summary_says_what_the_cluster_can_lose() {
 #[test]
 fn a_silence_of_unknown_length_is_a_minimum() {
     let mut gathered = cluster();
-    gathered.members[2].latest = None;
+    (gathered.members[2].latest, gathered.members[2].age) = (None, Duration::from_secs(2));
     let merged = merge(&gathered);
     let n3 = &merged.members[2];
     assert_eq!((n3.silent_for_ms, n3.silent_for_at_least), (Some(34_000), true));
@@ -164,6 +159,30 @@ fn a_silence_of_unknown_length_is_a_minimum() {
     }];
     let problems = merge(&gathered).problems;
     assert_eq!(problems[0].text, "n3 has not responded for at least 89 s");
+
+    // Without a leader, the reporting member at least knows for how long it has been asking.
+    (gathered.members[1].latest, gathered.members[1].age) = (None, Duration::from_secs(2));
+    let silences: Vec<_> = merge(&gathered)
+        .members
+        .iter()
+        .map(|member| member.silent_for_ms)
+        .collect();
+    assert_eq!(silences, [None, Some(2_000), Some(89_000)]);
+}
+
+#[test]
+fn a_removed_member_no_longer_adds_to_the_failure_tolerance() {
+    let mut gathered = cluster();
+    let report = gathered.members[1]
+        .latest
+        .as_mut()
+        .unwrap()
+        .report
+        .as_mut()
+        .unwrap();
+    (report.failure_tolerance, report.members[2].health) = (1, MemberHealth::Healthy);
+    gathered.members.pop();
+    assert_eq!(merge(&gathered).summary, "2 voters: cannot lose a node");
 }
 
 /// After an election, the latest report may still be that of the old leader.
@@ -363,7 +382,7 @@ fn an_event_that_several_members_noticed_is_shown_once() {
     let mut gathered = cluster();
     let elected = "n2 was elected leader (term 5)";
     let events = [
-        vec![event(17_000, elected), event(9_000, "n4 joined")],
+        vec![event(7_000, elected), event(9_000, "n4 joined")],
         vec![event(6_900, elected), event(70_000, "n3 does not respond")],
         vec![event(1_000, "n3 does not respond")],
     ];

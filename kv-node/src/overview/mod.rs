@@ -1,7 +1,7 @@
 //! The state of the whole cluster, for people: `/v1/cluster`, the console and `quorate top`.
 //!
 //! While somebody watches, the node that they are connected to asks all members once a second how they are, and
-//! combines the responses. Otherwise, members only tell each other about backups and outages.
+//! combines the responses. Otherwise, members only tell each other about backups, elections and outages.
 //!
 //! | module | contents |
 //! | --- | --- |

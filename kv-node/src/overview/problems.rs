@@ -59,7 +59,7 @@ fn responds(member: &Member) -> bool {
 }
 
 /// The number of voters that respond.
-fn responding(cluster: &Cluster) -> usize {
+pub(super) fn responding(cluster: &Cluster) -> usize {
     let voters = cluster.members.iter().filter(|member| member.role != "learner");
     voters.filter(|member| responds(member)).count()
 }

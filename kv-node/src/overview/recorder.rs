@@ -167,10 +167,8 @@ fn changes(own: &str, before: &Observation, after: &Observation) -> Vec<(Kind, S
                 false => format!("{own} is in contact with {} again", found.1),
             },
         )),
-        // A node that was just started does not know when the election was.
-        (None, Some((_, name))) if before.lost.is_none() && name != own => {}
-        (old, Some(found)) if old.as_ref() != Some(found) => {
-            let (term, name) = found;
+        // Only the winner knows when the election was: others may have been paused or down.
+        (old, Some(found @ (term, name))) if name == own && old.as_ref() != Some(found) => {
             changes.push((Kind::Election, format!("{name} became the leader of term {term}")));
         }
         _ => {}
@@ -264,6 +262,8 @@ mod tests {
             texts(&lost, &elected),
             ["n2 became the leader of term 4", "n1 does not respond"]
         );
+        let other = seen(Some((5, "n1")), &[(1, true), (2, true)], None);
+        assert!(texts(&elected, &other).is_empty());
         let replaced = seen(Some((4, "n2")), &[(2, true), (3, false)], Some(&[]));
         assert_eq!(
             texts(&elected, &replaced),

@@ -1,5 +1,5 @@
-//! Keeps events in the timeline when the node that noted them is gone. All members notice an election, but only one a backup, and only
-//! the leader an outage.
+//! Keeps events in the timeline when the node that noted them is gone. All members notice a change of the members, but only one
+//! notes a backup, and only the leader its election and outages.
 
 use std::time::Duration;
 

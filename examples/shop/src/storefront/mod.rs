@@ -232,12 +232,8 @@ async fn add_to_cart(guest: Guest, Form(addition): Form<Addition>) -> Result<Res
 
 async fn set_quantity(guest: Guest, Form(change): Form<Quantity>) -> Result<Response, Problem> {
     guest.check_product(&change.product_id)?;
-    let not_a_number = |_| {
-        Problem::invalid(
-            "quantity",
-            "enter a number of pieces, or 0 to remove the product",
-        )
-    };
+    let not_a_number =
+        |_| Problem::invalid("quantity", "enter a number of pieces, or 0 to remove the product");
     let quantity = change.quantity.parse().map_err(not_a_number)?;
     let mut cart = guest.cart();
     cart.set(&change.product_id, quantity)?;
