@@ -207,6 +207,12 @@ impl Goods {
         Ok(product.map(|product| Item::new(product, stock.get(id))))
     }
 
+    /// A product and its stock, with their revisions; none if one of them is not known.
+    pub(crate) fn shelf(&self, id: &str) -> Option<(Document<Product>, Document<Stock>)> {
+        let (products, stock) = self.documents().ok()?;
+        Some((products.get(id)?.clone(), stock.get(id)?.clone()))
+    }
+
     /// All items in the order of their names.
     pub(crate) fn items(&self) -> Result<Vec<Item>, Problem> {
         let (products, stock) = self.documents()?;

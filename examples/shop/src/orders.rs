@@ -21,7 +21,7 @@ use kv_client::{Client, Document, Documents};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
-use crate::goods::{Product, Stock, products, stock};
+use crate::goods::{Goods, Product, Stock, products, stock};
 use crate::money::Cents;
 use crate::order::{Line, Order, Status, Task, Wish, check, orders, statuses, tasks};
 use crate::token::{User, Verifier};
@@ -71,6 +71,8 @@ struct Orders {
     store: Client,
     products: Documents<Product>,
     stock: Documents<Stock>,
+    /// Both in memory.
+    goods: Goods,
     orders: Documents<Order>,
     statuses: Documents<Status>,
     tasks: Documents<Task>,
@@ -93,6 +95,7 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
         store: store.clone(),
         products: products(store),
         stock: stock(store),
+        goods: Goods::follow(store),
         orders: orders(store),
         statuses: statuses(store),
         tasks: tasks(store),
@@ -175,13 +178,48 @@ struct Shelf {
     left: Stock,
 }
 
+impl Shelf {
+    /// Checks that there is enough for the wish at this position of an order.
+    fn new(
+        at: usize,
+        wish: &Wish,
+        found: Option<(Document<Product>, Document<Stock>)>,
+    ) -> Result<Shelf, Problem> {
+        let Some((product, stock)) = found else {
+            let message = format!("there is no product {:?}", wish.product_id);
+            return Err(Problem::invalid(format!("products[{at}].product_id"), message));
+        };
+        let left = stock.value.sell(wish.quantity, &product.value.name);
+        let left = left.map_err(|message| Problem::conflict(format!("products[{at}].quantity"), message))?;
+        Ok(Shelf { product, stock, left })
+    }
+}
+
+impl NewOrder {
+    /// The order at the prices on the shelves, unless the customer has seen others.
+    fn priced(&self, shelves: &[Shelf]) -> Result<Order, Problem> {
+        let products = shelves.iter().map(|shelf| &shelf.product);
+        let pieces = self.products.iter().map(|wish| wish.quantity);
+        let order = Order::new(products.zip(pieces), chrono::Utc::now())?;
+        if self.total_price.is_some_and(|seen| seen != order.total_price) {
+            let message = format!("the price has changed: it is €{} now", order.total_price);
+            return Err(Problem::conflict("total_price", message));
+        }
+        Ok(order)
+    }
+}
+
 impl Orders {
     /// Places an order, at most once for each name. It tries again when somebody else has bought the same product, and when the
     /// outcome is unknown.
     async fn place(&self, name: &str, new: &NewOrder) -> Result<Order, Problem> {
         let (mut turn, mut may_be_placed) = (None, false);
+        let mut attempt = self.place_from_memory(name, new).await;
+        if matches!(attempt, Ok(None)) {
+            attempt = self.try_place(name, new).await;
+        }
         loop {
-            match self.try_place(name, new).await {
+            match attempt {
                 Ok(Some(order)) => return Ok(order),
                 Ok(None) if turn.is_none() => turn = Some(self.contended.lock().await),
                 Ok(None) => {}
@@ -192,6 +230,21 @@ impl Orders {
                 }
                 Err(problem) => return Err(problem),
             }
+            attempt = self.try_place(name, new).await;
+        }
+    }
+
+    /// Most orders need no reads, because the goods in memory are current. The transaction checks that. None if they are not, or if
+    /// they speak against the order: only the store can tell for sure.
+    async fn place_from_memory(&self, name: &str, new: &NewOrder) -> Result<Option<Order>, Problem> {
+        let wishes = new.products.iter().enumerate();
+        let shelves = wishes.map(|(at, wish)| Shelf::new(at, wish, self.goods.shelf(&wish.product_id)));
+        let Ok(shelves) = shelves.collect::<Result<Vec<_>, _>>() else {
+            return Ok(None);
+        };
+        match new.priced(&shelves) {
+            Ok(order) => self.enter(name, order, &shelves).await,
+            Err(_) => Ok(None),
         }
     }
 
@@ -211,15 +264,7 @@ impl Orders {
                 return same_order(placed.value, wishes).map(Some);
             }
         };
-        let products = shelves.iter().map(|shelf| &shelf.product);
-        let pieces = wishes.iter().map(|wish| wish.quantity);
-        let order = Order::new(products.zip(pieces), chrono::Utc::now())?;
-        if new.total_price.is_some_and(|seen| seen != order.total_price) {
-            let message = format!("the price has changed: it is €{} now", order.total_price);
-            return Err(Problem::conflict("total_price", message));
-        }
-        let is_placed = self.enter(name, &order, &shelves).await?;
-        Ok(is_placed.then_some(order))
+        self.enter(name, new.priced(&shelves)?, &shelves).await
     }
 
     /// Reads what is wanted, and checks that there is enough of it.
@@ -229,24 +274,17 @@ impl Orders {
                 self.products.get(&wish.product_id),
                 self.stock.get(&wish.product_id)
             )?;
-            let (Some(product), Some(stock)) = (product, stock) else {
-                let message = format!("there is no product {:?}", wish.product_id);
-                return Err(Problem::invalid(format!("products[{at}].product_id"), message));
-            };
-            let left = stock.value.sell(wish.quantity, &product.value.name);
-            let left =
-                left.map_err(|message| Problem::conflict(format!("products[{at}].quantity"), message))?;
-            Ok(Shelf { product, stock, left })
+            Shelf::new(at, wish, product.zip(stock))
         };
         futures::future::try_join_all(wishes.iter().enumerate().map(shelf)).await
     }
 
-    /// Stores an order, and takes its products from the shelves. False if something has changed in the meantime.
-    async fn enter(&self, name: &str, order: &Order, shelves: &[Shelf]) -> Result<bool, Problem> {
+    /// Stores an order, and takes its products from the shelves. None if something has changed in the meantime.
+    async fn enter(&self, name: &str, order: Order, shelves: &[Shelf]) -> Result<Option<Order>, Problem> {
         let amount = order.total_price;
         let mut conditions = vec![self.orders.absent(name)];
         let mut changes = vec![
-            self.orders.put(name, order)?,
+            self.orders.put(name, &order)?,
             self.statuses.put(name, &Status::New)?,
             self.tasks.put(name, &Task::Charge { amount })?,
         ];
@@ -254,7 +292,7 @@ impl Orders {
             conditions.extend([self.products.unchanged(product), self.stock.unchanged(stock)]);
             changes.push(self.stock.put(&stock.name, left)?);
         }
-        Ok(self.store.change_if(conditions, changes).await?.is_some())
+        Ok(self.store.change_if(conditions, changes).await?.map(|_| order))
     }
 
     /// An order of this user, named by its ID alone, with its status.

@@ -133,11 +133,11 @@ impl Payments {
             Task::Return => return,
         };
         let what = format!("store the status of {}", task.name);
-        retry(&what, || self.settle(task, leadership, status, next)).await;
+        retry(&what, || self.store_outcome(task, leadership, status, next)).await;
     }
 
     /// Stores the outcome of a task, unless another leader has already done so.
-    async fn settle(
+    async fn store_outcome(
         &self,
         task: &Document<Task>,
         leadership: &Leadership,
