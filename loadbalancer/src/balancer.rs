@@ -23,6 +23,7 @@ use crate::backend::Kind;
 use crate::check::CheckTiming;
 use crate::discovery::{Discovery, DiscoveryConfig};
 use crate::files::Files;
+use crate::headers::Visitor;
 use crate::health::Thresholds;
 use crate::login::Login;
 use crate::pool::Pool;
@@ -245,10 +246,11 @@ impl Balancer {
                 is_secure,
             ));
             clients.push(tokio::spawn(port.serve(listener, move |sender: Sender| {
-                let proxy = Arc::clone(&proxy);
+                let visitor = Visitor::new(sender.address.ip(), sender.is_secure);
+                let connection = Arc::new((Arc::clone(&proxy), visitor));
                 move |request| {
-                    let (proxy, sender) = (Arc::clone(&proxy), sender.clone());
-                    async move { proxy.handle(request, &sender).await }
+                    let connection = Arc::clone(&connection);
+                    async move { connection.0.handle(request, &connection.1).await }
                 }
             })));
             tracing::info!(%listen, kind = kind.as_str(), "listening");

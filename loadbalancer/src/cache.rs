@@ -225,26 +225,27 @@ fn says(headers: &HeaderMap, directive: &str) -> bool {
 /// How long a response can be kept, and its age in seconds.
 fn lifetime(response: &Response<ProxyBody>) -> Option<(Duration, u64)> {
     let headers = response.headers();
-    let bytes = response.body().size_hint().exact()?;
-    // The balancer sets these headers itself, for each client.
-    let is_own = |name: &str| name == "*" || name.to_ascii_lowercase().starts_with("x-forwarded-");
-    let is_for_one = headers.contains_key(SET_COOKIE) || tokens(headers, &VARY).any(is_own);
-    if response.status() != StatusCode::OK || bytes > PAGE_BYTES_MAX || is_for_one {
-        return None;
-    }
     let mut seconds = None;
     for directive in tokens(headers, &CACHE_CONTROL) {
         let (name, value) = directive.split_once('=').unwrap_or((directive, ""));
-        match name.to_ascii_lowercase().as_str() {
-            "s-maxage" => seconds = value.trim_matches('"').parse::<u64>().ok(),
-            "private" | "no-store" | "no-cache" => return None,
-            _ => {}
+        if name.eq_ignore_ascii_case("s-maxage") {
+            seconds = value.trim_matches('"').parse::<u64>().ok();
+        } else if ["private", "no-store", "no-cache"]
+            .iter()
+            .any(|ban| name.eq_ignore_ascii_case(ban))
+        {
+            return None;
         }
     }
     let age = headers.get(AGE).and_then(|age| age.to_str().ok()?.parse().ok());
     let age_s = age.unwrap_or(0);
     let left = seconds?.checked_sub(age_s).filter(|left| *left > 0)?;
-    Some((Duration::from_secs(left).min(LIFETIME_MAX), age_s))
+    let bytes = response.body().size_hint().exact()?;
+    // The balancer sets these headers itself, for each client.
+    let is_own = |name: &str| name == "*" || name.to_ascii_lowercase().starts_with("x-forwarded-");
+    let is_for_one = headers.contains_key(SET_COOKIE) || tokens(headers, &VARY).any(is_own);
+    (response.status() == StatusCode::OK && bytes <= PAGE_BYTES_MAX && !is_for_one)
+        .then_some((Duration::from_secs(left).min(LIFETIME_MAX), age_s))
 }
 
 #[cfg(test)]

@@ -31,6 +31,26 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
+const HTTP: HeaderValue = HeaderValue::from_static("http");
+const HTTPS: HeaderValue = HeaderValue::from_static("https");
+
+/// The client of a connection.
+#[derive(Debug)]
+pub(crate) struct Visitor {
+    /// Its address.
+    pub(crate) ip: IpAddr,
+    /// Whether it uses TLS.
+    pub(crate) is_secure: bool,
+    /// Its address for backends, written once for all its requests.
+    name: HeaderValue,
+}
+
+impl Visitor {
+    pub(crate) fn new(ip: IpAddr, is_secure: bool) -> Visitor {
+        let name = HeaderValue::try_from(ip.to_canonical().to_string()).expect("visible characters");
+        Visitor { ip, is_secure, name }
+    }
+}
 
 /// Removes the headers that apply only to the connection on which a message arrived.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
@@ -108,7 +128,7 @@ pub(crate) fn tokens<'a>(
 
 /// The head of a gRPC request that is sent to a node.
 #[must_use]
-pub(crate) fn to_http2(parts: &Parts, backend: SocketAddr, client: IpAddr) -> Request<()> {
+pub(crate) fn to_http2(parts: &Parts, backend: SocketAddr, client: &Visitor) -> Request<()> {
     let mut request = Request::new(());
     *request.method_mut() = parts.method.clone();
     *request.version_mut() = Version::HTTP_2;
@@ -120,7 +140,8 @@ pub(crate) fn to_http2(parts: &Parts, backend: SocketAddr, client: IpAddr) -> Re
     *request.headers_mut() = parts.headers.clone();
     // There are no connection-specific headers: HTTP/2 forbids them (RFC 9113, 8.2.2), so hyper has rejected them.
     request.headers_mut().remove(HOST);
-    name_client(request.headers_mut(), client);
+    // A value from the client itself is overwritten, because it cannot be trusted.
+    request.headers_mut().insert(FORWARDED_FOR, client.name.clone());
     request
 }
 
@@ -144,47 +165,46 @@ fn path(uri: &Uri) -> PathAndQuery {
 
 /// The head of any other request, which is sent to a backend over HTTP/1.1.
 #[must_use]
-pub(crate) fn to_http1(parts: &Parts, backend: SocketAddr, client: IpAddr, is_secure: bool) -> Request<()> {
+pub(crate) fn to_http1(parts: &Parts, backend: SocketAddr, client: &Visitor) -> Request<()> {
     let mut request = Request::new(());
     *request.method_mut() = parts.method.clone();
     *request.uri_mut() = Uri::from(path(&parts.uri));
-    let mut headers = parts.headers.clone();
-    strip_hop_by_hop(&mut headers);
-    headers.remove(TE);
-    remove_claims(&mut headers);
-    join_cookies(&mut headers);
+    let headers = request.headers_mut();
+    headers.clone_from(&parts.headers);
+    // Most requests have none of these, and comparing names is faster than looking each of them up.
+    if headers
+        .keys()
+        .any(|name| name == TE || HOP_BY_HOP.contains(name) || is_claim(name))
+    {
+        strip_hop_by_hop(headers);
+        headers.remove(TE);
+        let claims: Vec<HeaderName> = headers.keys().filter(|name| is_claim(name)).cloned().collect();
+        for name in claims {
+            headers.remove(name);
+        }
+    }
+    join_cookies(headers);
     // The host that the client sent: web apps compare it with `Origin`.
     let host = match parts.uri.authority() {
         Some(authority) => HeaderValue::from_str(authority.as_str()).ok(),
         None => headers.get(HOST).cloned(),
     };
     let host = host.or_else(|| HeaderValue::from_str(&backend.to_string()).ok());
+    headers.reserve(4);
     if let Some(host) = host {
         headers.insert(HOST, host.clone());
         headers.insert(FORWARDED_HOST, host);
     }
-    name_client(&mut headers, client);
-    let scheme = if is_secure { "https" } else { "http" };
-    headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
-    *request.headers_mut() = headers;
+    headers.insert(FORWARDED_FOR, client.name.clone());
+    let scheme = if client.is_secure { HTTPS } else { HTTP };
+    headers.insert(FORWARDED_PROTO, scheme);
     request
 }
 
-/// Removes what the client says about its way to this balancer, because it cannot be trusted. Some frameworks, such as Rack and
+/// Whether the client says something about its way to this balancer, which cannot be trusted. Some frameworks, such as Rack and
 /// Spring, prefer `Forwarded` (RFC 7239) to the headers that the balancer sets.
-fn remove_claims(headers: &mut HeaderMap) {
-    let is_claim = |name: &&HeaderName| *name == FORWARDED || name.as_str().starts_with("x-forwarded-");
-    let claims: Vec<HeaderName> = headers.keys().filter(is_claim).cloned().collect();
-    for name in claims {
-        headers.remove(name);
-    }
-}
-
-/// Adds the address of the client. A value from the client itself is overwritten, because it cannot be trusted.
-fn name_client(headers: &mut HeaderMap, client: IpAddr) {
-    if let Ok(client) = HeaderValue::from_str(&client.to_canonical().to_string()) {
-        headers.insert(FORWARDED_FOR, client);
-    }
+fn is_claim(name: &HeaderName) -> bool {
+    name == FORWARDED || name.as_str().starts_with("x-forwarded-")
 }
 
 /// Joins the cookies, which HTTP/2 can split into several headers but HTTP/1.1 cannot (RFC 9113, 8.2.3).
@@ -211,7 +231,10 @@ mod tests {
     }
 
     const BACKEND: ([u8; 4], u16) = ([10, 0, 0, 7], 3000);
-    const CLIENT: [u8; 4] = [10, 0, 0, 9];
+
+    fn client() -> Visitor {
+        Visitor::new([10, 0, 0, 9].into(), false)
+    }
 
     #[test]
     fn http1_request_loses_hop_headers_and_names_the_client() {
@@ -229,7 +252,7 @@ mod tests {
                 .header("forwarded", "for=1.1.1.1;host=elsewhere.example")
                 .header("accept", "*/*"),
         );
-        let request = to_http1(&parts, BACKEND.into(), CLIENT.into(), false);
+        let request = to_http1(&parts, BACKEND.into(), &client());
         assert_eq!(request.uri(), "/names?page=2");
         let mut headers: Vec<_> = request
             .headers()
@@ -256,7 +279,7 @@ mod tests {
                 .header("cookie", "a=1")
                 .header("cookie", "b=2"),
         );
-        let request = to_http1(&parts, BACKEND.into(), CLIENT.into(), false);
+        let request = to_http1(&parts, BACKEND.into(), &client());
         assert_eq!(
             (request.uri().to_string(), &request.headers()["host"]),
             ("/x".into(), &"a.example".parse().unwrap())
@@ -271,13 +294,13 @@ mod tests {
                 .header("te", "trailers")
                 .header("x-forwarded-for", "1.1.1.1"),
         );
-        let request = to_http2(&full, BACKEND.into(), CLIENT.into());
+        let request = to_http2(&full, BACKEND.into(), &client());
         assert_eq!(request.uri(), "http://cluster/etcdserverpb.KV/Put");
         assert_eq!(request.headers()["te"], "trailers");
         assert_eq!(request.headers()["x-forwarded-for"], "10.0.0.9");
         let bare = parts(Request::post("/etcdserverpb.KV/Put"));
         assert_eq!(
-            to_http2(&bare, BACKEND.into(), CLIENT.into()).uri(),
+            to_http2(&bare, BACKEND.into(), &client()).uri(),
             "http://10.0.0.7:3000/etcdserverpb.KV/Put"
         );
     }

@@ -14,7 +14,6 @@ use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Versi
 use http_body::Body as _;
 use hyper::body::Incoming;
 use kv_proto::Method as Rpc;
-use kv_serve::Sender;
 use quorate_trace::{Context, Span};
 
 use crate::access_log::{AccessLog, Begun, Logged, Served};
@@ -22,7 +21,7 @@ use crate::answer::{Style, Trouble, answer};
 use crate::backend::{Backend, Kind, Lease};
 use crate::body::{GrpcBody, HttpBody, ProxyBody};
 use crate::cache::{Cache, Slot};
-use crate::headers;
+use crate::headers::{self, Visitor};
 use crate::health::Fault;
 use crate::pool::{NoBackend, Pool};
 use crate::redirect::to_https;
@@ -75,24 +74,23 @@ impl Proxy {
     pub(crate) async fn handle(
         &self,
         mut request: Request<Incoming>,
-        sender: &Sender,
+        visitor: &Visitor,
     ) -> Response<Logged<ProxyBody>> {
         if self.kind == Kind::Node {
-            return self.answer(request, sender).await.map(Logged::not);
+            return self.answer(request, visitor).await.map(Logged::not);
         }
         let mut span = Span::start(request.method().as_str(), Context::of(request.headers()));
         span.set("url.path", request.uri().path());
         span.context().write(request.headers_mut());
         let id = span.context().trace_id();
-        let client = sender.address.ip();
         let begun = self.log.clone();
-        let begun = begun.map(|log| Box::new(Begun::new(log, &request, client, &id)));
+        let begun = begun.map(|log| Box::new(Begun::new(log, &request, visitor.ip, &id)));
         // An announced address can lead back to this balancer, possibly through another one.
         let is_loop = request.headers().get_all(LOOP).iter().any(|id| *id == self.id);
         request.headers_mut().append(LOOP, self.id.clone());
         let mut response = match is_loop {
             true => answer(Trouble::Loop, self.kind, Style::Json),
-            false => self.answer(request, sender).await,
+            false => self.answer(request, visitor).await,
         };
         span.answered(response.status());
         if let Ok(id) = HeaderValue::try_from(id) {
@@ -104,11 +102,11 @@ impl Proxy {
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>, sender: &Sender) -> Response<ProxyBody> {
+    async fn answer(&self, request: Request<Incoming>, visitor: &Visitor) -> Response<ProxyBody> {
         let started = Instant::now();
         let (parts, body) = request.into_parts();
         let style = Style::of(&parts);
-        if self.is_secure && !sender.is_secure {
+        if self.is_secure && !visitor.is_secure {
             return to_https(&parts.uri, &parts.headers, None);
         }
         if headers::wants_upgrade(&parts) {
@@ -120,7 +118,8 @@ impl Proxy {
         let pool = match self.routes.find(parts.uri.path()) {
             Some(Target::Pool(pool)) => pool,
             Some(Target::Files(files)) => {
-                let served = files.serve(&parts).await;
+                // In a box, because every request would otherwise need room for this future.
+                let served = Box::pin(files.serve(&parts)).await;
                 return served.unwrap_or_else(|trouble| answer(trouble, self.kind, style));
             }
             None => return answer(Trouble::NoRoute, self.kind, style),
@@ -137,7 +136,7 @@ impl Proxy {
             return response;
         }
         let mut served = None;
-        let delivered = deliver(&pool, &parts, body, style, sender, &mut served).await;
+        let delivered = deliver(&pool, &parts, body, style, visitor, &mut served).await;
         let delivered = match (delivered, slot) {
             (Ok(response), Some(slot)) => slot.update(response).await,
             (delivered, _) => delivered,
@@ -169,12 +168,12 @@ async fn deliver(
     parts: &Parts,
     body: Incoming,
     style: Style,
-    sender: &Sender,
+    visitor: &Visitor,
     served: &mut Option<Served>,
 ) -> Result<Response<ProxyBody>, Trouble> {
     let replay = Replay::new(body);
     let mut picker = pool.picker();
-    let share = pool.admit(sender.address.ip())?;
+    let share = pool.admit(visitor.ip)?;
     // The error to report if no further attempt succeeds.
     let mut trouble = Trouble::NotExecuted;
     let mut failed_on: Option<Arc<Backend>> = None;
@@ -202,10 +201,10 @@ async fn deliver(
         });
         let streams = style == Style::Grpc && backend.kind == Kind::Node;
         let result = if streams {
-            send_grpc(parts, body, lease, sender).await
+            send_grpc(parts, body, lease, visitor).await
         } else {
             let received = || replay.received();
-            send_http(parts, body, lease, sender, pool.response_timeout(), received).await
+            send_http(parts, body, lease, visitor, pool.response_timeout(), received).await
         };
         match result {
             Ok(mut response) => {
@@ -277,11 +276,11 @@ async fn send_grpc(
     parts: &Parts,
     body: ReplayBody,
     lease: Lease,
-    sender: &Sender,
+    visitor: &Visitor,
 ) -> Result<Response<ProxyBody>, Failure> {
     let backend = lease.backend();
     let connection = backend.http2.connection().await?;
-    let head = headers::to_http2(parts, backend.addr, sender.address.ip());
+    let head = headers::to_http2(parts, backend.addr, visitor);
     let (response, count) = connection.send(head, body).await?;
     backend.succeeded();
     Ok(response.map(|stream| ProxyBody::Grpc(GrpcBody::new(stream, lease, count))))
@@ -291,13 +290,13 @@ async fn send_http(
     parts: &Parts,
     body: ReplayBody,
     lease: Lease,
-    sender: &Sender,
+    visitor: &Visitor,
     timeout: Option<Duration>,
     received: impl Fn() -> Option<tokio::time::Instant>,
 ) -> Result<Response<ProxyBody>, Failure> {
     let backend = lease.backend();
     let mut connection = backend.http1.connection().await?;
-    let mut request = headers::to_http1(parts, backend.addr, sender.address.ip(), sender.is_secure);
+    let mut request = headers::to_http1(parts, backend.addr, visitor);
     if !body.is_end_stream() && !request.headers().contains_key(CONTENT_LENGTH) {
         // Otherwise hyper leaves out the body of a GET.
         let chunked = HeaderValue::from_static("chunked");

@@ -1,6 +1,6 @@
 //! Counts the requests that each client has in flight to a service, so that no client can use up its limit alone.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 /// The number of requests in flight, by client. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Shares(Arc<Mutex<HashMap<IpAddr, usize>>>);
+pub(crate) struct Shares(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
 
 /// One request of a client. It counts until this is dropped.
 #[derive(Debug)]

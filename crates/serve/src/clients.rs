@@ -203,6 +203,7 @@ impl Connection {
             }
         };
         tokio::select! {
+            biased;
             () = silence => "the client sent no request",
             () = poll_fn(|context| self.place.poll_lost(context)) => "closed while idle to make room",
         }

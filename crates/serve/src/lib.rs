@@ -57,8 +57,6 @@ use sniff::sniff;
 
 /// Maximum size of the head of an HTTP/1.1 request.
 const HTTP1_HEAD_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of headers of an HTTP/1.1 request.
-const HTTP1_HEADERS_MAX: usize = 128;
 /// Maximum size of the headers of an HTTP/2 request, which include gRPC metadata. etcd has the same limit.
 const HTTP2_HEAD_BYTES_MAX: u32 = 2 << 20;
 /// Maximum number of concurrent requests on an HTTP/2 connection. A client that reaches it delays further
@@ -223,6 +221,7 @@ impl Port {
     ) {
         let watched = connection.clone();
         let result = tokio::select! {
+            biased;
             result = sending::send(self.speak(stream, address, connection, connect)) => result.unwrap_or(Ok(())),
             why = watched.given_up(self.timing.first) => Err(why.into()),
         };
@@ -324,6 +323,7 @@ impl Port {
     ) -> Result<(), BoxError> {
         let mut connection = pin!(connection);
         tokio::select! {
+            biased;
             result = connection.as_mut() => return Ok(result?),
             () = self.stop.cancelled() => connection.as_mut().graceful_shutdown(),
         }
@@ -345,12 +345,12 @@ impl Port {
         builder
     }
 
+    /// A request can have up to 100 headers. With any other limit, hyper allocates memory for them at every request.
     fn http1(&self) -> http1::Builder {
         let mut builder = http1::Builder::new();
         builder
             .timer(TokioTimer::new())
             .header_read_timeout(self.timing.next)
-            .max_headers(HTTP1_HEADERS_MAX)
             .max_buf_size(HTTP1_HEAD_BYTES_MAX);
         builder
     }

@@ -6,6 +6,8 @@ const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 /// The flag of traces that are recorded.
 const SAMPLED: u8 = 1;
+/// Length of a `traceparent` of version 0.
+const HEADER_BYTES: usize = 55;
 
 /// The position of a request in its trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +57,9 @@ impl Context {
 
     /// Sets the context of a request.
     pub fn write(&self, headers: &mut HeaderMap) {
-        if Context::of(headers).is_none_or(|known| known.trace != self.trace) {
+        if headers.contains_key(TRACESTATE)
+            && Context::of(headers).is_none_or(|known| known.trace != self.trace)
+        {
             // It belongs to another trace.
             headers.remove(TRACESTATE);
         }
@@ -68,14 +72,28 @@ impl Context {
     #[must_use]
     pub fn header(&self) -> String {
         let flags = u8::from(self.is_sampled) * SAMPLED;
-        format!("00-{:032x}-{:016x}-{flags:02x}", self.trace, self.span)
+        let mut header = String::with_capacity(HEADER_BYTES);
+        header.push_str("00");
+        for field in [&self.trace.to_be_bytes()[..], &self.span.to_be_bytes(), &[flags]] {
+            header.push('-');
+            push_hex(&mut header, field);
+        }
+        header
     }
 
     /// The ID of the trace, 32 hexadecimal digits.
     #[must_use]
     pub fn trace_id(&self) -> String {
-        format!("{:032x}", self.trace)
+        let mut id = String::with_capacity(32);
+        push_hex(&mut id, &self.trace.to_be_bytes());
+        id
     }
+}
+
+/// The balancer does this twice for every request, and `format!` pads each digit through a virtual call.
+fn push_hex(text: &mut String, bytes: &[u8]) {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    text.extend(digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])));
 }
 
 impl Default for Context {

@@ -73,12 +73,18 @@ impl Http1Pool {
     /// # Errors
     /// [`ConnectError`].
     pub(crate) async fn connection(self: &Arc<Self>) -> Result<Http1Connection, ConnectError> {
-        if let Some(sender) = self.take_idle() {
-            return Ok(Http1Connection {
-                sender,
-                pool: Arc::clone(self),
-            });
-        }
+        let sender = match self.take_idle() {
+            Some(sender) => sender,
+            // In a box, because every request would otherwise need room for this future.
+            None => Box::pin(self.connect()).await?,
+        };
+        Ok(Http1Connection {
+            sender,
+            pool: Arc::clone(self),
+        })
+    }
+
+    async fn connect(&self) -> Result<Sender, ConnectError> {
         let stream = self.dial.connect(Alpn::Http1, self.connect_timeout).await?;
         let write_failed = Arc::new(AtomicBool::new(false));
         let stream = PatientStream::new(stream, Arc::clone(&write_failed));
@@ -95,15 +101,13 @@ impl Http1Pool {
             }
             open.fetch_sub(1, Relaxed);
         });
-        Ok(Http1Connection {
-            sender: Sender { send, write_failed },
-            pool: Arc::clone(self),
-        })
+        Ok(Sender { send, write_failed })
     }
 
     fn take_idle(&self) -> Option<Sender> {
+        let now = Instant::now();
         let mut idle = self.idle.lock();
-        idle.retain(|(sender, since)| !sender.send.is_closed() && since.elapsed() < IDLE_MAX);
+        idle.retain(|(sender, since)| !sender.send.is_closed() && now - *since < IDLE_MAX);
         // The most recently returned connection may still be finishing its response.
         let at = idle.iter().rposition(|(sender, _)| sender.send.is_ready())?;
         Some(idle.swap_remove(at).0)
