@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use crate::{
-    auth::{UnixClock, system_clock},
     data_dir::storage::{self, Caches, OpenLog, OpenStore},
     faults::Faults,
     lease::clock::Monotonic,
     maintenance::quota::{self, FreeBytes},
     peer::network::{self, Dial},
+    wall_clock::{UnixClock, system_clock},
 };
 
 /// Access to disk, network and clocks.

@@ -56,6 +56,7 @@ mod server;
 mod status;
 mod tls;
 mod urls;
+mod wall_clock;
 pub mod watch;
 mod write;
 

@@ -39,6 +39,7 @@ use crate::{
     config::Config,
     data_dir::{identity::DataDir, shared, storage},
     env::Env,
+    instruments::Instruments,
     lease::clock::ClusterClock,
     maintenance::backup::Backup,
     metrics,
@@ -390,6 +391,7 @@ impl Running {
             client: client.clone(),
             authenticator,
             clock: ClusterClock::new(env.monotonic),
+            instruments: Instruments::new(env.unix_time.clone()),
         };
         let node = self.start_raft(ids, parts).await?;
         self.found(&node, &start).await?;

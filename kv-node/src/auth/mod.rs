@@ -15,10 +15,7 @@ mod passwords;
 mod simple;
 mod source;
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{sync::Arc, time::Duration};
 
 use kv_core::{AuthError, Caller, PasswordHash, Secret};
 use kv_store::Store;
@@ -29,16 +26,8 @@ pub(crate) use passwords::{PasswordError, Passwords};
 pub(crate) use simple::Uses;
 pub(crate) use source::Source;
 
+use crate::wall_clock::UnixClock;
 use failures::FailureLog;
-
-/// Returns the time since 1970. Tokens contain the time of day at which they expire, so the clocks of all nodes
-/// must agree to within a small part of the TTL.
-pub(crate) type UnixClock = Arc<dyn Fn() -> Duration + Send + Sync>;
-
-/// The system clock. A time before 1970 counts as 0, so that no token expires early.
-pub(crate) fn system_clock() -> UnixClock {
-    Arc::new(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
-}
 
 /// The user that a token was issued to.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -21,6 +21,8 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::wall_clock::UnixClock;
+
 pub(crate) use ages::Ages;
 pub(crate) use keys::BusyKeys;
 pub(crate) use meter::{Durations, Meter, quantile_us};
@@ -60,6 +62,14 @@ pub(crate) struct LastVote {
 }
 
 impl Instruments {
+    /// Instruments whose timeline uses this clock.
+    pub(crate) fn new(clock: UnixClock) -> Instruments {
+        Instruments(Arc::new(InstrumentsInner {
+            timeline: Timeline::new(clock),
+            ..InstrumentsInner::default()
+        }))
+    }
+
     /// Whether anybody is watching. If not, nothing is measured.
     pub(crate) fn are_on(&self) -> bool {
         self.0.is_on.load(Ordering::Relaxed)

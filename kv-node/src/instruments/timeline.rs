@@ -1,10 +1,10 @@
 //! What has happened, as far as this node knows.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use kv_proto::cluster::Event;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+use crate::wall_clock::{UnixClock, system_clock};
 
 /// Number of events that are kept.
 const EVENTS_MAX: usize = 100;
@@ -35,13 +35,33 @@ pub(crate) enum Kind {
 }
 
 /// The latest events, the oldest first.
-#[derive(Default)]
 pub(crate) struct Timeline {
+    clock: UnixClock,
     events: Mutex<Vec<Event>>,
     more_to_share: Notify,
 }
 
+impl Default for Timeline {
+    fn default() -> Timeline {
+        Timeline::new(system_clock())
+    }
+}
+
 impl Timeline {
+    /// An empty timeline, whose events are dated by this clock.
+    pub(crate) fn new(clock: UnixClock) -> Timeline {
+        Timeline {
+            clock,
+            events: Mutex::default(),
+            more_to_share: Notify::new(),
+        }
+    }
+
+    /// The time in milliseconds since 1970.
+    pub(crate) fn now_ms(&self) -> u64 {
+        u64::try_from((self.clock)().as_millis()).unwrap_or(u64::MAX)
+    }
+
     /// Adds an event that happens now.
     pub(crate) fn note(&self, kind: Kind, text: String) {
         let (name, member) = match kind {
@@ -57,7 +77,7 @@ impl Timeline {
         // The previous leader's clock may be ahead, but a recovery must still follow its outage.
         let previous = member.and_then(|id| Some(latest_of(&self.events.lock(), id)?.at_unix_ms));
         let event = Event {
-            at_unix_ms: unix_ms().max(previous.map_or(0, |at| at.saturating_add(1))),
+            at_unix_ms: self.now_ms().max(previous.map_or(0, |at| at.saturating_add(1))),
             kind: name.to_owned(),
             text,
             member: member.map(|id| format!("{id:x}")),
@@ -113,12 +133,6 @@ fn latest_of(events: &[Event], member: u64) -> Option<&Event> {
     events.max_by_key(|event| event.at_unix_ms)
 }
 
-/// The time in milliseconds since 1970.
-fn unix_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,7 +149,7 @@ mod tests {
     #[test]
     fn a_recovery_ends_an_outage_from_a_clock_that_is_ahead() {
         let timeline = Timeline::default();
-        let in_an_hour = unix_ms() + 3_600_000;
+        let in_an_hour = timeline.now_ms() + 3_600_000;
         timeline.add([Event {
             at_unix_ms: in_an_hour,
             kind: OUTAGE.to_owned(),

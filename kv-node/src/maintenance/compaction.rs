@@ -14,7 +14,7 @@ use kv_process::private;
 use tokio::time::Instant;
 
 use super::retention::Retention;
-use crate::{auth::UnixClock, blocking::elsewhere, node::Node, raft::leader::Leader};
+use crate::{blocking::elsewhere, node::Node, raft::leader::Leader, wall_clock::UnixClock};
 
 /// The file in the data directory with the recorded revisions.
 pub(crate) const FILE: &str = "revisions.json";

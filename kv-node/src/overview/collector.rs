@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     panic::AssertUnwindSafe,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -19,7 +19,6 @@ use super::{
     Overview, STATE,
     answer::StateResponse,
     merge::{Gathered, Known, merge},
-    units::millis,
 };
 use crate::{peer::control::ControlError, raft::types::Member};
 
@@ -325,7 +324,7 @@ impl Overview {
         Gathered {
             cluster_id: node.identity().cluster_id,
             own: node.identity().member_id,
-            at_unix_ms: millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()),
+            at_unix_ms: node.instruments().timeline().now_ms(),
             members: members.collect(),
             alarms: alarms.collect(),
             report: None,

@@ -37,6 +37,7 @@ pub(super) struct Parts {
     pub(super) client: ControlClient,
     pub(super) authenticator: Authenticator,
     pub(super) clock: ClusterClock,
+    pub(super) instruments: Instruments,
 }
 
 impl Running {
@@ -49,10 +50,10 @@ impl Running {
             client,
             authenticator,
             clock,
+            instruments,
         } = parts;
         let (applied, applied_rx) = watch::channel(None);
         let hub = Hub::new(store.clone());
-        let instruments = Instruments::default();
         let machine = StateMachine::new(
             store.clone(),
             hub.clone(),

@@ -8,7 +8,6 @@ use kv_process::panics::contained;
 use super::{Running, service_manager};
 use crate::{
     api,
-    auth::UnixClock,
     blocking::may_wait,
     faults::Faults,
     lease::expire::Expiry,
@@ -23,6 +22,7 @@ use crate::{
     },
     raft::{elections, handover, heartbeats::Answerer, leader_changes, snapshot_transfer::receive::Arrivals},
     server::switch::Front,
+    wall_clock::UnixClock,
 };
 
 /// What the APIs and background tasks need besides the [`Node`].

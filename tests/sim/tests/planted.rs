@@ -63,7 +63,7 @@ found! {
     ack_before_sync 5 "that its log had reported as durable";
     vote_not_synced 5 "has lost a vote that its log had reported as durable";
     truncate_forgotten 22 "the log is damaged";
-    purge_beyond_durable 139 "does not respond";
+    purge_beyond_durable 83 "does not respond";
     applied_point_lags 0 "the states at entry";
     membership_before_snapshot 32 "the states at entry";
     unanswered_append_counts 0 "does not respond";
@@ -71,7 +71,7 @@ found! {
     read_without_quorum 0 "transactions are strictly serializable";
     read_before_applied 1 "transactions are strictly serializable";
     retry_of_unknown 45 "transactions are strictly serializable";
-    unknown_reported_as_failed 17 "transactions are strictly serializable";
+    unknown_reported_as_failed 29 "transactions are strictly serializable";
     watch_skips_at_sync 0 "watches are reliable";
     watch_hides_compaction 141 "watches are reliable";
     lease_ended_by_stale_list 44 "leases never end early";

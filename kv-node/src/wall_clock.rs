@@ -1,0 +1,15 @@
+//! The time of day, for tokens and for what people read. Nothing in consensus or in leases depends on it.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+/// Returns the time since 1970. Tokens contain the time of day at which they expire, so the clocks of all nodes
+/// must agree to within a small part of the TTL.
+pub(crate) type UnixClock = Arc<dyn Fn() -> Duration + Send + Sync>;
+
+/// The system clock. A time before 1970 counts as 0, so that no token expires early.
+pub(crate) fn system_clock() -> UnixClock {
+    Arc::new(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
+}
