@@ -90,7 +90,7 @@ fn drawing(summary: &Summary, timeline: &Timeline) -> String {
     }
     svg += &latencies(timeline, &x);
     svg += &time_axis(timeline, &x);
-    svg + "</svg></div>"
+    svg + "</svg></div><p class=narrow>Scroll the chart sideways to see the whole run.</p>"
 }
 
 fn leaders(summary: &Summary, timeline: &Timeline, x: &dyn Fn(u64) -> f64) -> String {
