@@ -110,7 +110,7 @@ function buttons(lesson, element, member) {
   element.dataset.state = state;
   const hasFocus = element.contains(document.activeElement);
   element.replaceChildren(...(ACTIONS[state] ?? []).map((action) => button(lesson, member.name, action, action[0], `${action[0]}: ${member.name}`)));
-  if (hasFocus) element.firstChild?.focus({ preventScroll: true });
+  if (hasFocus) element.querySelector(":not(.danger)")?.focus({ preventScroll: true });
 }
 
 const button = (lesson, name, [, action, explanation], text, label) =>

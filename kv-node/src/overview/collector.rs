@@ -19,6 +19,7 @@ use super::{
     Overview, STATE,
     answer::StateResponse,
     merge::{Gathered, Known, merge},
+    recorder::await_quorum,
 };
 use crate::{peer::control::ControlError, raft::types::Member};
 
@@ -144,10 +145,13 @@ impl Overview {
         let mut counted_since = Instant::now();
         let mut busiest = Vec::new();
         let mut leader = None;
+        // A leader that has lost its quorum must not delay the first report.
+        let mut won = self.0.node.inner.leadership.own_term();
         // Writes are counted from now on, not since someone last watched.
         self.0.node.instruments().keys().take(0);
         loop {
             metrics.borrow_and_update();
+            await_quorum(&self.0.node, &mut won).await;
             let before = std::mem::replace(&mut leader, self.0.node.led().map(|(_, leader)| leader));
             if before != leader {
                 // The old leader may hang, which must not delay the report of the new one.

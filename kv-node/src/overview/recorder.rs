@@ -47,6 +47,7 @@ pub(crate) async fn record(node: Node, name: String) {
     let mut led_since = None;
     let mut missing_since = None;
     let mut committed = None;
+    let mut won = None;
     timeline.note(Kind::Start, format!("{name} was started"));
     loop {
         // Raft's metrics end when the node stops.
@@ -54,6 +55,7 @@ pub(crate) async fn record(node: Node, name: String) {
             return;
         }
         metrics.borrow_and_update();
+        await_quorum(&node, &mut won).await;
         node.instruments().stop_if_unused();
         // A node that is behind gets revisions late, which would make them look newer. So it must have applied what the
         // cluster had committed when the node last looked.
@@ -86,6 +88,15 @@ pub(crate) async fn record(node: Node, name: String) {
             }
         }
         before = after;
+    }
+}
+
+/// If this node has won an election since the term in `won`, waits until a quorum has answered it. Only then does it count as the
+/// leader, but that changes none of the metrics that wake the callers.
+pub(super) async fn await_quorum(node: &Node, won: &mut Option<u64>) {
+    let term = node.inner.leadership.own_term();
+    if std::mem::replace(won, term) != term && term.is_some() {
+        node.is_led().await;
     }
 }
 
