@@ -32,7 +32,7 @@ run etcdctl get l/ --prefix -w json
 run etcdctl put l/1 y --lease="$id"
 
 # When a lease expires, its key is deleted.
-short=$(printf '%x' "$(etcdctl lease grant 1 -w json | sed 's/.*"ID":\([0-9]*\).*/\1/')")
+short=$(printf '%016x' "$(etcdctl lease grant 1 -w json | sed 's/.*"ID":\([0-9]*\).*/\1/')")
 follow ends etcdctl watch ends --rev=1 -w json
 run etcdctl put ends soon --lease="$short"
 shown ends 2
