@@ -1,5 +1,7 @@
 //! The threads of a node's runtime, and work that would block them.
 
+use std::any::Any;
+
 use kv_process::panics::as_here;
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
@@ -38,8 +40,10 @@ pub(crate) async fn elsewhere<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     if is_alone() {
-        Ok(work())
-    } else {
-        tokio::task::spawn_blocking(as_here(work)).await
+        return Ok(work());
     }
+    // With one type for all work, tokio's code for a task is compiled only once.
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
+    let result = tokio::task::spawn_blocking(as_here(work)).await?;
+    Ok(*result.downcast().expect("the result of `work`"))
 }

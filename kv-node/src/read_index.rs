@@ -87,7 +87,7 @@ impl ReadIndex {
             raft,
             network,
         };
-        tokio::spawn(rounds.run(waiting));
+        kv_process::spawn(rounds.run(waiting));
         ReadIndex {
             leadership,
             queue,

@@ -362,7 +362,7 @@ impl Discovery {
             Arc::clone(&self.config.login),
             Arc::clone(&self.changed),
         );
-        let check = tokio::spawn(watch).abort_handle();
+        let check = kv_process::spawn(watch).abort_handle();
         self.entries.insert(
             addr,
             Entry {

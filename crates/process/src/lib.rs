@@ -24,10 +24,11 @@ pub mod stop;
 
 use std::{
     io::{self, IsTerminal},
+    pin::Pin,
     time::Duration,
 };
 
-use tokio::runtime::Builder;
+use tokio::{runtime::Builder, task::JoinHandle};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
 
@@ -58,6 +59,15 @@ pub fn run<T>(worker_threads: Option<usize>, program: impl Future<Output = T>) -
     let outcome = runtime.block_on(program);
     runtime.shutdown_timeout(LAST_TASKS);
     Ok(outcome)
+}
+
+/// Like `tokio::spawn`, for tasks that are rarely started. tokio's code for a task is large, and this compiles it once instead of for
+/// each type of task.
+pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    fn spawn_boxed(task: Pin<Box<dyn Future<Output = ()> + Send>>) -> JoinHandle<()> {
+        tokio::spawn(task)
+    }
+    spawn_boxed(Box::pin(task))
 }
 
 /// Starts logging to standard error. Lines that cannot be written, for example because the disk is full, are dropped.

@@ -39,7 +39,7 @@ impl Renewer {
     /// Starts the task that proposes the batches, each with this `timeout`. Must be called inside a tokio runtime.
     pub(crate) fn start(proposer: Proposer, timeout: Duration) -> Renewer {
         let (queue, waiting) = mpsc::channel(PENDING_MAX);
-        tokio::spawn(run(proposer, timeout, waiting));
+        kv_process::spawn(run(proposer, timeout, waiting));
         Renewer { queue }
     }
 

@@ -174,7 +174,7 @@ impl Membership {
     /// wait.
     fn notify_removed(&self, member: Member) {
         let client = self.client.clone();
-        tokio::spawn(async move {
+        kv_process::spawn(async move {
             for url in &member.peer_urls {
                 if let Err(error) = client.look_again(url).await {
                     tracing::debug!(url, %error, "cannot notify the removed member");

@@ -108,7 +108,7 @@ impl Overview {
         if !state.is_running {
             state.is_running = true;
             let overview = self.clone();
-            tokio::spawn(async move {
+            kv_process::spawn(async move {
                 let stopping = overview.0.node.stopping();
                 while overview.is_watched() {
                     // A mistake in a report must not end the node.

@@ -46,7 +46,7 @@ impl Lane {
         let open = self.0.take().filter(|lane| !lane.is_closed());
         let lane = self.0.insert(open.unwrap_or_else(|| {
             let (lane, waiting) = mpsc::channel(1);
-            tokio::spawn(carry(client(), waiting));
+            kv_process::spawn(carry(client(), waiting));
             lane
         }));
         let (answer, answered) = oneshot::channel();

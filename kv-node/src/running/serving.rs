@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use axum::Router;
+use futures::future::BoxFuture;
 use kv_process::panics::contained;
+use tokio_util::sync::CancellationToken;
 
 use super::{Running, service_manager};
 use crate::{
@@ -194,9 +196,12 @@ impl Running {
     }
 
     fn background(&self, node: &Node, task: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.stop_peers.clone();
-        node.inner.background.spawn(async move {
-            tokio::select! { () = task => {}, () = stop.cancelled() => {} }
-        });
+        // Boxed first, so that tokio's code for a task is compiled once and not for each caller.
+        let task = until_cancelled(Box::pin(task), self.stop_peers.clone());
+        node.inner.background.spawn(task);
     }
+}
+
+async fn until_cancelled(task: BoxFuture<'static, ()>, stop: CancellationToken) {
+    tokio::select! { () = task => {}, () = stop.cancelled() => {} }
 }

@@ -139,7 +139,7 @@ impl Forwarder {
             read_index: self.read_index.clone(),
             timeout: self.call_timeout,
         };
-        tokio::spawn(run_lane(calls, queue));
+        kv_process::spawn(run_lane(calls, queue));
         lanes.insert(leader, (member.clone(), lane.clone()));
         Ok(lane)
     }

@@ -56,7 +56,7 @@ impl Submitter {
     pub(crate) fn start(raft: Raft) -> Submitter {
         // Each proposal holds one of `PENDING_MAX` permits, so the queue has room for all of them.
         let (queue, waiting) = mpsc::channel(PENDING_MAX);
-        tokio::spawn(run(raft.clone(), waiting));
+        kv_process::spawn(run(raft.clone(), waiting));
         Submitter { raft, queue }
     }
 

@@ -211,7 +211,7 @@ impl Http2Pool {
             streams: Arc::clone(&streams),
         };
         let connection = current.take();
-        tokio::spawn(drive(
+        kv_process::spawn(drive(
             driver,
             streams,
             Arc::downgrade(slot),

@@ -73,7 +73,7 @@ impl AuthService {
             .login(store, from, name.clone(), password.clone())
             .await?;
         if let Some(old) = outdated {
-            tokio::spawn(rehash(self.0.clone(), from, name, password, old));
+            kv_process::spawn(rehash(self.0.clone(), from, name, password, old));
         }
         Ok(pb::AuthenticateResponse {
             header: Some(self.0.header(store.revision())),

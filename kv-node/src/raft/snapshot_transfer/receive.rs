@@ -93,7 +93,7 @@ impl Arrival {
         let until = tokio::time::Instant::now() + KEPT_FOR;
         *self.0 = Some(Parked { install, until });
         let place = Arc::downgrade(OwnedMutexGuard::mutex(&self.0));
-        tokio::spawn(async move {
+        kv_process::spawn(async move {
             tokio::select! {
                 () = tokio::time::sleep_until(until) => {}
                 () = stop.cancelled() => {}
