@@ -9,14 +9,13 @@ use h2::{Reason, RecvStream};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
-use hyper::body::Incoming;
 
 use crate::answer;
 use crate::backend::Lease;
 use crate::health::Fault;
 use crate::replay::BoxError;
 use crate::shares::Share;
-use crate::upstream::{Http1Connection, StreamCount};
+use crate::upstream::{Broken, Http1Body, StreamCount};
 
 /// A response body. Until it is dropped, the request counts as in flight at its backend.
 #[derive(Debug)]
@@ -138,11 +137,10 @@ impl GrpcBody {
     }
 }
 
-/// The body of an HTTP/1.1 response. Its connection is reused if the body is read to the end.
+/// The body of an HTTP/1.1 response.
 #[derive(Debug)]
 pub(crate) struct HttpBody {
-    body: Incoming,
-    connection: Option<Http1Connection>,
+    body: Http1Body,
     lease: Lease,
     /// The request counts against its client's share until the response has ended.
     pub share: Option<Share>,
@@ -153,11 +151,10 @@ pub(crate) struct HttpBody {
 impl HttpBody {
     /// The body of a response whose head has been read. `is_gateway` tells whether it comes from etcd's JSON gateway.
     #[must_use]
-    pub(crate) fn new(body: Incoming, is_gateway: bool, connection: Http1Connection, lease: Lease) -> Self {
+    pub(crate) fn new(body: Http1Body, is_gateway: bool, lease: Lease) -> Self {
         let is_stream = body.size_hint().exact().is_none();
         HttpBody {
             body,
-            connection: Some(connection),
             lease,
             share: None,
             ended: false,
@@ -179,7 +176,7 @@ impl HttpBody {
                     lines.add(part.data_ref().unwrap_or(&Bytes::new()));
                     continue;
                 }
-                (Some(Ok(_)), _) => {}
+                (Some(Ok(_) | Err(Broken::Client(_))), _) => {}
                 (Some(Err(error)), _) => self.lease.backend().failed(Fault::Request, error),
                 (None, _) => {
                     self.ended = true;
@@ -245,15 +242,6 @@ impl Lines {
 impl Drop for Lines {
     fn drop(&mut self) {
         self.count(0);
-    }
-}
-
-impl Drop for HttpBody {
-    fn drop(&mut self) {
-        let read_to_its_end = self.ended || self.body.is_end_stream();
-        if let (true, Some(connection)) = (read_to_its_end, self.connection.take()) {
-            connection.give_back();
-        }
     }
 }
 

@@ -57,6 +57,7 @@ pub(crate) async fn watch(
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+        backend.http1.sweep();
         let check = run(backend.kind, &backend.dial, &mut path, timing.timeout).await;
         if check.latency >= timing.timeout {
             backend.http2.probe();

@@ -1,6 +1,7 @@
 //! Rewrites the heads of requests and responses: removes headers that apply to a single connection, and tells
 //! backends the address of the client.
 
+use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -28,11 +29,7 @@ static HOP_BY_HOP: [HeaderName; 9] = [
 
 const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
-const HTTP: HeaderValue = HeaderValue::from_static("http");
-const HTTPS: HeaderValue = HeaderValue::from_static("https");
 
 /// The client of a connection.
 #[derive(Debug)]
@@ -163,63 +160,53 @@ fn path(uri: &Uri) -> PathAndQuery {
         .unwrap_or_else(|| PathAndQuery::from_static("/"))
 }
 
-/// The head of any other request, which is sent to a backend over HTTP/1.1.
-#[must_use]
-pub(crate) fn to_http1(parts: &Parts, backend: SocketAddr, client: &Visitor) -> Request<()> {
-    let mut request = Request::new(());
-    *request.method_mut() = parts.method.clone();
-    *request.uri_mut() = Uri::from(path(&parts.uri));
-    let headers = request.headers_mut();
-    headers.clone_from(&parts.headers);
-    // Most requests have none of these, and comparing names is faster than looking each of them up.
-    if headers
-        .keys()
-        .any(|name| name == TE || HOP_BY_HOP.contains(name) || is_claim(name))
-    {
-        strip_hop_by_hop(headers);
-        headers.remove(TE);
-        let claims: Vec<HeaderName> = headers.keys().filter(|name| is_claim(name)).cloned().collect();
-        for name in claims {
-            headers.remove(name);
+/// The headers of any other request, which is sent to a backend over HTTP/1.1. Calls `add` with the name and the value of each, except
+/// those that delimit the body.
+pub(crate) fn to_http1(
+    parts: &Parts,
+    backend: SocketAddr,
+    client: &Visitor,
+    mut add: impl FnMut(&str, &[u8]),
+) {
+    let options: Vec<&str> = tokens(&parts.headers, &CONNECTION).collect();
+    let is_option = |name: &HeaderName| {
+        options
+            .iter()
+            .any(|option| option.eq_ignore_ascii_case(name.as_str()))
+    };
+    // The host that the client sent: web apps compare it with `Origin`.
+    let mut host = parts
+        .uri
+        .authority()
+        .map(|authority| authority.as_str().as_bytes());
+    let mut cookies = Vec::new();
+    for (name, value) in &parts.headers {
+        match *name {
+            HOST => host = host.or(Some(value.as_bytes())),
+            TE | CONTENT_LENGTH => {}
+            _ if HOP_BY_HOP.contains(name) || is_option(name) || is_claim(name) => {}
+            COOKIE => cookies.push(value.as_bytes()),
+            _ => add(name.as_str(), value.as_bytes()),
         }
     }
-    join_cookies(headers);
-    // The host that the client sent: web apps compare it with `Origin`.
-    let host = match parts.uri.authority() {
-        Some(authority) => HeaderValue::from_str(authority.as_str()).ok(),
-        None => headers.get(HOST).cloned(),
-    };
-    let host = host.or_else(|| HeaderValue::from_str(&backend.to_string()).ok());
-    headers.reserve(4);
-    if let Some(host) = host {
-        headers.insert(HOST, host.clone());
-        headers.insert(FORWARDED_HOST, host);
+    // HTTP/2 can split the cookies into several headers, but HTTP/1.1 cannot (RFC 9113, 8.2.3).
+    if !cookies.is_empty() {
+        add("cookie", &cookies.join(&b"; "[..]));
     }
-    headers.insert(FORWARDED_FOR, client.name.clone());
-    let scheme = if client.is_secure { HTTPS } else { HTTP };
-    headers.insert(FORWARDED_PROTO, scheme);
-    request
+    let host = host.map_or_else(|| Cow::Owned(backend.to_string().into_bytes()), Cow::Borrowed);
+    add("host", &host);
+    add("x-forwarded-host", &host);
+    add("x-forwarded-for", client.name.as_bytes());
+    add(
+        "x-forwarded-proto",
+        if client.is_secure { b"https" } else { b"http" },
+    );
 }
 
 /// Whether the client says something about its way to this balancer, which cannot be trusted. Some frameworks, such as Rack and
 /// Spring, prefer `Forwarded` (RFC 7239) to the headers that the balancer sets.
 fn is_claim(name: &HeaderName) -> bool {
     name == FORWARDED || name.as_str().starts_with("x-forwarded-")
-}
-
-/// Joins the cookies, which HTTP/2 can split into several headers but HTTP/1.1 cannot (RFC 9113, 8.2.3).
-fn join_cookies(headers: &mut HeaderMap) {
-    if headers.get_all(COOKIE).iter().nth(1).is_none() {
-        return;
-    }
-    let all: Vec<&[u8]> = headers
-        .get_all(COOKIE)
-        .iter()
-        .map(HeaderValue::as_bytes)
-        .collect();
-    if let Ok(joined) = HeaderValue::from_bytes(&all.join(&b"; "[..])) {
-        headers.insert(COOKIE, joined);
-    }
 }
 
 #[cfg(test)]
@@ -234,6 +221,15 @@ mod tests {
 
     fn client() -> Visitor {
         Visitor::new([10, 0, 0, 9].into(), false)
+    }
+
+    fn http1_headers(parts: &Parts) -> Vec<String> {
+        let mut headers = Vec::new();
+        to_http1(parts, BACKEND.into(), &client(), |name, value| {
+            headers.push(format!("{name}: {}", value.escape_ascii()));
+        });
+        headers.sort();
+        headers
     }
 
     #[test]
@@ -252,16 +248,8 @@ mod tests {
                 .header("forwarded", "for=1.1.1.1;host=elsewhere.example")
                 .header("accept", "*/*"),
         );
-        let request = to_http1(&parts, BACKEND.into(), &client());
-        assert_eq!(request.uri(), "/names?page=2");
-        let mut headers: Vec<_> = request
-            .headers()
-            .iter()
-            .map(|(k, v)| format!("{k}: {}", v.to_str().unwrap()))
-            .collect();
-        headers.sort();
         assert_eq!(
-            headers,
+            http1_headers(&parts),
             [
                 "accept: */*",
                 "host: names.example:8080",
@@ -279,12 +267,10 @@ mod tests {
                 .header("cookie", "a=1")
                 .header("cookie", "b=2"),
         );
-        let request = to_http1(&parts, BACKEND.into(), &client());
         assert_eq!(
-            (request.uri().to_string(), &request.headers()["host"]),
-            ("/x".into(), &"a.example".parse().unwrap())
+            http1_headers(&parts)[..2],
+            ["cookie: a=1; b=2", "host: a.example"]
         );
-        assert_eq!(request.headers()["cookie"], "a=1; b=2");
     }
 
     #[test]

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
@@ -27,7 +26,7 @@ use crate::pool::{NoBackend, Pool};
 use crate::redirect::to_https;
 use crate::replay::{Progress, Replay, ReplayBody};
 use crate::routes::{Routes, Target};
-use crate::upstream::Failure;
+use crate::upstream::{Failure, Headers};
 
 /// Response header with the request id, which users can quote when they report a problem.
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -171,7 +170,7 @@ async fn deliver(
     visitor: &Visitor,
     served: &mut Option<Served>,
 ) -> Result<Response<ProxyBody>, Trouble> {
-    let replay = Replay::new(body);
+    let replay = Replay::new(body, parts.version);
     let mut picker = pool.picker();
     let share = pool.admit(visitor.ip)?;
     // The error to report if no further attempt succeeds.
@@ -203,8 +202,7 @@ async fn deliver(
         let result = if streams {
             send_grpc(parts, body, lease, visitor).await
         } else {
-            let received = || replay.received();
-            send_http(parts, body, lease, visitor, pool.response_timeout(), received).await
+            send_http(parts, body, lease, visitor, pool.response_timeout()).await
         };
         match result {
             Ok(mut response) => {
@@ -292,17 +290,12 @@ async fn send_http(
     lease: Lease,
     visitor: &Visitor,
     timeout: Option<Duration>,
-    received: impl Fn() -> Option<tokio::time::Instant>,
 ) -> Result<Response<ProxyBody>, Failure> {
     let backend = lease.backend();
-    let mut connection = backend.http1.connection().await?;
-    let mut request = headers::to_http1(parts, backend.addr, visitor);
-    if !body.is_end_stream() && !request.headers().contains_key(CONTENT_LENGTH) {
-        // Otherwise hyper leaves out the body of a GET.
-        let chunked = HeaderValue::from_static("chunked");
-        request.headers_mut().insert(TRANSFER_ENCODING, chunked);
-    }
-    let mut response = connection.send(request.map(|()| body), timeout, received).await?;
+    let headers = |added: &mut Headers<'_>| {
+        headers::to_http1(parts, backend.addr, visitor, |name, value| added.add(name, value))
+    };
+    let mut response = backend.http1.send(parts, headers, body, timeout).await?;
     // 500 and 502 are failures of the backend itself; 503 and 504 describe the cluster behind it.
     if matches!(
         response.status(),
@@ -313,7 +306,6 @@ async fn send_http(
         backend.succeeded();
     }
     headers::strip_hop_by_hop(response.headers_mut());
-    *response.version_mut() = Version::HTTP_11;
     let is_gateway = backend.kind == Kind::Node && parts.uri.path().starts_with("/v3");
-    Ok(response.map(|body| ProxyBody::Http(HttpBody::new(body, is_gateway, connection, lease))))
+    Ok(response.map(|body| ProxyBody::Http(HttpBody::new(body, is_gateway, lease))))
 }

@@ -10,11 +10,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
-use http::HeaderMap;
-use http_body::{Body, Frame, SizeHint};
+use http::{HeaderMap, Version};
+use http_body::{Body, Frame};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 /// Maximum number of bytes of a body that are kept for a retry: etcd's limit for a request is 1.5 MiB, plus some
 /// space for framing.
@@ -44,8 +43,9 @@ struct Shared<B> {
     kept_bytes: usize,
     replayable: bool,
     progress: Progress,
-    /// When the client has sent the last part that was read.
-    received: Option<Instant>,
+    is_http2: bool,
+    /// The length of the whole body, if the client has announced it.
+    length: Option<u64>,
     /// The attempt that may read the body. Earlier ones, whose tasks may still be running, get an error.
     attempt: u32,
 }
@@ -74,15 +74,16 @@ pub(crate) struct ReplayBody<B = Incoming> {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
-    /// Wraps a client's body.
-    pub(crate) fn new(source: B) -> Self {
+    /// Wraps the body of a request with this version.
+    pub(crate) fn new(source: B, version: Version) -> Self {
         let shared = Shared {
+            is_http2: version == Version::HTTP_2,
+            length: source.size_hint().exact(),
             source,
             kept: Vec::new(),
             kept_bytes: 0,
             replayable: true,
             progress: Progress::Coming,
-            received: None,
             attempt: 0,
         };
         Replay(Arc::new(Mutex::new(shared)))
@@ -113,16 +114,18 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
         shared.progress
     }
 
-    /// When the last part of the body arrived, which tells whether an upload advances.
-    #[must_use]
-    pub(crate) fn received(&self) -> Option<Instant> {
-        self.0.lock().received
-    }
-
     /// Declares that there will be no further attempt. The kept parts are freed once the current attempt has read
     /// them.
     pub(crate) fn commit(&self) {
         self.0.lock().replayable = false;
+    }
+}
+
+impl<B> ReplayBody<B> {
+    /// The length of the whole body in bytes, if the client has announced it.
+    #[must_use]
+    pub(crate) fn length(&self) -> Option<u64> {
+        self.shared.lock().length
     }
 }
 
@@ -191,7 +194,6 @@ where
         let polled = Pin::new(&mut shared.source).poll_frame(cx);
         match polled {
             Poll::Ready(Some(Ok(frame))) => {
-                shared.received = Some(Instant::now());
                 if shared.replayable {
                     shared.keep(&frame);
                     this.next = shared.kept.len();
@@ -201,6 +203,11 @@ where
             Poll::Ready(Some(Err(error))) => {
                 shared.progress = Progress::Aborted;
                 Poll::Ready(Some(Err(error.into())))
+            }
+            // hyper reports a reset with the code NO_ERROR like the end of the body.
+            Poll::Ready(None) if shared.is_http2 && !shared.source.is_end_stream() => {
+                shared.progress = Progress::Aborted;
+                Poll::Ready(Some(Err("the client has reset the stream".into())))
             }
             Poll::Ready(None) => {
                 shared.progress = Progress::Complete;
@@ -213,15 +220,6 @@ where
     fn is_end_stream(&self) -> bool {
         let shared = self.shared.lock();
         self.next >= shared.kept.len() && shared.source.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        let shared = self.shared.lock();
-        if shared.kept.is_empty() {
-            shared.source.size_hint()
-        } else {
-            SizeHint::default()
-        }
     }
 }
 
@@ -238,7 +236,7 @@ mod tests {
             .enumerate()
             .map(|(i, len)| Ok(Frame::data(Bytes::from(vec![u8::try_from(i).unwrap(); *len]))))
             .collect();
-        Replay::new(StreamBody::new(stream::iter(frames)))
+        Replay::new(StreamBody::new(stream::iter(frames)), Version::HTTP_11)
     }
 
     async fn rest<B>(body: ReplayBody<B>) -> Vec<u8>

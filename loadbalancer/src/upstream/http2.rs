@@ -168,7 +168,8 @@ impl Http2Pool {
         {
             return Err(error);
         }
-        let result = self.connect(slot).await;
+        // In a box, because every request would otherwise need room for this future.
+        let result = Box::pin(self.connect(slot)).await;
         slot.attempts.fetch_add(1, Relaxed);
         *slot.last_error.lock() = result.as_ref().err().copied();
         result

@@ -7,12 +7,11 @@
 mod connect;
 mod http1;
 mod http2;
-mod patient;
 
 use std::time::Duration;
 
 pub(crate) use connect::{ConnectError, Dial};
-pub(crate) use http1::{Http1Connection, Http1Pool};
+pub(crate) use http1::{Broken, Headers, Http1Body, Http1Pool};
 pub(crate) use http2::{Http2Pool, StreamCount};
 
 /// Limits per backend.
@@ -55,7 +54,7 @@ pub(crate) enum Failure {
     /// The connection broke after the request, or a part of it, was sent.
     #[error("connection lost: {0}")]
     Broken(String),
-    /// The backend closed the connection without a response while the request body was being sent.
+    /// There is no response, and the request body was not sent completely: the backend closed the connection, or the client aborted it.
     #[error("upload interrupted: {0}")]
     Upload(String),
     /// No response within [`Limits::response_timeout`].

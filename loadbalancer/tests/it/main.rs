@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod balance;
+mod connections;
 mod discovery;
 mod lifecycle;
 mod limits;

@@ -1,0 +1,208 @@
+//! HTTP/1.1 connections to backends, byte by byte: when they are reused, and what happens if both sides send at once.
+
+use loadbalancer::Kind;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::support::*;
+
+const GET: &str = "GET / HTTP/1.1|host: a||";
+/// Never retried, so it fails if it is sent on a connection that cannot be used.
+const POST: &str = "POST / HTTP/1.1|host: a|content-length: 2||hi";
+
+/// One end of a connection. In its texts, `|` stands for a line break.
+struct Wire(TcpStream);
+
+impl Wire {
+    async fn send(&mut self, text: &str) {
+        self.0
+            .write_all(text.replace('|', "\r\n").as_bytes())
+            .await
+            .unwrap();
+    }
+
+    /// Reads up to and including `end`, or with an empty one until the connection is closed.
+    async fn until(&mut self, end: &str) -> String {
+        let mut text = String::new();
+        while end.is_empty() || !text.ends_with(end) {
+            match timeout(PATIENCE, self.0.read_u8()).await.expect(&text) {
+                Ok(b'\r') => {}
+                Ok(b'\n') => text.push('|'),
+                Ok(byte) => text.push(byte.into()),
+                Err(_) if end.is_empty() => break,
+                Err(error) => panic!("{error} after {text:?}"),
+            }
+        }
+        text
+    }
+}
+
+/// A balancer whose only backend is played by the test.
+struct Stage {
+    rig: Rig,
+    accepted: mpsc::UnboundedReceiver<TcpStream>,
+}
+
+impl Stage {
+    async fn new() -> Stage {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let rig = Rig::start(config()).await;
+        rig.names.set("apps", [listener.local_addr().unwrap()]);
+        let (accept, accepted) = mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let mut start = [0; 64];
+                stream.peek(&mut start).await.unwrap();
+                if start.starts_with(b"GET /readyz") {
+                    let mut check = Wire(stream);
+                    check.until("||").await;
+                    check.send("HTTP/1.1 204 No Content|connection: close||").await;
+                } else {
+                    accept.send(stream).unwrap();
+                }
+            }
+        });
+        rig.until_usable(Kind::Web, 1).await;
+        Stage { rig, accepted }
+    }
+
+    /// Sends a request from a new client, and returns its end and that of the backend's next new connection.
+    async fn request(&mut self, text: &str) -> (Wire, Wire) {
+        let mut client = Wire(TcpStream::connect(self.rig.addr(Kind::Web)).await.unwrap());
+        client.send(text).await;
+        let backend = timeout(PATIENCE, self.accepted.recv())
+            .await
+            .expect("a new connection");
+        (client, Wire(backend.unwrap()))
+    }
+
+    /// Checks that the next request gets a new connection, and its own response.
+    async fn is_served_anew(&mut self) {
+        let (mut client, mut backend) = self.request(POST).await;
+        backend.until("||hi").await;
+        backend.send("HTTP/1.1 201 Created|content-length: 0||").await;
+        assert_eq!(client.until("|").await, "HTTP/1.1 201 Created|");
+    }
+}
+
+#[tokio::test]
+async fn a_connection_is_reused_after_a_chunked_response() {
+    let mut stage = Stage::new().await;
+    let (mut client, mut backend) = stage.request(GET).await;
+    for body in ["one", "two"] {
+        backend.until("||").await;
+        backend.send("HTTP/1.1 100 Continue||HTTP/1.1 200 Fine|").await;
+        backend
+            .send(&format!("transfer-encoding: chunked||3|{body}|0||"))
+            .await;
+        assert_eq!(client.until("|").await, "HTTP/1.1 200 Fine|");
+        client.until(&format!("{body}|0||")).await;
+        client.send(GET).await;
+    }
+}
+
+#[tokio::test]
+async fn a_connection_is_not_reused_if_the_backend_has_sent_too_much_or_wants_to_close_it() {
+    for response in [
+        "HTTP/1.1 200 OK|content-length: 2||okHTTP/1.1 202 Accepted|content-length: 0||",
+        "HTTP/1.1 200 OK|content-length: 2|connection: close||ok",
+        "HTTP/1.0 200 OK|content-length: 2||ok",
+    ] {
+        let mut stage = Stage::new().await;
+        let (mut client, mut backend) = stage.request(GET).await;
+        backend.send(response).await;
+        client.until("||ok").await;
+        stage.is_served_anew().await;
+    }
+}
+
+#[tokio::test]
+async fn an_idle_connection_that_the_backend_has_closed_is_given_up() {
+    let mut stage = Stage::new().await;
+    let (mut client, mut backend) = stage.request(GET).await;
+    backend.send("HTTP/1.1 204 No Content||").await;
+    client.until("||").await;
+    backend.0.shutdown().await.unwrap();
+    backend.until("").await;
+    stage.is_served_anew().await;
+}
+
+#[tokio::test]
+async fn the_rest_of_an_abandoned_response_reaches_no_other_client() {
+    let mut stage = Stage::new().await;
+    let (mut client, mut backend) = stage.request(GET).await;
+    backend.send("HTTP/1.1 200 OK|content-length: 9||part").await;
+    client.until("||part").await;
+    drop(client);
+    backend.until("").await;
+    stage.is_served_anew().await;
+}
+
+#[tokio::test]
+async fn a_response_ends_with_its_connection_only_if_it_has_no_length() {
+    for (head, is_complete) in [("", true), ("transfer-encoding: chunked|", false)] {
+        let mut stage = Stage::new().await;
+        let (mut client, mut backend) = stage.request("GET / HTTP/1.1|connection: close||").await;
+        backend.until("||").await;
+        backend.send(&format!("HTTP/1.1 200 OK|{head}|2|hi|")).await;
+        client.until("hi|").await;
+        drop(backend);
+        assert_eq!(client.until("").await.ends_with("0||"), is_complete, "{head}");
+    }
+}
+
+#[tokio::test]
+async fn a_request_continues_while_its_response_arrives_and_after_it() {
+    let chunked = "POST / HTTP/1.1|host: a|transfer-encoding: chunked||3|one|";
+    let mut stage = Stage::new().await;
+    let (mut client, mut backend) = stage.request(chunked).await;
+    backend.until("transfer-encoding: chunked||3|one|").await;
+    backend.send("HTTP/1.1 200 OK|content-length: 2||a").await;
+    client.until("||a").await;
+    client.send("3|two|").await;
+    backend.until("3|two|").await;
+    backend.send("b").await;
+    client.until("b").await;
+    client.send("5|three|0||").await;
+    backend.until("5|three|0||").await;
+}
+
+#[tokio::test]
+async fn a_client_may_send_all_of_a_large_request_before_it_reads() {
+    /// More than fits in the buffers of both connections.
+    const BYTES: usize = 32 << 20;
+    let mut stage = Stage::new().await;
+    let length = format!("content-length: {BYTES}||");
+    let (mut client, mut backend) = stage.request(&format!("PUT / HTTP/1.1|{length}")).await;
+    backend.until("||").await;
+    backend.send(&format!("HTTP/1.1 200 OK|{length}")).await;
+    let (mut from_client, mut to_client) = backend.0.into_split();
+    tokio::spawn(async move { to_client.write_all(&vec![0; BYTES]).await });
+    client.until("||").await;
+    let (sent, mut received) = (vec![1; BYTES], vec![0; BYTES]);
+    let upload = async { tokio::try_join!(client.0.write_all(&sent), from_client.read_exact(&mut received)) };
+    timeout(PATIENCE, upload).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn an_upload_that_an_http2_client_resets_stays_incomplete_and_ejects_no_backend() {
+    let mut stage = Stage::new().await;
+    let stream = TcpStream::connect(stage.rig.addr(Kind::Web)).await.unwrap();
+    let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    for has_length in [true, false] {
+        let mut request = http::Request::post("http://a/").body(()).unwrap();
+        request
+            .headers_mut()
+            .extend(has_length.then(|| (http::header::CONTENT_LENGTH, 10.into())));
+        let (_response, mut body) = client.send_request(request, false).unwrap();
+        body.send_data("part".into(), false).unwrap();
+        let mut backend = Wire(stage.accepted.recv().await.unwrap());
+        backend.until("part").await;
+        body.send_reset(h2::Reason::NO_ERROR);
+        assert_eq!(backend.until("").await.trim_matches('|'), "");
+    }
+    assert_eq!(stage.rig.pool(Kind::Web).backends[0].errors, 0);
+}
