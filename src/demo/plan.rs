@@ -5,6 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use kv_process::child::NodeFlags;
+
 use crate::certs::Certs;
 
 /// Maximum number of nodes: the default port of a seventh node would be 72379, which is not a valid port.
@@ -204,26 +206,19 @@ fn node(ports: &Ports, index: usize, data: &Path, certs: Option<&Certs>) -> Chil
     let url = |port| store_url(port, certs);
     let name = format!("n{}", index + 1);
     let own = ports.nodes[index];
-    let cluster = joined(
-        ports
-            .nodes
-            .iter()
-            .enumerate()
-            .map(|(i, p)| format!("n{}={}", i + 1, url(p.peer))),
-    );
-    let flags = [
-        ("--name", name.clone()),
-        ("--data-dir", data.join(&name).display().to_string()),
-        ("--listen-client-urls", url(own.client)),
-        ("--advertise-client-urls", url(own.client)),
-        ("--listen-peer-urls", url(own.peer)),
-        ("--initial-advertise-peer-urls", url(own.peer)),
-        ("--initial-cluster", cluster),
-        ("--initial-cluster-state", "new".to_owned()),
-    ];
+    let member = |(i, node): (usize, &NodePorts)| (format!("n{}", i + 1), url(node.peer));
+    let flags = NodeFlags {
+        name: &name,
+        data_dir: &data.join(&name),
+        client_url: &url(own.client),
+        peer_url: &url(own.peer),
+        members: &ports.nodes.iter().enumerate().map(member).collect::<Vec<_>>(),
+        is_added: false,
+    };
+    let tls = certs.map(Certs::node).unwrap_or_default();
     ChildSpec {
         role: Role::Node,
-        args: command("node", flags, certs.map(Certs::node)),
+        args: [vec!["node".to_owned()], flags.arguments(), tls].concat(),
         program: None,
         ready_url: Some(format!("{}/readyz", url(own.client))),
         ports: vec![(own.client, "its clients"), (own.peer, "its peers")],

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kv_client::{Client, Config};
+use kv_process::child::NodeFlags;
 
 use super::{Browser, Process, eventually, free_ports};
 
@@ -74,22 +75,16 @@ fn command(subcommand: &str, flags: &[(&str, String)]) -> Vec<String> {
 
 fn node(ports: Ports, index: u16, dir: &Path) -> Process {
     let name = format!("n{}", index + 1);
-    let cluster = (0..ports.nodes)
-        .map(|i| format!("n{}={}", i + 1, url(ports.peer(i))))
-        .collect::<Vec<_>>();
-    let args = command(
-        "node",
-        &[
-            ("--name", name.clone()),
-            ("--data-dir", dir.join(&name).display().to_string()),
-            ("--listen-client-urls", url(ports.client(index))),
-            ("--advertise-client-urls", url(ports.client(index))),
-            ("--listen-peer-urls", url(ports.peer(index))),
-            ("--initial-advertise-peer-urls", url(ports.peer(index))),
-            ("--initial-cluster", cluster.join(",")),
-            ("--initial-cluster-state", "new".to_owned()),
-        ],
-    );
+    let member = |i: u16| (format!("n{}", i + 1), url(ports.peer(i)));
+    let flags = NodeFlags {
+        name: &name,
+        data_dir: &dir.join(&name),
+        client_url: &url(ports.client(index)),
+        peer_url: &url(ports.peer(index)),
+        members: &(0..ports.nodes).map(member).collect::<Vec<_>>(),
+        is_added: false,
+    };
+    let args = [vec!["node".to_owned()], flags.arguments()].concat();
     Process::start(&name, dir, args)
 }
 

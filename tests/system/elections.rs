@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use kv_client::{Client, Config};
+use kv_process::child::NodeFlags;
 use kv_proto::etcdserverpb::PutRequest;
 use rustix::process::Signal;
 use tokio::process::Command;
@@ -26,21 +27,19 @@ impl Cluster {
         let dir = tempfile::tempdir().unwrap();
         let first = free_ports(6);
         let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let members: Vec<String> = (0..3).map(|i| format!("n{i}={}", url(first + 3 + i))).collect();
+        let members: Vec<_> = (0..3).map(|i| (format!("n{i}"), url(first + 3 + i))).collect();
         let node = |i: u16| {
-            let name = format!("n{i}");
-            let flags = [
-                ("name", name.clone()),
-                ("data-dir", dir.path().join(&name).display().to_string()),
-                ("listen-client-urls", url(first + i)),
-                ("advertise-client-urls", url(first + i)),
-                ("listen-peer-urls", url(first + 3 + i)),
-                ("initial-advertise-peer-urls", url(first + 3 + i)),
-                ("initial-cluster", members.join(",")),
-            ];
-            let flags = flags.iter().map(|(flag, value)| format!("--{flag}={value}"));
-            let args = std::iter::once("node".to_owned()).chain(flags).collect();
-            Process::start(&name, dir.path(), args)
+            let (name, peer_url) = &members[usize::from(i)];
+            let flags = NodeFlags {
+                name,
+                data_dir: &dir.path().join(name),
+                client_url: &url(first + i),
+                peer_url,
+                members: &members,
+                is_added: false,
+            };
+            let args = [vec!["node".to_owned()], flags.arguments()].concat();
+            Process::start(name, dir.path(), args)
         };
         let cluster = Cluster {
             nodes: (0..3).map(node).collect(),

@@ -3,7 +3,7 @@
 use std::{
     fs::File,
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
     time::Duration,
 };
@@ -19,6 +19,47 @@ pub const EXIT_WITH_PARENT: &str = "QUORATE_EXIT_WITH_PARENT";
 /// The only `QUORATE_` variable that children inherit. Others could give the nodes of a cluster settings that
 /// do not fit together.
 const SHARED: &str = "QUORATE_LOG_LEVEL";
+
+/// The flags that give a node its place in a cluster. etcd has the same ones.
+#[derive(Debug, Clone, Copy)]
+pub struct NodeFlags<'a> {
+    /// The name of the member.
+    pub name: &'a str,
+    /// Its data directory.
+    pub data_dir: &'a Path,
+    /// Where it listens for clients, and what it advertises to them.
+    pub client_url: &'a str,
+    /// The same for its peers.
+    pub peer_url: &'a str,
+    /// The name and the peer URL of every member, including this one.
+    pub members: &'a [(String, String)],
+    /// Whether it has been added to a running cluster, instead of founding one with the other members.
+    pub is_added: bool,
+}
+
+impl NodeFlags<'_> {
+    /// The arguments that follow `quorate node` or `etcd`: each flag, and then its value.
+    #[must_use]
+    pub fn arguments(&self) -> Vec<String> {
+        let members: Vec<String> = self
+            .members
+            .iter()
+            .map(|(name, url)| format!("{name}={url}"))
+            .collect();
+        let state = if self.is_added { "existing" } else { "new" };
+        let flags = [
+            ["--name", self.name],
+            ["--data-dir", &self.data_dir.to_string_lossy()],
+            ["--listen-client-urls", self.client_url],
+            ["--advertise-client-urls", self.client_url],
+            ["--listen-peer-urls", self.peer_url],
+            ["--initial-advertise-peer-urls", self.peer_url],
+            ["--initial-cluster", &members.join(",")],
+            ["--initial-cluster-state", state],
+        ];
+        flags.as_flattened().iter().map(ToString::to_string).collect()
+    }
+}
 
 /// A program to start.
 #[derive(Debug, Clone, Default)]

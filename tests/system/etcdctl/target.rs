@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use kv_process::child::NodeFlags;
 use quorate_oracle as oracle;
 
 use crate::harness::{Process, eventually, free_ports};
@@ -40,19 +41,16 @@ fn ports(first: u16, at: u16) -> (u16, u16) {
 /// The flags of member `at`, for both etcd and Quorate.
 fn member(dir: &Path, first: u16, at: u16, members: u16) -> Vec<String> {
     let (client, peer) = ports(first, at);
-    let founders: Vec<String> = (0..members)
-        .map(|at| format!("m{at}={}", url(ports(first, at).1)))
-        .collect();
-    [
-        format!("--name=m{at}"),
-        format!("--data-dir={}", dir.join(format!("m{at}")).display()),
-        format!("--listen-client-urls={}", url(client)),
-        format!("--advertise-client-urls={}", url(client)),
-        format!("--listen-peer-urls={}", url(peer)),
-        format!("--initial-advertise-peer-urls={}", url(peer)),
-        format!("--initial-cluster={}", founders.join(",")),
-    ]
-    .into()
+    let founder = |at| (format!("m{at}"), url(ports(first, at).1));
+    let flags = NodeFlags {
+        name: &format!("m{at}"),
+        data_dir: &dir.join(format!("m{at}")),
+        client_url: &url(client),
+        peer_url: &url(peer),
+        members: &(0..members).map(founder).collect::<Vec<_>>(),
+        is_added: false,
+    };
+    flags.arguments()
 }
 
 impl Target {
@@ -90,8 +88,13 @@ impl Target {
     pub(crate) async fn etcd_from(backup: &Path) -> Target {
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(2);
-        let mut args = member(dir.path(), port, 0, 1);
-        args.retain(|arg| !arg.contains("-client-urls") && !arg.starts_with("--listen"));
+        let args = member(dir.path(), port, 0, 1);
+        let is_known = |flag: &str| {
+            !["-client-urls", "--listen", "-state"]
+                .iter()
+                .any(|part| flag.contains(part))
+        };
+        let args = args.chunks(2).filter(|pair| is_known(&pair[0])).flatten();
         run(Command::new(oracle::dir().join("etcdutl"))
             .args(["snapshot", "restore"])
             .arg(backup)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use kv_process::child::{Program, Restartable};
+use kv_process::child::{NodeFlags, Program, Restartable};
 
 use super::{
     clock::Clock,
@@ -99,7 +99,7 @@ impl Site {
         (1..=self.plan.nodes)
             .map(|number| {
                 let mut node = self.new_node(number, Build::First)?;
-                self.start(&mut node, &members, "new")?;
+                self.start(&mut node, &members, false)?;
                 Ok(node)
             })
             .collect()
@@ -116,7 +116,7 @@ impl Site {
     /// Starts a new node of the existing cluster `nodes`.
     pub(crate) fn start_beside(&self, node: &mut Node, nodes: &[Node]) -> anyhow::Result<()> {
         let members: Members = nodes.iter().chain([&*node]).filter_map(member).collect();
-        self.start(node, &members, "existing")
+        self.start(node, &members, true)
     }
 
     /// From now on drops these packets, each from the first node to the second, and `loss_percent` of all others.
@@ -124,28 +124,22 @@ impl Site {
         self.layout.drop_only(silences, loss_percent)
     }
 
-    fn start(&self, node: &mut Node, members: &Members, state: &str) -> anyhow::Result<()> {
+    fn start(&self, node: &mut Node, members: &Members, is_added: bool) -> anyhow::Result<()> {
         let (name, client_url) = (node.name.clone(), node.client_url.clone());
         let own = node.own()?;
-        let cluster: Vec<String> = members
-            .iter()
-            .map(|(name, url)| format!("{name}={url}"))
-            .collect();
         let mut arguments = match self.plan.software {
             Software::Quorate => vec!["node".to_owned()],
             Software::Etcd => Vec::new(),
         };
-        let flags = [
-            ("--name", name),
-            ("--data-dir", own.data_dir.display().to_string()),
-            ("--listen-client-urls", client_url.clone()),
-            ("--advertise-client-urls", client_url),
-            ("--listen-peer-urls", own.peer_url.clone()),
-            ("--initial-advertise-peer-urls", own.peer_url.clone()),
-            ("--initial-cluster", cluster.join(",")),
-            ("--initial-cluster-state", state.to_owned()),
-        ];
-        arguments.extend(flags.into_iter().map(|(flag, value)| format!("{flag}={value}")));
+        let flags = NodeFlags {
+            name: &name,
+            data_dir: &own.data_dir,
+            client_url: &client_url,
+            peer_url: &own.peer_url,
+            members,
+            is_added,
+        };
+        arguments.extend(flags.arguments());
         let snapshot_count = self.plan.snapshot_count;
         arguments.extend(snapshot_count.map(|count| format!("--snapshot-count={count}")));
         own.process.program.arguments = arguments;
