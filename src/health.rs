@@ -53,7 +53,8 @@ pub(crate) async fn run(args: Args) -> ExitCode {
 
 /// The TLS settings for https. For http, no files are read.
 fn tls(args: Args) -> anyhow::Result<Option<ClientTls>> {
-    if !args.url.starts_with("https:") {
+    let url = args.url.parse::<http::Uri>();
+    if !url.is_ok_and(|url| url.scheme() == Some(&http::uri::Scheme::HTTPS)) {
         return Ok(None);
     }
     let tls = kv_client::Tls {

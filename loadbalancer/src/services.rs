@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_client::{Client, Followed};
 use kv_proto::mvccpb::{Event, KeyValue, event::EventType};
-use kv_tls::address::AddressError;
+use kv_tls::address::{Address, AddressError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -221,7 +221,7 @@ fn parse_time(text: &str) -> Result<Duration, ParseError> {
 }
 
 fn locate(address: &str) -> Result<Seed, AddressError> {
-    let is_tls = address.trim_start().starts_with("https://");
+    let is_tls = address.parse::<Address>()?.tls == Some(true);
     let port = if is_tls { HTTPS_PORT } else { HTTP_PORT };
     Seed::parse(address, port)
 }
@@ -274,7 +274,7 @@ mod tests {
         );
         assert!(take(
             &mut known,
-            &put("services/web/b", r#"{"address":"https://web-2"}"#)
+            &put("services/web/b", r#"{"address":"HTTPS://web-2"}"#)
         ));
         assert_eq!(shown(&known), ["web web-1:3000", "web https://web-2:443"]);
         assert!(take(
