@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kv_core::{Alarm, AlarmKind, AuthError, Caller, Command, Outcome};
-use kv_store::{Fault, Store};
+use kv_store::{Store, StoreFault};
 use kv_wal::Wal;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use tokio::{sync::watch, time::Instant};
@@ -415,7 +415,7 @@ impl Node {
                 },
                 _ = refused.changed() => {}
                 _ = look.tick() => match self.store().trouble() {
-                    Some(Fault::NoSpace { .. }) | None => {}
+                    Some(StoreFault::NoSpace { .. }) | None => {}
                     Some(fault) => return fault.to_string(),
                 },
             }

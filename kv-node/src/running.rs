@@ -18,7 +18,7 @@ use std::{
 use anyhow::Context;
 use kv_process::stop::Deadline;
 use kv_serve::Listener;
-use kv_store::{EngineError, Fault, OpenError};
+use kv_store::{EngineError, OpenError, StoreFault};
 use kv_tls::{ClientTls, ServerTls};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -150,7 +150,7 @@ async fn run_once(
     drop(deadline);
     match (failure, trouble) {
         (None, _) => Ok(Ended::Asked),
-        (Some(_), Some(fault @ Fault::Engine(EngineError::SpaceRanOut(_)))) => {
+        (Some(_), Some(fault @ StoreFault::Engine(EngineError::SpaceRanOut(_)))) => {
             Ok(Ended::ToStartAgain(fault.to_string()))
         }
         (Some(failure), _) => anyhow::bail!("the node cannot continue: {failure}"),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::health::{Fault, Health, State, Thresholds};
+use crate::health::{FailureKind, Health, State, Thresholds};
 use crate::history::History;
 use crate::upstream::{Dial, Http1Pool, Http2Pool, Limits};
 
@@ -249,9 +249,9 @@ impl Backend {
     }
 
     /// Records a failed request.
-    pub(crate) fn failed(&self, fault: Fault, why: &dyn std::fmt::Display) {
+    pub(crate) fn failed(&self, failure: FailureKind, why: &dyn std::fmt::Display) {
         self.counters.errors.fetch_add(1, Relaxed);
-        let changed = self.judge(|health, now| health.failed(fault, now));
+        let changed = self.judge(|health, now| health.failed(failure, now));
         // Only now: otherwise a response that arrives in between could clear it.
         self.troubled.store(true, Relaxed);
         if changed && self.state().0 == State::Ejected {

@@ -12,7 +12,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 
 use crate::answer;
 use crate::backend::Lease;
-use crate::health::Fault;
+use crate::health::FailureKind;
 use crate::replay::BoxError;
 use crate::shares::Share;
 use crate::upstream::{Broken, Http1Body, StreamCount};
@@ -56,7 +56,7 @@ impl Body for ProxyBody {
     fn is_end_stream(&self) -> bool {
         match self {
             ProxyBody::Own(body) => body.is_end_stream(),
-            ProxyBody::Grpc(body) => body.step == Step::Done || body.stream.is_end_stream(),
+            ProxyBody::Grpc(body) => body.phase == Phase::Done || body.stream.is_end_stream(),
             ProxyBody::Http(body) => body.is_end(),
             ProxyBody::File(body) => body.is_end_stream(),
         }
@@ -73,7 +73,7 @@ impl Body for ProxyBody {
 }
 
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
-enum Step {
+enum Phase {
     Data,
     Trailers,
     Done,
@@ -86,7 +86,7 @@ pub(crate) struct GrpcBody {
     stream: RecvStream,
     lease: Lease,
     _count: StreamCount,
-    step: Step,
+    phase: Phase,
 }
 
 impl GrpcBody {
@@ -97,12 +97,12 @@ impl GrpcBody {
             stream,
             lease,
             _count: count,
-            step: Step::Data,
+            phase: Phase::Data,
         }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
-        if self.step == Step::Data {
+        if self.phase == Phase::Data {
             match ready!(self.stream.poll_data(cx)) {
                 Some(Ok(data)) => {
                     // Capacity is released as the client reads, so the node sends no faster than that.
@@ -110,13 +110,13 @@ impl GrpcBody {
                     return Poll::Ready(Some(Frame::data(data)));
                 }
                 Some(Err(error)) => return Poll::Ready(self.broken(&error)),
-                None => self.step = Step::Trailers,
+                None => self.phase = Phase::Trailers,
             }
         }
-        if self.step == Step::Trailers {
+        if self.phase == Phase::Trailers {
             match ready!(self.stream.poll_trailers(cx)) {
                 Ok(trailers) => {
-                    self.step = Step::Done;
+                    self.phase = Phase::Done;
                     return Poll::Ready(trailers.map(Frame::trailers));
                 }
                 Err(error) => return Poll::Ready(self.broken(&error)),
@@ -126,12 +126,12 @@ impl GrpcBody {
     }
 
     fn broken(&mut self, error: &h2::Error) -> Option<Frame<Bytes>> {
-        self.step = Step::Done;
+        self.phase = Phase::Done;
         // Neither is the node's fault: it cancels a response that the client does not read if others need the memory, and a reset from
         // this side means that the client aborted its upload.
         let is_unread = error.is_remote() && error.reason() == Some(Reason::CANCEL);
         if !is_unread && (!error.is_reset() || error.is_remote()) {
-            self.lease.backend().failed(Fault::Request, error);
+            self.lease.backend().failed(FailureKind::Request, error);
         }
         Some(Frame::trailers(answer::broken_stream_trailers()))
     }
@@ -177,7 +177,7 @@ impl HttpBody {
                     continue;
                 }
                 (Some(Ok(_) | Err(Broken::Client(_))), _) => {}
-                (Some(Err(error)), _) => self.lease.backend().failed(Fault::Request, error),
+                (Some(Err(error)), _) => self.lease.backend().failed(FailureKind::Request, error),
                 (None, _) => {
                     self.ended = true;
                     continue;

@@ -83,7 +83,7 @@ impl State {
 
 /// How a request to a backend failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum FailureKind {
     /// No connection could be made.
     Connect,
     /// The connection broke, or no response came in time.
@@ -103,7 +103,7 @@ pub(crate) struct Health {
     contrary: u32,
     breaker: Breaker,
     /// The last failed request.
-    fault: Option<Fault>,
+    failure: Option<FailureKind>,
     shown: State,
     since: Instant,
 }
@@ -124,7 +124,7 @@ impl Health {
                 pause_max: thresholds.eject_max,
                 trial_max: TRIAL_MAX,
             }),
-            fault: None,
+            failure: None,
             shown: State::Unchecked,
             since: now,
         }
@@ -168,7 +168,7 @@ impl Health {
             }
         }
         // A check proves that connections work again, but says nothing about failed requests.
-        if good && self.fault == Some(Fault::Connect) {
+        if good && self.failure == Some(FailureKind::Connect) {
             self.breaker.succeeded();
         }
         self.show(now)
@@ -186,11 +186,11 @@ impl Health {
     }
 
     /// Records a failed request. Returns whether it changed the state.
-    pub(crate) fn failed(&mut self, fault: Fault, now: Instant) -> bool {
-        self.fault = Some(fault);
-        match fault {
-            Fault::Connect => self.breaker.open(now),
-            Fault::Request | Fault::Status => self.breaker.failed(now),
+    pub(crate) fn failed(&mut self, failure: FailureKind, now: Instant) -> bool {
+        self.failure = Some(failure);
+        match failure {
+            FailureKind::Connect => self.breaker.open(now),
+            FailureKind::Request | FailureKind::Status => self.breaker.failed(now),
         }
         self.show(now)
     }
@@ -203,7 +203,7 @@ impl Health {
     pub(crate) fn is_last_resort(&self, is_service: bool) -> bool {
         match self.shown {
             State::Draining | State::WrongCluster => false,
-            State::Ejected | State::HalfOpen => !is_service || self.fault == Some(Fault::Status),
+            State::Ejected | State::HalfOpen => !is_service || self.failure == Some(FailureKind::Status),
             State::Unchecked | State::Down | State::Up => true,
         }
     }
@@ -280,7 +280,7 @@ mod tests {
         let t = Instant::now();
         for (recovered, state) in [(true, State::Up), (false, State::Ejected)] {
             let mut health = up(t);
-            health.failed(Fault::Connect, t);
+            health.failed(FailureKind::Connect, t);
             assert_eq!(health.state(t).0, State::Ejected);
             assert!(!health.admits(after(t, 999)));
             assert_eq!(health.state(after(t, 1500)), (State::HalfOpen, after(t, 1000)));
@@ -288,7 +288,7 @@ mod tests {
             assert!(!health.admits(after(t, 1500)), "one at a time");
             match recovered {
                 true => health.succeeded(after(t, 1600)),
-                false => health.failed(Fault::Request, after(t, 1600)),
+                false => health.failed(FailureKind::Request, after(t, 1600)),
             };
             assert_eq!(health.state(after(t, 1600)).0, state);
         }
@@ -297,13 +297,16 @@ mod tests {
     #[test]
     fn a_successful_check_proves_that_connections_work() {
         let t = Instant::now();
-        for (fault, state) in [(Fault::Connect, State::Up), (Fault::Request, State::Ejected)] {
+        for (failure, state) in [
+            (FailureKind::Connect, State::Up),
+            (FailureKind::Request, State::Ejected),
+        ] {
             let mut health = up(t);
             for _ in 0..5 {
-                health.failed(fault, t);
+                health.failed(failure, t);
             }
             health.checked(true, after(t, 500));
-            assert_eq!(health.state(after(t, 500)).0, state, "{fault:?}");
+            assert_eq!(health.state(after(t, 500)).0, state, "{failure:?}");
         }
     }
 
@@ -312,13 +315,13 @@ mod tests {
         let t = Instant::now();
         let mut health = up(t);
         for _ in 0..4 {
-            assert!(!health.failed(Fault::Request, t));
+            assert!(!health.failed(FailureKind::Request, t));
         }
         health.succeeded(t);
         for _ in 0..4 {
-            assert!(!health.failed(Fault::Request, t));
+            assert!(!health.failed(FailureKind::Request, t));
         }
-        assert!(health.failed(Fault::Request, t));
+        assert!(health.failed(FailureKind::Request, t));
         assert_eq!(health.state(t).0, State::Ejected);
     }
 
@@ -326,11 +329,11 @@ mod tests {
     fn an_answer_or_a_rise_ends_an_ejection() {
         let t = Instant::now();
         let mut health = up(t);
-        health.failed(Fault::Connect, t);
+        health.failed(FailureKind::Connect, t);
         assert!(health.succeeded(t));
         assert_eq!(health.state(t).0, State::Up);
 
-        health.failed(Fault::Connect, t);
+        health.failed(FailureKind::Connect, t);
         health.checked(false, t);
         health.checked(false, t);
         assert_eq!(health.state(t).0, State::Down);
@@ -356,7 +359,7 @@ mod tests {
         let t = Instant::now();
         let mut health = up(t);
         assert!(health.set_draining(true, t));
-        health.failed(Fault::Connect, t);
+        health.failed(FailureKind::Connect, t);
         assert_eq!(health.state(t).0, State::Draining);
         health.succeeded(t);
         assert!(health.set_draining(false, t));

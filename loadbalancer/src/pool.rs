@@ -311,7 +311,7 @@ fn nth_set_bit(mut mask: u64, n: usize) -> Option<usize> {
 mod tests {
     use super::*;
     use crate::backend::LastCheck;
-    use crate::health::{Fault, Thresholds};
+    use crate::health::{FailureKind, Thresholds};
     use crate::upstream::Limits;
     use std::time::{Duration, Instant};
 
@@ -371,8 +371,8 @@ mod tests {
     fn all_ejected_are_tried_anyway_but_draining_ones_are_not() {
         let pool = pool(&[true, true], 10);
         let list = pool.backends();
-        list[0].failed(Fault::Connect, &"refused");
-        list[1].failed(Fault::Connect, &"refused");
+        list[0].failed(FailureKind::Connect, &"refused");
+        list[1].failed(FailureKind::Connect, &"refused");
         assert_eq!(pool.usable(), 0);
         assert!(pool.picker().next_backend().is_ok());
         list[0].set_draining(true);
@@ -403,9 +403,9 @@ mod tests {
     #[test]
     fn the_circuit_is_open_if_requests_fail_at_once() {
         for (fault, circuit) in [
-            (Fault::Status, Circuit::Closed),
-            (Fault::Request, Circuit::Open),
-            (Fault::Connect, Circuit::Open),
+            (FailureKind::Status, Circuit::Closed),
+            (FailureKind::Request, Circuit::Open),
+            (FailureKind::Connect, Circuit::Open),
         ] {
             let pool = Pool::of_service(10);
             pool.publish(backends(Kind::Web, &[true, true], 10));

@@ -21,7 +21,7 @@ use crate::backend::{Backend, Kind, Lease};
 use crate::body::{GrpcBody, HttpBody, ProxyBody};
 use crate::cache::{Cache, Slot};
 use crate::headers::{self, Visitor};
-use crate::health::Fault;
+use crate::health::FailureKind;
 use crate::pool::{NoBackend, Pool};
 use crate::redirect::to_https;
 use crate::replay::{Progress, Replay, ReplayBody};
@@ -261,10 +261,10 @@ fn is_read_only(parts: &Parts) -> bool {
 fn note(backend: &Backend, failure: &Failure, upload_broke_off: bool) {
     tracing::debug!(backend = %backend.addr, %failure, "attempt failed");
     match failure {
-        Failure::Connect(_) => backend.failed(Fault::Connect, failure),
+        Failure::Connect(_) => backend.failed(FailureKind::Connect, failure),
         Failure::Upload(_) => {}
         Failure::Broken(_) | Failure::Timeout(_) if upload_broke_off => {}
-        Failure::Broken(_) | Failure::Timeout(_) => backend.failed(Fault::Request, failure),
+        Failure::Broken(_) | Failure::Timeout(_) => backend.failed(FailureKind::Request, failure),
         // A graceful shutdown is not a fault.
         Failure::NotExecuted(_) => {}
     }
@@ -301,7 +301,7 @@ async fn send_http(
         response.status(),
         StatusCode::INTERNAL_SERVER_ERROR | StatusCode::BAD_GATEWAY
     ) {
-        backend.failed(Fault::Status, &response.status());
+        backend.failed(FailureKind::Status, &response.status());
     } else {
         backend.succeeded();
     }

@@ -14,11 +14,11 @@ use crate::{
 /// The branch that a transaction takes, including its nested transactions.
 pub(crate) struct Branch<'a> {
     pub(crate) succeeded: bool,
-    pub(crate) steps: Vec<Step<'a>>,
+    pub(crate) steps: Vec<TxnStep<'a>>,
 }
 
 /// One operation of the branch.
-pub(crate) enum Step<'a> {
+pub(crate) enum TxnStep<'a> {
     Range(&'a Range),
     Put(&'a Put),
     DeleteRange(&'a DeleteRange),
@@ -39,10 +39,10 @@ impl<'a> Branch<'a> {
         let mut steps = Vec::with_capacity(ops.len());
         for op in ops {
             steps.push(match op {
-                Op::Range(range) => Step::Range(range),
-                Op::Put(put) => Step::Put(put),
-                Op::DeleteRange(delete) => Step::DeleteRange(delete),
-                Op::Txn(inner) => Step::Txn(Branch::decide(state, values, inner)?),
+                Op::Range(range) => TxnStep::Range(range),
+                Op::Put(put) => TxnStep::Put(put),
+                Op::DeleteRange(delete) => TxnStep::DeleteRange(delete),
+                Op::Txn(inner) => TxnStep::Txn(Branch::decide(state, values, inner)?),
             });
         }
         Ok(Branch { succeeded, steps })
@@ -52,14 +52,14 @@ impl<'a> Branch<'a> {
     pub(crate) fn check_puts(&self, state: &State) -> Result<(), Error> {
         for step in &self.steps {
             match step {
-                Step::Put(put) => {
+                TxnStep::Put(put) => {
                     if (put.ignore_value || put.ignore_lease) && !state.exists(&put.key) {
                         return Err(Error::KeyNotFound);
                     }
                     state.check_lease(put)?;
                 }
-                Step::Txn(inner) => inner.check_puts(state)?,
-                Step::Range(_) | Step::DeleteRange(_) => {}
+                TxnStep::Txn(inner) => inner.check_puts(state)?,
+                TxnStep::Range(_) | TxnStep::DeleteRange(_) => {}
             }
         }
         Ok(())
@@ -71,11 +71,13 @@ impl<'a> Branch<'a> {
     pub(crate) fn check_ranges(&self, state: &State) -> Result<(), Error> {
         for step in &self.steps {
             match step {
-                Step::Range(range) if range.revision == 0 => {}
-                Step::Range(range) if range.revision > state.revision => return Err(Error::FutureRevision),
-                Step::Range(range) if range.revision < state.compacted => return Err(Error::Compacted),
-                Step::Txn(inner) => inner.check_ranges(state)?,
-                Step::Range(_) | Step::Put(_) | Step::DeleteRange(_) => {}
+                TxnStep::Range(range) if range.revision == 0 => {}
+                TxnStep::Range(range) if range.revision > state.revision => {
+                    return Err(Error::FutureRevision);
+                }
+                TxnStep::Range(range) if range.revision < state.compacted => return Err(Error::Compacted),
+                TxnStep::Txn(inner) => inner.check_ranges(state)?,
+                TxnStep::Range(_) | TxnStep::Put(_) | TxnStep::DeleteRange(_) => {}
             }
         }
         Ok(())
@@ -87,14 +89,14 @@ pub(crate) fn read<V: Values>(state: &State, values: &V, branch: &Branch<'_>) ->
     let mut responses = Vec::with_capacity(branch.steps.len());
     for step in &branch.steps {
         responses.push(match step {
-            Step::Range(range) => {
+            TxnStep::Range(range) => {
                 let plan = state
                     .plan(range)
                     .expect("the revision was checked against the same state");
                 (plan.header_revision, Response::Range(plan.finish(values)?))
             }
-            Step::Txn(inner) => (0, read(state, values, inner)?),
-            Step::Put(_) | Step::DeleteRange(_) => unreachable!("the transaction is read-only"),
+            TxnStep::Txn(inner) => (0, read(state, values, inner)?),
+            TxnStep::Put(_) | TxnStep::DeleteRange(_) => unreachable!("the transaction is read-only"),
         });
     }
     Ok(Response::Txn {

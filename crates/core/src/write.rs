@@ -2,7 +2,7 @@
 
 use crate::index::Index;
 use crate::key::Key;
-use crate::txn::{Branch, Step};
+use crate::txn::{Branch, TxnStep};
 use crate::{
     DeleteRange, Effects, Error, KeyRange, KeyValue, Put, Range, Record, Response, Revision, State, Txn,
     Values,
@@ -212,13 +212,13 @@ impl<'a, V: Values> Writer<'a, V> {
         let mut responses = Vec::with_capacity(branch.steps.len());
         for step in &branch.steps {
             let response = match step {
-                Step::Range(range) => {
+                TxnStep::Range(range) => {
                     let plan = self.state.plan_at(range, self.visible())?;
                     Response::Range(plan.finish(&self.overlay()).map_err(Stop::Fault)?)
                 }
-                Step::Put(put) => self.put(put)?,
-                Step::DeleteRange(delete) => self.delete_range(delete)?,
-                Step::Txn(inner) => {
+                TxnStep::Put(put) => self.put(put)?,
+                TxnStep::DeleteRange(delete) => self.delete_range(delete)?,
+                TxnStep::Txn(inner) => {
                     responses.push((0, self.run(inner)?));
                     continue;
                 }

@@ -322,13 +322,13 @@ pub struct Trace {
     /// From the arrival of the request to the response, in microseconds.
     pub total_us: u64,
     /// The stages in the order of their times.
-    pub steps: Vec<Step>,
+    pub steps: Vec<TraceStep>,
 }
 
 /// A stage of a write.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Step {
+pub struct TraceStep {
     /// Microseconds since the request arrived. Times of other members than `received_by` are estimated, but no step is earlier than
     /// its causes.
     pub at_us: u64,

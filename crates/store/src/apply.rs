@@ -8,7 +8,7 @@ use kv_core::{Command, Effects, KeyValue, Outcome, Record, Revision, Values};
 use crate::{
     AppliedPoint,
     engine::EngineError,
-    error::Fault,
+    error::StoreFault,
     live::{Live, Missing},
     prefetch::prefetch,
     queue::{Change, Item, Records},
@@ -52,7 +52,7 @@ impl Values for CurrentValues<'_> {
 }
 
 /// Applies entries to a generation. No other thread may do so at the same time.
-pub(crate) fn apply(live: &Live, entries: &[Entry], raft: Bytes) -> Result<Applied, Fault> {
+pub(crate) fn apply(live: &Live, entries: &[Entry], raft: Bytes) -> Result<Applied, StoreFault> {
     let Some(&(last, _)) = entries.last() else {
         return Ok(Applied {
             outcomes: Vec::new(),
@@ -79,8 +79,10 @@ pub(crate) fn apply(live: &Live, entries: &[Entry], raft: Bytes) -> Result<Appli
             Err(missing) => {
                 // The state contains the effects of earlier commands, which will never reach the engine. So even if only
                 // the disk was full, the call must not be repeated: the store has to be reopened.
-                let fault = match Fault::from(missing) {
-                    full @ Fault::NoSpace { .. } => Fault::Engine(EngineError::SpaceRanOut(full.to_string())),
+                let fault = match StoreFault::from(missing) {
+                    full @ StoreFault::NoSpace { .. } => {
+                        StoreFault::Engine(EngineError::SpaceRanOut(full.to_string()))
+                    }
                     fault => fault,
                 };
                 live.queue.fail(fault.clone());

@@ -6,7 +6,7 @@ use crate::{codec::Damage, engine::EngineError};
 
 /// A failure of this node, which says nothing about the request.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum Fault {
+pub enum StoreFault {
     /// The disk is (nearly) full. The call had no effect, and can be retried once there is space. Reads still
     /// work.
     #[error("no space left on the disk: {free_bytes} bytes free, {needed_bytes} needed")]
@@ -26,25 +26,25 @@ pub enum Fault {
     Engine(EngineError),
 }
 
-impl From<EngineError> for Fault {
+impl From<EngineError> for StoreFault {
     fn from(error: EngineError) -> Self {
         match error {
             EngineError::NoSpace {
                 free_bytes,
                 needed_bytes,
-            } => Fault::NoSpace {
+            } => StoreFault::NoSpace {
                 free_bytes,
                 needed_bytes,
             },
-            EngineError::Corrupt(what) => Fault::Damaged(what),
-            other => Fault::Engine(other),
+            EngineError::Corrupt(what) => StoreFault::Damaged(what),
+            other => StoreFault::Engine(other),
         }
     }
 }
 
-impl From<Damage> for Fault {
+impl From<Damage> for StoreFault {
     fn from(damage: Damage) -> Self {
-        Fault::Damaged(damage.to_string())
+        StoreFault::Damaged(damage.to_string())
     }
 }
 
@@ -56,7 +56,7 @@ pub enum ReadError {
     Refused(#[from] kv_core::Error),
     /// This node failed.
     #[error(transparent)]
-    Fault(#[from] Fault),
+    StoreFault(#[from] StoreFault),
     /// Compactions interrupted a long read several times. It can be retried.
     #[error("the read was interrupted by compactions {tries} times: try again")]
     Overtaken {
@@ -167,11 +167,11 @@ pub enum SnapshotError {
     },
     /// This node failed.
     #[error(transparent)]
-    Fault(#[from] Fault),
+    StoreFault(#[from] StoreFault),
 }
 
 impl From<EngineError> for SnapshotError {
     fn from(error: EngineError) -> Self {
-        SnapshotError::Fault(error.into())
+        SnapshotError::StoreFault(error.into())
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     Store,
     block::Block,
     codec::Key,
-    error::{Fault, ReadError},
+    error::{ReadError, StoreFault},
     live::{Live, Pin},
     record::RecordView,
 };
@@ -77,9 +77,9 @@ impl Store {
             .engine
             .scan((Bound::Included(&from), Bound::Included(&to)))
         {
-            let (key, value) = pair.map_err(Fault::from)?;
+            let (key, value) = pair.map_err(StoreFault::from)?;
             bytes += value.len();
-            blocks.push(Block::decode(&key, &value).map_err(Fault::from)?);
+            blocks.push(Block::decode(&key, &value).map_err(StoreFault::from)?);
             if blocks.len() == BLOCKS_PER_LOCK || bytes >= BYTES_PER_LOCK {
                 if !hash.add(pin.live(), &mut blocks)? {
                     return Ok(None);
@@ -94,7 +94,7 @@ impl Store {
 impl HashKv {
     /// Adds the records of some blocks that the compaction keeps; false if there was another compaction
     /// meanwhile.
-    fn add(&mut self, live: &Live, blocks: &mut Vec<Block>) -> Result<bool, Fault> {
+    fn add(&mut self, live: &Live, blocks: &mut Vec<Block>) -> Result<bool, StoreFault> {
         let core = live.core.read();
         if core.state.compacted() != self.compacted {
             return Ok(false);

@@ -5,7 +5,7 @@ use std::ops::{Bound, Range};
 use kv_core::{KeyValue, Record, Revision};
 
 use crate::{
-    Store, block::Block, codec::Key, error::Fault, live::Live, queue::Records, record::RecordView,
+    Store, block::Block, codec::Key, error::StoreFault, live::Live, queue::Records, record::RecordView,
     writer::find_block,
 };
 
@@ -39,7 +39,7 @@ pub enum HistoryError {
     ),
     /// This node failed.
     #[error(transparent)]
-    Fault(#[from] Fault),
+    StoreFault(#[from] StoreFault),
 }
 
 impl Store {
@@ -91,11 +91,11 @@ impl Store {
     /// was compacted.
     ///
     /// # Errors
-    /// [`Fault`] if a value cannot be read.
+    /// [`StoreFault`] if a value cannot be read.
     pub fn previous<'a>(
         &self,
         writes: impl IntoIterator<Item = (&'a [u8], i64)>,
-    ) -> Result<Vec<Option<KeyValue>>, Fault> {
+    ) -> Result<Vec<Option<KeyValue>>, StoreFault> {
         let live = self.live();
         let places: Vec<Option<Revision>> = {
             let core = live.core.read();
@@ -157,7 +157,7 @@ impl Reading {
         live: &Live,
         within: Range<Revision>,
         wanted: impl Fn(&[u8]) -> bool,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), StoreFault> {
         let first = find_block(&*live.engine, within.start)?;
         let first = first
             .map_or(Key::Block(within.start), |block| block.key())

@@ -10,7 +10,7 @@ use crate::{
     block::Builder,
     codec::{self, Damage, Key, take_bytes, take_i64, take_varint},
     engine::{Batch, Engine},
-    error::{Fault, SnapshotError},
+    error::{SnapshotError, StoreFault},
     home::Generation,
     live::Live,
     load::{LoadError, load},
@@ -160,7 +160,7 @@ impl Store {
     /// views of the old state stay complete until they are dropped. No entries may be applied meanwhile.
     ///
     /// # Errors
-    /// [`SnapshotError::Stale`] if the store has applied later entries by now; [`SnapshotError::Fault`].
+    /// [`SnapshotError::Stale`] if the store has applied later entries by now; [`SnapshotError::StoreFault`].
     ///
     /// # Panics
     /// If another thread applies entries.
@@ -257,7 +257,7 @@ impl Install {
     /// Adds the next metadata entry of an import ([`Store::begin_import`]).
     ///
     /// # Errors
-    /// [`SnapshotError::Fault`] if it cannot be written.
+    /// [`SnapshotError::StoreFault`] if it cannot be written.
     pub fn import_metadata(&mut self, entry: &MetadataEntry) -> Result<(), SnapshotError> {
         self.put_metadata(&entry.key().to_bytes(), &entry.to_bytes());
         self.write_if_due()
@@ -356,7 +356,7 @@ impl Install {
         self.write()?;
         self.engine.sync()?;
         let (state, meta, _) = load(&*self.engine, index).map_err(|error| match error {
-            LoadError::Engine(error) => SnapshotError::Fault(Fault::from(error)),
+            LoadError::Engine(error) => SnapshotError::StoreFault(StoreFault::from(error)),
             LoadError::Damaged(reason) => SnapshotError::Damaged(reason),
         })?;
         let Install {

@@ -45,7 +45,7 @@ pub use apply::{Applied, Entry};
 pub use engine::{
     Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size, SledEngine, SledOptions, ValueLog,
 };
-pub use error::{Fault, OpenError, ReadError, SnapshotError};
+pub use error::{OpenError, ReadError, SnapshotError, StoreFault};
 pub use hash::HashKv;
 pub use history::{History, HistoryError, HistoryLimits};
 pub use install::{Install, PreparedSnapshot};

@@ -19,7 +19,7 @@ use quick_cache::{Weighter, sync::Cache};
 use crate::{
     AppliedPoint, Drive, Options,
     engine::{Engine, EngineError},
-    error::Fault,
+    error::StoreFault,
     home::Generation,
     meta::Meta,
     queue::Queue,
@@ -77,7 +77,7 @@ impl Live {
         state: State,
         meta: Meta,
         options: &Options,
-    ) -> Result<Live, Fault> {
+    ) -> Result<Live, StoreFault> {
         let cache_bytes = options.cache_bytes;
         let queue = Arc::new(Queue::default());
         let entries = usize::try_from(cache_bytes / TYPICAL_VALUE_BYTES).unwrap_or(usize::MAX);
@@ -106,7 +106,7 @@ impl Live {
     }
 
     /// The value of a revision; `None` if there is none, or it was removed.
-    pub(crate) fn value(&self, at: Revision) -> Result<Option<KeyValue>, Fault> {
+    pub(crate) fn value(&self, at: Revision) -> Result<Option<KeyValue>, StoreFault> {
         // The queue first: a record leaves it only once the engine has it.
         match self.queue.find(at) {
             Some(Record::Put(kv)) => return Ok(Some(kv)),
@@ -127,7 +127,7 @@ impl Live {
     }
 
     /// Writes one batch to the engine, unless the writer has its own thread; false if nothing was written.
-    pub(crate) fn drive(&self) -> Result<bool, Fault> {
+    pub(crate) fn drive(&self) -> Result<bool, StoreFault> {
         match &self.writer {
             Driver::Thread(_) => Ok(false),
             Driver::Caller(writer) => writer.lock().step(),
@@ -136,8 +136,8 @@ impl Live {
 
     /// Lets [`crate::Store::trouble`] report a fault after which the store must be reopened. The writer may only notice
     /// it later.
-    pub(crate) fn note(&self, fault: Fault) -> Fault {
-        if !matches!(fault, Fault::NoSpace { .. }) {
+    pub(crate) fn note(&self, fault: StoreFault) -> StoreFault {
+        if !matches!(fault, StoreFault::NoSpace { .. }) {
             self.queue.fail(fault.clone());
         }
         fault
@@ -147,7 +147,7 @@ impl Live {
     ///
     /// # Errors
     /// If the disk is full, or the writer has failed.
-    pub(crate) fn wait_written(&self, items: u64) -> Result<(), Fault> {
+    pub(crate) fn wait_written(&self, items: u64) -> Result<(), StoreFault> {
         while !self.queue.has_written(items) && self.drive()? {}
         self.queue.wait_written(items)
     }
@@ -156,7 +156,7 @@ impl Live {
     ///
     /// # Errors
     /// If both the queue and the disk are full, or the writer has failed.
-    pub(crate) fn admit(&self) -> Result<(), Fault> {
+    pub(crate) fn admit(&self) -> Result<(), StoreFault> {
         while self.queue.is_full() && self.drive()? {}
         self.queue.admit()
     }
@@ -196,18 +196,18 @@ impl Drop for Live {
 pub(crate) enum Missing {
     /// There is no record: it was compacted meanwhile, or lost.
     Gone(Revision),
-    Fault(Fault),
+    StoreFault(StoreFault),
 }
 
-impl From<Missing> for Fault {
+impl From<Missing> for StoreFault {
     /// For callers that know that nothing was compacted meanwhile: a missing record is damage.
-    fn from(missing: Missing) -> Fault {
+    fn from(missing: Missing) -> StoreFault {
         match missing {
-            Missing::Gone(at) => Fault::Damaged(format!(
+            Missing::Gone(at) => StoreFault::Damaged(format!(
                 "the record of revision {}.{} is missing",
                 at.main, at.sub
             )),
-            Missing::Fault(fault) => fault,
+            Missing::StoreFault(fault) => fault,
         }
     }
 }
@@ -219,7 +219,7 @@ impl Values for Live {
         match self.value(at) {
             Ok(Some(kv)) => Ok(kv),
             Ok(None) => Err(Missing::Gone(at)),
-            Err(fault) => Err(Missing::Fault(fault)),
+            Err(fault) => Err(Missing::StoreFault(fault)),
         }
     }
 }

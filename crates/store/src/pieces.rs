@@ -6,7 +6,7 @@ use kv_core::{Caller, Error, KeyRange, KeyValue, Plan, Range, Request};
 
 use crate::{
     Store,
-    error::{Fault, ReadError},
+    error::{ReadError, StoreFault},
     live::{Live, Missing},
 };
 
@@ -68,7 +68,7 @@ impl RangePieces {
             Err(Missing::Gone(_)) if self.live.core.read().state.compacted() > self.plan.revision() => {
                 Err(Error::Compacted.into())
             }
-            Err(missing) => Err(Fault::from(missing).into()),
+            Err(missing) => Err(StoreFault::from(missing).into()),
         }
     }
 }

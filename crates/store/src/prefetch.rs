@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_core::{Command, CompareTarget, DeleteRange, KeyValue, Op, Put, Range, Revision, State, Txn};
 
-use crate::{error::Fault, live::Live};
+use crate::{error::StoreFault, live::Live};
 
 /// Maximum number of values prefetched per call.
 const VALUES_MAX: usize = 4096;
@@ -18,7 +18,7 @@ const VALUES_MAX: usize = 4096;
 pub(crate) fn prefetch<'a>(
     live: &Live,
     commands: impl Iterator<Item = &'a Command>,
-) -> Result<BTreeMap<Revision, KeyValue>, Fault> {
+) -> Result<BTreeMap<Revision, KeyValue>, StoreFault> {
     let mut wanted = Vec::new();
     for command in commands {
         reads_of(command, &mut wanted);
@@ -27,13 +27,13 @@ pub(crate) fn prefetch<'a>(
 }
 
 /// The values that a transaction will need, if they are in the engine now.
-pub(crate) fn prefetch_txn(live: &Live, txn: &Txn) -> Result<BTreeMap<Revision, KeyValue>, Fault> {
+pub(crate) fn prefetch_txn(live: &Live, txn: &Txn) -> Result<BTreeMap<Revision, KeyValue>, StoreFault> {
     let mut wanted = Vec::new();
     reads_of_txn(txn, &mut wanted);
     fetch(live, &wanted)
 }
 
-fn fetch(live: &Live, wanted: &[Range]) -> Result<BTreeMap<Revision, KeyValue>, Fault> {
+fn fetch(live: &Live, wanted: &[Range]) -> Result<BTreeMap<Revision, KeyValue>, StoreFault> {
     let mut values = BTreeMap::new();
     if wanted.is_empty() {
         return Ok(values);

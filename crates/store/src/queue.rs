@@ -17,7 +17,7 @@ use std::{
 use kv_core::{Effects, MetadataChange, Record, Revision};
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use crate::{AppliedPoint, error::Fault};
+use crate::{AppliedPoint, error::StoreFault};
 
 /// Bytes of records and metadata beyond which an applier waits for the engine.
 const QUEUED_BYTES_MAX: u64 = 8 << 20;
@@ -113,9 +113,9 @@ struct Progress {
     due: Option<Instant>,
     closing: bool,
     /// Set while the disk is full.
-    no_space: Option<Fault>,
+    no_space: Option<StoreFault>,
     /// Set once the writer has failed for good.
-    failed: Option<Fault>,
+    failed: Option<StoreFault>,
 }
 
 impl Progress {
@@ -129,7 +129,7 @@ impl Queue {
     ///
     /// # Errors
     /// If both the queue and the disk are full, or the writer has failed.
-    pub(crate) fn admit(&self) -> Result<(), Fault> {
+    pub(crate) fn admit(&self) -> Result<(), StoreFault> {
         let mut progress = self.progress.lock();
         loop {
             if let Some(fault) = &progress.failed {
@@ -205,7 +205,7 @@ impl Queue {
     ///
     /// # Errors
     /// If the disk is full, or the writer has failed.
-    pub(crate) fn wait_written(&self, items: u64) -> Result<(), Fault> {
+    pub(crate) fn wait_written(&self, items: u64) -> Result<(), StoreFault> {
         let mut progress = self.progress.lock();
         if progress.written < items {
             progress.awaited = progress.awaited.max(items);
@@ -227,7 +227,7 @@ impl Queue {
     }
 
     /// Why the writer is making no progress, if that is the case.
-    pub(crate) fn trouble(&self) -> Option<Fault> {
+    pub(crate) fn trouble(&self) -> Option<StoreFault> {
         let progress = self.progress.lock();
         progress.failed.clone().or_else(|| progress.no_space.clone())
     }
@@ -280,7 +280,7 @@ impl Queue {
 
     /// Called by the writer if the disk is full. Waits for `retry`; returns false if the queue was closed
     /// meanwhile.
-    pub(crate) fn wait_for_space(&self, fault: Fault, retry: Duration) -> bool {
+    pub(crate) fn wait_for_space(&self, fault: StoreFault, retry: Duration) -> bool {
         let mut progress = self.progress.lock();
         progress.no_space = Some(fault);
         self.done.notify_all();
@@ -290,7 +290,7 @@ impl Queue {
     }
 
     /// Called by the writer if it fails for good.
-    pub(crate) fn fail(&self, fault: Fault) {
+    pub(crate) fn fail(&self, fault: StoreFault) {
         self.progress.lock().failed.get_or_insert(fault);
         self.done.notify_all();
     }

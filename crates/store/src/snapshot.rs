@@ -33,7 +33,7 @@ use crate::{
     block::Block,
     codec::{self, Damage, Key, put_varint},
     engine::{EngineError, Scan},
-    error::{Fault, SnapshotError},
+    error::{SnapshotError, StoreFault},
     live::{Live, Pin},
     record::RecordView,
 };
@@ -108,8 +108,8 @@ impl Store {
     /// applied.
     ///
     /// # Errors
-    /// [`Fault`] if the engine cannot write it.
-    pub fn snapshot(&self) -> Result<SnapshotView, Fault> {
+    /// [`StoreFault`] if the engine cannot write it.
+    pub fn snapshot(&self) -> Result<SnapshotView, StoreFault> {
         let live: Arc<Live> = self.live();
         let (pin, (header, metadata, items)) = Pin::new(live.clone(), |core| {
             let (index, raft) = match &core.applied {
@@ -151,7 +151,7 @@ impl SnapshotView {
     }
 
     /// The records, in the order of their revisions. They are the same every time. Ends at the first error.
-    pub fn records(&self) -> impl Iterator<Item = Result<(Revision, Record), Fault>> {
+    pub fn records(&self) -> impl Iterator<Item = Result<(Revision, Record), StoreFault>> {
         let newest = self.header.revision;
         let blocks = self.blocks(Bound::Included(&Key::FIRST_BLOCK.to_bytes()));
         let records = blocks.flat_map(|pair| match records_of(pair) {
@@ -171,12 +171,12 @@ impl SnapshotView {
     /// change.
     ///
     /// # Errors
-    /// [`Fault`] if the store cannot be read.
+    /// [`StoreFault`] if the store cannot be read.
     pub fn chunks_after(
         &self,
         has: &SnapshotProgress,
         max_bytes: usize,
-    ) -> Result<Option<Chunks<'_>>, Fault> {
+    ) -> Result<Option<Chunks<'_>>, StoreFault> {
         let passed = |marks: &Vec<Cursor>| marks.iter().rfind(|mark| mark.number <= has.chunks).cloned();
         let from = passed(&self.marks.lock()).unwrap_or_else(|| self.beginning());
         let mut chunks = self.chunks_at(from, max_bytes);
@@ -265,7 +265,7 @@ impl Chunks<'_> {
     }
 
     /// The next records, as many as fit; empty at the end.
-    fn records_payload(&mut self) -> Result<Vec<u8>, Fault> {
+    fn records_payload(&mut self) -> Result<Vec<u8>, StoreFault> {
         let (revision, max_bytes) = (self.view.header.revision, self.max_bytes);
         let mut payload = Vec::new();
         loop {
@@ -288,7 +288,7 @@ impl Chunks<'_> {
         Ok(payload)
     }
 
-    fn next_chunk(&mut self) -> Result<Bytes, Fault> {
+    fn next_chunk(&mut self) -> Result<Bytes, StoreFault> {
         self.mark();
         let metadata = self.metadata_payload();
         let (kind, payload) = if metadata.is_empty() {
@@ -324,7 +324,7 @@ impl Chunks<'_> {
 }
 
 impl Iterator for Chunks<'_> {
-    type Item = Result<Bytes, Fault>;
+    type Item = Result<Bytes, StoreFault>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.ended {
@@ -336,7 +336,7 @@ impl Iterator for Chunks<'_> {
     }
 }
 
-fn records_of(pair: Result<(Bytes, Bytes), EngineError>) -> Result<Vec<(Revision, Record)>, Fault> {
+fn records_of(pair: Result<(Bytes, Bytes), EngineError>) -> Result<Vec<(Revision, Record)>, StoreFault> {
     let (key, value) = pair?;
     let block = Block::decode(&key, &value)?;
     let decode = |entry: Result<(Revision, &[u8]), Damage>| {

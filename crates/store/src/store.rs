@@ -19,7 +19,7 @@ use crate::{
     AppliedPoint, Loaded,
     apply::{self, Applied, CurrentValues, Entry},
     engine::{Size, SledOptions},
-    error::{Fault, OpenError, ReadError},
+    error::{OpenError, ReadError, StoreFault},
     home::{self, Home, open_error},
     live::{Live, Missing},
     load::{LoadError, load},
@@ -227,22 +227,22 @@ impl Store {
     ///
     /// # Errors
     /// If the files cannot be examined.
-    pub fn size(&self) -> Result<Size, Fault> {
+    pub fn size(&self) -> Result<Size, StoreFault> {
         Ok(self.live().engine.size()?)
     }
 
     /// Frees all disk space that the store does not need. Reads and writes continue meanwhile.
     ///
     /// # Errors
-    /// [`Fault`]; no data is lost.
-    pub fn defragment(&self) -> Result<(), Fault> {
+    /// [`StoreFault`]; no data is lost.
+    pub fn defragment(&self) -> Result<(), StoreFault> {
         self.sync()?;
         Ok(self.live().engine.defragment()?)
     }
 
     /// Why the store cannot write to the engine, if that is the case: a full disk, after which it continues
     /// automatically, or a failure, after which the store must be reopened. Never blocks on the disk.
-    pub fn trouble(&self) -> Option<Fault> {
+    pub fn trouble(&self) -> Option<StoreFault> {
         self.live().queue.trouble()
     }
 
@@ -254,13 +254,13 @@ impl Store {
     /// [`Store::sync`]. Until then, the log must keep the entries.
     ///
     /// # Errors
-    /// After [`Fault::NoSpace`] nothing was applied, and the call can be repeated. After any other fault the
+    /// After [`StoreFault::NoSpace`] nothing was applied, and the call can be repeated. After any other fault the
     /// store must be reopened.
     ///
     /// # Panics
     /// If two threads apply at once, or if the entries do not follow the last applied one: either would make
     /// this node's state differ from that of the others.
-    pub fn apply(&self, entries: &[Entry], raft: Bytes) -> Result<Applied, Fault> {
+    pub fn apply(&self, entries: &[Entry], raft: Bytes) -> Result<Applied, StoreFault> {
         let applier = self.inner.applier.try_lock();
         assert!(applier.is_some(), "two threads apply entries at once");
         apply::apply(&self.live(), entries, raft)
@@ -321,7 +321,7 @@ impl Store {
                 }
                 // A compaction removed a value after the read was planned: plan it again.
                 Err(Missing::Gone(_)) if live.core.read().state.compacted() > compacted => {}
-                Err(missing) => return Err(Fault::from(missing).into()),
+                Err(missing) => return Err(StoreFault::from(missing).into()),
             }
         }
     }
@@ -357,7 +357,7 @@ impl Store {
     /// disk is read, except for values that `prefetch` does not cover.
     ///
     /// # Errors
-    /// [`ReadError::Fault`]; errors of the data model are in the outcome.
+    /// [`ReadError::StoreFault`]; errors of the data model are in the outcome.
     ///
     /// # Panics
     /// If the transaction is not [`Txn::is_read_only`].
@@ -382,15 +382,15 @@ impl Store {
             fetched: &fetched,
             written: &[],
         };
-        Ok(core.state.read_txn(&values, txn).map_err(Fault::from)?)
+        Ok(core.state.read_txn(&values, txn).map_err(StoreFault::from)?)
     }
 
     /// With [`Drive::Caller`], writes one batch of applied entries to the engine; false if nothing was
     /// written. Waits while the disk is full.
     ///
     /// # Errors
-    /// [`Fault`], after which the store must be reopened.
-    pub fn drive(&self) -> Result<bool, Fault> {
+    /// [`StoreFault`], after which the store must be reopened.
+    pub fn drive(&self) -> Result<bool, StoreFault> {
         self.live().drive()
     }
 
@@ -398,8 +398,8 @@ impl Store {
     /// durable index.
     ///
     /// # Errors
-    /// [`Fault`]; the durable index stays the same.
-    pub fn sync(&self) -> Result<u64, Fault> {
+    /// [`StoreFault`]; the durable index stays the same.
+    pub fn sync(&self) -> Result<u64, StoreFault> {
         let _syncing = self.inner.syncing.lock();
         let live = self.live();
         let (items, index) = {

@@ -7,7 +7,7 @@ use kv_core::{Effects, Revision, State};
 
 use crate::{
     Store,
-    error::Fault,
+    error::StoreFault,
     queue::{Change, Item},
 };
 
@@ -93,8 +93,8 @@ impl Store {
     /// is behind.
     ///
     /// # Errors
-    /// [`Fault`]; the remaining garbage is removed after the next start.
-    pub fn sweep_step(&self) -> Result<SweepStep, Fault> {
+    /// [`StoreFault`]; the remaining garbage is removed after the next start.
+    pub fn sweep_step(&self) -> Result<SweepStep, StoreFault> {
         let live = self.live();
         let mut sweep = live.sweep.lock();
         live.admit()?;

@@ -16,7 +16,7 @@ use crate::{
     block::{Block, Builder},
     codec::{self, Damage, Key},
     engine::{Batch, Engine, EngineError},
-    error::Fault,
+    error::StoreFault,
     meta::Meta,
     queue::{Change, Item, Queue},
 };
@@ -46,7 +46,7 @@ impl Writer {
     }
 
     /// Writes one batch without waiting for more items; false if nothing was written.
-    pub(crate) fn step(&mut self) -> Result<bool, Fault> {
+    pub(crate) fn step(&mut self) -> Result<bool, StoreFault> {
         match self.queue.ready_batch() {
             Some(items) => self.take(&items),
             None => Ok(false),
@@ -73,7 +73,7 @@ impl Writer {
     }
 
     /// Lets the engine do background work. Returns how long to wait before the next call.
-    fn upkeep(&self) -> Result<Option<Duration>, Fault> {
+    fn upkeep(&self) -> Result<Option<Duration>, StoreFault> {
         match self.engine.upkeep() {
             // There may be space again later. The next write reports the error.
             Err(EngineError::NoSpace { .. }) => Ok(Some(SPACE_RETRY)),
@@ -81,7 +81,7 @@ impl Writer {
         }
     }
 
-    fn give_up(&self, fault: Fault) -> Fault {
+    fn give_up(&self, fault: StoreFault) -> StoreFault {
         tracing::error!("the store no longer accepts writes: {fault}");
         self.queue.fail(fault.clone());
         fault
@@ -89,7 +89,7 @@ impl Writer {
 
     /// Writes the items and removes them from the queue; false if the queue was closed while the disk was
     /// full.
-    fn take(&mut self, items: &[Arc<Item>]) -> Result<bool, Fault> {
+    fn take(&mut self, items: &[Arc<Item>]) -> Result<bool, StoreFault> {
         let written = self.write(items).map_err(|fault| self.give_up(fault))?;
         if written {
             self.queue.batch_written(items.len());
@@ -98,7 +98,7 @@ impl Writer {
     }
 
     /// Writes the items in one batch; false if the queue was closed while the disk was full.
-    fn write(&mut self, items: &[Arc<Item>]) -> Result<bool, Fault> {
+    fn write(&mut self, items: &[Arc<Item>]) -> Result<bool, StoreFault> {
         let mut warned = false;
         loop {
             let mut meta = self.meta.clone();
@@ -113,7 +113,7 @@ impl Writer {
                     self.meta = meta;
                     return Ok(true);
                 }
-                Err(fault @ Fault::NoSpace { .. }) => {
+                Err(fault @ StoreFault::NoSpace { .. }) => {
                     if !warned {
                         tracing::warn!("the store is waiting for disk space: {fault}");
                         warned = true;
@@ -127,7 +127,7 @@ impl Writer {
         }
     }
 
-    fn prepare(&self, items: &[Arc<Item>], meta: &mut Meta) -> Result<Batch, Fault> {
+    fn prepare(&self, items: &[Arc<Item>], meta: &mut Meta) -> Result<Batch, StoreFault> {
         let mut batch = Batch::default();
         let mut builder = Builder::default();
         let mut metadata = BTreeMap::new();
@@ -174,7 +174,7 @@ fn put_metadata(
     value: Option<&Bytes>,
     meta: &mut Meta,
     batch: &mut Batch,
-) -> Result<(), Fault> {
+) -> Result<(), StoreFault> {
     let stored = Key::Metadata(key).to_bytes();
     if let Some(old) = engine.get(&stored)? {
         meta.metadata.remove(key, &codec::unseal(&stored, &old)?);
@@ -196,7 +196,7 @@ fn remove(
     dropped: &[Revision],
     meta: &mut Meta,
     batch: &mut Batch,
-) -> Result<(), Fault> {
+) -> Result<(), StoreFault> {
     // In their order, so that only one block is in memory at a time: each can be as large as a request.
     let mut dropped = dropped.to_vec();
     dropped.sort_unstable();
@@ -222,7 +222,7 @@ fn remove(
 }
 
 /// The last block at or before a revision. If the revision has a record, it is in this block.
-pub(crate) fn find_block(engine: &dyn Engine, at: Revision) -> Result<Option<Block>, Fault> {
+pub(crate) fn find_block(engine: &dyn Engine, at: Revision) -> Result<Option<Block>, StoreFault> {
     let (from, to) = (Key::FIRST_BLOCK.to_bytes(), Key::Block(at).to_bytes());
     match engine.last((Bound::Included(&from), Bound::Included(&to)))? {
         Some((key, value)) => Ok(Some(Block::decode(&key, &value)?)),
@@ -234,7 +234,7 @@ struct LastWord(Arc<Queue>);
 
 impl Drop for LastWord {
     fn drop(&mut self) {
-        self.0.fail(Fault::Engine(EngineError::Stopped(
+        self.0.fail(StoreFault::Engine(EngineError::Stopped(
             "the writer thread has ended".into(),
         )));
     }
@@ -325,7 +325,7 @@ mod tests {
         engine.full.store(true, Ordering::SeqCst);
         let (queue, thread) = start(&engine);
         queue.push(item(2));
-        assert!(matches!(queue.wait_written(1), Err(Fault::NoSpace { .. })));
+        assert!(matches!(queue.wait_written(1), Err(StoreFault::NoSpace { .. })));
         queue.push(item(3));
         assert!(
             queue.find(Revision { main: 2, sub: 0 }).is_some(),
@@ -356,8 +356,8 @@ mod tests {
         engine.broken.store(true, Ordering::SeqCst);
         let (queue, thread) = start(&engine);
         queue.push(item(2));
-        assert!(matches!(queue.wait_written(1), Err(Fault::Engine(_))));
-        assert!(matches!(queue.admit(), Err(Fault::Engine(_))));
+        assert!(matches!(queue.wait_written(1), Err(StoreFault::Engine(_))));
+        assert!(matches!(queue.admit(), Err(StoreFault::Engine(_))));
         thread.join().expect("ends");
         let reason = queue.trouble().expect("failed").to_string();
         assert!(reason.contains("broken"), "the first reason is kept: {reason}");

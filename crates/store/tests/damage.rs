@@ -53,7 +53,7 @@ fn reads_right(store: &Store, twin: &Store) -> bool {
                 read.result,
                 twin.range(&Range { revision, ..all() }).expect("reads").result
             ),
-            Err(ReadError::Fault(_)) => complete = false,
+            Err(ReadError::StoreFault(_)) => complete = false,
             Err(error) => panic!("revision {revision}: {error}"),
         }
     }

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use common::{all, apply_log, options, sweep, transfer};
 use kv_core::{Command, Compact, Put, Range};
 use kv_store::{
-    AppliedPoint, Drive, Fault, Install, OpenError, Options, ReadError, SledOptions, SnapshotError,
-    SnapshotProgress, Store, SweepStep, sim::SimDir,
+    AppliedPoint, Drive, Install, OpenError, Options, ReadError, SledOptions, SnapshotError,
+    SnapshotProgress, Store, StoreFault, SweepStep, sim::SimDir,
 };
 
 fn put(key: &str, value: impl Into<Bytes>) -> Option<Command> {
@@ -440,14 +440,14 @@ fn a_full_disk_stops_writes_and_nothing_else() {
         }
         assert!(index < 100, "the queue is bounded");
     };
-    assert!(matches!(fault, Fault::NoSpace { .. }), "{fault}");
+    assert!(matches!(fault, StoreFault::NoSpace { .. }), "{fault}");
     assert_eq!(
         store.applied().expect("applied").index,
         index,
         "the refused entry is not applied"
     );
-    assert!(matches!(store.sync(), Err(Fault::NoSpace { .. })));
-    assert!(matches!(store.trouble(), Some(Fault::NoSpace { .. })));
+    assert!(matches!(store.sync(), Err(StoreFault::NoSpace { .. })));
+    assert!(matches!(store.trouble(), Some(StoreFault::NoSpace { .. })));
     assert_eq!(store.durable_index(), 20);
     let at_before = Range {
         revision: before.header_revision,
@@ -584,5 +584,5 @@ fn a_failed_sync_is_known_before_the_next_write() {
     dir.crash(0);
     assert!(store.trouble().is_none());
     store.sync().expect_err("the power is off");
-    assert!(matches!(store.trouble(), Some(Fault::Engine(_))));
+    assert!(matches!(store.trouble(), Some(StoreFault::Engine(_))));
 }

@@ -57,9 +57,9 @@ pub(super) async fn run(global: &GlobalArgs) -> Outcome {
                     let _ = editor.add_history_entry(&line);
                 }
                 match commands.run(&line, global).await {
-                    Step::Left => break,
-                    Step::Ran(Exit::Ok) => {}
-                    Step::Ran(failed) => exit = failed,
+                    LineResult::Left => break,
+                    LineResult::Ran(Exit::Ok) => {}
+                    LineResult::Ran(failed) => exit = failed,
                 }
                 if is_closed() {
                     break;
@@ -80,7 +80,7 @@ pub(super) async fn run(global: &GlobalArgs) -> Outcome {
 }
 
 /// The result of a line.
-enum Step {
+enum LineResult {
     Ran(Exit),
     Left,
 }
@@ -137,18 +137,18 @@ impl Commands {
         }
     }
 
-    async fn run(&self, line: &str, global: &GlobalArgs) -> Step {
+    async fn run(&self, line: &str, global: &GlobalArgs) -> LineResult {
         match self.read(line) {
-            Line::Empty => Step::Ran(Exit::Ok),
-            Line::Leave => Step::Left,
-            Line::Command(args) => Step::Ran(one(*args, global).await),
+            Line::Empty => LineResult::Ran(Exit::Ok),
+            Line::Leave => LineResult::Left,
+            Line::Command(args) => LineResult::Ran(one(*args, global).await),
             Line::Wrong(why) => {
                 errln!("error: {why}");
-                Step::Ran(Exit::Usage)
+                LineResult::Ran(Exit::Usage)
             }
             Line::Usage(error) => {
                 let _ = error.print();
-                Step::Ran(if error.use_stderr() { Exit::Usage } else { Exit::Ok })
+                LineResult::Ran(if error.use_stderr() { Exit::Usage } else { Exit::Ok })
             }
         }
     }

@@ -6,7 +6,7 @@
 
 use http::StatusCode;
 use kv_core::{AuthError, StandbyError};
-use kv_store::{Fault, ReadError};
+use kv_store::{ReadError, StoreFault};
 use tonic::{Code, Status};
 
 use crate::{
@@ -84,7 +84,7 @@ impl From<ReadError> for ApiError {
         match error {
             ReadError::Refused(error) => ApiError::Refused(error),
             ReadError::Overtaken { .. } => ApiError::Overtaken,
-            ReadError::Fault(fault) => fault.into(),
+            ReadError::StoreFault(fault) => fault.into(),
         }
     }
 }
@@ -105,9 +105,9 @@ impl From<AuthError> for ApiError {
     }
 }
 
-impl From<Fault> for ApiError {
+impl From<StoreFault> for ApiError {
     /// Logs the fault, because the client is only referred to the log.
-    fn from(fault: Fault) -> ApiError {
+    fn from(fault: StoreFault) -> ApiError {
         tracing::error!(%fault, "a request failed in the store");
         ApiError::Store(fault.to_string())
     }

@@ -62,7 +62,7 @@ impl BootstrapStatus {
 
 /// What to do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum NextAction {
     /// There is a cluster: join it.
     Join {
         /// Its ID.
@@ -82,7 +82,11 @@ pub(crate) enum Step {
 
 /// Decides the next step of a node that belongs to no cluster yet. `own` is its state, `seen` are the current
 /// states of the other nodes that it can reach, and `expect` is the number of founders.
-pub(crate) fn next_step(own: &BootstrapStatus, seen: &BTreeMap<u64, BootstrapStatus>, expect: usize) -> Step {
+pub(crate) fn next_step(
+    own: &BootstrapStatus,
+    seen: &BTreeMap<u64, BootstrapStatus>,
+    expect: usize,
+) -> NextAction {
     assert!(
         own.cluster_id.is_none(),
         "a member of a cluster does not bootstrap"
@@ -96,16 +100,16 @@ pub(crate) fn next_step(own: &BootstrapStatus, seen: &BTreeMap<u64, BootstrapSta
             .filter(|id| *id != ballot.cluster_id)
     };
     if let Some(cluster_id) = ballot.founders.keys().find_map(elsewhere) {
-        return Step::Join { cluster_id };
+        return NextAction::Join { cluster_id };
     }
     // That node has seen all founders agree.
     let is_founded = |other: &BootstrapStatus| other.cluster_id == Some(ballot.cluster_id);
     if seen.values().any(is_founded) {
-        return Step::Found;
+        return NextAction::Found;
     }
     let never_agrees = |id: &u64| seen.get(id).is_some_and(|other| !other.may_follow(ballot.author));
     if ballot.founders.keys().any(never_agrees) {
-        return Step::LetGo;
+        return NextAction::LetGo;
     }
     let agrees = |id: &u64| {
         *id == own.node_id
@@ -115,7 +119,7 @@ pub(crate) fn next_step(own: &BootstrapStatus, seen: &BTreeMap<u64, BootstrapSta
     };
     let missing: Vec<u64> = ballot.founders.keys().filter(|id| !agrees(id)).copied().collect();
     if missing.is_empty() {
-        return Step::Found;
+        return NextAction::Found;
     }
     let reachable: Vec<u64> = missing
         .iter()
@@ -127,32 +131,32 @@ pub(crate) fn next_step(own: &BootstrapStatus, seen: &BTreeMap<u64, BootstrapSta
             .iter()
             .map(|id| ballot.founders[id].name.as_str())
             .collect();
-        return Step::Wait(format!("waiting for {} to come back and agree", names.join(", ")));
+        return NextAction::Wait(format!("waiting for {} to come back and agree", names.join(", ")));
     }
-    Step::Ask(reachable)
+    NextAction::Ask(reachable)
 }
 
-fn without_ballot(own: &BootstrapStatus, seen: &BTreeMap<u64, BootstrapStatus>, expect: usize) -> Step {
+fn without_ballot(own: &BootstrapStatus, seen: &BTreeMap<u64, BootstrapStatus>, expect: usize) -> NextAction {
     if let Some(cluster_id) = seen.values().find_map(|other| other.cluster_id) {
-        return Step::Join { cluster_id };
+        return NextAction::Join { cluster_id };
     }
     if let Some(founders) = seen
         .values()
         .find_map(|other| other.ballot.as_ref().map(|ballot| &ballot.founders))
     {
         let names: Vec<&str> = founders.values().map(|founder| founder.name.as_str()).collect();
-        return Step::Wait(format!("waiting for {} to create a cluster", names.join(", ")));
+        return NextAction::Wait(format!("waiting for {} to create a cluster", names.join(", ")));
     }
     let mut free: BTreeMap<u64, Member> = seen.values().map(|o| (o.node_id, o.member.clone())).collect();
     free.insert(own.node_id, own.member.clone());
     if free.len() < expect {
-        return Step::Wait(format!("{} of {expect} nodes found", free.len()));
+        return NextAction::Wait(format!("{} of {expect} nodes found", free.len()));
     }
     let founders: BTreeMap<u64, Member> = free.into_iter().take(expect).collect();
     if founders.keys().next() == Some(&own.node_id) && own.may_follow(own.node_id) {
-        Step::Write(founders)
+        NextAction::Write(founders)
     } else {
-        Step::Wait("waiting for the ballot of the node with the lowest ID".to_owned())
+        NextAction::Wait("waiting for the ballot of the node with the lowest ID".to_owned())
     }
 }
 
@@ -211,11 +215,11 @@ mod tests {
             .map(|other| (*other, nodes[other].clone()));
         let seen: BTreeMap<u64, BootstrapStatus> = seen.collect();
         match next_step(&own, &seen, expect) {
-            Step::Join { cluster_id } => {
+            NextAction::Join { cluster_id } => {
                 let own = nodes.get_mut(&id).unwrap();
                 (own.cluster_id, own.ballot) = (Some(cluster_id), None);
             }
-            Step::Write(founders) => {
+            NextAction::Write(founders) => {
                 *next_cluster += 1;
                 let ballot = Ballot {
                     author: id,
@@ -224,7 +228,7 @@ mod tests {
                 };
                 hold(nodes.get_mut(&id).unwrap(), ballot);
             }
-            Step::Ask(ids) => {
+            NextAction::Ask(ids) => {
                 for other in ids {
                     let asked = own.ballot.clone().unwrap();
                     let other = nodes.get_mut(&other).unwrap();
@@ -233,12 +237,12 @@ mod tests {
                     }
                 }
             }
-            Step::LetGo => nodes.get_mut(&id).unwrap().ballot = None,
-            Step::Found => {
+            NextAction::LetGo => nodes.get_mut(&id).unwrap().ballot = None,
+            NextAction::Found => {
                 let own = nodes.get_mut(&id).unwrap();
                 own.cluster_id = own.ballot.as_ref().map(|ballot| ballot.cluster_id);
             }
-            Step::Wait(_) => {}
+            NextAction::Wait(_) => {}
         }
     }
 

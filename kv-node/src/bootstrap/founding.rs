@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::{
     BootstrapError, Start, StaticIds,
-    agree::{self, Ballot, BootstrapStatus, Step},
+    agree::{self, Ballot, BootstrapStatus, NextAction},
     discover::{self, Answers},
     srv, unstarted,
 };
@@ -223,7 +223,7 @@ pub(crate) async fn found_or_join(
             None => join_only(&seen, join),
         };
         match step {
-            Step::Join { cluster_id } => {
+            NextAction::Join { cluster_id } => {
                 let members = members_of(&answers, cluster_id);
                 let reserved_id = unstarted::find(&members, local.lock().identity(), &own.member);
                 if let Some(id) = reserved_id
@@ -251,17 +251,17 @@ pub(crate) async fn found_or_join(
                     return Ok(Start::Join);
                 }
             }
-            Step::Write(founders) => write_ballot(local, founders)?,
-            Step::Ask(ids) => {
+            NextAction::Write(founders) => write_ballot(local, founders)?,
+            NextAction::Ask(ids) => {
                 ask(client, &own.ballot, &answers, &ids).await;
             }
-            Step::LetGo => local.lock().update(|identity| identity.ballot = None)?,
-            Step::Found => {
+            NextAction::LetGo => local.lock().update(|identity| identity.ballot = None)?,
+            NextAction::Found => {
                 if let Some(start) = founded(local, &own)? {
                     return Ok(start);
                 }
             }
-            Step::Wait(mut what) => {
+            NextAction::Wait(mut what) => {
                 if !unknown.is_empty() {
                     what += &format!("; cannot resolve {} (--join)", unknown.join(", "));
                 }
@@ -291,10 +291,10 @@ fn refuse_two_clusters(answers: &Answers) -> Result<(), BootstrapError> {
     }
 }
 
-fn join_only(seen: &BTreeMap<u64, BootstrapStatus>, join: &[String]) -> Step {
+fn join_only(seen: &BTreeMap<u64, BootstrapStatus>, join: &[String]) -> NextAction {
     match seen.values().find_map(|other| other.cluster_id) {
-        Some(cluster_id) => Step::Join { cluster_id },
-        None => Step::Wait(format!(
+        Some(cluster_id) => NextAction::Join { cluster_id },
+        None => NextAction::Wait(format!(
             "no member of a cluster answers at {} (--join)",
             join.join(", ")
         )),

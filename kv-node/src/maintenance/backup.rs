@@ -25,7 +25,7 @@ use kv_backup::{
 };
 use kv_core::{MetadataEntry, Record, Revision};
 use kv_process::panics::as_here;
-use kv_store::{AppliedPoint, Fault, Install, Store};
+use kv_store::{AppliedPoint, Install, Store, StoreFault};
 use openraft::Membership;
 use tokio::{runtime::Handle, sync::mpsc};
 
@@ -54,7 +54,7 @@ pub(crate) struct Piece {
 
 /// Streams a backup of the current state of a store. A separate thread reads the store, no faster than the client
 /// receives it.
-pub(crate) fn stream(store: Store) -> impl Stream<Item = Result<Piece, Fault>> + Send + 'static {
+pub(crate) fn stream(store: Store) -> impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static {
     let (sender, receiver) = mpsc::channel(QUEUE_PIECES);
     let runtime = Handle::current();
     tokio::task::spawn_blocking(as_here(move || {
@@ -72,10 +72,10 @@ pub(crate) fn stream(store: Store) -> impl Stream<Item = Result<Piece, Fault>> +
 }
 
 /// Passes the pieces of a backup to `send` until it returns `false`.
-pub(crate) fn write(store: &Store, send: &mut impl FnMut(Piece) -> bool) -> Result<(), Fault> {
+pub(crate) fn write(store: &Store, send: &mut impl FnMut(Piece) -> bool) -> Result<(), StoreFault> {
     let view = store.snapshot()?;
     let header = view.header();
-    let point = RaftPoint::decode(&header.raft).map_err(|error| Fault::Damaged(error.to_string()))?;
+    let point = RaftPoint::decode(&header.raft).map_err(|error| StoreFault::Damaged(error.to_string()))?;
     let applied = point
         .last_applied
         .map_or((0, 0), |id| (id.index, **id.committed_leader_id()));

@@ -17,7 +17,7 @@ use std::{
 use futures::StreamExt;
 use kv_backup::{Backup, BackupError};
 use kv_process::{child::Group, private};
-use kv_store::Fault;
+use kv_store::StoreFault;
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use tokio::{
     process::Command,
@@ -77,7 +77,7 @@ enum ScheduleError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Store(#[from] Fault),
+    Store(#[from] StoreFault),
     #[error(transparent)]
     Thread(#[from] JoinError),
     #[error("{} cannot be restored: {}", .0.display(), .1)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_store::{Fault, Size, Store, SweepStep};
+use kv_store::{Size, Store, StoreFault, SweepStep};
 
 use crate::blocking::elsewhere;
 
@@ -23,7 +23,7 @@ pub(crate) async fn sweep(store: Store, quota_bytes: u64) {
                 if step != SweepStep::Removed && looks_full(store.size()?, quota_bytes) {
                     store.defragment()?;
                 }
-                Ok::<_, Fault>(step)
+                Ok::<_, StoreFault>(step)
             })
             .await
         };

@@ -1,6 +1,6 @@
 //! Corrects the estimated times of a write with what is certain: no step happened before its causes. No I/O and no clock.
 
-use kv_proto::cluster::Step;
+use kv_proto::cluster::TraceStep;
 
 /// The stages of a write, in their order.
 const STAGES: [&str; 8] = [
@@ -28,7 +28,7 @@ pub(super) struct Roles<'a> {
 
 /// Moves each estimated time behind the causes of its step, and before measured consequences. Returns the steps by time; of
 /// several with the same time, causes come first.
-pub(super) fn correct(mut steps: Vec<Step>, roles: &Roles<'_>) -> Vec<Step> {
+pub(super) fn correct(mut steps: Vec<TraceStep>, roles: &Roles<'_>) -> Vec<TraceStep> {
     let majority = majority(&steps, &roles.voters);
     steps.sort_by_key(|step| roles.place(step));
     for at in 0..steps.len() {
@@ -51,7 +51,7 @@ pub(super) fn correct(mut steps: Vec<Step>, roles: &Roles<'_>) -> Vec<Step> {
 }
 
 /// The voters whose disks made the write committed: the fastest ones that are a majority.
-fn majority<'a>(steps: &[Step], voters: &[&'a str]) -> Vec<&'a str> {
+fn majority<'a>(steps: &[TraceStep], voters: &[&'a str]) -> Vec<&'a str> {
     let reached = |voter: &str, stage: &str| {
         let mut own = steps.iter().filter(|step| step.member == voter);
         own.find(|step| step.stage == stage).map(|step| step.at_us)
@@ -68,19 +68,19 @@ fn majority<'a>(steps: &[Step], voters: &[&'a str]) -> Vec<&'a str> {
     synced.into_iter().map(|(_, voter)| voter).collect()
 }
 
-fn stage(step: &Step) -> usize {
+fn stage(step: &TraceStep) -> usize {
     let stage = STAGES.iter().position(|stage| *stage == step.stage);
     stage.unwrap_or(STAGES.len())
 }
 
 impl Roles<'_> {
     /// Causes have a lower place than their effects: the leader reaches a stage first.
-    fn place(&self, step: &Step) -> (usize, bool) {
+    fn place(&self, step: &TraceStep) -> (usize, bool) {
         (stage(step), step.member != self.leader)
     }
 
     /// Whether a step can only have happened after another one.
-    fn is_cause(&self, cause: &Step, step: &Step, majority: &[&str]) -> bool {
+    fn is_cause(&self, cause: &TraceStep, step: &TraceStep, majority: &[&str]) -> bool {
         if self.place(cause) >= self.place(step) {
             return false;
         }
@@ -110,7 +110,7 @@ mod tests {
             let [member, stage, at_us] = words[..] else {
                 panic!("{text}")
             };
-            Step {
+            TraceStep {
                 at_us: at_us.parse().unwrap(),
                 member: member.to_owned(),
                 stage: stage.to_owned(),

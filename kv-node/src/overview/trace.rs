@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use kv_proto::cluster::{Step, Trace};
+use kv_proto::cluster::{Trace, TraceStep};
 use tokio::time::Instant;
 
 use super::{
@@ -58,7 +58,7 @@ impl Overview {
         let since = |moment: Instant| micros(moment.saturating_duration_since(write.received));
         let name = |id: u64| members.get(&id).map_or("", |(member, _)| &*member.name);
         let own = name(self.0.node.identity().member_id);
-        let step = |member: &str, stage: &str, at: Instant| Step {
+        let step = |member: &str, stage: &str, at: Instant| TraceStep {
             at_us: since(at),
             member: member.to_owned(),
             stage: stage.to_owned(),

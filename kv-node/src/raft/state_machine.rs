@@ -7,7 +7,7 @@ use std::{io, ops::Deref, sync::Arc, time::Duration};
 
 use futures::{FutureExt, Stream, StreamExt};
 use kv_core::{Command, State};
-use kv_store::{Fault, PreparedSnapshot, SnapshotView, Store};
+use kv_store::{PreparedSnapshot, SnapshotView, Store, StoreFault};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
     storage::{ApplyResponder, EntryResponder, RaftStateMachine},
@@ -216,7 +216,7 @@ impl StateMachine {
                     }
                     return Ok(applied);
                 }
-                Err(Fault::NoSpace { .. }) => {
+                Err(StoreFault::NoSpace { .. }) => {
                     tracing::warn!("disk full: waiting for space to apply entries");
                     tokio::time::sleep(NO_SPACE_RETRY).await;
                 }
@@ -313,13 +313,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
 /// Runs disk work on a thread that may block, and retries while the disk is full.
 async fn until_there_is_room<T: Send + 'static>(
-    work: impl Fn() -> Result<T, Fault> + Clone + Send + 'static,
+    work: impl Fn() -> Result<T, StoreFault> + Clone + Send + 'static,
 ) -> io::Result<T> {
     loop {
         let done = elsewhere(work.clone()).await.map_err(io::Error::other)?;
         match done {
             Ok(value) => return Ok(value),
-            Err(Fault::NoSpace { .. }) => {
+            Err(StoreFault::NoSpace { .. }) => {
                 tracing::warn!("disk full: waiting for space to create a snapshot");
                 tokio::time::sleep(NO_SPACE_RETRY).await;
             }

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use kv_store::{Fault, History, HistoryError};
+use kv_store::{History, HistoryError, StoreFault};
 
 use super::{
     Event, FEED_WATCHES_MAX, Filter, HISTORY_LIMITS, Hub, Interest,
@@ -185,7 +185,7 @@ impl Feed {
     ///
     /// # Errors
     /// If the store cannot be read. The feed must then be dropped.
-    pub async fn next(&mut self) -> Result<Vec<Notification>, Fault> {
+    pub async fn next(&mut self) -> Result<Vec<Notification>, StoreFault> {
         loop {
             if self.found.is_empty()
                 && !(self.history_first && self.behind_count > 0)
@@ -284,7 +284,7 @@ impl Feed {
     }
 
     /// Reads the next part of the history for the watches that are behind.
-    fn read_history(&mut self) -> Result<(), Fault> {
+    fn read_history(&mut self) -> Result<(), StoreFault> {
         self.history_first = false;
         let behind = self.watches.values().filter(|watch| !watch.is_live);
         let Some(from) = behind.map(|watch| watch.next).min() else {
@@ -301,7 +301,7 @@ impl Feed {
                 self.end_compacted(compacted);
                 Ok(())
             }
-            Err(HistoryError::Fault(fault)) => Err(fault),
+            Err(HistoryError::StoreFault(fault)) => Err(fault),
         }
     }
 
@@ -379,7 +379,7 @@ impl Feed {
     }
 
     /// Looks up the previous values for the watches that request them.
-    async fn look_up_previous(&mut self) -> Result<(), Fault> {
+    async fn look_up_previous(&mut self) -> Result<(), StoreFault> {
         let asked = self.found.iter().filter_map(|notification| match notification {
             Notification::Events { watch, events, .. } if self.watches[watch].spec.previous => Some(events),
             _ => None,

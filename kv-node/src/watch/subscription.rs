@@ -21,7 +21,7 @@ pub enum SubscriptionError {
     ),
     /// This node cannot read its store.
     #[error(transparent)]
-    Fault(#[from] kv_store::Fault),
+    StoreFault(#[from] kv_store::StoreFault),
 }
 
 impl Subscription {

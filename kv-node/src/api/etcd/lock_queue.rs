@@ -217,7 +217,7 @@ pub(super) fn goes_on<T>(change: Result<T, SubscriptionError>) -> Result<bool, A
     match change {
         Ok(_) => Ok(true),
         Err(SubscriptionError::Compacted(_)) => Ok(false),
-        Err(SubscriptionError::Fault(fault)) => Err(fault.into()),
+        Err(SubscriptionError::StoreFault(fault)) => Err(fault.into()),
     }
 }
 

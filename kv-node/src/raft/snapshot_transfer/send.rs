@@ -15,7 +15,7 @@ use std::{
 use futures::{Stream, StreamExt};
 use kv_process::panics::as_here;
 use kv_proto::peer::{Frame, SnapshotProgressRequest};
-use kv_store::{Fault, SnapshotProgress, SnapshotView};
+use kv_store::{SnapshotProgress, SnapshotView, StoreFault};
 use openraft::{
     OptionalSend,
     errors::{ReplicationClosed, StreamingError},
@@ -84,7 +84,7 @@ fn read(
     has: Option<SnapshotProgress>,
     mut send: impl FnMut(Result<Frame, Status>) -> bool,
 ) {
-    let unread = |fault: Fault| Status::data_loss(fault.to_string());
+    let unread = |fault: StoreFault| Status::data_loss(fault.to_string());
     let rest = has.map_or(Ok(None), |has| view.chunks_after(&has, CHUNK_BYTES));
     match rest {
         Ok(rest) => {

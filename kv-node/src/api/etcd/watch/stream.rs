@@ -18,7 +18,7 @@ use kv_proto::{
         watch_request::RequestUnion,
     },
 };
-use kv_store::Fault;
+use kv_store::StoreFault;
 use tokio::{
     sync::watch,
     time::{Interval, MissedTickBehavior, interval_at},
@@ -90,7 +90,7 @@ pub(super) struct WatchStream<R> {
 /// What a stream waits for.
 enum Happened {
     Request(Option<Result<WatchRequest, Status>>),
-    Notified(Result<Vec<Notification>, Fault>),
+    Notified(Result<Vec<Notification>, StoreFault>),
     ReportDue,
     Ending(ReadBarrierError),
 }
