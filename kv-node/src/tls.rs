@@ -184,7 +184,7 @@ impl TlsArgs {
                     .unwrap_or_default(),
                 cert: self.peer_cert_file.clone(),
                 key: self.peer_key_file.clone(),
-                // As in etcd: nobody vouches for the certificates that members create.
+                // As in etcd: no CA vouches for the certificates that members create.
                 insecure_skip_verify: makes_peer,
                 flags: PEER_FLAGS,
             }),

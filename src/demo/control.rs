@@ -44,7 +44,7 @@ const SLOW_DISK_MS: u64 = 200;
 const FAULTS_WITHIN: Duration = Duration::from_millis(500);
 /// Number of actions that are listed.
 const TIMELINE_MAX: usize = 50;
-/// The load ends when nobody has listened for this many intervals.
+/// The load ends after this many intervals without a listener.
 const UNHEARD_MAX: u32 = 20;
 
 /// The control port. Clones share it.

@@ -409,7 +409,7 @@ impl Demo {
     fn note(&mut self, Event { child, what }: Event) -> anyhow::Result<()> {
         let announced = self.announced;
         let child = &mut self.children[child];
-        // Nobody can tell when a command of the user is ready.
+        // The demo cannot tell when a user's command is ready.
         if child.spec.role != Role::Extra || !matches!(what, What::Ready { .. }) {
             report::event(&child.spec.name, child.pid, &what, announced);
         }

@@ -15,7 +15,7 @@ pub struct Cluster {
     pub reported_by: String,
     /// When it was made, in milliseconds since 1970.
     pub at_unix_ms: u64,
-    /// The leader; `None` if nobody leads or reaches a quorum, as far as the reporting member knows.
+    /// The leader; `None` if there is none that reaches a quorum, as far as the reporting member knows.
     pub leader: Option<String>,
     /// The latest term that any member has reported.
     pub term: u64,

@@ -46,7 +46,7 @@ pub enum Command {
     /// Run a transaction read from standard input
     #[command(after_help = TXN_HELP)]
     Txn(TxnArgs),
-    /// Discard the history before a revision
+    /// Compact the history: discard revisions older than the given one
     #[command(visible_alias = "compaction")]
     Compact(CompactArgs),
     /// Show the cluster's health and how to fix problems

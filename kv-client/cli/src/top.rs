@@ -132,7 +132,7 @@ impl Session {
                     Ok(cluster) => (screen.cluster, screen.lost) = (cluster, None),
                     // Behind a balancer, some nodes may run an older release.
                     Err(Error::Rejected { code, .. }) if code == Code::Unimplemented && !screen.is_empty() => {}
-                    // Later, it may be temporary: a node may have too many requests. Nobody wants to lose the picture then.
+                    // Later, it may be temporary: a node may have too many requests. The last screen then stays.
                     Err(error @ Error::Rejected { .. }) if screen.is_empty() => return Err(error.into()),
                     Err(error) => screen.lost = Some(error.to_string()),
                 },

@@ -82,7 +82,7 @@ pub(super) enum Next<J> {
     /// Wait: all attempts in the queue are paused until then.
     At(Instant),
     /// The queue is empty.
-    Nobody,
+    Idle,
 }
 
 /// The queue.
@@ -105,7 +105,7 @@ impl<J> Default for PasswordQueue<J> {
 }
 
 impl<J> PasswordQueue<J> {
-    /// Whether nobody is waiting.
+    /// Whether the queue is empty.
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -160,7 +160,7 @@ impl<J> PasswordQueue<J> {
                 .iter()
                 .filter_map(pause)
                 .min()
-                .map_or(Next::Nobody, Next::At);
+                .map_or(Next::Idle, Next::At);
         };
         let QueuedAttempt { attempt, job, .. } = self.waiting.remove(place);
         self.turn += 1;
@@ -230,7 +230,7 @@ mod tests {
     fn served(turns: &mut PasswordQueue<&'static str>, now: Instant) -> Vec<&'static str> {
         let next = || match turns.next(now) {
             Next::Now(_, job) => Some(job),
-            Next::At(_) | Next::Nobody => None,
+            Next::At(_) | Next::Idle => None,
         };
         std::iter::from_fn(next).collect()
     }
@@ -299,7 +299,7 @@ mod tests {
         // The correct password ends the pause.
         turns.judged(of(1), true, at);
         assert_eq!(served(&mut turns, at), ["guess"]);
-        assert_eq!(turns.next(at), Next::Nobody);
+        assert_eq!(turns.next(at), Next::Idle);
     }
 
     #[test]

@@ -150,7 +150,7 @@ impl PasswordsInner {
                 Next::At(moment) => {
                     self.changed.wait_until(&mut queue, moment);
                 }
-                Next::Nobody => {
+                Next::Idle => {
                     queue.worker = None;
                     return;
                 }

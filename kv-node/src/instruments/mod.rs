@@ -29,7 +29,7 @@ pub(crate) use meter::{Durations, Meter, quantile_us};
 pub(crate) use stages::{Ago, Stage, Stages};
 pub(crate) use timeline::{Kind, Timeline, outage_since};
 
-/// Measuring ends when nobody has asked for results for this long.
+/// Measuring ends after this long without a request for results.
 const WATCHED_FOR: Duration = Duration::from_secs(5);
 
 /// The instruments of a node. Clones share them.
@@ -81,7 +81,7 @@ impl Instruments {
         self.0.is_on.store(true, Ordering::Relaxed);
     }
 
-    /// Stops measuring if nobody has asked for some seconds. Must be called at intervals.
+    /// Stops measuring after some seconds without a request for results. Must be called at intervals.
     pub(crate) fn stop_if_unused(&self) {
         let asked_at = *self.0.asked_at.lock();
         if self.are_on() && asked_at.is_none_or(|at| at.elapsed() > WATCHED_FOR) {

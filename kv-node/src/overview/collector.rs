@@ -115,7 +115,7 @@ impl Overview {
                     let reporting = AssertUnwindSafe(contained(overview.collect())).catch_unwind();
                     tokio::select! {
                         reported = reporting => match reported {
-                            // Nobody watches. The next watcher may already have started another collector.
+                            // There are no subscribers. The next one may already have started another collector.
                             Ok(()) => return,
                             Err(_) => tokio::time::sleep(INTERVAL_MIN).await,
                         },
@@ -138,7 +138,7 @@ impl Overview {
         state.is_running
     }
 
-    /// Reports until nobody watches any more.
+    /// Reports as long as there are subscribers.
     async fn collect(&self) {
         let mut metrics = self.0.node.inner.raft.server_metrics();
         let mut memory = Memory::default();

@@ -246,7 +246,7 @@ fn of_alarm(cluster: &Cluster, alarm: &Alarm) -> Problem {
     if alarm.kind != "NOSPACE" {
         let corrupt = cluster.alarms.iter().filter(|other| other.kind == alarm.kind);
         let responding = cluster.members.iter().filter(|member| responds(member));
-        // Without a majority of members that agree, nobody knows which ones are damaged.
+        // Without a majority of members that agree, it is unknown which ones are damaged.
         if member.is_some() && corrupt.count() * 2 >= responding.count() {
             return problem(
                 "error",

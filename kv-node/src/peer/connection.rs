@@ -333,7 +333,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        peer::network::{dial, tests::NOBODY},
+        peer::network::{dial, tests::CLOSED_PORT},
         raft::types::{LogId, Vote},
     };
 
@@ -378,7 +378,7 @@ mod tests {
     async fn a_stream_connects_only_after_its_first_request() {
         let mut network = Network::new(1, 1, Arc::new(dial), None);
         let member = Member {
-            peer_urls: vec![NOBODY.to_owned()],
+            peer_urls: vec![CLOSED_PORT.to_owned()],
             ..Member::default()
         };
         let mut connection = network.new_client(2, &member).await;

@@ -380,7 +380,7 @@ pub(super) mod tests {
     use super::*;
 
     /// Nothing listens on this port, and the system never assigns it.
-    pub(crate) const NOBODY: &str = "http://127.0.0.1:1";
+    pub(crate) const CLOSED_PORT: &str = "http://127.0.0.1:1";
 
     /// Nothing listens at the address, so the call can safely be retried on another node. The same applies to
     /// repeated attempts.
@@ -388,7 +388,7 @@ pub(super) mod tests {
     async fn a_call_is_not_executed_if_its_connection_is_refused() {
         let network = Network::new(1, 1, Arc::new(dial), None);
         let member = Member {
-            peer_urls: vec![NOBODY.to_owned()],
+            peer_urls: vec![CLOSED_PORT.to_owned()],
             ..Member::default()
         };
         let mut client = network.connect(2, &member).unwrap();

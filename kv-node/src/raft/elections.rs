@@ -31,7 +31,7 @@ use super::{
 /// Checks per heartbeat interval.
 const LOOKS_PER_HEARTBEAT: u32 = 4;
 /// An ID that no member has. Transferring leadership to it only ends the leader's lease.
-const NOBODY: u64 = 0;
+const NO_NODE: u64 = 0;
 
 /// What the timer bases a decision on.
 #[derive(Debug, Clone, Copy)]
@@ -177,7 +177,7 @@ pub(crate) async fn run(raft: Raft, heard: LeaderContact, heartbeat: Duration, e
                     term = view.term,
                     "lost the connection to the leader; starting an election"
                 );
-                let give_up = TransferLeaderRequest::new(vote, NOBODY, None);
+                let give_up = TransferLeaderRequest::new(vote, NO_NODE, None);
                 raft.handle_transfer_leader(give_up).await.is_err()
             }
             ElectionAction::Campaign => {
