@@ -98,7 +98,7 @@ function headline({ summary, detail }, app, report) {
 function aboutLearners({ lesson: { demo } }, { members, voters }) {
   const names = members.filter((member) => member.role === "learner" && member.health === "healthy").map((member) => member.name);
   if (!names.length) return "";
-  if (names.length > 1) return `${names.join(" and ")} are learners: they have all data but no vote, so they do not change what can be lost.`;
+  if (names.length > 1) return `${new Intl.ListFormat("en-GB").format(names)} are learners: they have all data but no vote, so they do not change what can be lost.`;
   // Autopilot keeps the number of voters odd.
   const next = demo && voters === 3 && demo.nodes.length < demo.nodes_max ? " Add another node, and both become voters." : "";
   return `${names[0]} is a learner: it has all data but no vote, so it does not change what can be lost.${next}`;

@@ -10,6 +10,7 @@
 //! | [`ports`] | reserves ports for servers in tests |
 //! | [`stop`] | stop signals, and a deadline for stopping |
 //! | [`private`] | creates files that other users of the machine cannot read |
+//! | [`words`] | counts and lists in messages |
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -21,6 +22,7 @@ pub mod panics;
 pub mod ports;
 pub mod private;
 pub mod stop;
+pub mod words;
 
 use std::{
     io::{self, IsTerminal},

@@ -1,5 +1,6 @@
 //! Says in words how a cluster is, and what to do about its problems.
 
+use kv_process::words::{count, list};
 use kv_proto::cluster::{Alarm, Cluster, Member, Node, Problem, duration};
 
 use crate::maintenance::quota::FREE_BYTES_MIN;
@@ -46,12 +47,8 @@ fn behind(cluster: &Cluster) -> Option<String> {
     match names[..] {
         [] => None,
         [name] => Some(format!("{name} has")),
-        _ => Some(format!("{} have", names.join(" and "))),
+        _ => Some(format!("{} have", list(&names))),
     }
-}
-
-fn count(number: usize, what: &str) -> String {
-    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
 
 fn responds(member: &Member) -> bool {
@@ -294,5 +291,5 @@ fn versions(cluster: &Cluster) -> Option<String> {
     let mut versions: Vec<&str> = nodes.map(|node| node.version.as_str()).collect();
     versions.sort_unstable();
     versions.dedup();
-    (versions.len() > 1).then(|| versions.join(" and "))
+    (versions.len() > 1).then(|| list(&versions))
 }

@@ -1,5 +1,6 @@
 //! Network partitions.
 
+use kv_process::words::list;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
@@ -51,7 +52,7 @@ impl Shape {
                 let with_it = rng.random_range(1..=minority.max(1)) - 1;
                 let apart: Vec<String> = others.drain(..with_it).chain([leader]).collect();
                 (
-                    format!("{} isolated from the others", apart.join(" and ")),
+                    format!("{} isolated from the others", list(&apart)),
                     both_ways(&apart, &others),
                 )
             }
@@ -68,8 +69,8 @@ impl Shape {
                 let apart: Vec<String> = others.drain(..minority - 1).chain([leader]).collect();
                 let words = format!(
                     "{} isolated from {}, with {bridge} connected to both,",
-                    apart.join(" and "),
-                    others.join(" and ")
+                    list(&apart),
+                    list(&others)
                 );
                 (words, both_ways(&apart, &others))
             }

@@ -8,7 +8,7 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 
 use anyhow::Context;
-use kv_process::outln;
+use kv_process::{outln, words};
 use quorate_checkers::history::{self, Record};
 use quorate_checkers::{Check, Report, Settings, Verdict};
 use serde::Serialize;
@@ -154,9 +154,9 @@ impl Summary {
     pub(crate) fn print(&self) {
         let Counts { ok, failed, unknown } = self.operations;
         outln!(
-            "\n{}: {} faults in {:.0} s",
+            "\n{}: {} in {:.0} s",
             self.title,
-            self.faults.len(),
+            words::count(self.faults.len(), "fault"),
             self.seconds
         );
         outln!(
