@@ -9,7 +9,7 @@ const ACKNOWLEDGED_MIN: u64 = 20;
 
 /// Adds the violations that the checkers find to those found during the run. An undecided verdict counts as a
 /// violation.
-pub fn check(outcome: &mut Outcome, history: &[Record]) {
+pub(crate) fn check(outcome: &mut Outcome, history: &[Record]) {
     let settings = Settings {
         operations_min: ACKNOWLEDGED_MIN,
         ..Settings::default()

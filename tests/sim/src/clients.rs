@@ -19,10 +19,10 @@ use crate::{
 /// The timeout of a request. Longer than that of a node.
 const PATIENCE: Duration = Duration::from_secs(7);
 /// What clients have done so far.
-pub type History = Arc<Mutex<Vec<Record>>>;
+pub(crate) type History = Arc<Mutex<Vec<Record>>>;
 
 /// One client.
-pub struct Client {
+pub(crate) struct Client {
     /// Unique among the clients.
     pub number: u32,
     /// Connects the client to the nodes.
@@ -43,7 +43,7 @@ pub struct Client {
 
 impl Client {
     /// A client that sends its requests to random `nodes`.
-    pub fn new(
+    pub(crate) fn new(
         number: u32,
         net: Arc<Net>,
         trace: Arc<Trace>,
@@ -66,7 +66,7 @@ impl Client {
     }
 
     /// Makes the client stop when `enough` is cancelled. By default it never stops.
-    pub fn until(self, enough: &CancellationToken) -> Client {
+    pub(crate) fn until(self, enough: &CancellationToken) -> Client {
         Client {
             enough: enough.clone(),
             ..self
@@ -74,7 +74,7 @@ impl Client {
     }
 
     /// Sends random requests until `enough` is cancelled.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         loop {
             self.pause(Duration::from_millis(self.load.pause_ms_max)).await;
             if self.enough.is_cancelled() {
@@ -86,7 +86,7 @@ impl Client {
     }
 
     /// Compacts at random intervals until `enough` is cancelled.
-    pub async fn compact(mut self) {
+    pub(crate) async fn compact(mut self) {
         loop {
             self.pause(Duration::from_millis(self.load.compaction_ms_max))
                 .await;
@@ -99,13 +99,13 @@ impl Client {
     }
 
     /// A random node.
-    pub fn node(&mut self) -> Host {
+    pub(crate) fn node(&mut self) -> Host {
         let nodes = self.nodes.lock();
         *self.random.pick(&nodes)
     }
 
     /// Waits for a random time of up to `at_most`, or until `enough` is cancelled.
-    pub async fn pause(&mut self, at_most: Duration) {
+    pub(crate) async fn pause(&mut self, at_most: Duration) {
         let pause = self.random.time(Duration::from_millis(1)..at_most);
         tokio::select! {
             biased;
@@ -115,13 +115,13 @@ impl Client {
     }
 
     /// Sends a request to a random node.
-    pub async fn ask_any(&mut self, request: Request) -> Outcome {
+    pub(crate) async fn ask_any(&mut self, request: Request) -> Outcome {
         let node = self.node();
         self.ask(node, request).await
     }
 
     /// A recent revision.
-    pub fn past(&mut self) -> u64 {
+    pub(crate) fn past(&mut self) -> u64 {
         let ago = self.random.below(30);
         let history = self.history.lock();
         let answers = history.iter().rev().filter_map(Record::answer);
@@ -134,7 +134,7 @@ impl Client {
     }
 
     /// A unique value.
-    pub fn value(&mut self) -> String {
+    pub(crate) fn value(&mut self) -> String {
         self.written += 1;
         format!("{}-{}", self.number, self.written)
     }
@@ -223,7 +223,7 @@ impl Client {
     }
 
     /// Sends a request to a node, and records the outcome.
-    pub async fn ask(&mut self, node: Host, request: Request) -> Outcome {
+    pub(crate) async fn ask(&mut self, node: Host, request: Request) -> Outcome {
         let transport = self.net.client(CLIENTS + self.number as usize, node);
         let start_ns = self.trace.now_ns();
         let answered = match timeout(PATIENCE, call(transport, &request)).await {

@@ -16,7 +16,7 @@ static NEXT: AtomicU64 = AtomicU64::new(0);
 
 /// Sets the seed on which all random numbers of this process depend. Must be called once, before any random number is
 /// used.
-pub fn seed(seed: u64) {
+pub(crate) fn seed(seed: u64) {
     NEXT.store(seed, Ordering::Relaxed);
 }
 
@@ -29,7 +29,7 @@ pub fn seed(seed: u64) {
     reason = "a function of the C library cannot be replaced without it"
 )]
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, _flags: c_uint) -> isize {
+pub(crate) unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, _flags: c_uint) -> isize {
     let mut random = Random::new(NEXT.fetch_add(1, Ordering::Relaxed));
     for at in 0..length {
         // SAFETY: guaranteed by the caller.

@@ -44,7 +44,7 @@ const STORE_PACE: Duration = Duration::from_millis(20);
 const FULL_RETRY: Duration = Duration::from_millis(250);
 
 /// A machine.
-pub struct Machine {
+pub(crate) struct Machine {
     /// Its number.
     pub host: Host,
     net: Arc<Net>,
@@ -90,7 +90,7 @@ enum How {
 
 /// What happens to the disks when the process is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub(crate) enum Ending {
     /// The kernel still has all written data.
     Process,
     /// Writes that were not synced are lost or torn, as determined by this seed.
@@ -99,7 +99,7 @@ pub enum Ending {
 
 impl Machine {
     /// A machine with empty disks.
-    pub fn new(
+    pub(crate) fn new(
         host: Host,
         net: Arc<Net>,
         trace: Arc<Trace>,
@@ -132,17 +132,12 @@ impl Machine {
     }
 
     /// The node, once it has started.
-    pub fn node(&self) -> Option<Node> {
+    pub(crate) fn node(&self) -> Option<Node> {
         self.up.as_ref()?.node.lock().clone()
     }
 
-    /// Whether a process is running.
-    pub fn is_up(&self) -> bool {
-        self.up.is_some()
-    }
-
     /// Starts a process, unless one is running.
-    pub fn start(&mut self, founders: usize) {
+    pub(crate) fn start(&mut self, founders: usize) {
         if self.up.is_some() || self.is_removed || self.is_stopping.load(Ordering::Relaxed) {
             return;
         }
@@ -250,7 +245,7 @@ impl Machine {
     }
 
     /// Kills the process, if one is running.
-    pub fn crash(&mut self, ending: Ending) {
+    pub(crate) fn crash(&mut self, ending: Ending) {
         let Some(up) = self.up.take() else { return };
         self.trace
             .say(format_args!("node {} dies: {ending:?}", self.host));
@@ -294,7 +289,7 @@ impl Machine {
     }
 
     /// Shuts the process down as an operator does. The returned handle finishes when it has ended.
-    pub fn stop(&mut self) -> Option<JoinHandle<()>> {
+    pub(crate) fn stop(&mut self) -> Option<JoinHandle<()>> {
         let up = self.up.take()?;
         self.trace.say(format_args!("node {} stops", self.host));
         let _ = up.stop.send(How::Orderly);
@@ -310,18 +305,18 @@ impl Machine {
     }
 
     /// Makes syncs take up to `by_ms` longer than normal; 0 ends this.
-    pub fn slow_disk(&self, by_ms: u64) {
+    pub(crate) fn slow_disk(&self, by_ms: u64) {
         let sync_ms_max = self.cluster.sync_ms_max + by_ms;
         self.disk.sync_ms_max.store(sync_ms_max, Ordering::Relaxed);
     }
 
     /// Blocks all syncs until [`Machine::thaw_disk`].
-    pub fn freeze_disk(&self) {
+    pub(crate) fn freeze_disk(&self) {
         self.disk.frozen.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Ends one [`Machine::freeze_disk`].
-    pub fn thaw_disk(&self) {
+    pub(crate) fn thaw_disk(&self) {
         self.disk.frozen.fetch_sub(1, Ordering::Relaxed);
         self.disk.thawed.notify_waiters();
     }

@@ -18,7 +18,7 @@ const LOOK_BYTES: usize = 1 << 20;
 
 /// Checks all nodes. Clones share what they have seen.
 #[derive(Clone)]
-pub struct Invariants {
+pub(crate) struct Invariants {
     cluster: Arc<AsyncMutex<Vec<Machine>>>,
     verdict: Arc<Verdict>,
     seen: Arc<Mutex<Seen>>,
@@ -39,7 +39,7 @@ struct Seen {
 
 impl Invariants {
     /// Creates the checks for a cluster.
-    pub fn new(cluster: Arc<AsyncMutex<Vec<Machine>>>, verdict: Arc<Verdict>) -> Invariants {
+    pub(crate) fn new(cluster: Arc<AsyncMutex<Vec<Machine>>>, verdict: Arc<Verdict>) -> Invariants {
         Invariants {
             cluster,
             verdict,
@@ -48,7 +48,7 @@ impl Invariants {
     }
 
     /// Checks all nodes at regular intervals.
-    pub async fn watch(self) {
+    pub(crate) async fn watch(self) {
         loop {
             sleep(INTERVAL).await;
             self.look(false).await;
@@ -56,7 +56,7 @@ impl Invariants {
     }
 
     /// Checks all nodes once. The complete state is only compared if that is due, or in the last check.
-    pub async fn look(&self, is_last: bool) {
+    pub(crate) async fn look(&self, is_last: bool) {
         let nodes: Vec<Node> = self
             .cluster
             .lock()

@@ -15,22 +15,25 @@
 //! A [`plan::Plan`] contains everything that is chosen in advance, [`run::Run`] executes it, and [`shrink`] removes
 //! faults from a plan that fails.
 
-pub mod check;
-pub mod cli;
-pub mod clients;
-pub mod entropy;
-pub mod host;
-pub mod invariants;
-pub mod net;
-pub mod plan;
-pub mod planted;
-pub mod process;
-pub mod promise;
-pub mod random;
-pub mod run;
-pub mod shrink;
-pub mod tenants;
-pub mod trace;
-pub mod verdict;
-pub mod watchers;
-pub mod wire;
+mod check;
+mod cli;
+mod clients;
+mod entropy;
+mod host;
+mod invariants;
+mod net;
+mod plan;
+mod planted;
+mod process;
+mod promise;
+mod random;
+mod run;
+mod shrink;
+mod tenants;
+mod trace;
+mod verdict;
+mod watchers;
+mod wire;
+
+pub use cli::Args;
+pub use run::Outcome;

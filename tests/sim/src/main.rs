@@ -3,5 +3,5 @@
 use clap::Parser;
 
 fn main() -> anyhow::Result<std::process::ExitCode> {
-    quorate_sim::cli::Args::parse().run()
+    quorate_sim::Args::parse().run()
 }

@@ -43,13 +43,13 @@ const DELAY_MIN: Duration = Duration::from_micros(50);
 const WINDOW_FRAMES: usize = 64;
 
 /// The number of a host. Nodes count from 0, clients from [`CLIENTS`].
-pub type Host = usize;
+pub(crate) type Host = usize;
 /// The number of the first client.
-pub const CLIENTS: Host = 1000;
+pub(crate) const CLIENTS: Host = 1000;
 
 /// The delay and packet loss of the network.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Weather {
+pub(crate) struct Weather {
     /// Minimum delay in milliseconds.
     pub delay_ms_min: u64,
     /// Maximum delay in milliseconds.
@@ -60,7 +60,7 @@ pub struct Weather {
 
 /// A process on a host. Each start of a host is a different process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Process {
+pub(crate) struct Process {
     /// The host.
     pub host: Host,
     /// The number of the start.
@@ -69,7 +69,7 @@ pub struct Process {
 
 /// The ports of a process.
 #[derive(Clone)]
-pub struct Ports {
+pub(crate) struct Ports {
     /// The port for peers.
     pub peers: Port<PeerPort>,
     /// The port for clients.
@@ -83,7 +83,7 @@ enum To {
 }
 
 /// The network of a run.
-pub struct Net {
+pub(crate) struct Net {
     trace: Arc<Trace>,
     state: Mutex<NetState>,
     /// Notified when links are restored.
@@ -150,7 +150,7 @@ impl NetState {
 
 impl Net {
     /// A network without hosts.
-    pub fn new(trace: Arc<Trace>, random: Random, weather: Weather) -> Arc<Net> {
+    pub(crate) fn new(trace: Arc<Trace>, random: Random, weather: Weather) -> Arc<Net> {
         Arc::new(Net {
             trace,
             state: Mutex::new(NetState {
@@ -168,7 +168,7 @@ impl Net {
     }
 
     /// The peer URL of a node.
-    pub fn peer_url(host: Host) -> String {
+    pub(crate) fn peer_url(host: Host) -> String {
         format!("http://10.0.0.{}:2380", host + 1)
     }
 
@@ -183,7 +183,7 @@ impl Net {
     }
 
     /// Changes the weather until [`Net::calm`] is called with the returned number.
-    pub fn storm(&self, weather: Weather) -> u64 {
+    pub(crate) fn storm(&self, weather: Weather) -> u64 {
         let mut state = self.state.lock();
         let number = state.storms.last().map_or(0, |(last, _)| last + 1);
         state.storms.push((number, weather));
@@ -191,18 +191,18 @@ impl Net {
     }
 
     /// Ends one [`Net::storm`]. Others continue.
-    pub fn calm(&self, number: u64) {
+    pub(crate) fn calm(&self, number: u64) {
         self.state.lock().storms.retain(|(storm, _)| *storm != number);
     }
 
     /// Connects a process to the network.
-    pub fn attach(&self, process: Process, ports: Ports) {
+    pub(crate) fn attach(&self, process: Process, ports: Ports) {
         let before = self.state.lock().up.insert(process.host, (process.boot, ports));
         assert!(before.is_none(), "a host runs only one process");
     }
 
     /// Disconnects a process. If `closes_connections`, its kernel still runs and closes the connections. Otherwise they time out.
-    pub fn detach(self: &Arc<Net>, process: Process, closes_connections: bool) {
+    pub(crate) fn detach(self: &Arc<Net>, process: Process, closes_connections: bool) {
         {
             let mut state = self.state.lock();
             if !state.is_up(process) {
@@ -222,7 +222,7 @@ impl Net {
     }
 
     /// Breaks all connections of a host.
-    pub fn reset(&self, host: Host) {
+    pub(crate) fn reset(&self, host: Host) {
         for connection in self.connections() {
             if connection.from.host == host || connection.to.host == host {
                 connection.broken.cancel();
@@ -231,7 +231,7 @@ impl Net {
     }
 
     /// Cuts links, each in one direction. Each cut needs its own [`Net::heal`].
-    pub fn cut(self: &Arc<Net>, links: &[(Host, Host)]) {
+    pub(crate) fn cut(self: &Arc<Net>, links: &[(Host, Host)]) {
         {
             let mut state = self.state.lock();
             for link in links {
@@ -242,7 +242,7 @@ impl Net {
     }
 
     /// Ends a [`Net::cut`].
-    pub fn heal(self: &Arc<Net>, links: &[(Host, Host)]) {
+    pub(crate) fn heal(self: &Arc<Net>, links: &[(Host, Host)]) {
         {
             let mut state = self.state.lock();
             for link in links {
@@ -255,13 +255,13 @@ impl Net {
     }
 
     /// Cuts all links of a host.
-    pub fn freeze(self: &Arc<Net>, host: Host) {
+    pub(crate) fn freeze(self: &Arc<Net>, host: Host) {
         *self.state.lock().still.entry(host).or_default() += 1;
         self.break_silent();
     }
 
     /// Ends a [`Net::freeze`].
-    pub fn thaw(self: &Arc<Net>, host: Host) {
+    pub(crate) fn thaw(self: &Arc<Net>, host: Host) {
         {
             let mut state = self.state.lock();
             decrement(&mut state.still, host);
@@ -419,7 +419,7 @@ impl Net {
     }
 
     /// The function with which `process` opens connections.
-    pub fn dial(self: &Arc<Net>, process: Process) -> Dial {
+    pub(crate) fn dial(self: &Arc<Net>, process: Process) -> Dial {
         let net = self.clone();
         Arc::new(move |endpoint, _| {
             let authority = endpoint
@@ -432,7 +432,7 @@ impl Net {
     }
 
     /// Connects a client to a node.
-    pub fn client(self: &Arc<Net>, client: Host, node: Host) -> Transport {
+    pub(crate) fn client(self: &Arc<Net>, client: Host, node: Host) -> Transport {
         self.transport(
             Process {
                 host: client,

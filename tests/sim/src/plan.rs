@@ -9,7 +9,7 @@ use crate::{net::Weather, random::Random};
 
 /// Everything that is chosen before a run begins.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// The seed, also for random choices during the run.
     pub seed: u64,
     /// Duration of the load and the faults, in seconds of simulated time.
@@ -27,7 +27,7 @@ pub struct Plan {
 
 /// The settings of the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ClusterSettings {
+pub(crate) struct ClusterSettings {
     /// Number of founders.
     pub nodes: usize,
     /// `--heartbeat-interval`.
@@ -46,7 +46,7 @@ pub struct ClusterSettings {
 
 /// The load.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Load {
+pub(crate) struct Load {
     /// Number of ordinary clients.
     pub clients: usize,
     /// Number of clients that watch.
@@ -64,7 +64,7 @@ pub struct Load {
 
 /// A fault, and the time at which it begins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Scheduled {
+pub(crate) struct Scheduled {
     /// Milliseconds after the start of the load.
     pub at_ms: u64,
     /// The fault.
@@ -74,7 +74,7 @@ pub struct Scheduled {
 /// A fault. Each ends on its own, so that any of them can be removed from a plan.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Fault {
+pub(crate) enum Fault {
     /// Links are cut, each in one direction.
     Cut {
         /// Pairs of sender and receiver.
@@ -155,14 +155,14 @@ pub enum Fault {
 
 impl Plan {
     /// Shortens the run so that it ends soon after the last fault.
-    pub fn end_after_the_last(&mut self) {
+    pub(crate) fn end_after_the_last(&mut self) {
         let end_ms = |scheduled: &Scheduled| scheduled.at_ms + scheduled.fault.duration().as_millis() as u64;
         let last_ms = self.faults.iter().map(end_ms).max().unwrap_or(0);
         self.duration_s = self.duration_s.min(last_ms / 1000 + 30);
     }
 
     /// The plan of a seed.
-    pub fn of(seed: u64, duration_s: u64) -> Plan {
+    pub(crate) fn of(seed: u64, duration_s: u64) -> Plan {
         let mut random = Random::of(seed, "plan");
         let cluster = ClusterSettings::draw(&mut random);
         let load = Load {
@@ -188,7 +188,7 @@ impl Plan {
 
     /// A cluster with the default timeouts on a machine that other programs keep busy: threads are delayed, and syncs
     /// are slow.
-    pub fn busy(seed: u64, duration_s: u64) -> Plan {
+    pub(crate) fn busy(seed: u64, duration_s: u64) -> Plan {
         let mut random = Random::of(seed, "busy");
         let mut faults = Vec::new();
         for node in 0..3 {
@@ -263,7 +263,7 @@ impl ClusterSettings {
 }
 
 /// Maximum number of nodes that join during a run.
-pub const JOINERS_MAX: usize = 3;
+pub(crate) const JOINERS_MAX: usize = 3;
 /// How slow a clock can be, in parts per million: a bad quartz.
 const SLOW_PPM_MAX: u64 = 500;
 /// How fast a clock can be, in parts per million. Leases can expire early by as much as the clocks differ, and the
@@ -391,7 +391,7 @@ fn bridge(nodes: usize, seen_by: usize) -> Vec<(usize, usize)> {
 
 impl Fault {
     /// How long the fault lasts.
-    pub fn duration(&self) -> Duration {
+    pub(crate) fn duration(&self) -> Duration {
         Duration::from_millis(match self {
             Fault::Cut { for_ms, .. }
             | Fault::Kill { for_ms, .. }

@@ -11,7 +11,7 @@ use crate::process::ChildRun;
 ///
 /// # Errors
 /// If there is no mistake with this name.
-pub fn plant(name: &str) -> anyhow::Result<()> {
+pub(crate) fn plant(name: &str) -> anyhow::Result<()> {
     let known = MISTAKES.iter().find(|mistake| mistake.name == name);
     quorate_planted::plant(*known.with_context(|| format!("there is no mistake {name}"))?);
     Ok(())
@@ -22,7 +22,7 @@ pub fn plant(name: &str) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a run cannot be started.
-pub fn find(names: &[String], from: u64, seeds: u64, seconds: u64) -> anyhow::Result<ExitCode> {
+pub(crate) fn find(names: &[String], from: u64, seeds: u64, seconds: u64) -> anyhow::Result<ExitCode> {
     println!("| mistake | description | similar to | found by | runs | seconds | seed |");
     println!("| --- | --- | --- | --- | --- | --- | --- |");
     let mut missed = 0;

@@ -12,14 +12,14 @@ use quorate_planted::ON_A_BUSY_MACHINE;
 use crate::run::Outcome;
 
 /// A running simulation.
-pub struct ChildRun(Child);
+pub(crate) struct ChildRun(Child);
 
 impl ChildRun {
     /// Runs a seed.
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub fn of_seed(seed: u64, seconds: u64) -> anyhow::Result<ChildRun> {
+    pub(crate) fn of_seed(seed: u64, seconds: u64) -> anyhow::Result<ChildRun> {
         ChildRun::start(&[&seed.to_string(), "--seconds", &seconds.to_string()])
     }
 
@@ -27,7 +27,7 @@ impl ChildRun {
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub fn planted(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<ChildRun> {
+    pub(crate) fn planted(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<ChildRun> {
         let (seed, seconds) = (seed.to_string(), seconds.to_string());
         let mut args = vec![&*seed, "--seconds", &seconds, "--plant", mistake];
         args.extend(ON_A_BUSY_MACHINE.contains(&mistake).then_some("--busy"));
@@ -38,7 +38,7 @@ impl ChildRun {
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub fn of_plan(path: &Path) -> anyhow::Result<ChildRun> {
+    pub(crate) fn of_plan(path: &Path) -> anyhow::Result<ChildRun> {
         let path = path.to_str().context("the path is not valid UTF-8")?;
         ChildRun::start(&["0", "--plan", path])
     }
@@ -55,7 +55,7 @@ impl ChildRun {
     ///
     /// # Errors
     /// If its output cannot be read.
-    pub fn outcome(mut self) -> anyhow::Result<Outcome> {
+    pub(crate) fn outcome(mut self) -> anyhow::Result<Outcome> {
         let mut text = String::new();
         let mut output = self.0.stdout.take().context("the run has no output")?;
         output.read_to_string(&mut text)?;

@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 
 /// What a log has reported as durable.
 #[derive(Default)]
-pub struct Promise(Mutex<PromiseState>);
+pub(crate) struct Promise(Mutex<PromiseState>);
 
 #[derive(Default)]
 struct PromiseState {
@@ -39,12 +39,12 @@ impl Content {
 
 impl Promise {
     /// The log has executed all requests and reported them as durable.
-    pub fn given(&self, wal: &Wal) {
+    pub(crate) fn given(&self, wal: &Wal) {
         self.0.lock().given = Content::of(wal);
     }
 
     /// The process is killed, and its pending requests can be lost.
-    pub fn falls_due(&self, wal: &Wal) {
+    pub(crate) fn falls_due(&self, wal: &Wal) {
         let asked = Content::of(wal);
         let mut state = self.0.lock();
         let Content { vote, last } = state.given.clone();
@@ -58,7 +58,7 @@ impl Promise {
     ///
     /// # Errors
     /// Describes what is missing.
-    pub fn is_kept(&self, wal: &Wal) -> Result<(), String> {
+    pub(crate) fn is_kept(&self, wal: &Wal) -> Result<(), String> {
         let mut state = self.0.lock();
         let found = Content::of(wal);
         state.given = found.clone();

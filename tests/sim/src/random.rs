@@ -4,16 +4,16 @@ use std::{ops::Range, time::Duration};
 
 /// A stream of numbers.
 #[derive(Debug, Clone)]
-pub struct Random(u64);
+pub(crate) struct Random(u64);
 
 impl Random {
     /// Creates the stream of a seed.
-    pub fn new(seed: u64) -> Random {
+    pub(crate) fn new(seed: u64) -> Random {
         Random(seed)
     }
 
     /// A separate stream for each purpose, which does not depend on how the others are used.
-    pub fn of(seed: u64, purpose: &str) -> Random {
+    pub(crate) fn of(seed: u64, purpose: &str) -> Random {
         let mut mixed = Random(seed);
         for byte in purpose.bytes() {
             mixed.0 ^= u64::from(byte).wrapping_mul(0x0100_0000_01b3);
@@ -27,7 +27,7 @@ impl Random {
         clippy::should_implement_trait,
         reason = "the stream never ends, so callers would have to unwrap every item"
     )]
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -36,28 +36,28 @@ impl Random {
     }
 
     /// A number below `limit`, which must not be 0.
-    pub fn below(&mut self, limit: u64) -> u64 {
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
         self.next() % limit
     }
 
     /// A number in a range, which must not be empty.
-    pub fn among(&mut self, range: Range<u64>) -> u64 {
+    pub(crate) fn among(&mut self, range: Range<u64>) -> u64 {
         range.start + self.below(range.end - range.start)
     }
 
     /// A duration in a range, which must not be empty, in whole microseconds.
-    pub fn time(&mut self, range: Range<Duration>) -> Duration {
+    pub(crate) fn time(&mut self, range: Range<Duration>) -> Duration {
         let us = |duration: Duration| duration.as_micros() as u64;
         Duration::from_micros(self.among(us(range.start)..us(range.end).max(us(range.start) + 1)))
     }
 
     /// True with a probability of `percent`.
-    pub fn percent(&mut self, percent: u64) -> bool {
+    pub(crate) fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
     /// An element of a list, which must not be empty.
-    pub fn pick<'a, T>(&mut self, list: &'a [T]) -> &'a T {
+    pub(crate) fn pick<'a, T>(&mut self, list: &'a [T]) -> &'a T {
         &list[self.below(list.len() as u64) as usize]
     }
 }

@@ -63,7 +63,7 @@ pub struct Outcome {
 
 impl Outcome {
     /// The outcome of a process that ended without reporting one.
-    pub fn died(how: &str) -> Outcome {
+    pub(crate) fn died(how: &str) -> Outcome {
         Outcome {
             violations: vec![format!("the run died: {how}")],
             ..Outcome::default()
@@ -74,7 +74,7 @@ impl Outcome {
 type Machines = Arc<AsyncMutex<Vec<Machine>>>;
 
 /// Executes a plan.
-pub struct Run {
+pub(crate) struct Run {
     plan: Plan,
     trace: Arc<Trace>,
     verdict: Arc<Verdict>,
@@ -87,7 +87,7 @@ pub struct Run {
 
 impl Run {
     /// Prepares a run without starting it. Must be called inside the simulation's runtime.
-    pub fn new(plan: Plan, shown: bool) -> Run {
+    pub(crate) fn new(plan: Plan, shown: bool) -> Run {
         let trace = Arc::new(Trace::new(shown));
         let verdict = Verdict::new(trace.clone());
         let random = Random::of(plan.seed, "network");
@@ -109,7 +109,7 @@ impl Run {
     }
 
     /// Executes the plan and returns the outcome with the history.
-    pub async fn play(self) -> (Outcome, Vec<Record>) {
+    pub(crate) async fn play(self) -> (Outcome, Vec<Record>) {
         let founders = self.plan.cluster.nodes;
         for machine in self.cluster.lock().await.iter_mut().take(founders) {
             machine.start(founders);

@@ -10,7 +10,7 @@ use crate::{plan::Plan, process::ChildRun};
 ///
 /// # Errors
 /// If the plan does not fail, or a run cannot be started.
-pub fn shrink(mut plan: Plan, out: &Path) -> anyhow::Result<Plan> {
+pub(crate) fn shrink(mut plan: Plan, out: &Path) -> anyhow::Result<Plan> {
     ensure!(fails(&plan, out)?, "seed {} does not fail", plan.seed);
     let mut piece = plan.faults.len().div_ceil(2);
     while piece > 0 {

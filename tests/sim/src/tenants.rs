@@ -15,7 +15,7 @@ const LOCKS: u64 = 2;
 
 /// Grants leases one after the other. Each is used for a key or for a lock, and is then renewed, revoked, or left to
 /// expire.
-pub async fn live(mut client: Client) {
+pub(crate) async fn live(mut client: Client) {
     let mut lease = i64::from(client.number) << 32;
     loop {
         client.pause(Duration::from_secs(5)).await;

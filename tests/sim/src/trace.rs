@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The trace of a run.
-pub struct Trace {
+pub(crate) struct Trace {
     started: Instant,
     shown: bool,
     state: Mutex<TraceState>,
@@ -20,7 +20,7 @@ struct TraceState {
 
 impl Trace {
     /// An empty trace. If `shown`, each line is also printed to standard error.
-    pub fn new(shown: bool) -> Trace {
+    pub(crate) fn new(shown: bool) -> Trace {
         Trace {
             started: Instant::now(),
             shown,
@@ -29,12 +29,12 @@ impl Trace {
     }
 
     /// Nanoseconds of simulated time since the run began.
-    pub fn now_ns(&self) -> u64 {
+    pub(crate) fn now_ns(&self) -> u64 {
         self.started.elapsed().as_nanos() as u64
     }
 
     /// Adds an event to the hash.
-    pub fn note(&self, numbers: &[u64]) {
+    pub(crate) fn note(&self, numbers: &[u64]) {
         let now = self.now_ns();
         let mut state = self.state.lock();
         state.notes += 1;
@@ -44,7 +44,7 @@ impl Trace {
     }
 
     /// Adds an event with a description.
-    pub fn say(&self, line: fmt::Arguments<'_>) {
+    pub(crate) fn say(&self, line: fmt::Arguments<'_>) {
         let text = line.to_string();
         self.note(&[u64::from(crc32c::crc32c(text.as_bytes()))]);
         if self.shown {
@@ -53,7 +53,7 @@ impl Trace {
     }
 
     /// The hash, and the number of events in it.
-    pub fn hash(&self) -> (u64, u64) {
+    pub(crate) fn hash(&self) -> (u64, u64) {
         let state = self.state.lock();
         (state.hash, state.notes)
     }

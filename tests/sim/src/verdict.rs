@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use crate::{net::Host, trace::Trace};
 
 /// Collects violations. The first one is the most important, because it can cause others.
-pub struct Verdict {
+pub(crate) struct Verdict {
     trace: Arc<Trace>,
     violations: Mutex<Vec<String>>,
     may_be_removed: Mutex<Vec<Host>>,
@@ -16,7 +16,7 @@ pub struct Verdict {
 
 impl Verdict {
     /// Creates an empty collection.
-    pub fn new(trace: Arc<Trace>) -> Arc<Verdict> {
+    pub(crate) fn new(trace: Arc<Trace>) -> Arc<Verdict> {
         Arc::new(Verdict {
             trace,
             violations: Mutex::default(),
@@ -26,23 +26,23 @@ impl Verdict {
     }
 
     /// Adds a violation.
-    pub fn violated(&self, what: String) {
+    pub(crate) fn violated(&self, what: String) {
         self.trace.say(format_args!("VIOLATION: {what}"));
         self.violations.lock().push(what);
     }
 
     /// From now on, it is not a violation if the node reports that it was removed.
-    pub fn may_be_removed(&self, host: Host) {
+    pub(crate) fn may_be_removed(&self, host: Host) {
         self.may_be_removed.lock().push(host);
     }
 
     /// Whether a node has reported that it was removed.
-    pub fn was_removed(&self, host: Host) -> bool {
+    pub(crate) fn was_removed(&self, host: Host) -> bool {
         self.removed.lock().contains(&host)
     }
 
     /// A node has failed.
-    pub fn node_failed(&self, host: Host, why: &str) {
+    pub(crate) fn node_failed(&self, host: Host, why: &str) {
         let is_removal = why.contains("was removed") && self.may_be_removed.lock().contains(&host);
         if is_removal {
             self.removed.lock().push(host);
@@ -53,7 +53,7 @@ impl Verdict {
     }
 
     /// All violations.
-    pub fn all(&self) -> Vec<String> {
+    pub(crate) fn all(&self) -> Vec<String> {
         self.violations.lock().clone()
     }
 }

@@ -28,10 +28,10 @@ const PAUSE: Duration = Duration::from_millis(500);
 const STAY: Duration = Duration::from_secs(120);
 
 /// The last revision that each watch has received.
-pub type Seen = Arc<Mutex<BTreeMap<u64, u64>>>;
+pub(crate) type Seen = Arc<Mutex<BTreeMap<u64, u64>>>;
 
 /// A client with one watch.
-pub struct Watcher {
+pub(crate) struct Watcher {
     client: Client,
     watch: u64,
     keys: Keys,
@@ -43,7 +43,7 @@ pub struct Watcher {
 
 impl Watcher {
     /// A client that watches keys until `enough` is cancelled.
-    pub fn new(mut client: Client, keys: Keys, seen: Seen, enough: CancellationToken) -> Watcher {
+    pub(crate) fn new(mut client: Client, keys: Keys, seen: Seen, enough: CancellationToken) -> Watcher {
         Watcher {
             watch: u64::from(client.number),
             prev_kv: client.random.percent(30),
@@ -56,7 +56,7 @@ impl Watcher {
     }
 
     /// Watches until `enough` is cancelled.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         while !self.enough.is_cancelled() {
             let node = self.client.node();
             let start_ns = self.client.trace.now_ns();

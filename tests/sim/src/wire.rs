@@ -20,7 +20,7 @@ const NOT_EXECUTED: [&str; 4] = [
 ];
 
 /// Whether a request can change anything.
-pub fn is_write(request: &Request) -> bool {
+pub(crate) fn is_write(request: &Request) -> bool {
     !matches!(
         request,
         Request::Read { .. } | Request::LeaseTimeToLive { .. } | Request::Watch { .. }
@@ -28,7 +28,7 @@ pub fn is_write(request: &Request) -> bool {
 }
 
 /// Whether an error means that the request was certainly not executed.
-pub fn is_certain(request: &Request, status: &Status) -> bool {
+pub(crate) fn is_certain(request: &Request, status: &Status) -> bool {
     // This takes several steps, some of which may have been executed.
     if matches!(request, Request::LockAcquire { .. }) {
         return false;
@@ -53,7 +53,7 @@ pub fn is_certain(request: &Request, status: &Status) -> bool {
 ///
 /// # Errors
 /// An error from the node or from the network.
-pub async fn call(transport: Transport, request: &Request) -> Result<Answer, Status> {
+pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answer, Status> {
     let mut kv = KvClient::new(transport.clone());
     match request {
         Request::Read {

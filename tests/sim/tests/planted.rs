@@ -7,7 +7,7 @@
 use std::process::Command;
 
 use quorate_planted::{MISTAKES, ON_A_BUSY_MACHINE};
-use quorate_sim::run::Outcome;
+use quorate_sim::Outcome;
 
 /// Seconds of simulated time with faults.
 const SECONDS: &str = "60";

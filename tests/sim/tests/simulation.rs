@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quorate_sim::run::Outcome;
+use quorate_sim::Outcome;
 
 fn run(seed: u64, seconds: u64) -> Outcome {
     run_with(seed, seconds, &[])
