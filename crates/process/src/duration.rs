@@ -1,5 +1,4 @@
-//! Parses durations as etcd and other Go programs do in their flags. (The crate go-parse-duration panics on
-//! some input.)
+//! Parses durations as etcd and other Go programs do in their flags. ARCHITECTURE.md says why no library does it.
 
 use std::time::Duration;
 
