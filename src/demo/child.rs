@@ -7,6 +7,7 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use http::StatusCode;
 use kv_client::Credentials;
 use kv_process::child::{Program, Running, Signal};
 use kv_tls::ClientTls;
@@ -208,7 +209,7 @@ impl Supervisor {
                     });
                 }
                 () = stopping(&mut self.stop, Stop::Politely) => break,
-                () = ready(self.spec.ready_url.as_deref(), self.tls.as_ref()), if !was_ready => {
+                () = responds(self.spec.ready_url.as_deref(), self.tls.as_ref(), |status| status.is_success()), if !was_ready => {
                     was_ready = true;
                     self.report(What::Ready { after: started.elapsed() }).await;
                 }
@@ -286,12 +287,12 @@ async fn stopping(stop: &mut watch::Receiver<Stop>, least: Stop) {
     let _ = stop.wait_for(|stop| *stop >= least).await;
 }
 
-/// Completes when the URL has responded with 2xx.
-async fn ready(url: Option<&str>, tls: Option<&ClientTls>) {
+/// Completes when the URL has responded with a wanted status.
+pub(super) async fn responds(url: Option<&str>, tls: Option<&ClientTls>, is_wanted: fn(StatusCode) -> bool) {
     let Some(url) = url else { return };
     loop {
         let answer = get(url, tls.cloned(), PROBE_TIMEOUT).await;
-        if answer.is_ok_and(|(status, _)| status.is_success()) {
+        if answer.is_ok_and(|(status, _)| is_wanted(status)) {
             return;
         }
         tokio::time::sleep(PROBE_INTERVAL).await;

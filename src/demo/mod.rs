@@ -17,11 +17,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use http::StatusCode;
 use kv_client::{Credentials, LoginArgs};
 use kv_process::{errln, outln, private};
 use kv_tls::ClientTls;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::timeout_at;
 
 use crate::certs::Certs;
 
@@ -71,6 +73,9 @@ pub(crate) struct Args {
     /// Also run this command, and restart it if it fails, such as --run 'api=./my-service --port 3000'. Can be repeated
     #[arg(long = "run", value_name = "NAME=COMMAND")]
     extras: Vec<Extra>,
+    /// Print the addresses only once this URL is served: its status is neither 404 nor 5xx. For the commands of --run. Can be repeated
+    #[arg(long, value_name = "URL")]
+    wait_for: Vec<http::Uri>,
     /// Printed with the addresses. Scripts set the variable, because other users can see flags, and the text may contain passwords.
     /// Children do not inherit it
     #[arg(long, env = "QUORATE_DEMO_NOTE", hide = true, hide_env_values = true)]
@@ -130,6 +135,7 @@ pub(crate) async fn run(
             wanted,
             base_port: args.base_port,
             note: args.note,
+            awaited: args.wait_for.iter().map(ToString::to_string).collect(),
         },
     )?;
     demo.start_added_nodes();
@@ -208,6 +214,8 @@ struct Demo {
     /// If the demo itself logs in.
     login_hints: Option<LoginHints>,
     note: Option<String>,
+    /// The URLs of `--wait-for` that are not served yet.
+    awaited: Vec<String>,
 }
 
 /// What the demo does besides running Quorate.
@@ -218,6 +226,7 @@ struct Also {
     wanted: mpsc::Receiver<()>,
     base_port: Option<u16>,
     note: Option<String>,
+    awaited: Vec<String>,
 }
 
 /// What every child needs.
@@ -339,6 +348,7 @@ impl Demo {
             announced: false,
             login_hints: login_hints(login_args),
             note: also.note,
+            awaited: also.awaited,
         })
     }
 
@@ -346,38 +356,41 @@ impl Demo {
     async fn watch(&mut self) -> anyhow::Result<()> {
         report::starting(&self.children, &self.data);
         let (late, deadline) = (self.started + LATE_AFTER, self.started + READY_WITHIN);
-        let mut was_late = false;
+        if let Ok(ready) = timeout_at(late.into(), self.until_ready()).await {
+            ready?;
+        } else {
+            report::late(&self.late(), &self.data);
+            let ready = timeout_at(deadline.into(), self.until_ready()).await;
+            ready.map_err(|_| self.not_ready())??;
+        }
+        self.announced = true;
+        let after = self.started.elapsed();
+        report::ready(self, after).await;
         loop {
-            let event = if self.announced {
-                tokio::select! {
-                    event = self.events.recv() => event,
-                    Some(()) = self.wanted.recv() => {
-                        if self.ports.nodes.len() < NODES_ADDED_UP_TO.into() {
-                            self.add_node();
-                        }
-                        continue;
+            tokio::select! {
+                event = self.events.recv() => self.note(event.context("all supervisors ended")?)?,
+                Some(()) = self.wanted.recv() => {
+                    if self.ports.nodes.len() < NODES_ADDED_UP_TO.into() {
+                        self.add_node();
                     }
                 }
-            } else {
-                let until = if was_late { deadline } else { late };
-                match tokio::time::timeout_at(until.into(), self.events.recv()).await {
-                    Ok(event) => event,
-                    Err(_) if was_late => return Err(self.not_ready()),
-                    Err(_) => {
-                        was_late = true;
-                        report::late(&self.late(), &self.data);
-                        continue;
-                    }
-                }
-            };
-            let event = event.context("all supervisors ended")?;
-            self.note(event)?;
-            if !self.announced && self.late().is_empty() {
-                self.announced = true;
-                let after = self.started.elapsed();
-                report::ready(self, after).await;
             }
         }
+    }
+
+    /// Prints the children's events until everything is ready. Can be cancelled and called again.
+    async fn until_ready(&mut self) -> anyhow::Result<()> {
+        while !self.late().is_empty() {
+            let url = self.awaited.first().map(String::as_str);
+            let is_served = |status: StatusCode| status != StatusCode::NOT_FOUND && !status.is_server_error();
+            tokio::select! {
+                event = self.events.recv() => self.note(event.context("all supervisors ended")?)?,
+                () = child::responds(url, self.starter.tls.as_ref(), is_served), if url.is_some() => {
+                    self.awaited.remove(0);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Starts the nodes that were added in the console before the demo was last stopped.
@@ -451,16 +464,27 @@ impl Demo {
         Ok(())
     }
 
-    /// Names of the children that are not ready yet.
+    /// Names of the children that are not ready yet, and the next URL that is not served.
     fn late(&self) -> Vec<&str> {
         let is_late = |child: &&ChildState| !child.ready && child.spec.role != Role::Extra;
         let late = self.children.iter().filter(is_late);
-        late.map(|child| child.spec.name.as_str()).collect()
+        let names = late.map(|child| &child.spec.name);
+        names.chain(self.awaited.first()).map(String::as_str).collect()
     }
 
     fn not_ready(&self) -> anyhow::Error {
         let names = self.late();
-        for name in &names {
+        // Any command of the user may be the reason why a URL is not served.
+        let is_suspect = |child: &&ChildState| match child.spec.role {
+            Role::Extra => !self.awaited.is_empty(),
+            _ => !child.ready,
+        };
+        for name in self
+            .children
+            .iter()
+            .filter(is_suspect)
+            .map(|child| &child.spec.name)
+        {
             let log = self.data.log_path(name);
             errln!("last lines of {}:", log.display());
             report::log_tail(&log, 0);
