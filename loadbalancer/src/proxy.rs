@@ -114,14 +114,22 @@ impl Proxy {
         if style == Style::Grpc && parts.version != Version::HTTP_2 {
             return answer(Trouble::GrpcOverHttp1, self.kind, Style::Json);
         }
+        let is_loading = self.routes.is_loading();
+        let unserved = |trouble| match trouble {
+            // A client would take status 404 to mean that its order, for example, does not exist.
+            Trouble::NoRoute | Trouble::NoFile | Trouble::NotAllowed if is_loading => {
+                answer(Trouble::NotExecuted, self.kind, style)
+            }
+            _ => answer(trouble, self.kind, style),
+        };
         let pool = match self.routes.find(parts.uri.path()) {
             Some(Target::Pool(pool)) => pool,
             Some(Target::Files(files)) => {
                 // In a box, because every request would otherwise need room for this future.
                 let served = Box::pin(files.serve(&parts)).await;
-                return served.unwrap_or_else(|trouble| answer(trouble, self.kind, style));
+                return served.unwrap_or_else(unserved);
             }
-            None => return answer(Trouble::NoRoute, self.kind, style),
+            None => return unserved(Trouble::NoRoute),
         };
         // The response to a GET with a body is not for everybody.
         let cache = self

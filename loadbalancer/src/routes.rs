@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -105,6 +106,8 @@ pub(crate) struct Routes {
     files: Vec<Arc<Files>>,
     /// Backends for requests that match no path.
     rest: Option<Arc<Pool>>,
+    /// Whether the announcements are still to be read for the first time.
+    is_loading: AtomicBool,
 }
 
 /// What answers a request.
@@ -126,6 +129,7 @@ impl Routes {
             table: ArcSwap::default(),
             files,
             rest,
+            is_loading: AtomicBool::new(false),
         }
     }
 
@@ -143,6 +147,12 @@ impl Routes {
             (Some(route), None) => Some(Target::Pool(Arc::clone(&route.pool))),
             (None, None) => self.rest.clone().map(Target::Pool),
         }
+    }
+
+    /// Whether the paths of services are not known yet. Until then, any path may exist.
+    #[must_use]
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is_loading.load(SeqCst)
     }
 
     /// Whether there are backends for requests that match no path.
@@ -185,6 +195,7 @@ impl Keeper {
     /// Keeps these routes, with pools created by `open`.
     #[must_use]
     pub(crate) fn new(routes: Arc<Routes>, open: Open) -> Keeper {
+        routes.is_loading.store(true, SeqCst);
         Keeper {
             routes,
             open,
@@ -195,8 +206,11 @@ impl Keeper {
 
     /// Runs until `stop` is cancelled.
     pub(crate) async fn run(mut self, mut announced: watch::Receiver<Announced>, stop: CancellationToken) {
+        // The first list. Without a store, the channel is closed at once.
+        let _ = stop.run_until_cancelled(announced.changed()).await;
         loop {
             self.update(&announced.borrow_and_update().clone());
+            self.routes.is_loading.store(false, SeqCst);
             let ends = self.held.values().filter_map(|held| held.unclaimed_since).min();
             let expired = async {
                 match ends {

@@ -121,7 +121,7 @@ pub(crate) async fn follow(
     tokio::select! { () = following => {}, () = stop.cancelled() => {} }
 }
 
-/// Replaces everything that is known.
+/// Replaces everything that is known. Receivers are notified even if nothing changes, because they wait for the first list.
 fn list(found: &watch::Sender<Announced>, prefix: &str, kvs: &[KeyValue]) {
     if kvs.len() == KEYS_MAX as usize {
         tracing::warn!(
@@ -134,11 +134,7 @@ fn list(found: &watch::Sender<Announced>, prefix: &str, kvs: &[KeyValue]) {
     for (key, instance) in kvs.iter().filter_map(instance) {
         add(&mut listed, key, instance);
     }
-    found.send_if_modified(|known| {
-        let has_changed = *known != listed;
-        *known = listed;
-        has_changed
-    });
+    found.send_replace(listed);
 }
 
 /// Applies an event. Returns whether it changed anything.

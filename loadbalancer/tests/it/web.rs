@@ -185,3 +185,14 @@ async fn a_service_that_hangs_is_left_alone() {
     assert_eq!(rig.http1(Kind::Web, get("/")).await.0.status(), 200);
     assert_eq!(rig.pool(Kind::Web).circuit, "closed");
 }
+
+#[tokio::test]
+async fn a_path_is_not_called_unknown_before_the_routes_have_been_read() {
+    let mut config = config();
+    let web = config.web.as_mut().unwrap();
+    (web.has_routes, web.seeds) = (true, Vec::new());
+    let store = kv_client::Config::new([format!("http://{}", unused_addresses()[0])]);
+    config.store = Some(kv_client::Client::new(store).unwrap());
+    let (response, text) = Rig::start(config).await.http1(Kind::Web, get("/orders/7")).await;
+    assert_eq!(response.status(), 503, "{text}");
+}
