@@ -60,7 +60,7 @@ struct Holder {
 impl Book {
     fn check(&self) -> Result<(), Problem> {
         for (field, text) in [("title", &self.title), ("author", &self.author)] {
-            if text.trim().is_empty() || text.len() > 200 {
+            if text.trim().is_empty() || text.chars().count() > 200 {
                 return Err(Problem::invalid(field, "expected up to 200 characters"));
             }
         }

@@ -139,6 +139,11 @@ async fn borrow(
     State(service): State<Loans>,
     Input(Wish { user_id, book_id }): Input<Wish>,
 ) -> Result<(StatusCode, Json<Loan>), Problem> {
+    for (field, id) in [("user_id", &user_id), ("book_id", &book_id)] {
+        if !(1..=64).contains(&id.len()) {
+            return Err(Problem::invalid(field, "expected an ID"));
+        }
+    }
     service.neighbours.check_user(&user_id).await?;
     let new = Loan {
         loan_id: new_id(),

@@ -11,7 +11,8 @@ use crate::books::Books;
 use crate::loan::{Loan, Stage};
 use crate::users::Users;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// Shorter than the time that the balancer gives us, so that the client learns which service hangs.
+const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The users and books.
 #[derive(Clone, Debug)]

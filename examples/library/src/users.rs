@@ -71,7 +71,7 @@ async fn add(
     State(Users(users)): State<Users>,
     Input(user): Input<User>,
 ) -> Result<(StatusCode, Json<View>), Problem> {
-    if user.name.trim().is_empty() || user.name.len() > 200 {
+    if user.name.trim().is_empty() || user.name.chars().count() > 200 {
         return Err(Problem::invalid(
             "name",
             "expected a name of up to 200 characters",

@@ -235,6 +235,8 @@ async fn lends(library: &Library) {
         assert_eq!(library.borrow(user, book).await.0, 404);
     }
 
+    assert_eq!(library.borrow("", &books[1]).await.0, 422);
+
     // Five at a time, even if they are asked for at once.
     let rest = books[1..].iter().map(|book| library.borrow(&ada, book));
     let answers = futures::future::join_all(rest).await;

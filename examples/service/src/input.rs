@@ -33,22 +33,25 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<Input<T>, Problem> {
     let mut json = serde_json::Deserializer::from_slice(body);
     match serde_path_to_error::deserialize(&mut json) {
         Ok(value) => json.end().map(|()| Input(value)).map_err(not_json),
-        Err(error) if error.inner().is_data() => {
-            let field = error.path().to_string();
-            let problem = Problem::invalid(&field, without_position(error.inner()));
-            // For the whole document, the path is a dot.
-            let field = problem.field.filter(|field| field != ".");
-            Err(Problem { field, ..problem })
-        }
+        Err(error) if error.inner().is_data() => Err(invalid(&error.path().to_string(), error.inner())),
         Err(error) => Err(not_json(error.into_inner())),
     }
 }
 
-/// What is wrong with a value. People see it beside the field, where "at line 1 column 137" would only confuse them.
-fn without_position(error: &serde_json::Error) -> String {
-    let text = error.to_string();
+/// What is wrong with the value at a path. People see it beside the field, where serde's "u32 at line 1 column 137" would confuse them.
+fn invalid(path: &str, error: &serde_json::Error) -> Problem {
     let position = format!(" at line {} column {}", error.line(), error.column());
-    text.strip_suffix(&position).unwrap_or(&text).to_owned()
+    let message = error.to_string().replace(&position, "");
+    let message = message.replace("expected u32", "expected a whole number that is not negative");
+    // The path of a missing field is that of its object, and that of the whole document is a dot.
+    let missing = message
+        .strip_prefix("missing field `")
+        .unwrap_or_default()
+        .trim_end_matches('`');
+    let field = format!("{path}.{missing}").trim_matches('.').to_owned();
+    let problem = Problem::invalid(field, message);
+    let field = problem.field.filter(|field| !field.is_empty());
+    Problem { field, ..problem }
 }
 
 #[cfg(test)]
@@ -69,7 +72,8 @@ mod tests {
         for (text, status, field) in [
             (r#"{"lines":[1,-2]}"#, 422, Some("lines[1]")),
             (r#"{"lines":[],"extra":1}"#, 422, Some("extra")),
-            ("{}", 422, None),
+            ("{}", 422, Some("lines")),
+            ("1", 422, None),
             (r#"{"lines":"#, 400, None),
             (r#"{"lines":[]} x"#, 400, None),
             ("", 400, None),

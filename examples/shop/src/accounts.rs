@@ -31,7 +31,7 @@ const RETIRED_TTL_S: i64 = 5;
 const HASHES_MAX: usize = 2;
 /// How long a client waits for its turn.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
-const PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 8..=200;
+const PASSWORD_CHARS: std::ops::RangeInclusive<usize> = 8..=200;
 
 /// An account, stored under its name in lower case.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -137,6 +137,12 @@ async fn register(
     Input(new): Input<Registration>,
 ) -> Result<(StatusCode, Json<serde_json::Value>), Problem> {
     check(&new)?;
+    let name = new.username.to_lowercase();
+    let taken = || Problem::conflict("username", "this name is taken: choose another one");
+    // The setup may not have created this account yet.
+    if name == "staff" {
+        return Err(taken());
+    }
     let password_hash = service.with_turn(move || hash(&new.password)).await??;
     let user_id = new_id();
     let account = Account {
@@ -145,10 +151,9 @@ async fn register(
         password_hash,
         is_staff: false,
     };
-    let name = new.username.to_lowercase();
     let created = service.accounts.create(&name, account).await;
     created.map_err(|error| match error {
-        DocumentError::Exists(_) => Problem::conflict("username", "this name is taken: choose another one"),
+        DocumentError::Exists(_) => taken(),
         error => error.into(),
     })?;
     let registered = serde_json::json!({ "user_id": user_id });
@@ -161,7 +166,7 @@ fn check(new: &Registration) -> Result<(), Problem> {
         let message = "expected 3 to 32 letters, digits, '-', '_' and '.'";
         return Err(Problem::invalid("username", message));
     }
-    if !PASSWORD_BYTES.contains(&new.password.len()) {
+    if !PASSWORD_CHARS.contains(&new.password.chars().count()) {
         return Err(Problem::invalid("password", "expected 8 to 200 characters"));
     }
     let is_email = |(name, host): (&str, &str)| !name.is_empty() && host.contains('.') && !host.contains('@');

@@ -93,6 +93,16 @@ async fn put(
     let id = entered.id();
     loop {
         let (known, stock) = tokio::try_join!(service.products.get(&id), service.stock.get(&id))?;
+        if let Some(known) = known
+            .as_ref()
+            .filter(|known| !known.value.has_name(&entered.name))
+        {
+            let message = format!(
+                "this is too similar to \"{}\": choose another name",
+                known.value.name
+            );
+            return Err(Problem::conflict("name", message));
+        }
         let mut product = entered.clone();
         if let (Some(known), Some(seen)) = (&known, delivery.expected_price) {
             product = known.value.clone();

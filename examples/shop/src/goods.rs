@@ -108,6 +108,12 @@ impl Product {
             .join("-")
     }
 
+    /// Whether this is its name, apart from case, spaces and hyphens. `C++ shirt` and `C# shirt` have the same ID, but not the same name.
+    pub(crate) fn has_name(&self, name: &str) -> bool {
+        let plain = |name: &str| name.to_lowercase().replace([' ', '-'], "");
+        plain(&self.name) == plain(name)
+    }
+
     /// Checks what JSON cannot express.
     pub(crate) fn check(&self) -> Result<(), Problem> {
         let is_forbidden = |c: char| c.is_control() || c == '<' || c == '>';

@@ -87,6 +87,7 @@ async fn accounts_are_private(shop: &Shop, order_of_ada: &str) {
         shop.post("/login", None, login).await.unwrap()
     };
     let taken = json!({"error": "this name is taken: choose another one", "field": "username"});
+    assert_eq!(register("Staff").await, (409, taken.clone()));
     assert_eq!(register("ADA").await, (409, taken));
     assert_eq!(
         log_in("ada").await,
@@ -393,6 +394,9 @@ async fn errors_change_nothing(shop: &Shop) {
         .await
         .unwrap();
     assert_eq!(status, 403);
+    let similar = product("Straw hat++", json!(1), json!(1));
+    let (status, problem) = shop.post("/admin/products", Some(&staff), similar).await.unwrap();
+    assert_eq!((status, problem["field"].as_str()), (409, Some("name")));
     assert_eq!(shop.get("/products", None).await.unwrap().1, before);
     price_and_quantity_are_independent(shop).await;
 
