@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use kv_process::errln;
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -27,6 +28,11 @@ const FILL_CLIENTS: u32 = 128;
 
 /// Runs one load and prints its report.
 pub(crate) async fn run(global: &GlobalArgs, command: &BenchCommand) -> Result<Exit, Failure> {
+    if env!("OPT_LEVEL") == "0" && std::io::stderr().is_terminal() {
+        errln!(
+            "warning: this build is several times slower than a release; for measuring, use `cargo build --profile dist`"
+        );
+    }
     let (name, args, consistency, write_percent) = match command {
         BenchCommand::Put(args) => ("put", args, Consistency::Linearizable, 100),
         BenchCommand::Create(args) => ("create", args, Consistency::Linearizable, 100),
