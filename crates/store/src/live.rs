@@ -12,9 +12,13 @@ use std::{
     thread::JoinHandle,
 };
 
+use foldhash::fast::FixedState;
 use kv_core::{KeyValue, Record, Revision, State, Values};
 use parking_lot::{Mutex, RwLock};
-use quick_cache::{Weighter, sync::Cache};
+use quick_cache::{
+    Weighter,
+    sync::{Cache, DefaultLifecycle},
+};
 
 use crate::{
     AppliedPoint, Drive, Options,
@@ -56,7 +60,7 @@ pub(crate) struct Live {
     pub(crate) core: RwLock<Core>,
     pub(crate) queue: Arc<Queue>,
     /// Values by revision. The value of a revision never changes, so the cache is never stale.
-    cache: Cache<Revision, KeyValue, Weight>,
+    cache: Cache<Revision, KeyValue, Weight, FixedState>,
     pub(crate) sweep: Mutex<Sweep>,
     /// Number of [`Pin`]s, which prevent sweeps. Changed with the core locked.
     pins: AtomicUsize,
@@ -95,7 +99,13 @@ impl Live {
         Ok(Live {
             core: RwLock::new(core),
             queue,
-            cache: Cache::with_weighter(entries, cache_bytes, Weight),
+            cache: Cache::with(
+                entries,
+                cache_bytes,
+                Weight,
+                FixedState::default(),
+                DefaultLifecycle::default(),
+            ),
             sweep: Mutex::new(sweep),
             pins: AtomicUsize::new(0),
             writer,
