@@ -14,7 +14,7 @@ use std::{
 use axum::BoxError;
 use bytes::Bytes;
 use futures::FutureExt;
-use http::Request;
+use http::{Request, Version};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use kv_serve::{Place, Room};
@@ -35,6 +35,7 @@ const PREFIX_BYTES: usize = 5;
 /// The body of an incoming request.
 pub struct Arriving {
     body: Incoming,
+    is_http2: bool,
     message: Message,
     traffic: Option<&'static Traffic>,
 }
@@ -78,8 +79,10 @@ impl Arriving {
             may_pause: GATEWAY.iter().any(|path| request.uri().path().starts_with(path)),
             pause: None,
         };
+        let is_http2 = request.version() == Version::HTTP_2;
         request.map(|body| Arriving {
             body,
+            is_http2,
             message,
             traffic,
         })
@@ -182,6 +185,12 @@ impl Body for Arriving {
                     }
                     this.message.take(data)?;
                 }
+            }
+            // hyper reports a reset with the code NO_ERROR like the end of the body. Half a value must never be written.
+            Poll::Ready(None) if this.is_http2 && !this.body.is_end_stream() => {
+                return Poll::Ready(Some(Err(
+                    Status::cancelled("the client has reset the stream").into()
+                )));
             }
             Poll::Ready(_) => {}
         }
