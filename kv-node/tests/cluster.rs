@@ -509,6 +509,10 @@ async fn a_node_that_was_stopped_before_it_found_a_cluster_starts_again() {
     .await;
     shutdown.send(()).unwrap();
     alone.await.unwrap().unwrap();
+    // A thread may still be opening the log. A real node's process would have ended.
+    let lock = std::fs::File::open(machines[0].dir.join("LOCK")).unwrap();
+    until("its directory is free", || lock.try_lock().is_ok()).await;
+    drop(lock);
     let nodes = futures::future::join_all((0..3).map(|i| start(config(i)))).await;
     nodes[0].put("a", "1").await;
     for up in nodes {

@@ -51,6 +51,8 @@ impl Attacker {
         let stream = socket.connect(address.parse().unwrap()).await.unwrap();
         let mut builder = h2::client::Builder::new();
         builder.initial_connection_window_size(CONNECTION_WINDOW);
+        // h2 takes responses to the many calls that the attacker cancels for errors of the server.
+        builder.max_local_error_reset_streams(None);
         let (send, connection) = builder.handshake(stream).await.unwrap();
         tokio::spawn(connection);
         Attacker {
