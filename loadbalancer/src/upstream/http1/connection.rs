@@ -14,7 +14,7 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::io::poll_read_buf;
 
-/// The least room for a read. A connection that fills it gets more, up to [`READ_BYTES_MAX`].
+/// The minimum size of the buffer for a read. A connection that fills it gets more, up to [`READ_BYTES_MAX`].
 const READ_BYTES_MIN: usize = 8 << 10;
 const READ_BYTES_MAX: usize = 64 << 10;
 /// An output buffer that has grown beyond this is not kept for the next request.
@@ -77,17 +77,19 @@ impl Connection {
         let _ = Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
     }
 
-    /// Waits for the timer. With a `limit`, it first restarts it.
-    pub(super) fn poll_timer(&mut self, cx: &mut Context<'_>, limit: Option<Duration>) -> Poll<()> {
-        if let Some(limit) = limit {
-            self.timer.as_mut().reset(Instant::now() + limit);
-        }
+    /// Sets the timer to expire after `limit`.
+    pub(super) fn restart_timer(&mut self, limit: Duration) {
+        self.timer.as_mut().reset(Instant::now() + limit);
+    }
+
+    /// Waits for the timer to expire.
+    pub(super) fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         // A backend that keeps sending uses up the budget of the task.
         pin!(unconstrained(self.timer.as_mut())).poll(cx)
     }
 
-    /// Prepares for a time without requests.
-    pub(super) fn rest(&mut self) {
+    /// Frees memory that an idle connection does not need.
+    pub(super) fn shrink(&mut self) {
         self.output.shrink_to(KEPT_BYTES);
     }
 

@@ -60,6 +60,8 @@ enum Upload {
 struct Exchange {
     connection: Box<Connection>,
     upload: Upload,
+    /// The timeout. It restarts with each part of the request body.
+    limit: Duration,
     /// Whether the whole response has been read.
     is_answered: bool,
     /// Where the connection returns if both messages are complete. `None` if the backend does not keep it open.
@@ -76,7 +78,7 @@ pub(crate) struct Http1Body {
 }
 
 impl Http1Pool {
-    /// Sends a request with the method and the target of `parts`, and waits for the head of its response. The time limit begins anew with each
+    /// Sends a request with the method and the target of `parts`, and waits for the head of its response. The timeout restarts with each
     /// part of the body, because a backend may not respond while the client is still uploading.
     ///
     /// # Errors
@@ -96,67 +98,52 @@ impl Http1Pool {
             true => Upload::Reading(body, framing),
             false => Upload::Buffered,
         };
+        let limit = timeout.unwrap_or(self.response_timeout);
+        connection.restart_timer(limit);
         let mut exchange = Exchange {
             connection,
             upload,
+            limit,
             is_answered: false,
             pool: None,
         };
-        let limit = timeout.unwrap_or(self.response_timeout);
-        match exchange.head(&parts.method, limit).await {
-            Some(Ok(head)) => {
+        match poll_fn(|cx| exchange.poll_head(cx, &parts.method)).await {
+            Ok(Some(head)) => {
                 exchange.pool = head.keeps_alive.then(|| Arc::clone(self));
-                Ok(head.response.map(|()| Http1Body::new(exchange, head.rest, limit)))
+                Ok(head.response.map(|()| Http1Body::new(exchange, head.rest)))
             }
-            Some(Err(error)) if has_body && matches!(exchange.upload, Upload::Refused | Upload::Aborted) => {
+            Err(error) if has_body && matches!(exchange.upload, Upload::Refused | Upload::Aborted) => {
                 Err(Failure::Upload(error.to_string()))
             }
-            Some(Err(error)) => Err(Failure::Broken(error.to_string())),
-            None => Err(Failure::Timeout(limit)),
+            Err(error) => Err(Failure::Broken(error.to_string())),
+            Ok(None) => Err(Failure::Timeout(limit)),
         }
     }
 }
 
 impl Exchange {
-    /// The head of the response. `None` if the client has sent nothing for `limit`, and the head has not arrived.
-    async fn head(&mut self, method: &Method, limit: Duration) -> Option<Result<Head, Broken>> {
-        let mut is_first = true;
-        poll_fn(|cx| {
-            let has_advanced = match self.upload(cx) {
-                Ok(has_advanced) => has_advanced | std::mem::take(&mut is_first),
-                Err(error) => return Poll::Ready(Some(Err(error))),
-            };
-            if let Poll::Ready(head) = self.poll_head(cx, method) {
-                return Poll::Ready(Some(head));
-            }
-            self.connection
-                .poll_timer(cx, has_advanced.then_some(limit))
-                .map(|()| None)
-        })
-        .await
-    }
-
-    fn poll_head(&mut self, cx: &mut Context<'_>, method: &Method) -> Poll<Result<Head, Broken>> {
-        loop {
-            if ready!(self.connection.poll_fill(cx))? == 0 {
+    /// Sends the request, and waits for the head of the response. `None` after the timeout.
+    fn poll_head(&mut self, cx: &mut Context<'_>, method: &Method) -> Poll<Result<Option<Head>, Broken>> {
+        self.upload(cx)?;
+        while let Poll::Ready(read) = self.connection.poll_fill(cx)? {
+            if read == 0 {
                 return Poll::Ready(Err(Broken::Closed));
             }
             if let Some(head) = parse_head(&mut self.connection.input, method)? {
-                return Poll::Ready(Ok(head));
+                return Poll::Ready(Ok(Some(head)));
             }
         }
+        self.connection.poll_timer(cx).map(|()| Ok(None))
     }
 
-    /// Sends as much of the request as is possible without waiting. Returns whether more of the client's body has arrived.
-    fn upload(&mut self, cx: &mut Context<'_>) -> Result<bool, Broken> {
-        let mut has_advanced = false;
+    /// Sends as much of the request as is possible without waiting.
+    fn upload(&mut self, cx: &mut Context<'_>) -> Result<(), Broken> {
         while !self.is_upload_over() {
             // The head and a small body are sent in one packet.
             let mut is_client_ready = true;
             while is_client_ready && self.connection.output.len() < UNSENT_BYTES_MAX {
                 let buffered = self.buffer_frame(cx).map_err(Broken::Client);
                 is_client_ready = buffered.inspect_err(|_| self.upload = Upload::Aborted)?;
-                has_advanced |= is_client_ready;
             }
             match (self.connection.poll_send(cx), &self.upload) {
                 (Poll::Ready(Err(_)), _) => self.upload = Upload::Refused,
@@ -165,7 +152,7 @@ impl Exchange {
                 _ => break,
             }
         }
-        Ok(has_advanced)
+        Ok(())
     }
 
     /// Moves a part of the client's body to the connection's buffer. Returns whether there was one.
@@ -176,6 +163,7 @@ impl Exchange {
         let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx)? else {
             return Ok(false);
         };
+        self.connection.restart_timer(self.limit);
         let output = &mut self.connection.output;
         // Trailers are dropped (RFC 9112, 7.1.2): some servers take them for headers.
         if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
@@ -192,21 +180,21 @@ impl Exchange {
         !matches!(self.upload, Upload::Reading(..) | Upload::Buffered)
     }
 
-    /// Sends the rest of the request. Once the response is complete, the client must send something within every `limit`.
-    fn poll_rest_of_upload(&mut self, cx: &mut Context<'_>, limit: Duration) -> Poll<()> {
-        let Ok(has_advanced) = self.upload(cx) else {
+    /// Sends the rest of the request. The timeout only applies once the response is complete, because a stream may pause for longer.
+    fn poll_rest_of_upload(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.upload(cx).is_err() {
             // The backend would wait for the rest.
             self.connection.end_output();
-            return Poll::Ready(());
-        };
+        }
         if self.is_upload_over() {
             return Poll::Ready(());
         }
-        ready!(self.connection.poll_timer(cx, has_advanced.then_some(limit)));
-        match self.is_answered {
-            true => Poll::Ready(()),
-            false => self.connection.poll_timer(cx, Some(limit)),
+        ready!(self.connection.poll_timer(cx));
+        if self.is_answered {
+            return Poll::Ready(());
         }
+        self.connection.restart_timer(self.limit);
+        self.connection.poll_timer(cx)
     }
 
     /// The next part of the response body, of which `rest` is left.
@@ -240,6 +228,7 @@ fn release(exchange: Arc<Mutex<Exchange>>) {
         upload: Upload::Sent,
         is_answered: true,
         pool: Some(pool),
+        ..
     }) = Arc::into_inner(exchange).map(Mutex::into_inner)
     {
         pool.give_back(connection);
@@ -247,13 +236,13 @@ fn release(exchange: Arc<Mutex<Exchange>>) {
 }
 
 impl Http1Body {
-    fn new(exchange: Exchange, rest: Rest, limit: Duration) -> Http1Body {
+    fn new(exchange: Exchange, rest: Rest) -> Http1Body {
         let is_uploading = !exchange.is_upload_over();
         let exchange = Arc::new(Mutex::new(exchange));
         let uploading = is_uploading.then(|| {
             let exchange = Arc::clone(&exchange);
             kv_process::spawn(contained(async move {
-                poll_fn(|cx| exchange.lock().poll_rest_of_upload(cx, limit)).await;
+                poll_fn(|cx| exchange.lock().poll_rest_of_upload(cx)).await;
                 release(exchange);
             }))
         });

@@ -79,7 +79,7 @@ impl Http1Pool {
 
     /// Keeps a connection for later requests. Its request and its response must be complete.
     pub(super) fn give_back(&self, mut connection: Box<Connection>) {
-        connection.rest();
+        connection.shrink();
         let since = Instant::now();
         let mut idle = self.idle.lock();
         if idle.len() < self.idle_max {
