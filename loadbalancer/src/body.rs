@@ -141,8 +141,9 @@ impl GrpcBody {
 #[derive(Debug)]
 pub(crate) struct HttpBody {
     body: Http1Body,
-    lease: Lease,
-    /// The request counts against its client's share until the response has ended.
+    /// Taken when the body is dropped.
+    lease: Option<Lease>,
+    /// The request counts against its client's share until both it and the response have ended.
     pub share: Option<Share>,
     ended: bool,
     lines: Option<Lines>,
@@ -155,7 +156,7 @@ impl HttpBody {
         let is_stream = body.size_hint().exact().is_none();
         HttpBody {
             body,
-            lease,
+            lease: Some(lease),
             share: None,
             ended: false,
             lines: (is_gateway && is_stream).then(Lines::default),
@@ -177,7 +178,10 @@ impl HttpBody {
                     continue;
                 }
                 (Some(Ok(_) | Err(Broken::Client(_))), _) => {}
-                (Some(Err(error)), _) => self.lease.backend().failed(FailureKind::Request, error),
+                (Some(Err(error)), _) => {
+                    let lease = self.lease.as_ref().expect("the body has not been dropped");
+                    lease.backend().failed(FailureKind::Request, error);
+                }
                 (None, _) => {
                     self.ended = true;
                     continue;
@@ -190,6 +194,19 @@ impl HttpBody {
     fn is_end(&self) -> bool {
         let has_lines = self.lines.as_ref().is_some_and(|lines| !lines.text.is_empty());
         !has_lines && (self.ended || self.body.is_end_stream())
+    }
+}
+
+impl Drop for HttpBody {
+    fn drop(&mut self) {
+        // Otherwise a client could occupy any number of connections to a backend that responds early.
+        if let Some(upload) = self.body.take_late_upload() {
+            let in_flight = (self.lease.take(), self.share.take());
+            kv_process::spawn(async move {
+                let _ = upload.await;
+                drop(in_flight);
+            });
+        }
     }
 }
 

@@ -1,5 +1,6 @@
-//! Incomplete uploads: the backend rejects them, or the client aborts them.
+//! Uploads that the backend rejects or answers early, or that the client aborts.
 
+use http_body_util::BodyExt;
 use loadbalancer::{Kind, State};
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -105,4 +106,29 @@ async fn an_upload_aborted_by_the_client_ejects_no_backend() {
     }
     let shown = rig.backend(Kind::Web, app.addr).unwrap();
     assert_eq!((shown.requests, shown.errors, shown.ejections), (10, 0, 0));
+}
+
+#[tokio::test]
+async fn an_upload_that_outlasts_its_response_stays_in_flight_and_arrives() {
+    let (arrived, mut bodies) = tokio::sync::mpsc::unbounded_channel();
+    let app = TestBackend::start(move |request| {
+        let arrived = arrived.clone();
+        tokio::spawn(async move { arrived.send(request.into_body().collect().await.unwrap().to_bytes()) });
+        async { http::Response::new(full("early")) }
+    })
+    .await;
+    let rig = Rig::apps(&[&app]).await;
+    let mut client = TcpStream::connect(rig.addr(Kind::Web)).await.unwrap();
+    let part = b"PUT /x HTTP/1.1\r\nhost: b.test\r\ncontent-length: 6\r\n\r\nabc";
+    client.write_all(part).await.unwrap();
+    let mut response = Vec::new();
+    while !response.ends_with(b"early") {
+        assert_ne!(client.read_buf(&mut response).await.unwrap(), 0);
+    }
+    assert_eq!(rig.backend(Kind::Web, app.addr).unwrap().in_flight, 1);
+
+    client.write_all(b"def").await.unwrap();
+    assert_eq!(bodies.recv().await.unwrap(), "abcdef");
+    rig.until(Kind::Web, "over", |pool| pool.backends[0].in_flight == 0)
+        .await;
 }

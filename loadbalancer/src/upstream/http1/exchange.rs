@@ -252,6 +252,11 @@ impl Http1Body {
             rest,
         }
     }
+
+    /// The task that is still sending the request, although the response is complete.
+    pub(crate) fn take_late_upload(&mut self) -> Option<JoinHandle<()>> {
+        self.uploading.take_if(|_| self.rest.is_empty())
+    }
 }
 
 impl Body for Http1Body {
