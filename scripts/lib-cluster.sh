@@ -53,15 +53,17 @@ binary_of() {
   echo "$binary"
 }
 
-# start_node NAME NUMBER BINARY…: starts or restarts one node, with etcd's flags.
+# start_node NAME NUMBER BINARY…: starts or restarts one node, with etcd's flags. If $joins is set, it uses --join instead
+# of a static list, so that a node without data can join again.
 start_node() {
   local dir=${work:?}/$1-$2 n=$2
+  local bootstrap=(--initial-cluster "$members" --initial-cluster-token bench --initial-cluster-state new)
+  [ -z "${joins:-}" ] || bootstrap=(--join "${members//n?=/}" --bootstrap-expect "$size")
   shift 2
   "$@" --name "n$n" --data-dir "$dir" \
     --listen-client-urls "http://127.0.0.1:2${n}079" --advertise-client-urls "http://127.0.0.1:2${n}079" \
     --listen-peer-urls "http://127.0.0.1:2${n}080" --initial-advertise-peer-urls "http://127.0.0.1:2${n}080" \
-    --initial-cluster "$members" \
-    --initial-cluster-token bench --initial-cluster-state new --log-level error >>"$dir.log" 2>&1 &
+    "${bootstrap[@]}" --log-level error >>"$dir.log" 2>&1 &
   pids[n]=$!
 }
 
