@@ -57,7 +57,7 @@ pub(super) enum LineError {
     UnknownOperator(String),
     #[error("unexpected text after the compare: {0:?}")]
     AfterCompare(String),
-    #[error("{target} is compared with a number, not with {text:?}")]
+    #[error("{target} must be compared with a number, not with {text:?}")]
     NotANumber { target: String, text: String },
     #[error("unknown compare {0:?}, use version, create, mod, value or lease")]
     UnknownTarget(String),

@@ -130,7 +130,7 @@ fn errors_name_the_line() {
     "mod(key) >= 0\n"
       error: line 1: unknown operator ">=", use one of = != > <
     "mod(key) > x\n"
-      error: line 1: mod is compared with a number, not with "x"
+      error: line 1: mod must be compared with a number, not with "x"
     "size(key) > 0\n"
       error: line 1: unknown compare "size", use version, create, mod, value or lease
     "lease(key) = xyz\n"
