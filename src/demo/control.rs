@@ -28,8 +28,8 @@ use kv_node::FaultSettings;
 use parking_lot::Mutex;
 use quorate_chaos::proof::{Proof, clean_up, prove};
 use serde::Serialize;
-use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc, watch};
+use webapp::Server;
 
 use super::child::Order;
 use super::clock;
@@ -124,9 +124,9 @@ struct NodeReport {
 impl Control {
     /// Opens the port. The console is at `console_port`; `newcomers` gets a message when a node is to be added.
     pub(crate) async fn open(console_port: u16, newcomers: mpsc::Sender<()>) -> anyhow::Result<Control> {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
+        let server = Server::bind("127.0.0.1:0").await?;
         let control = Control(Arc::new(ControlInner {
-            port: listener.local_addr()?.port(),
+            port: server.local_addr()?.port(),
             token: format!("{:032x}", rand::random::<u128>()),
             origin: HeaderValue::try_from(store_url(console_port, None))?,
             nodes: Mutex::default(),
@@ -144,7 +144,7 @@ impl Control {
             .route("/reads", post(compare_reads))
             .layer(from_fn_with_state(control.clone(), guard))
             .with_state(control.clone());
-        tokio::spawn(async move { axum::serve(listener, router).await });
+        tokio::spawn(server.serve(router, std::future::pending()));
         tokio::spawn(control.clone().keep_faults());
         tokio::spawn(control.clone().keep_load());
         Ok(control)

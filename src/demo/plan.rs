@@ -187,19 +187,18 @@ pub(crate) fn newcomer(ports: &Ports, data: &Path) -> ChildSpec {
 
 /// Lets a node join the cluster that `--initial-cluster` lists, instead of founding it.
 pub(crate) fn join(args: &mut Vec<String>) {
-    let Some(at) = args.iter().position(|arg| arg == "--initial-cluster") else {
+    let mut take = |flag: &str| {
+        let at = args.iter().position(|arg| arg == flag)?;
+        args.drain(at..at + 2).next_back()
+    };
+    let Some(members) = take("--initial-cluster") else {
         return;
     };
-    let urls = args[at + 1]
-        .split(',')
-        .filter_map(|member| member.split_once("://"));
-    let hosts = joined(urls.map(|(_, host)| host.to_owned()));
-    let flags_of_founders = at..at + 4;
+    take("--initial-cluster-state");
+    let urls = members.split(',').filter_map(|member| member.split_once('='));
+    let urls = joined(urls.map(|(_, url)| url.to_owned()));
     // Like the founders, it never removes dead members. Otherwise, that would depend on which node leads.
-    args.splice(
-        flags_of_founders,
-        ["--join", &hosts, "--reap-after", "0"].map(str::to_owned),
-    );
+    args.extend(["--join", &urls, "--reap-after", "0"].map(str::to_owned));
 }
 
 fn node(ports: &Ports, index: usize, data: &Path, certs: Option<&Certs>) -> ChildSpec {

@@ -100,7 +100,8 @@ pub(crate) async fn ready(demo: &Demo, after: Duration) {
     if let Some(login) = &demo.login_hints {
         outln!("                    ({})", login.console);
     }
-    if demo.control.is_none() {
+    // With a note, the demo runs an example, which has chosen its flags and has printed its own address.
+    if demo.control.is_none() && demo.note.is_none() {
         outln!(
             "                    (the guided tour, with load and faults, needs a demo without --tls and --user)"
         );
@@ -110,7 +111,9 @@ pub(crate) async fn ready(demo: &Demo, after: Duration) {
     } else {
         "sample web app"
     };
-    outln!("  {purpose:<17} {}", store_url(ports.http, certs));
+    if demo.note.is_none() {
+        outln!("  {purpose:<17} {}", store_url(ports.http, certs));
+    }
     outln!("  balancer's stats  http://127.0.0.1:{}", ports.stats);
     outln!(
         "  key-value API     127.0.0.1:{} (etcd v3 over gRPC; /v1/kv/KEY over HTTP)",
