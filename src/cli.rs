@@ -8,14 +8,14 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::{Command, CommandFactory, Parser, Subcommand};
-use kv_node::cli::{
-    like_etcd,
-    usage::{self, Usage},
-};
+use kv_node::cli::like_etcd;
 use kv_process::{errln, outln};
 use tracing_subscriber::filter::Targets;
 
-use crate::{certs, demo, health};
+use crate::{
+    certs, demo, health,
+    usage::{self, Usage},
+};
 
 /// The name of this program in help texts.
 const PROGRAM: &str = "quorate";

@@ -10,16 +10,17 @@ mod cli;
 mod demo;
 mod health;
 mod http_get;
+mod usage;
 
 use std::process::ExitCode;
 
 use anyhow::Context;
-use kv_node::cli::usage::{self, Usage};
 use kv_process::{lifeline, log, output::closed};
 
 use tracing_subscriber::filter::LevelFilter;
 
 use cli::{Invocation, OwnCommand, Server};
+use usage::Usage;
 
 fn main() -> ExitCode {
     let invocation = cli::parse();

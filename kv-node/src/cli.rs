@@ -1,13 +1,12 @@
 //! The command line of a node. Flags that etcd also has keep etcd's names, so that a script that starts etcd can
 //! start `quorate node` instead.
 
+mod error;
 mod etcd_flags;
 pub mod like_etcd;
-pub mod usage;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
 
 use crate::{
@@ -25,6 +24,8 @@ use crate::{
     tls::TlsArgs,
     urls::{self, Listen},
 };
+pub use error::ConfigError;
+use error::ELECTION_HEARTBEATS_MIN;
 
 /// Default of `--quota-backend-bytes`.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
@@ -32,8 +33,6 @@ const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 const NO_QUOTA_BYTES: u64 = i64::MAX as u64;
 /// Size on disk above which the log is purged.
 const LOG_BYTES_MAX: u64 = 256 << 20;
-/// The shortest election timeout, in heartbeats. With a shorter one, a single late heartbeat would cause an election.
-const ELECTION_HEARTBEATS_MIN: u64 = 2;
 
 /// Purging the log after fewer entries only costs time.
 const SNAPSHOT_COUNT_MIN: u64 = 10;
@@ -223,7 +222,7 @@ pub struct Args {
         requires = "backup_dir"
     )]
     pub backup_command: Option<String>,
-    /// Compare the data of this member with the others' once it has started
+    /// At startup, compare this member's data with that of the other members
     #[arg(
         long,
         alias = "experimental-initial-corrupt-check",
@@ -279,8 +278,8 @@ pub struct Args {
     /// Origins whose web pages may send requests, each with scheme and host; * for all [default: none]
     #[arg(long, env = "QUORATE_CORS", value_name = "ORIGIN,…", value_delimiter = ',')]
     pub cors: Vec<String>,
-    /// Host names accepted over HTTP without TLS; * for all [default: all, but browsers only by address,
-    /// localhost, or an advertised name]
+    /// Host names accepted over HTTP without TLS; * for all [default: all, but browsers must use an IP address,
+    /// localhost or an advertised name]
     #[arg(
         long,
         env = "QUORATE_HOST_WHITELIST",
@@ -329,21 +328,16 @@ impl Args {
     ///
     /// # Errors
     /// When they contradict each other or a URL is malformed; the message names the flag.
-    pub fn config(self) -> anyhow::Result<Config> {
+    pub fn config(self) -> Result<Config, ConfigError> {
         self.etcd.check()?;
-        ensure!(
-            self.election_timeout >= ELECTION_HEARTBEATS_MIN * self.heartbeat_interval,
-            "--election-timeout {} is too short for --heartbeat-interval {}: make it at least {ELECTION_HEARTBEATS_MIN} times as long",
-            self.election_timeout,
-            self.heartbeat_interval
-        );
+        if self.election_timeout < ELECTION_HEARTBEATS_MIN * self.heartbeat_interval {
+            return Err(ConfigError::ElectionTimeout(
+                self.election_timeout,
+                self.heartbeat_interval,
+            ));
+        }
         let retention = Retention::parse(&self.auto_compaction_mode, &self.auto_compaction_retention)
-            .map_err(|wrong| {
-                anyhow::anyhow!(
-                    "--auto-compaction-retention {:?}: {wrong}",
-                    self.auto_compaction_retention
-                )
-            })?;
+            .map_err(|error| ConfigError::Retention(self.auto_compaction_retention.clone(), error))?;
         let host = host_name();
         let static_start = !self.initial_cluster.is_empty();
         let name = self.name.clone().unwrap_or_else(|| {
@@ -358,10 +352,9 @@ impl Args {
         let listen_metrics = urls::listen(&self.listen_metrics_urls, "--listen-metrics-urls")?;
         let listen_peer = urls::listen(&self.listen_peer_urls, "--listen-peer-urls")?;
         let is_loopback = |listen: &Listen| listen.address.starts_with("127.0.0.1:");
-        ensure!(
-            !self.demo || listen_peer.iter().all(is_loopback),
-            "--demo lets other programs inject faults: it requires --listen-peer-urls http://127.0.0.1:PORT"
-        );
+        if self.demo && !listen_peer.iter().all(is_loopback) {
+            return Err(ConfigError::DemoIsPublic);
+        }
         let client_urls = urls::advertised(
             &self.advertise_client_urls,
             &listen_client,
@@ -374,11 +367,11 @@ impl Args {
             &host,
             "--initial-advertise-peer-urls",
         )?;
-        ensure!(
-            !peer_urls.iter().any(|url| url.starts_with("unix"))
-                && !listen_peer.iter().any(|place| place.is_socket),
-            "members cannot use Unix sockets: use http:// or https:// in --listen-peer-urls and --initial-advertise-peer-urls"
-        );
+        if peer_urls.iter().any(|url| url.starts_with("unix"))
+            || listen_peer.iter().any(|place| place.is_socket)
+        {
+            return Err(ConfigError::PeerSocket);
+        }
         let bootstrap = self.bootstrap(&name, &peer_urls)?;
         let is_static = matches!(bootstrap, Bootstrap::Static { .. } | Bootstrap::Srv { .. });
         let own_urls = [&client_urls[..], &peer_urls].concat();
@@ -387,7 +380,7 @@ impl Args {
             .config(&listen_client, &listen_peer, &own_urls, &bootstrap.urls())?;
         let browsers = Browsers::new(&self.cors, &self.host_whitelist, &own_urls)?;
         let auth = AuthOptions {
-            kind: TokenKind::parse(&self.auth_token).context("--auth-token")?,
+            kind: TokenKind::parse(&self.auth_token)?,
             simple_ttl: Duration::from_secs(self.auth_token_ttl.into()),
             client_certificates: self.tls.client_cert_auth,
             bcrypt_cost: self.bcrypt_cost,
@@ -448,12 +441,11 @@ impl Args {
         })
     }
 
-    fn bootstrap(&self, name: &str, peer_urls: &[String]) -> anyhow::Result<Bootstrap> {
+    fn bootstrap(&self, name: &str, peer_urls: &[String]) -> Result<Bootstrap, ConfigError> {
         if !self.discovery_srv.is_empty() {
-            ensure!(
-                self.join.is_empty() && self.initial_cluster.is_empty(),
-                "--discovery-srv cannot be combined with --join or --initial-cluster: each of them specifies the members"
-            );
+            if !self.join.is_empty() || !self.initial_cluster.is_empty() {
+                return Err(ConfigError::MembersTwice);
+            }
             return Ok(Bootstrap::Srv {
                 domain: self.discovery_srv.clone(),
                 suffix: self.discovery_srv_name.clone(),
@@ -473,7 +465,7 @@ impl Args {
         let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for pair in &self.initial_cluster {
             let Some((name, url)) = pair.split_once('=').filter(|(name, _)| !name.is_empty()) else {
-                bail!("--initial-cluster: {pair:?} is not NAME=URL");
+                return Err(ConfigError::InitialCluster(pair.clone()));
             };
             let url = urls::normal(url, "--initial-cluster")?;
             members.entry(name.to_owned()).or_default().push(url);
@@ -491,7 +483,7 @@ impl Args {
 }
 
 /// NAME.quorate, unless there only is etcd's default directory, whose data the caller would miss.
-fn default_data_dir(name: &str) -> anyhow::Result<PathBuf> {
+fn default_data_dir(name: &str) -> Result<PathBuf, ConfigError> {
     let own = PathBuf::from(format!("{name}.quorate"));
     let of_etcd = [format!("{name}.etcd"), "default.etcd".to_owned()].map(PathBuf::from);
     match of_etcd.into_iter().find(|dir| DataDir::is_of_etcd(dir)) {
@@ -511,28 +503,31 @@ fn number(text: &str) -> Result<i64, &'static str> {
 }
 
 /// A duration in the format of etcd's flags: numbers with units, such as `1h30m` or `500ms`.
-fn duration(text: &str) -> anyhow::Result<Duration> {
+fn duration(text: &str) -> Result<Duration, String> {
     let total = kv_process::duration::parse(text)
-        .with_context(|| format!("{text:?} is not a duration such as 10m, 1.5h or 500ms"))?;
-    ensure!(!total.is_zero(), "must be longer than 0");
+        .ok_or_else(|| format!("{text:?} is not a duration such as 10m, 1.5h or 500ms"))?;
+    if total.is_zero() {
+        return Err("must be longer than 0".to_owned());
+    }
     Ok(total)
 }
 
 /// A duration of at least `REAP_AFTER_MIN`, or `0`.
-fn duration_or_never(text: &str) -> anyhow::Result<Duration> {
+fn duration_or_never(text: &str) -> Result<Duration, String> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
     let duration = duration(text)?;
-    ensure!(
-        duration >= REAP_AFTER_MIN,
-        "{text} is too short: a restarting member would be considered dead; use at least 5s, or 0 for never"
-    );
+    if duration < REAP_AFTER_MIN {
+        return Err(format!(
+            "{text} is too short: a restarting member would be considered dead; use at least 5s, or 0 for never"
+        ));
+    }
     Ok(duration)
 }
 
 /// A duration, or `0` with or without a unit.
-fn duration_or_zero(text: &str) -> anyhow::Result<Duration> {
+fn duration_or_zero(text: &str) -> Result<Duration, String> {
     match kv_process::duration::parse(text) {
         Some(Duration::ZERO) => Ok(Duration::ZERO),
         _ => duration(text),
@@ -565,9 +560,9 @@ mod tests {
         args: Args,
     }
 
-    fn config(line: &str) -> anyhow::Result<Config> {
+    fn config(line: &str) -> Result<Config, Box<dyn std::error::Error>> {
         let words = std::iter::once("kv-node").chain(line.split_whitespace());
-        Line::try_parse_from(words)?.args.config()
+        Ok(Line::try_parse_from(words)?.args.config()?)
     }
 
     #[test]

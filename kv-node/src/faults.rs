@@ -27,6 +27,7 @@ use tonic::{ConnectError, body::Body, transport::Endpoint};
 use tower::{ServiceExt, util::BoxCloneSyncService};
 
 use crate::{
+    data_dir::storage::StorageError,
     env::Env,
     peer::network::{CarryError, Dial, Transport},
 };
@@ -61,7 +62,7 @@ impl Faults {
                 let delay_ms = self.sync_delay_ms.clone();
                 Arc::new(move |dir: &Path, options| {
                     let disk = SlowDisk {
-                        disk: RealDisk::new(dir)?,
+                        disk: RealDisk::new(dir).map_err(StorageError::LogDisk)?,
                         delay_ms: delay_ms.clone(),
                     };
                     Ok(Wal::open(Arc::new(disk), options)?)

@@ -10,7 +10,7 @@
 //! use clap::{Args as _, FromArgMatches as _};
 //! use kv_node::{Env, Running, cli::Args};
 //!
-//! # async fn example() -> anyhow::Result<()> {
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let flags = ["node", "--data-dir", "data", "--listen-client-urls", "http://127.0.0.1:12379"];
 //! let matches = Args::augment_args(clap::Command::new("node")).get_matches_from(flags);
 //! let mut running = Running::open(Args::from_arg_matches(&matches)?.config()?).await?;
@@ -75,7 +75,7 @@ pub use membership::{
 };
 pub use node::Node;
 pub use read_index::ReadBarrierError;
-pub use running::{PeerPort, Running, run as run_node};
+pub use running::{PeerPort, RunError, Running, run as run_node};
 pub use status::MemberInfo;
 pub use tls::Tls;
 pub use urls::Listen;
@@ -88,7 +88,7 @@ pub mod internals {
         api::errors::ApiError,
         data_dir::{
             identity::{DataDir, StoredIdentity},
-            storage::open_store,
+            storage::{StorageError, open_store},
         },
         format::decode,
         membership::report::{MemberHealth, Report, Role},
@@ -109,15 +109,14 @@ pub mod internals {
 /// Runs a node until `shutdown` resolves, then transfers its leadership and stops it.
 ///
 /// # Errors
-/// [`cli::usage::Usage`] if the arguments are invalid, and other errors if the node cannot start, or must stop
-/// because its log or store failed.
-pub async fn run(args: cli::Args, shutdown: impl Future<Output = ()> + Send) -> anyhow::Result<()> {
+/// If the arguments are invalid, the node cannot start, or it must stop because its log or store failed.
+pub async fn run(args: cli::Args, shutdown: impl Future<Output = ()> + Send) -> Result<(), RunError> {
     kv_process::private::keep_all();
     if args.metrics == "extensive" {
         metrics::measure_calls();
     }
     let (is_demo, real) = (args.demo, Env::with_caches(args.memory_budget));
-    let config = args.config().map_err(cli::usage::Usage)?;
+    let config = args.config()?;
     let env = match is_demo {
         true => faults::Faults::default().on(real),
         false => real,

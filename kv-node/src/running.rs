@@ -5,20 +5,19 @@
 //! | --- | --- |
 //! | `beginning` | the identity of the node, and how it finds its cluster |
 //! | `consensus` | starts Raft |
+//! | `error` | why a node does not start, or cannot continue |
 //! | `serving` | the APIs and background tasks |
 //! | `stopping` | leaving the cluster and stopping |
 
 use std::{
-    io,
     pin::Pin,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use anyhow::Context;
-use kv_process::stop::Deadline;
+use kv_process::{stop::Deadline, words::with_causes};
 use kv_serve::Listener;
-use kv_store::{EngineError, OpenError, StoreFault};
+use kv_store::{EngineError, StoreFault};
 use kv_tls::{ClientTls, ServerTls};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -26,6 +25,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 mod beginning;
 mod consensus;
+mod error;
 mod service_manager;
 mod serving;
 mod stopping;
@@ -35,15 +35,14 @@ use crate::{
     auth::Authenticator,
     blocking::elsewhere,
     bootstrap::Start,
-    cli::usage::Usage,
     config::Config,
     data_dir::{identity::DataDir, shared, storage},
     env::Env,
     instruments::Instruments,
     lease::clock::ClusterClock,
-    maintenance::backup::Backup,
+    maintenance::backup::{Backup, RestoreError},
     metrics,
-    node::{Ids, Node, REMOVED},
+    node::{Ids, Node},
     peer::{
         control::{self, Calls, Control, ControlClient, Local},
         network::Network,
@@ -57,13 +56,18 @@ use crate::{
     urls::Listen,
 };
 use consensus::Parts;
+pub use error::RunError;
 use serving::Around;
 
 /// Runs a node until `shutdown` resolves or it must stop.
 ///
 /// # Errors
 /// When it cannot start, or its log or store failed.
-pub async fn run(config: Config, env: Env, shutdown: impl Future<Output = ()> + Send) -> anyhow::Result<()> {
+pub async fn run(
+    config: Config,
+    env: Env,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), RunError> {
     tokio::pin!(shutdown);
     let mut has_run = false;
     loop {
@@ -74,8 +78,8 @@ pub async fn run(config: Config, env: Env, shutdown: impl Future<Output = ()> + 
                 has_run = true;
             }
             // The disk is full again.
-            Err(error) if has_run && is_full_disk(&error) => {
-                tracing::warn!("waiting for disk space: {error:#}");
+            Err(error) if has_run && error.is_full_disk() => {
+                tracing::warn!("waiting for disk space: {}", with_causes(&error));
                 service_manager::wait();
                 tokio::select! {
                     () = tokio::time::sleep(ROOM_RETRY) => {}
@@ -97,15 +101,6 @@ const CLIENT_PATIENCE: Duration = Duration::from_secs(2);
 /// How often a node whose disk was full tries to start again.
 const ROOM_RETRY: Duration = Duration::from_secs(1);
 
-fn is_full_disk(error: &anyhow::Error) -> bool {
-    error.chain().any(|cause| {
-        let store = cause.downcast_ref::<OpenError>();
-        let system = cause.downcast_ref::<io::Error>();
-        matches!(store, Some(OpenError::NoSpace { .. }))
-            || system.is_some_and(|error| error.kind() == io::ErrorKind::StorageFull)
-    })
-}
-
 /// Why a node stopped without an error.
 enum Ended {
     Asked,
@@ -117,7 +112,7 @@ async fn run_once(
     config: Config,
     env: Env,
     mut shutdown: Pin<&mut (impl Future<Output = ()> + Send)>,
-) -> anyhow::Result<Ended> {
+) -> Result<Ended, RunError> {
     let mut running = Running::open(config).await?;
     let node = tokio::select! {
         node = running.start(env) => match node {
@@ -153,7 +148,7 @@ async fn run_once(
         (Some(_), Some(fault @ StoreFault::Engine(EngineError::SpaceRanOut(_)))) => {
             Ok(Ended::ToStartAgain(fault.to_string()))
         }
-        (Some(failure), _) => anyhow::bail!("the node cannot continue: {failure}"),
+        (Some(failure), _) => Err(RunError::Failed(failure)),
     }
 }
 
@@ -183,19 +178,19 @@ impl Running {
     ///
     /// # Errors
     /// When the data directory cannot be used, or a port cannot be opened.
-    pub async fn open(config: Config) -> anyhow::Result<Running> {
+    pub async fn open(config: Config) -> Result<Running, RunError> {
         // This future contains the configuration several times.
         Box::pin(Running::open_ports(config)).await
     }
 
-    async fn open_ports(mut config: Config) -> anyhow::Result<Running> {
+    async fn open_ports(mut config: Config) -> Result<Running, RunError> {
         // Invalid flags must be found before anything is written to disk.
         let mut tls = config.tls.load()?;
-        for way_in in config.tls.ways_in(&config.listen_peer)? {
-            tracing::warn!("{way_in}");
+        for warning in config.tls.peer_port_warnings(&config.listen_peer)? {
+            tracing::warn!("{warning}");
         }
         if !DataDir::is_used(&config.data_dir) {
-            beginning::check_founding(&config).map_err(|error| Usage(error.into()))?;
+            beginning::check_founding(&config).map_err(RunError::NotListed)?;
         }
         let dir = match config.shares_data_dir {
             false => DataDir::open(&config.data_dir)?,
@@ -254,7 +249,7 @@ impl Running {
     ///
     /// # Errors
     /// When the data directory cannot be used.
-    pub fn without_ports(config: Config, dir: DataDir) -> anyhow::Result<Running> {
+    pub fn without_ports(config: Config, dir: DataDir) -> Result<Running, RunError> {
         Running::with(config, dir, None, None)
     }
 
@@ -264,7 +259,7 @@ impl Running {
         dir: DataDir,
         backup: Option<String>,
         dial: Option<ClientTls>,
-    ) -> anyhow::Result<Running> {
+    ) -> Result<Running, RunError> {
         let stored = match beginning::load(&dir, &config)? {
             Some(identity) if beginning::is_outdated(&identity, &config)? => {
                 // Only the identity: a log or a store beside it belongs to an earlier identity whose file was lost, and may
@@ -276,11 +271,9 @@ impl Running {
         };
         let identity = match stored {
             Some(identity) => {
-                anyhow::ensure!(
-                    backup.is_none() || backup == identity.restored,
-                    "{} has been used before: a backup can only be restored into an empty data directory",
-                    config.data_dir.display()
-                );
+                if backup.is_some() && backup != identity.restored {
+                    return Err(RestoreError::UsedDir(config.data_dir).into());
+                }
                 identity
             }
             None => {
@@ -294,7 +287,9 @@ impl Running {
                 identity
             }
         };
-        anyhow::ensure!(!identity.removed, REMOVED);
+        if identity.removed {
+            return Err(RunError::Removed);
+        }
         let member = Member {
             name: config.name.clone(),
             peer_urls: config.peer_urls.clone(),
@@ -343,10 +338,9 @@ impl Running {
     ///
     /// # Errors
     /// When the log or the store cannot be used, or the node cannot become a member.
-    pub async fn start(&mut self, env: Env) -> anyhow::Result<Node> {
+    pub async fn start(&mut self, env: Env) -> Result<Node, RunError> {
         let client = ControlClient::new(env.dial.clone(), self.dial.clone());
-        let authenticator =
-            Authenticator::new(&self.config.auth, env.unix_time.clone()).context("--auth-token")?;
+        let authenticator = Authenticator::new(&self.config.auth, env.unix_time.clone())?;
         let identity = self.local.lock().identity().clone();
         let was_settled = identity.cluster_id.is_some();
         // A node without a log bootstraps first, because the cluster may have reserved an ID for it.
@@ -357,8 +351,7 @@ impl Running {
         let identity = self.local.lock().identity().clone();
         let dir = self.config.data_dir.clone();
         let on_sync = metrics::wal_sync_observer();
-        let wal = storage::open_log(&env.log, &dir.join("wal"), &identity, on_sync)
-            .map_err(|error| error.context("the log cannot be used"))?;
+        let wal = storage::open_log(&env.log, &dir.join("wal"), &identity, on_sync)?;
         self.local.lock().update(|identity| identity.log_created = true)?;
         let start = match first {
             Some(start) => start,
@@ -371,9 +364,7 @@ impl Running {
             self.local.lock().update(|identity| identity.joining = true)?;
         }
         let identity = self.local.lock().identity().clone();
-        let cluster_id = identity
-            .cluster_id
-            .context("bootstrap ended without a cluster ID")?;
+        let cluster_id = identity.cluster_id.expect("bootstrap stores the cluster ID");
         let (_, election) = self.config.timing();
         let network = Network::new(cluster_id, identity.node_id, env.dial.clone(), self.dial.clone())
             .with_election_timeout(election);
@@ -411,10 +402,11 @@ async fn listen_all(
     places: &[Listen],
     tls: &Option<ServerTls>,
     flag: &'static str,
-) -> anyhow::Result<Vec<(Listener, Security)>> {
+) -> Result<Vec<(Listener, Security)>, RunError> {
     let mut listeners = Vec::new();
     for place in places {
-        let security = server::security(place, tls.as_ref())?;
+        let security =
+            server::security(place, tls.as_ref()).ok_or_else(|| RunError::NoCertificate(place.url(true)))?;
         let bound = server::listen(place, flag).await?;
         listeners.extend(bound.into_iter().map(|listener| (listener, security.clone())));
     }

@@ -117,7 +117,7 @@ impl Bounds {
 /// An address that could not be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address}: {}", advice(source, flag))]
-pub(crate) struct ListenError {
+pub struct ListenError {
     /// The address.
     pub address: String,
     /// The flag that sets it.
@@ -184,16 +184,12 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// The protocol of a port.
-///
-/// # Errors
-/// When the port uses TLS and there is no certificate.
-pub(crate) fn security(place: &Listen, tls: Option<&ServerTls>) -> anyhow::Result<Security> {
-    Ok(match (place.https, tls) {
-        (false, _) => Security::Plain,
-        (true, None) => anyhow::bail!("{} needs a certificate", place.url(true)),
-        (true, Some(tls)) if place.http => Security::Either(tls.clone()),
-        (true, Some(tls)) => Security::Tls(tls.clone()),
+/// The protocol of a port; `None` if it uses TLS and there is no certificate.
+pub(crate) fn security(place: &Listen, tls: Option<&ServerTls>) -> Option<Security> {
+    Some(match (place.http, place.https) {
+        (_, false) => Security::Plain,
+        (true, true) => Security::Either(tls?.clone()),
+        (false, true) => Security::Tls(tls?.clone()),
     })
 }
 

@@ -4,7 +4,6 @@ mod own;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
 use kv_tls::{
     Allowed, CipherSuite, ClientFiles, ClientTls, Flags, Protocols, RevocationFile, ServerFiles, ServerName,
     ServerTls, TlsError, Version, cipher_suite,
@@ -12,6 +11,7 @@ use kv_tls::{
 
 use crate::urls::{self, Listen};
 use own::Own;
+pub(crate) use own::SelfSignedError;
 
 const CLIENT_FLAGS: Flags = Flags {
     cert: "--cert-file",
@@ -25,6 +25,43 @@ const PEER_FLAGS: Flags = Flags {
     ca: "--peer-trusted-ca-file",
     client_auth: "--peer-client-cert-auth",
 };
+
+/// Why the TLS flags do not fit together.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsFlagsError {
+    #[error(transparent)]
+    Files(#[from] TlsError),
+    #[error(
+        "--peer-auto-tls cannot be combined with --peer-trusted-ca-file: no CA has issued the certificates that members create \
+         themselves. Use `quorate certs` instead, and --peer-cert-file and --peer-key-file"
+    )]
+    SelfSignedWithCa,
+    #[error("--tls-min-version is newer than --tls-max-version")]
+    NoVersion,
+    #[error("--cipher-suites only restricts TLS 1.2, which --tls-min-version excludes: omit one of them")]
+    SuitesWithoutTls12,
+    #[error("--cipher-suites: none of them is supported, and --tls-max-version excludes TLS 1.3")]
+    NoSuite,
+    #[error("--cipher-suites: {0:?} is not the name of a cipher suite")]
+    UnknownSuite(String),
+    #[error("{flag}: {url} needs a certificate: specify {} and {}", files.cert, files.key)]
+    NoCertificate {
+        flag: &'static str,
+        url: String,
+        files: Flags,
+    },
+    #[error("{0}: {1:?} is not a host name or address")]
+    NotAHost(&'static str, String),
+    #[error(
+        "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive, as in etcd: specify only one of them"
+    )]
+    NamesAndHosts,
+    #[error("{restriction} requires {ca}: without it, no certificates are requested")]
+    NoCa {
+        restriction: &'static str,
+        ca: &'static str,
+    },
+}
 
 /// TLS flags.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -164,7 +201,7 @@ impl TlsArgs {
         peer: &[Listen],
         own_urls: &[String],
         peer_urls: &[&str],
-    ) -> anyhow::Result<Tls> {
+    ) -> Result<Tls, TlsFlagsError> {
         let (mut clients, makes_client) = self.clients()?;
         let (mut peers, makes_peer) = self.peers()?;
         let protocols = self.protocols()?;
@@ -200,7 +237,7 @@ impl TlsArgs {
     }
 
     /// The files for connections from clients, and whether the node creates them itself.
-    fn clients(&self) -> anyhow::Result<(Option<ServerFiles>, bool)> {
+    fn clients(&self) -> Result<(Option<ServerFiles>, bool), TlsFlagsError> {
         let files = [self.cert_file.clone(), self.key_file.clone()];
         let makes_own = is_needed("--auto-tls", self.auto_tls, &files);
         let [cert, key] = if makes_own { own::paths("client") } else { files };
@@ -224,14 +261,12 @@ impl TlsArgs {
     }
 
     /// Likewise, for connections from members.
-    fn peers(&self) -> anyhow::Result<(Option<ServerFiles>, bool)> {
+    fn peers(&self) -> Result<(Option<ServerFiles>, bool), TlsFlagsError> {
         let files = [self.peer_cert_file.clone(), self.peer_key_file.clone()];
         let makes_own = is_needed("--peer-auto-tls", self.peer_auto_tls, &files);
-        ensure!(
-            !makes_own || self.peer_trusted_ca_file.is_none(),
-            "--peer-auto-tls cannot be combined with --peer-trusted-ca-file: no CA has issued the certificates that members create \
-             themselves. Use `quorate certs` instead, and --peer-cert-file and --peer-key-file"
-        );
+        if makes_own && self.peer_trusted_ca_file.is_some() {
+            return Err(TlsFlagsError::SelfSignedWithCa);
+        }
         let [cert, key] = if makes_own { own::paths("peer") } else { files };
         let mut files = ServerFiles::of_flags(
             PEER_FLAGS,
@@ -249,25 +284,22 @@ impl TlsArgs {
         Ok((files, makes_own))
     }
 
-    fn protocols(&self) -> anyhow::Result<Protocols> {
+    fn protocols(&self) -> Result<Protocols, TlsFlagsError> {
         let default = Protocols::default();
         let protocols = Protocols {
             min: self.tls_min_version.unwrap_or(default.min),
             max: self.tls_max_version.unwrap_or(default.max),
             suites: suites(&self.cipher_suites)?,
         };
-        ensure!(
-            protocols.min <= protocols.max,
-            "--tls-min-version is newer than --tls-max-version"
-        );
-        ensure!(
-            protocols.suites.is_none() || protocols.min == Version::Tls12,
-            "--cipher-suites only restricts TLS 1.2, which --tls-min-version excludes: omit one of them"
-        );
-        ensure!(
-            protocols.are_possible(),
-            "--cipher-suites: none of them is supported, and --tls-max-version excludes TLS 1.3"
-        );
+        if protocols.min > protocols.max {
+            return Err(TlsFlagsError::NoVersion);
+        }
+        if protocols.suites.is_some() && protocols.min != Version::Tls12 {
+            return Err(TlsFlagsError::SuitesWithoutTls12);
+        }
+        if !protocols.are_possible() {
+            return Err(TlsFlagsError::NoSuite);
+        }
         Ok(protocols)
     }
 }
@@ -290,28 +322,30 @@ fn version(text: &str) -> Result<Version, &'static str> {
 }
 
 /// The cipher suites with these names; `None` if there are no names.
-fn suites(names: &[String]) -> anyhow::Result<Option<Vec<CipherSuite>>> {
+fn suites(names: &[String]) -> Result<Option<Vec<CipherSuite>>, TlsFlagsError> {
     let suite = |name: &String| {
-        let (suite, is_supported) = cipher_suite(name)
-            .with_context(|| format!("--cipher-suites: {name:?} is not the name of a cipher suite"))?;
+        let (suite, is_supported) =
+            cipher_suite(name).ok_or_else(|| TlsFlagsError::UnknownSuite(name.clone()))?;
         if !is_supported {
             tracing::warn!("--cipher-suites: {name} is not supported: clients that need it cannot connect");
         }
         Ok(suite)
     };
-    let suites: Vec<CipherSuite> = given(names).map(suite).collect::<anyhow::Result<_>>()?;
+    let suites: Vec<CipherSuite> = given(names).map(suite).collect::<Result<_, TlsFlagsError>>()?;
     Ok((!suites.is_empty()).then_some(suites))
 }
 
 /// As in etcd, https requires a certificate, but a certificate without https only causes a warning.
-fn fits(listen: &[Listen], has_files: bool, flag: &str, flags: Flags) -> anyhow::Result<()> {
-    let Flags { cert, key, .. } = flags;
+fn fits(listen: &[Listen], has_files: bool, flag: &'static str, flags: Flags) -> Result<(), TlsFlagsError> {
+    let cert = flags.cert;
     for place in listen {
-        ensure!(
-            has_files || !place.https,
-            "{flag}: {} needs a certificate: specify {cert} and {key}",
-            place.url(true)
-        );
+        if place.https && !has_files {
+            return Err(TlsFlagsError::NoCertificate {
+                flag,
+                url: place.url(true),
+                files: flags,
+            });
+        }
         if place.http && has_files {
             let url = place.url(false);
             tracing::warn!("{flag}: {url} does not use TLS although a certificate is configured ({cert})");
@@ -325,10 +359,9 @@ fn given(names: &[String]) -> impl Iterator<Item = &String> {
     names.iter().filter(|name| !name.is_empty())
 }
 
-fn hosts(flag: &str, names: &[String]) -> anyhow::Result<Vec<ServerName<'static>>> {
+fn hosts(flag: &'static str, names: &[String]) -> Result<Vec<ServerName<'static>>, TlsFlagsError> {
     let host = |name: &String| {
-        ServerName::try_from(name.clone())
-            .with_context(|| format!("{flag}: {name:?} is not a host name or address"))
+        ServerName::try_from(name.clone()).map_err(|_| TlsFlagsError::NotAHost(flag, name.clone()))
     };
     given(names).map(host).collect()
 }
@@ -339,23 +372,22 @@ fn revoked(flag: &'static str, path: Option<&PathBuf>) -> Option<RevocationFile>
 }
 
 /// Accepts only these certificates.
-fn restrict(files: &mut Option<ServerFiles>, allowed: Allowed, flags: Flags) -> anyhow::Result<()> {
-    ensure!(
-        allowed.common_names.is_empty() || allowed.hosts.is_empty(),
-        "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive, as in etcd: specify only one of them"
-    );
+fn restrict(files: &mut Option<ServerFiles>, allowed: Allowed, flags: Flags) -> Result<(), TlsFlagsError> {
+    if !allowed.common_names.is_empty() && !allowed.hosts.is_empty() {
+        return Err(TlsFlagsError::NamesAndHosts);
+    }
     match files.as_mut().filter(|files| files.trusted_ca.is_some()) {
         Some(files) => files.allowed = allowed,
         None => {
             let unused = match &allowed.revoked {
                 Some(file) => Some(file.flag),
-                None => (!allowed.is_everybody()).then_some("allowed names"),
+                None => (!allowed.is_everybody()).then_some("a list of allowed names"),
             };
-            if let Some(unused) = unused {
-                bail!(
-                    "{unused} without {}: no certificates would be requested",
-                    flags.ca
-                );
+            if let Some(restriction) = unused {
+                return Err(TlsFlagsError::NoCa {
+                    restriction,
+                    ca: flags.ca,
+                });
             }
         }
     }
@@ -390,7 +422,7 @@ impl Tls {
     ///
     /// # Errors
     /// When they cannot be created or used.
-    pub(crate) fn load_own(&self, loaded: &mut Loaded, data_dir: &Path) -> anyhow::Result<()> {
+    pub(crate) fn load_own(&self, loaded: &mut Loaded, data_dir: &Path) -> Result<(), SelfSignedError> {
         for (files, tls) in [
             (&self.own.client, &mut loaded.client),
             (&self.own.peer, &mut loaded.peer),
@@ -407,10 +439,10 @@ impl Tls {
     ///
     /// # Errors
     /// When a file cannot be read.
-    pub(crate) fn ways_in(&self, peer: &[Listen]) -> Result<Vec<String>, TlsError> {
+    pub(crate) fn peer_port_warnings(&self, peer: &[Listen]) -> Result<Vec<String>, TlsError> {
         let checked = self.peer.as_ref().filter(|files| files.trusted_ca.is_some());
         let open = peer.iter().filter(|listen| listen.http || checked.is_none());
-        let mut ways: Vec<String> = open
+        let mut warnings: Vec<String> = open
             .map(|Listen { address, .. }| {
                 format!(
                     "peer port {address} (--listen-peer-urls) accepts connections without a certificate: anyone who can \
@@ -423,13 +455,13 @@ impl Tls {
             && peer.allowed.is_everybody()
             && client.shares_trust_with(peer)?
         {
-            ways.push(
+            warnings.push(
                 "--trusted-ca-file and --peer-trusted-ca-file have a CA in common: anyone with a client certificate can \
                  connect as a member, and read and change all data. Use a separate CA for members (`quorate certs` \
                  creates both), or restrict them with --peer-cert-allowed-cn or --peer-cert-allowed-hostname"
                     .to_owned(),
             );
         }
-        Ok(ways)
+        Ok(warnings)
     }
 }

@@ -2,8 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, bail, ensure};
-use kv_tls::address::Address;
+use kv_tls::address::{Address, AddressError};
+
+/// Why the value of a flag is not a URL of a node. The first field is the flag.
+#[derive(Debug, thiserror::Error)]
+pub enum UrlError {
+    #[error("{0}")]
+    Address(&'static str, #[source] AddressError),
+    #[error("{0}: {1:?} is not a URL like http://127.0.0.1:2379")]
+    NoScheme(&'static str, String),
+    #[error("{0}: {1:?} has no port")]
+    NoPort(&'static str, String),
+}
 
 /// An address to listen on, and its protocols.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,14 +71,16 @@ fn socket(url: &str) -> Option<(&str, bool)> {
 ///
 /// # Errors
 /// When it is not such a URL; the message names the flag.
-pub(crate) fn parse(url: &str, flag: &str) -> anyhow::Result<(&'static str, String)> {
-    let address: Address = url.parse().context(flag.to_owned())?;
+pub(crate) fn parse(url: &str, flag: &'static str) -> Result<(&'static str, String), UrlError> {
+    let address: Address = url.parse().map_err(|error| UrlError::Address(flag, error))?;
     let scheme = match address.tls {
         Some(false) => "http",
         Some(true) => "https",
-        None => bail!("{flag}: {url:?} is not a URL like http://127.0.0.1:2379"),
+        None => return Err(UrlError::NoScheme(flag, url.to_owned())),
     };
-    ensure!(address.port.is_some(), "{flag}: {url:?} has no port");
+    if address.port.is_none() {
+        return Err(UrlError::NoPort(flag, url.to_owned()));
+    }
     Ok((scheme, address.to_string()))
 }
 
@@ -85,7 +97,7 @@ pub(crate) fn any_https(urls: &[impl AsRef<str>]) -> bool {
 ///
 /// # Errors
 /// See [`parse`].
-pub(crate) fn normal(url: &str, flag: &str) -> anyhow::Result<String> {
+pub(crate) fn normal(url: &str, flag: &'static str) -> Result<String, UrlError> {
     let (scheme, host) = parse(url, flag)?;
     Ok(format!("{scheme}://{host}"))
 }
@@ -94,7 +106,7 @@ pub(crate) fn normal(url: &str, flag: &str) -> anyhow::Result<String> {
 ///
 /// # Errors
 /// See `parse`.
-pub fn listen(urls: &[String], flag: &str) -> anyhow::Result<Vec<Listen>> {
+pub fn listen(urls: &[String], flag: &'static str) -> Result<Vec<Listen>, UrlError> {
     let mut all: Vec<Listen> = Vec::new();
     for url in urls {
         let (address, is_socket, tls) = match socket(url) {
@@ -148,8 +160,8 @@ pub(crate) fn advertised(
     given: &[String],
     listen: &[Listen],
     host_name: &str,
-    flag: &str,
-) -> anyhow::Result<Vec<String>> {
+    flag: &'static str,
+) -> Result<Vec<String>, UrlError> {
     if !given.is_empty() {
         let url = |url: &String| match socket(url) {
             Some(_) => Ok(url.trim().to_owned()),

@@ -46,6 +46,7 @@ use kv_core::{Command, Put, Range, Response};
 use kv_node::{
     AuthOptions, Bootstrap, Browsers, Config, CorruptionChecks, Env, Limits, Node, Policy, Running, Tls,
 };
+use kv_process::words::with_causes;
 use tokio::time::Instant;
 
 use common::{DEADLINE, free_address, until, until_waiting_for};
@@ -358,7 +359,7 @@ async fn a_single_node_without_its_store_says_so_and_ends() {
     for _ in 0..2 {
         let config = machine.config("n0", list());
         let ended = kv_node::run_node(config, Env::real(), std::future::pending()).await;
-        let error = format!("{:#}", ended.unwrap_err());
+        let error = with_causes(&ended.unwrap_err());
         assert!(error.contains("quorate snapshot restore"), "{error}");
     }
 }
@@ -555,8 +556,8 @@ async fn a_log_that_is_gone_is_not_replaced_by_an_empty_one() {
         panic!("started")
     };
     assert!(
-        format!("{refused:#}").contains("the log of this node is missing"),
-        "{refused:#}"
+        with_causes(&refused).contains("the log of this node is missing"),
+        "{refused:?}"
     );
     let left = std::fs::read_dir(machines[0].dir.join("wal")).unwrap().count();
     assert_eq!(left, 0, "the next start would accept an empty log");
@@ -603,5 +604,5 @@ async fn refusal(config: Config) -> String {
     let refused = kv_node::run_node(config, Env::real(), std::future::pending())
         .await
         .unwrap_err();
-    format!("{refused:#}")
+    with_causes(&refused)
 }

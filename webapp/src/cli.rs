@@ -4,10 +4,9 @@ use crate::app::App;
 use crate::clock::SystemClock;
 use crate::live::Names;
 use crate::registry::{CALL_TIMEOUT, Registry};
-use crate::server::Server;
-use anyhow::Context;
+use crate::server::{BindError, Server};
 use futures::future::BoxFuture;
-use kv_client::{Client, Config, Instance, LoginArgs, Tls};
+use kv_client::{Client, Config, Instance, LoginArgs, LoginError, Tls};
 use kv_tls::address::{Address, AddressError};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -73,16 +72,36 @@ pub struct Args {
     pub login: LoginArgs,
 }
 
+/// Why the web app does not start, or has stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// The password cannot be read.
+    #[error(transparent)]
+    Login(#[from] LoginError),
+    /// An endpoint or a TLS file cannot be used.
+    #[error("--endpoints")]
+    Endpoints(#[from] kv_client::Error),
+    /// The port cannot be opened.
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    /// The local address cannot be read.
+    #[error(transparent)]
+    Address(#[from] std::io::Error),
+    /// The task that follows the names has panicked.
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
 /// Serves until `shutdown` resolves, then drains.
 ///
 /// # Errors
 /// If a file, a password, an endpoint or the listening address cannot be used. An unreachable store is not an
 /// error: the page reports it until the store responds.
-pub fn run(args: Args, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, anyhow::Result<()>> {
+pub fn run(args: Args, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), RunError>> {
     Box::pin(serve(args, shutdown))
 }
 
-async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> anyhow::Result<()> {
+async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> Result<(), RunError> {
     let Args {
         listen,
         endpoints,
@@ -106,7 +125,7 @@ async fn serve(args: Args, shutdown: BoxFuture<'_, ()>) -> anyhow::Result<()> {
         },
         ..Config::new(endpoints.iter())
     };
-    let client = Client::new(config).context("--endpoints")?;
+    let client = Client::new(config)?;
     let server = Server::bind(&listen).await?;
     let address = server.local_addr()?;
     tracing::info!(%address, host, endpoints = endpoints.join(","), "serving");

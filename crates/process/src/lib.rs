@@ -10,7 +10,7 @@
 //! | [`ports`] | reserves ports for servers in tests |
 //! | [`stop`] | stop signals, and a deadline for stopping |
 //! | [`private`] | creates files that other users of the machine cannot read |
-//! | [`words`] | counts and lists in messages |
+//! | [`words`] | counts, lists and errors in messages |
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 

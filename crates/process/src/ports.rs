@@ -29,11 +29,11 @@ pub fn reserve(count: u16) -> io::Result<u16> {
         if first + count > FIRST + COUNT {
             continue;
         }
-        if let Ok(signs) = (first..first + count)
+        if let Ok(markers) = (first..first + count)
             .map(reserve_one)
             .collect::<io::Result<Vec<_>>>()
         {
-            reserved.extend(signs);
+            reserved.extend(markers);
             return Ok(first);
         }
     }
@@ -44,9 +44,9 @@ pub fn reserve(count: u16) -> io::Result<u16> {
 }
 
 fn reserve_one(port: u16) -> io::Result<UdpSocket> {
-    let sign = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
+    let marker = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
     TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
-    Ok(sign)
+    Ok(marker)
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
-//! Counts and lists in English sentences.
+//! Counts, lists and errors in messages.
+
+use std::error::Error;
 
 /// `1 fault` or `2 faults`. The plural of the noun must end in a plain s.
 #[must_use]
@@ -14,6 +16,13 @@ pub fn list(items: &[impl AsRef<str>]) -> String {
         [others @ .., last] if !others.is_empty() => format!("{} and {last}", others.join(", ")),
         _ => items.concat(),
     }
+}
+
+/// An error followed by its sources, separated by colons.
+#[must_use]
+pub fn with_causes(error: &dyn Error) -> String {
+    let causes = std::iter::successors(Some(error), |&error| error.source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ mod starting;
 mod version;
 
 pub use browsers::Browsers;
-pub(crate) use browsers::is_probe;
+pub(crate) use browsers::{OriginError, is_probe};
 pub(crate) use version::ETCD_VERSION;
 
 /// The service of a client port.

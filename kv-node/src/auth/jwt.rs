@@ -13,7 +13,7 @@ use super::{Bearer, VerifyOnly};
 
 /// Why the JWT options in `--auth-token` cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum JwtError {
+pub enum JwtError {
     /// The signing method is not supported.
     #[error(
         "sign-method={0}: use one of HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA"

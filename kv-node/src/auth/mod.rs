@@ -21,6 +21,7 @@ use kv_core::{AuthError, Caller, PasswordHash, Secret};
 use kv_store::Store;
 
 pub(crate) use jwt::{Jwt, JwtError};
+pub(crate) use options::TokenOptionsError;
 pub use options::{AuthOptions, TokenKind};
 pub(crate) use passwords::{PasswordError, Passwords};
 pub(crate) use simple::Uses;

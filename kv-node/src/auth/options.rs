@@ -54,7 +54,7 @@ impl Default for AuthOptions {
 
 /// An error in `--auth-token`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum TokenOptionsError {
+pub enum TokenOptionsError {
     /// Neither `simple` nor `jwt`.
     #[error("{0:?} is neither simple nor jwt,sign-method=…")]
     Kind(String),

@@ -43,7 +43,7 @@ fn report_progress(progress: &Progress, what: String) {
 ///
 /// # Errors
 /// When a peer belongs to another cluster, or is this same member running elsewhere.
-pub(crate) async fn check_company(
+pub(crate) async fn check_same_cluster(
     local: &Arc<Mutex<Local>>,
     client: &ControlClient,
     urls: &[String],
@@ -97,7 +97,7 @@ pub(crate) async fn found_static(
     loop {
         let answers = discover::ask_all(client, &urls, ids.node_id).await?;
         refuse_other_backup(&answers, &ids, local.lock().identity().restored.clone())?;
-        refuse_second_life(&answers, &ids)?;
+        refuse_reused_id(&answers, &ids)?;
         // If a node of the list belongs to a cluster already, the others must not create a second one, unless that is
         // what they have done before. Its ID may differ from that in the list: a single node that is to be extended
         // often had the URL of localhost.
@@ -161,7 +161,7 @@ fn refuse_other_backup(
 /// A member that has announced itself may have voted and acknowledged entries. If it has lost its data, it must not
 /// return with the same ID, even if it was removed. A list that was changed since describes another cluster, but the
 /// ID of this node may still be the same.
-fn refuse_second_life(answers: &Answers, ids: &StaticIds) -> Result<(), BootstrapError> {
+fn refuse_reused_id(answers: &Answers, ids: &StaticIds) -> Result<(), BootstrapError> {
     let (name, node_id) = (&ids.members[&ids.node_id].name, ids.node_id);
     answers.values().try_for_each(|(_, hello)| {
         let member = hello.members.get(&node_id);

@@ -85,7 +85,7 @@ impl Bootstrap {
 
 /// Why a node did not become a member.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BootstrapError {
+pub enum BootstrapError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Dir(#[from] crate::data_dir::identity::DirError),

@@ -4,8 +4,9 @@
 //! is rejected, and the error says why, or what to do instead. A value that matches what a node does anyway is
 //! always accepted.
 
-use anyhow::bail;
 use clap::{Arg, ArgMatches, Command, error::Error};
+
+use super::error::ConfigError;
 
 /// What happens if a flag has a value that is not in [`Flag::fine`].
 #[derive(Clone, Copy, Debug)]
@@ -275,7 +276,7 @@ impl EtcdFlags {
     ///
     /// # Errors
     /// When a flag is not supported; the message names it and says why.
-    pub(crate) fn check(&self) -> anyhow::Result<()> {
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
         for (name, value) in &self.0 {
             let flag = FLAGS.iter().find(|flag| flag.name == *name);
             let Some(flag) = flag.filter(|flag| !flag.fine.contains(&value.as_str())) else {
@@ -284,7 +285,8 @@ impl EtcdFlags {
             match flag.otherwise {
                 Unsupported::NoEffect(why) => tracing::warn!("--{name} {value} has no effect: {why}"),
                 Unsupported::Refused(why) => {
-                    bail!("--{name} {value:?} is an etcd flag that is not supported: {why}")
+                    let value = value.clone();
+                    return Err(ConfigError::Unsupported { name, value, why });
                 }
             }
         }

@@ -3,7 +3,6 @@
 
 use std::{ffi::OsString, io, path::Path};
 
-use anyhow::Context;
 use clap::{Arg, ArgAction, Command};
 use saphyr::{LoadableYamlNode, Scalar, Yaml};
 
@@ -43,6 +42,26 @@ const RENAMED: [(&str, &str); 3] = [
 /// Durations, which a configuration file gives in nanoseconds.
 const DURATIONS: [&str; 2] = ["corrupt-check-time", "watch-progress-notify-interval"];
 
+/// Why a configuration file cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("--config-file {file}: {problem}")]
+pub struct ConfigFileError {
+    file: String,
+    problem: FileProblem,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum FileProblem {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Syntax(#[from] saphyr::ScanError),
+    #[error("expected settings such as name: n1")]
+    NoSettings,
+    #[error("{0} is not supported there")]
+    Unsupported(String),
+}
+
 /// A flag with its value, or any other word.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Word {
@@ -69,7 +88,7 @@ pub fn rewrite(
     arguments: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<String>,
     read: impl Fn(&Path) -> io::Result<String>,
-) -> anyhow::Result<Vec<OsString>> {
+) -> Result<Vec<OsString>, ConfigFileError> {
     let mut words = words(node, arguments);
     let given = |words: &[Word], name: &str| words.iter().rposition(|word| word.is(name));
     let file = match given(&words, CONFIG_FILE).map(|at| words.remove(at)) {
@@ -77,7 +96,9 @@ pub fn rewrite(
         _ => variable(&variable_of(CONFIG_FILE)),
     };
     if let Some(file) = file.filter(|file| !file.is_empty()) {
-        let text = read(Path::new(&file)).with_context(|| format!("--config-file {file}"))?;
+        let text = read(Path::new(&file)).map_err(FileProblem::from);
+        let in_file = text.and_then(|text| settings(node, &text));
+        let in_file = in_file.map_err(|problem| ConfigFileError { file, problem })?;
         words.retain(|word| match word {
             Word::Flag(name, _) if !OWN.contains(&name.as_str()) => {
                 kv_process::errln!(
@@ -87,7 +108,7 @@ pub fn rewrite(
             }
             _ => true,
         });
-        words.extend(settings(node, &text).with_context(|| format!("--config-file {file}"))?);
+        words.extend(in_file);
     } else {
         for arg in node.get_arguments() {
             let is_set = |name: &str| variable(name).is_some();
@@ -192,10 +213,10 @@ fn words(node: &Command, arguments: impl IntoIterator<Item = OsString>) -> Vec<W
 }
 
 /// The flags that a configuration file stands for. As in etcd, it may contain settings that do not exist.
-fn settings(node: &Command, file: &str) -> anyhow::Result<Vec<Word>> {
+fn settings(node: &Command, file: &str) -> Result<Vec<Word>, FileProblem> {
     let documents = Yaml::load_from_str(file)?;
     let Some(Yaml::Mapping(settings)) = documents.first() else {
-        anyhow::bail!("expected settings such as name: n1");
+        return Err(FileProblem::NoSettings);
     };
     let mut words = Vec::new();
     for (key, value) in settings {
@@ -208,7 +229,9 @@ fn settings(node: &Command, file: &str) -> anyhow::Result<Vec<Word>> {
                     let word = setting(node, prefix, &key, value);
                     // It may restrict who can connect.
                     let is_lost = word.is_none() && text(value).is_some_and(|value| !value.is_empty());
-                    anyhow::ensure!(!is_lost, "{key} is not supported there");
+                    if is_lost {
+                        return Err(FileProblem::Unsupported(key));
+                    }
                     words.extend(word);
                 }
             }
@@ -327,7 +350,7 @@ mod tests {
             |_| None,
             |_| Ok(file.to_owned()),
         );
-        let error = format!("{:#}", found.unwrap_err());
+        let error = found.unwrap_err().to_string();
         assert_eq!(error, "--config-file f: allowed-cn is not supported there");
     }
 

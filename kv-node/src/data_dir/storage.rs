@@ -6,26 +6,26 @@
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
-use anyhow::{Context, ensure};
 use futures::StreamExt;
+use kv_process::words::with_causes;
 use kv_proto::peer::FetchSnapshotRequest;
-use kv_store::{SnapshotHeader, Store};
+use kv_store::{SnapshotError, SnapshotHeader, Store};
 use kv_wal::{RealDisk, SyncObserver, Wal};
-use tokio::sync::watch;
+use tokio::{sync::watch, task::JoinError};
 
 use super::identity::Identity;
 use crate::{
     blocking::elsewhere,
-    format,
+    format::{self, FormatError},
     peer::network::Network,
     raft::{log_store::durable, snapshot_transfer::receive, state_machine::RaftPoint},
 };
 
 /// Opens the log in a directory.
 pub(crate) type OpenLog =
-    Arc<dyn Fn(&Path, kv_wal::Options) -> anyhow::Result<(Wal, kv_wal::Recovery)> + Send + Sync>;
+    Arc<dyn Fn(&Path, kv_wal::Options) -> Result<(Wal, kv_wal::Recovery), StorageError> + Send + Sync>;
 /// Opens the store of a cluster in a directory.
-pub(crate) type OpenStore = Arc<dyn Fn(&Path, u64) -> anyhow::Result<Store> + Send + Sync>;
+pub(crate) type OpenStore = Arc<dyn Fn(&Path, u64) -> Result<Store, StorageError> + Send + Sync>;
 
 /// Default of `--memory-budget`.
 pub(crate) const CACHES_BYTES: u64 = 64 << 20;
@@ -74,16 +74,63 @@ impl Caches {
     }
 }
 
-const STORE_LOST: &str = "the store of this node is damaged or missing, its log does not reach back far enough to rebuild it, \
-    and there is no other member to copy it from. Restore a backup into an empty data directory (`quorate snapshot restore`); \
-    what is left of the store is in store.damaged-*";
+/// Why the log or the store of a node cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum StorageError {
+    /// The directory of the log cannot be created, or the log cannot be written.
+    #[error("the log cannot be used")]
+    LogDisk(#[source] io::Error),
+    /// The log cannot be opened.
+    #[error("the log cannot be used")]
+    Log(#[from] kv_wal::OpenError),
+    /// There is a store, but the log is empty.
+    #[error("{}", kv_wal::OpenError::Missing)]
+    LogLost,
+    /// The store cannot be opened.
+    #[error(transparent)]
+    Store(#[from] kv_store::OpenError),
+    /// The store is damaged, and cannot be moved out of the way.
+    #[error("cannot set the damaged store aside")]
+    SetAside(#[source] io::Error),
+    /// The store cannot be rebuilt.
+    #[error(
+        "the store of this node is damaged or missing, its log does not reach back far enough to rebuild it, \
+         and there is no other member to copy it from. Restore a backup into an empty data directory (`quorate snapshot restore`); \
+         what is left of the store is in store.damaged-*"
+    )]
+    StoreLost,
+    /// The store does not say which entry it has applied last.
+    #[error(transparent)]
+    Format(#[from] FormatError),
+}
+
+/// Why the store was not rebuilt from a peer.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error(transparent)]
+    Call(#[from] tonic::Status),
+    #[error("empty snapshot")]
+    Empty,
+    #[error("the peer's state is older than the start of our log")]
+    TooOld,
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    #[error(transparent)]
+    Install(#[from] SnapshotError),
+    #[error(transparent)]
+    Task(#[from] JoinError),
+}
 
 /// Opens a log in a directory of the file system, which is created if it is missing.
 ///
 /// # Errors
 /// When the directory cannot be created; see also [`kv_wal::OpenError`].
-pub(crate) fn open_log_in(dir: &Path, options: kv_wal::Options) -> anyhow::Result<(Wal, kv_wal::Recovery)> {
-    Ok(Wal::open(Arc::new(RealDisk::new(dir)?), options)?)
+pub(crate) fn open_log_in(
+    dir: &Path,
+    options: kv_wal::Options,
+) -> Result<(Wal, kv_wal::Recovery), StorageError> {
+    let disk = RealDisk::new(dir).map_err(StorageError::LogDisk)?;
+    Ok(Wal::open(Arc::new(disk), options)?)
 }
 
 /// Opens the log of a node.
@@ -95,7 +142,7 @@ pub(crate) fn open_log(
     dir: &Path,
     identity: &Identity,
     on_sync: SyncObserver,
-) -> anyhow::Result<Wal> {
+) -> Result<Wal, StorageError> {
     let options = kv_wal::Options {
         log_id: identity.node_id,
         // An empty log in place of a missing one would be accepted by the next start.
@@ -128,7 +175,7 @@ pub(crate) fn open_log(
 ///
 /// # Errors
 /// See [`open_store_with`].
-pub fn open_store(dir: &Path, cluster_id: u64) -> anyhow::Result<Store> {
+pub fn open_store(dir: &Path, cluster_id: u64) -> Result<Store, StorageError> {
     open_store_with(dir, Caches::within(CACHES_BYTES).of_store(cluster_id))
 }
 
@@ -137,11 +184,11 @@ pub fn open_store(dir: &Path, cluster_id: u64) -> anyhow::Result<Store> {
 /// # Errors
 /// When the store is locked, belongs to another cluster, or was written by a newer release, or when its directory
 /// cannot be used.
-pub(crate) fn open_store_with(dir: &Path, options: kv_store::Options) -> anyhow::Result<Store> {
+pub(crate) fn open_store_with(dir: &Path, options: kv_store::Options) -> Result<Store, StorageError> {
     match Store::open(dir, options.clone()) {
         Ok(store) => Ok(store),
         Err(kv_store::OpenError::Damaged { .. }) => {
-            let aside = Store::set_aside(dir).context("cannot set the damaged store aside")?;
+            let aside = Store::set_aside(dir).map_err(StorageError::SetAside)?;
             tracing::error!(kept_at = %aside.display(), "the store is damaged: setting it aside and rebuilding it");
             Ok(Store::open(dir, options)?)
         }
@@ -160,21 +207,19 @@ pub(crate) async fn reconcile(
     identity: &Identity,
     network: &Network,
     progress: &watch::Sender<String>,
-) -> anyhow::Result<()> {
+) -> Result<(), StorageError> {
     let applied = RaftPoint::of(store)?.last_applied.map(|id| id.index);
-    ensure!(
-        applied.is_none() || wal.last().is_some() || wal.vote().is_some() || identity.restored.is_some(),
-        kv_wal::OpenError::Missing
-    );
+    if applied.is_some() && wal.last().is_none() && wal.vote().is_none() && identity.restored.is_none() {
+        return Err(StorageError::LogLost);
+    }
     let purged = wal.purged().map(|position| position.index);
     if purged <= applied {
         // If the node stopped right after it had fetched a snapshot.
         return drop_conflicting(wal, store).await;
     }
-    ensure!(
-        identity.members.keys().any(|id| *id != identity.node_id),
-        STORE_LOST
-    );
+    if identity.members.keys().all(|id| *id == identity.node_id) {
+        return Err(StorageError::StoreLost);
+    }
     tracing::error!(
         ?applied,
         ?purged,
@@ -187,7 +232,7 @@ pub(crate) async fn reconcile(
                 Ok(()) => return drop_conflicting(wal, store).await,
                 Err(error) => tracing::warn!(
                     peer = member.name,
-                    error = format!("{error:#}"),
+                    error = with_causes(&error),
                     "no snapshot from this peer"
                 ),
             }
@@ -197,13 +242,14 @@ pub(crate) async fn reconcile(
 }
 
 /// Drops log entries that were never committed: the fetched state contains a different entry at the same index.
-async fn drop_conflicting(wal: &Wal, store: &Store) -> anyhow::Result<()> {
+async fn drop_conflicting(wal: &Wal, store: &Store) -> Result<(), StorageError> {
     let Some(last) = RaftPoint::of(store)?.last_applied else {
         return Ok(());
     };
     let ours = wal.position(last.index).map(|position| position.term);
     if ours.is_some_and(|term| term != **last.committed_leader_id()) {
-        durable(|done| wal.truncate_after(last.index.checked_sub(1), done)).await?;
+        let truncated = durable(|done| wal.truncate_after(last.index.checked_sub(1), done));
+        truncated.await.map_err(StorageError::LogDisk)?;
     }
     Ok(())
 }
@@ -214,21 +260,18 @@ async fn fetch(
     id: u64,
     member: &crate::raft::types::Member,
     purged: Option<u64>,
-) -> anyhow::Result<()> {
+) -> Result<(), FetchError> {
     let mut client = network.connect(id, member)?;
     let mut frames = client.fetch_snapshot(FetchSnapshotRequest {}).await?.into_inner();
-    let first = frames.next().await.context("empty snapshot")??;
+    let first = frames.next().await.ok_or(FetchError::Empty)??;
     let header: SnapshotHeader = format::decode(&first.payload)?;
-    ensure!(
-        Some(header.index) >= purged,
-        "the peer's state is older than the start of our log"
-    );
+    if Some(header.index) < purged {
+        return Err(FetchError::TooOld);
+    }
     let index = header.index;
     let prepared = Box::pin(receive::receive(store, header, frames)).await?;
     let store = store.clone();
-    elsewhere(move || store.install(prepared))
-        .await
-        .map_err(io::Error::other)??;
+    elsewhere(move || store.install(prepared)).await??;
     tracing::info!(peer = member.name, index, "store rebuilt from a peer's snapshot");
     Ok(())
 }

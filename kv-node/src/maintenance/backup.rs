@@ -15,22 +15,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::Context;
 use bytes::Bytes;
 use futures::Stream;
 use kv_backup::{
-    Changes, RESTORE_FILE,
+    BackupError, Changes, RESTORE_FILE,
     etcd::{self, Database},
     legacy::Decoder,
 };
 use kv_core::{MetadataEntry, Record, Revision};
 use kv_process::panics::as_here;
-use kv_store::{AppliedPoint, Install, Store, StoreFault};
-use openraft::Membership;
+use kv_store::{AppliedPoint, Install, SnapshotError, Store, StoreFault};
+use openraft::{Membership, errors::MembershipError};
 use tokio::{runtime::Handle, sync::mpsc};
 
 use crate::{
-    format, metrics,
+    format::{self, FormatError},
+    metrics,
     raft::{
         state_machine::RaftPoint,
         types::{LogId, Member, StoredMembership},
@@ -92,6 +92,33 @@ pub(crate) fn write(store: &Store, send: &mut impl FnMut(Piece) -> bool) -> Resu
     })
 }
 
+/// Why a backup in a data directory cannot be restored.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("{}", .0.display())]
+    File(PathBuf, #[source] io::Error),
+    #[error("{} cannot be restored", .0.display())]
+    Unreadable(PathBuf, #[source] BackupError),
+    #[error(transparent)]
+    Contents(#[from] BackupError),
+    #[error("the backup contains no snapshot")]
+    Empty,
+    #[error("the backup to start from is missing from {}: restore it again into an empty data directory", .0.display())]
+    Missing(PathBuf),
+    #[error(
+        "a backup must be restored on all members of a new cluster: start them with --initial-cluster and --initial-cluster-state new"
+    )]
+    NotFounding,
+    #[error("{} has been used before: a backup can only be restored into an empty data directory", .0.display())]
+    UsedDir(PathBuf),
+    #[error(transparent)]
+    Founders(#[from] MembershipError<u64>),
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    #[error(transparent)]
+    Store(#[from] SnapshotError),
+}
+
 /// A complete backup in a data directory.
 #[derive(Debug, Clone)]
 pub(crate) struct Backup {
@@ -104,12 +131,15 @@ impl Backup {
     ///
     /// # Errors
     /// When the directory cannot be read.
-    pub(crate) fn find(dir: &Path) -> anyhow::Result<Option<Backup>> {
+    pub(crate) fn find(dir: &Path) -> Result<Option<Backup>, RestoreError> {
         let path = dir.join(RESTORE_FILE);
-        if !path.try_exists().with_context(|| path.display().to_string())? {
+        if !path
+            .try_exists()
+            .map_err(|error| RestoreError::File(path, error))?
+        {
             return Ok(None);
         }
-        let changes = Changes::load(dir).with_context(|| Changes::file(dir).display().to_string())?;
+        let changes = Changes::load(dir).map_err(|error| RestoreError::File(Changes::file(dir), error))?;
         Ok(Some(Backup {
             dir: dir.to_owned(),
             changes,
@@ -120,7 +150,7 @@ impl Backup {
     ///
     /// # Errors
     /// When it cannot be read, or is damaged.
-    pub(crate) fn hash(&self) -> anyhow::Result<String> {
+    pub(crate) fn hash(&self) -> Result<String, RestoreError> {
         let hash = Backup::hash_of(&self.dir.join(RESTORE_FILE))?;
         Ok(match self.changes.revisions_skipped {
             0 => hash,
@@ -132,9 +162,9 @@ impl Backup {
     ///
     /// # Errors
     /// As [`Backup::hash`].
-    pub(crate) fn hash_of(path: &Path) -> anyhow::Result<String> {
+    pub(crate) fn hash_of(path: &Path) -> Result<String, RestoreError> {
         let hash = kv_backup::Backup::hash_of(path);
-        let hash = hash.with_context(|| format!("{} cannot be restored", path.display()))?;
+        let hash = hash.map_err(|error| RestoreError::Unreadable(path.to_owned(), error))?;
         Ok(hash.to_string())
     }
 
@@ -142,7 +172,7 @@ impl Backup {
     ///
     /// # Errors
     /// When the store cannot be written, or a newer release created the backup.
-    pub(crate) fn restore(&self, store: &Store, founders: BTreeMap<u64, Member>) -> anyhow::Result<()> {
+    pub(crate) fn restore(&self, store: &Store, founders: BTreeMap<u64, Member>) -> Result<(), RestoreError> {
         let first = LogId::new_term_index(0, 0);
         let membership = Membership::new(vec![founders.keys().copied().collect()], founders)?;
         let point = RaftPoint {
@@ -168,7 +198,7 @@ impl Backup {
         database: &Database<File>,
         store: &Store,
         point: AppliedPoint,
-    ) -> anyhow::Result<Install> {
+    ) -> Result<Install, RestoreError> {
         let summary = database.check()?;
         let (revision, compacted) = match self.changes.revisions_skipped {
             0 => (summary.revision, summary.compacted),
@@ -205,10 +235,11 @@ impl Backup {
     ///
     /// # Errors
     /// When the file cannot be removed.
-    pub(crate) fn remove(&self) -> io::Result<()> {
-        fs::remove_file(self.dir.join(RESTORE_FILE))?;
-        match fs::remove_file(Changes::file(&self.dir)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+    pub(crate) fn remove(&self) -> Result<(), RestoreError> {
+        let (backup, changes) = (self.dir.join(RESTORE_FILE), Changes::file(&self.dir));
+        fs::remove_file(&backup).map_err(|error| RestoreError::File(backup, error))?;
+        match fs::remove_file(&changes) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(RestoreError::File(changes, error)),
             _ => Ok(()),
         }
     }
@@ -216,7 +247,10 @@ impl Backup {
 
 /// The keys whose last write names a lease that does not exist. Some bugs of etcd have left such keys behind, which it
 /// then keeps forever.
-fn orphans(database: &Database<File>, leases: &BTreeSet<i64>) -> anyhow::Result<BTreeMap<Vec<u8>, Revision>> {
+fn orphans(
+    database: &Database<File>,
+    leases: &BTreeSet<i64>,
+) -> Result<BTreeMap<Vec<u8>, Revision>, RestoreError> {
     let mut orphans = BTreeMap::new();
     for record in database.records() {
         let (at, record) = record?;
@@ -237,8 +271,8 @@ fn install_legacy(
     mut decoder: Decoder<BufReader<File>>,
     store: &Store,
     point: AppliedPoint,
-) -> anyhow::Result<Install> {
-    let header = decoder.next()?.context("the backup contains no snapshot")?;
+) -> Result<Install, RestoreError> {
+    let header = decoder.next()?.ok_or(RestoreError::Empty)?;
     let mut install = store.begin_restore(format::decode(&header)?, point)?;
     while let Some(chunk) = decoder.next()? {
         install.push(&chunk.into())?;

@@ -69,7 +69,7 @@ pub(super) fn merge(gathered: &Gathered) -> Cluster {
     let report = report(gathered);
     let leader = report
         .map(|report| report.leader.clone())
-        .or_else(|| leader_by_hearsay(gathered));
+        .or_else(|| leader_named_by_others(gathered));
     let members = gathered.members.iter();
     // After an election, the report of the old leader may still be the latest one.
     let term = report.map(|report| report.term).or_else(|| {
@@ -122,7 +122,7 @@ fn report(gathered: &Gathered) -> Option<&Report> {
 ///
 /// A leader that has lost its quorum still sends heartbeats. So a member that hears them cannot tell whether it leads: the leader
 /// itself can, and otherwise a majority of the voters. The word of a learner does not count.
-fn leader_by_hearsay(gathered: &Gathered) -> Option<String> {
+fn leader_named_by_others(gathered: &Gathered) -> Option<String> {
     let members = gathered.members.iter();
     let named = members.clone().filter_map(|known| {
         let node = &known.fresh()?.node;

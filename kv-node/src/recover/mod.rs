@@ -17,16 +17,16 @@ mod verdict;
 
 use std::{
     collections::BTreeSet,
-    io::{BufRead, IsTerminal},
+    io::{self, BufRead, IsTerminal},
     path::PathBuf,
     time::SystemTime,
 };
 
-use anyhow::{Context, bail, ensure};
 use kv_process::{outln, output::print, private};
 
-use survivor::Survivor;
-use verdict::{Loss, Verdict};
+use rebuild::RebuildError;
+use survivor::{Survivor, SurvivorError};
+use verdict::{Loss, Objection, Verdict};
 
 /// Arguments of `recover`.
 #[derive(Debug, Clone, clap::Args)]
@@ -45,6 +45,35 @@ pub struct Args {
     pub yes: bool,
 }
 
+/// Why no new cluster was created.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoverError {
+    /// This data directory cannot be read.
+    #[error("{}", .0.display())]
+    Survivor(PathBuf, #[source] SurvivorError),
+    /// The arguments do not fit the cluster, or its quorum could come back.
+    #[error(transparent)]
+    Refused(#[from] Objection),
+    /// The directory for the new member already contains something.
+    #[error("{} is not empty: specify an empty directory, or one that does not exist, with --into", .0.display())]
+    NotEmpty(PathBuf),
+    /// The user cannot be asked.
+    #[error(
+        "there is no terminal to ask for confirmation: read what may be lost, then run it again with --yes"
+    )]
+    NoTerminal,
+    /// The user has not confirmed.
+    #[error("nothing was changed")]
+    NotConfirmed,
+    /// Standard input or output failed.
+    #[error(transparent)]
+    Terminal(#[from] io::Error),
+    /// The directory for the new member cannot be created.
+    #[error(transparent)]
+    Rebuild(#[from] RebuildError),
+}
+
 /// What the user types to confirm.
 const CONFIRMATION: &str = "recover";
 
@@ -53,11 +82,12 @@ const CONFIRMATION: &str = "recover";
 ///
 /// # Errors
 /// When a directory cannot be read, a quorum could come back, or the new directory cannot be created.
-pub fn run(args: &Args) -> anyhow::Result<()> {
+pub fn run(args: &Args) -> Result<(), RecoverError> {
     private::keep_all();
     let mut held = Vec::new();
     for path in &args.survivors {
-        let opened = survivor::Opened::open(path).with_context(|| path.display().to_string())?;
+        let opened =
+            survivor::Opened::open(path).map_err(|error| RecoverError::Survivor(path.clone(), error))?;
         print(describe(&opened.survivor))?;
         held.push(opened);
     }
@@ -71,11 +101,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         );
         return Ok(());
     };
-    ensure!(
-        std::fs::read_dir(into).map_or(true, |mut entries| entries.next().is_none()),
-        "{} is not empty: specify an empty directory, or one that does not exist, with --into",
-        into.display()
-    );
+    if std::fs::read_dir(into).is_ok_and(|mut entries| entries.next().is_some()) {
+        return Err(RecoverError::NotEmpty(into.clone()));
+    }
     if !args.yes {
         confirm()?;
     }
@@ -93,17 +121,16 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn confirm() -> anyhow::Result<()> {
-    let stdin = std::io::stdin();
-    ensure!(
-        stdin.is_terminal(),
-        "there is no terminal to ask for confirmation: read what may be lost, then run it again with --yes"
-    );
+fn confirm() -> Result<(), RecoverError> {
+    let stdin = io::stdin();
+    if !stdin.is_terminal() {
+        return Err(RecoverError::NoTerminal);
+    }
     print(format!("\nType {CONFIRMATION:?} to continue: "))?;
     let mut answer = String::new();
     stdin.lock().read_line(&mut answer)?;
     if answer.trim() != CONFIRMATION {
-        bail!("nothing was changed");
+        return Err(RecoverError::NotConfirmed);
     }
     Ok(())
 }

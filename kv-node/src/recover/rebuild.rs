@@ -7,27 +7,49 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::{BufWriter, Write},
-    path::Path,
+    io::{self, BufWriter, Write},
+    path::{Path, PathBuf},
 };
 
-use anyhow::{Context, ensure};
 use kv_backup::RESTORE_FILE;
 use kv_process::private;
-use kv_store::Store;
+use kv_store::{Store, StoreFault};
 use openraft::EntryPayload;
 
-use super::survivor::{Opened, open_store};
+use super::survivor::{Opened, SurvivorError, open_store};
 use crate::{
     bootstrap::agree::Ballot,
-    data_dir::identity::{DataDir, Identity},
-    format,
-    maintenance::backup::{self, Backup},
+    data_dir::identity::{DataDir, DirError, Identity},
+    format::{self, FormatError},
+    maintenance::backup::{self, Backup, RestoreError},
     raft::types::{Member, StoredMembership},
 };
 
 /// Entries that are applied at a time.
 const BATCH_ENTRIES: usize = 512;
+
+/// Why the data directory of the new member cannot be created.
+#[derive(Debug, thiserror::Error)]
+pub enum RebuildError {
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    #[error("the store cannot be copied")]
+    Copy(#[source] io::Error),
+    #[error(transparent)]
+    Open(#[from] SurvivorError),
+    #[error("entry {0} is missing from the log")]
+    Gap(u64),
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    #[error(transparent)]
+    Store(#[from] StoreFault),
+    #[error("{}", .0.display())]
+    Write(PathBuf, #[source] io::Error),
+    #[error(transparent)]
+    Backup(#[from] RestoreError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
 
 /// The new member.
 pub(super) struct Made {
@@ -41,11 +63,11 @@ pub(super) struct Made {
 ///
 /// # Errors
 /// When a file operation fails, or the log does not fit the store.
-pub(super) fn rebuild(best: &Opened, into: &Path) -> anyhow::Result<Made> {
+pub(super) fn rebuild(best: &Opened, into: &Path) -> Result<Made, RebuildError> {
     let dir = DataDir::open(into)?;
     // The survivor's own store must not change: its log may contain entries that were never committed.
     let copy = into.join("copy");
-    copy_dir(&best.store_path(), &copy).context("the store cannot be copied")?;
+    copy_dir(&best.store_path(), &copy).map_err(RebuildError::Copy)?;
     let store = open_store(&copy, best.survivor.cluster_id)?;
     apply_log(best, &store)?;
     let revision = store.revision();
@@ -86,17 +108,16 @@ pub(super) fn rebuild(best: &Opened, into: &Path) -> anyhow::Result<Made> {
 }
 
 /// Applies the log entries that the store does not have yet.
-fn apply_log(best: &Opened, store: &Store) -> anyhow::Result<()> {
+fn apply_log(best: &Opened, store: &Store) -> Result<(), RebuildError> {
     let mut point = best.point.clone();
     let next = point.last_applied.map_or(0, |id| id.index + 1);
     let end = best.wal.last().map_or(next, |last| last.index + 1);
     let mut batch = Vec::with_capacity(BATCH_ENTRIES);
     let mut applied = next;
     best.log.each(next..end, |entry| {
-        ensure!(
-            entry.log_id.index == applied,
-            "entry {applied} is missing from the log"
-        );
+        if entry.log_id.index != applied {
+            return Err(RebuildError::Gap(applied));
+        }
         applied += 1;
         let command = match entry.payload {
             EntryPayload::Blank => None,
@@ -120,7 +141,7 @@ fn apply_log(best: &Opened, store: &Store) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn write_backup(store: &Store, path: &Path) -> anyhow::Result<()> {
+fn write_backup(store: &Store, path: &Path) -> Result<(), RebuildError> {
     let mut file = BufWriter::new(File::create(path)?);
     let mut failed = None;
     backup::write(store, &mut |piece| {
@@ -128,7 +149,7 @@ fn write_backup(store: &Store, path: &Path) -> anyhow::Result<()> {
         failed.is_none()
     })?;
     if let Some(error) = failed {
-        return Err(error).context(path.display().to_string());
+        return Err(RebuildError::Write(path.to_owned(), error));
     }
     file.into_inner()
         .map_err(|error| error.into_error())?
@@ -136,7 +157,7 @@ fn write_backup(store: &Store, path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
+fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;

@@ -9,7 +9,6 @@ use std::{
     time::SystemTime,
 };
 
-use anyhow::{Context, ensure};
 use kv_process::{errln, private};
 use kv_store::Store;
 use kv_wal::{Position, Wal};
@@ -17,16 +16,45 @@ use openraft::EntryPayload;
 
 use crate::{
     data_dir::{
-        identity::{DataDir, Identity},
-        storage::{self, OpenLog},
+        identity::{DataDir, DirError, Identity},
+        storage::{self, OpenLog, StorageError},
     },
-    format,
+    format::{self, FormatError},
     raft::{
         log_store::LogStore,
         state_machine::RaftPoint,
         types::{Member, Vote},
     },
 };
+
+/// Why a cluster cannot be recovered from a data directory.
+#[derive(Debug, thiserror::Error)]
+pub enum SurvivorError {
+    #[error("this is not a data directory: there is no identity.json")]
+    NoIdentity,
+    #[error("this node never belonged to a cluster")]
+    NoCluster,
+    #[error("this member was removed from its cluster: its data is outdated")]
+    Removed,
+    #[error("the log or the store is missing")]
+    Incomplete,
+    #[error("the store is behind the start of the log: it cannot be completed without a peer")]
+    StoreBehind,
+    #[error("its log and its store are empty")]
+    Empty,
+    #[error("its log contains no membership")]
+    NoMembership,
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    #[error(transparent)]
+    Log(#[from] StorageError),
+    #[error("the store cannot be used")]
+    Store(#[from] kv_store::OpenError),
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
 
 /// The state of a stopped member.
 #[derive(Debug, Clone)]
@@ -72,45 +100,38 @@ impl Opened {
     ///
     /// # Errors
     /// When it is not a data directory, a node is running on it, or its log or store is damaged.
-    pub(super) fn open(path: &Path) -> anyhow::Result<Opened> {
-        ensure!(
-            path.join("identity.json").is_file(),
-            "this is not a data directory: there is no identity.json"
-        );
+    pub(super) fn open(path: &Path) -> Result<Opened, SurvivorError> {
+        if !path.join("identity.json").is_file() {
+            return Err(SurvivorError::NoIdentity);
+        }
         let _new_files = HandOver(path);
         let dir = DataDir::open(path)?;
-        let identity = dir.load()?.context("there is no identity")?;
-        let cluster_id = identity
-            .cluster_id
-            .context("this node never belonged to a cluster")?;
-        ensure!(
-            !identity.removed,
-            "this member was removed from its cluster: its data is outdated"
-        );
-        ensure!(
-            path.join("wal").is_dir() && path.join("store").is_dir(),
-            "the log or the store is missing"
-        );
+        let identity = dir.load()?.ok_or(SurvivorError::NoIdentity)?;
+        let cluster_id = identity.cluster_id.ok_or(SurvivorError::NoCluster)?;
+        if identity.removed {
+            return Err(SurvivorError::Removed);
+        }
+        if !path.join("wal").is_dir() || !path.join("store").is_dir() {
+            return Err(SurvivorError::Incomplete);
+        }
         let times = Times::of(&path.join("wal"))?;
         let written = times.newest();
         let open: OpenLog = Arc::new(storage::open_log_in);
-        let wal = storage::open_log(&open, &path.join("wal"), &identity, Arc::new(|_| {}))
-            .context("the log cannot be used")?;
+        let wal = storage::open_log(&open, &path.join("wal"), &identity, Arc::new(|_| {}))?;
         let store = open_store(&path.join("store"), cluster_id)?;
         let point = RaftPoint::of(&store)?;
         let (applied, revision) = (point.last_applied.map_or(0, |id| id.index), store.revision());
         drop(store);
         let log = LogStore::new(wal.clone());
-        ensure!(
-            wal.purged().is_none_or(|purged| purged.index <= applied),
-            "the store is behind the start of the log: it cannot be completed without a peer"
-        );
+        if wal.purged().is_some_and(|purged| purged.index > applied) {
+            return Err(SurvivorError::StoreBehind);
+        }
         let membership = last_membership(&log, &wal, &point)?;
         let vote: Option<Vote> = wal.vote().map(|vote| format::decode(&vote)).transpose()?;
         let last = wal
             .last()
             .max(applied_position(&point))
-            .context("its log and its store are empty")?;
+            .ok_or(SurvivorError::Empty)?;
         let survivor = Survivor {
             path: path.to_owned(),
             name: own_name(&identity, &membership),
@@ -159,12 +180,12 @@ impl Drop for HandOver<'_> {
 }
 
 /// Opens a store. If it is damaged, this fails and does not set it aside.
-pub(super) fn open_store(dir: &Path, cluster_id: u64) -> anyhow::Result<Store> {
+pub(super) fn open_store(dir: &Path, cluster_id: u64) -> Result<Store, SurvivorError> {
     let options = kv_store::Options {
         cluster_id: Some(cluster_id),
         ..kv_store::Options::default()
     };
-    Store::open(dir, options).context("the store cannot be used")
+    Ok(Store::open(dir, options)?)
 }
 
 fn applied_position(point: &RaftPoint) -> Option<Position> {
@@ -177,7 +198,7 @@ fn applied_position(point: &RaftPoint) -> Option<Position> {
 type Members = openraft::Membership<u64, Member>;
 
 /// The last membership in the log. It takes effect as soon as it is in the log, before it is committed.
-fn last_membership(log: &LogStore, wal: &Wal, point: &RaftPoint) -> anyhow::Result<Members> {
+fn last_membership(log: &LogStore, wal: &Wal, point: &RaftPoint) -> Result<Members, SurvivorError> {
     let mut membership = point.membership.membership().clone();
     let next = point.last_applied.map_or(0, |id| id.index + 1);
     let end = wal.last().map_or(next, |last| last.index + 1);
@@ -187,10 +208,9 @@ fn last_membership(log: &LogStore, wal: &Wal, point: &RaftPoint) -> anyhow::Resu
         }
         Ok::<_, io::Error>(())
     })?;
-    ensure!(
-        membership.voter_ids().next().is_some(),
-        "its log contains no membership"
-    );
+    if membership.voter_ids().next().is_none() {
+        return Err(SurvivorError::NoMembership);
+    }
     Ok(membership)
 }
 
@@ -206,7 +226,7 @@ fn own_name(identity: &Identity, membership: &Members) -> String {
 struct Times(Vec<(PathBuf, SystemTime)>);
 
 impl Times {
-    fn of(dir: &Path) -> anyhow::Result<Times> {
+    fn of(dir: &Path) -> io::Result<Times> {
         let mut times = Vec::new();
         for entry in fs::read_dir(dir)? {
             let entry = entry?;

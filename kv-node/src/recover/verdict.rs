@@ -27,7 +27,7 @@ pub(super) struct Loss {
 
 /// Why the recovery is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum RecoverError {
+pub enum Objection {
     #[error(
         "the directories belong to different clusters, {0:x} and {1:x}: specify directories of a single cluster"
     )]
@@ -47,18 +47,18 @@ pub(super) enum RecoverError {
 
 /// Compares logs as Raft does: the one with the later last term is more up to date, and with equal terms the longer
 /// one. The best log contains every committed entry that any survivor has.
-pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<Verdict, RecoverError> {
+pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<Verdict, Objection> {
     let first = survivors[0];
     if let Some(other) = survivors
         .iter()
         .find(|other| other.cluster_id != first.cluster_id)
     {
-        return Err(RecoverError::OtherCluster(first.cluster_id, other.cluster_id));
+        return Err(Objection::OtherCluster(first.cluster_id, other.cluster_id));
     }
     let mut given = BTreeSet::new();
     for survivor in survivors {
         if !given.insert(survivor.node_id) {
-            return Err(RecoverError::Twice(survivor.name.clone()));
+            return Err(Objection::Twice(survivor.name.clone()));
         }
     }
     let (best, chosen) = survivors
@@ -83,8 +83,8 @@ pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<
             .keys()
             .find(|id| name(id) == *lost || format!("{id:x}") == *lost);
         match id {
-            None => return Err(RecoverError::Unknown(lost.clone(), names(&voters).join(", "))),
-            Some(id) if given.contains(id) => return Err(RecoverError::NotLost(lost.clone())),
+            None => return Err(Objection::Unknown(lost.clone(), names(&voters).join(", "))),
+            Some(id) if given.contains(id) => return Err(Objection::NotLost(lost.clone())),
             Some(id) => drop(gone.insert(*id)),
         }
     }
@@ -94,7 +94,7 @@ pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<
         chosen.configs.iter().all(counts)
     };
     if is_quorum(&back) {
-        return Err(RecoverError::QuorumPossible(
+        return Err(Objection::QuorumPossible(
             names(&back).join(", "),
             names(&voters).join(", "),
         ));

@@ -1,15 +1,14 @@
 //! The identity of a node, and how it finds its cluster.
 
-use anyhow::Context;
 use kv_store::Store;
 use kv_wal::Wal;
 
-use super::Running;
+use super::{Running, error::RunError};
 use crate::{
     bootstrap::{self, Bootstrap, BootstrapError, Start, founding},
     config::Config,
     data_dir::identity::{DataDir, Identity},
-    maintenance::backup::{self, Backup},
+    maintenance::backup::{self, Backup, RestoreError},
     node::Node,
     peer::control::ControlClient,
 };
@@ -21,7 +20,7 @@ pub(super) fn founds(config: &Config) -> bool {
 
 /// Loads the stored identity. If the member has left its cluster, its directory is emptied for a new member, unless
 /// the static list would give it the old ID again.
-pub(super) fn load(dir: &DataDir, config: &Config) -> anyhow::Result<Option<Identity>> {
+pub(super) fn load(dir: &DataDir, config: &Config) -> Result<Option<Identity>, RunError> {
     let identity = dir.load()?;
     if founds(config) || !identity.as_ref().is_some_and(|identity| identity.left) {
         return Ok(identity);
@@ -33,7 +32,7 @@ pub(super) fn load(dir: &DataDir, config: &Config) -> anyhow::Result<Option<Iden
 
 /// Whether an identity was made with other flags, such as a wrong token, and the node has only waited for the other
 /// founders since. Nothing depends on it then.
-pub(super) fn is_outdated(identity: &Identity, config: &Config) -> anyhow::Result<bool> {
+pub(super) fn is_outdated(identity: &Identity, config: &Config) -> Result<bool, RunError> {
     let has_waited = identity.cluster_id.is_none() && identity.ballot.is_none() && !identity.log_created;
     if !founds(config) || !has_waited || identity.removed {
         return Ok(false);
@@ -55,7 +54,7 @@ pub(super) fn check_founding(config: &Config) -> Result<(), BootstrapError> {
 }
 
 /// A new identity; `backup` is the hash of the backup from which the cluster is to be created.
-pub(super) fn new_identity(config: &Config, backup: Option<String>) -> anyhow::Result<Identity> {
+pub(super) fn new_identity(config: &Config, backup: Option<String>) -> Result<Identity, RunError> {
     let node_id = match &config.bootstrap {
         Bootstrap::Static {
             members,
@@ -65,9 +64,7 @@ pub(super) fn new_identity(config: &Config, backup: Option<String>) -> anyhow::R
             let token = backup::founding_token(token, backup.as_deref());
             bootstrap::static_ids(members, &token, &config.name, &config.peer_urls)?.node_id
         }
-        _ if backup.is_some() => anyhow::bail!(
-            "a backup must be restored on all members of a new cluster: start them with --initial-cluster and --initial-cluster-state new"
-        ),
+        _ if backup.is_some() => return Err(RestoreError::NotFounding.into()),
         Bootstrap::Static { .. } | Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => {
             rand::random::<u64>().max(1)
         }
@@ -84,15 +81,12 @@ impl Running {
         client: &ControlClient,
         log_is_empty: bool,
         was_settled: bool,
-    ) -> anyhow::Result<Start> {
+    ) -> Result<Start, RunError> {
         if !log_is_empty {
-            anyhow::ensure!(
-                was_settled,
-                "{} contains no cluster ID, but there is a log beside it: restore this file from a backup, or start \
-                 the node with --join and an empty data directory",
-                self.config.data_dir.join("identity.json").display()
-            );
-            self.check_company(client).await?;
+            if !was_settled {
+                return Err(RunError::IdentityLost(self.config.data_dir.join("identity.json")));
+            }
+            self.check_same_cluster(client).await?;
             return Ok(Start::Restart);
         }
         let identity = self.local.lock().identity().clone();
@@ -129,7 +123,7 @@ impl Running {
         }
     }
 
-    async fn check_company(&self, client: &ControlClient) -> anyhow::Result<()> {
+    async fn check_same_cluster(&self, client: &ControlClient) -> Result<(), RunError> {
         if let Bootstrap::Static { .. } = &self.config.bootstrap {
             let identity = self.local.lock().identity().clone();
             // A member that a client has added has no name until this node has received the membership.
@@ -144,11 +138,11 @@ impl Running {
             }
         }
         let urls = self.config.bootstrap.discovery_urls().await;
-        Ok(founding::check_company(&self.local, client, &urls).await?)
+        Ok(founding::check_same_cluster(&self.local, client, &urls).await?)
     }
 
     /// Restores the backup from which this cluster is created, if there is one and it has not been restored yet.
-    pub(super) async fn restore(&self, wal: &Wal, store: &Store, start: &Start) -> anyhow::Result<()> {
+    pub(super) async fn restore(&self, wal: &Wal, store: &Store, start: &Start) -> Result<(), RunError> {
         if self.local.lock().identity().restored.is_none() {
             return Ok(());
         }
@@ -169,10 +163,7 @@ impl Running {
                     backup.restore(&store, founders)?;
                     Ok(backup.remove()?)
                 }
-                (Some(_), None) => anyhow::bail!(
-                    "the backup to start from is missing from {}: restore it again into an empty data directory",
-                    dir.display()
-                ),
+                (Some(_), None) => Err(RestoreError::Missing(dir).into()),
                 (None, Some(backup)) => Ok(backup.remove()?),
                 (None, None) => Ok(()),
             }
@@ -181,14 +172,14 @@ impl Running {
     }
 
     /// Writes the first entry of the log. Every founder can do this, because the entry is the same.
-    pub(super) async fn found(&self, node: &Node, start: &Start) -> anyhow::Result<()> {
+    pub(super) async fn found(&self, node: &Node, start: &Start) -> Result<(), RunError> {
         let Start::Found(members) = start else {
             return Ok(());
         };
         use openraft::errors::{InitializeError, RaftError};
         match node.inner.raft.initialize(members.clone()).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(error).context("cannot create the cluster"),
+            Err(error) => Err(RunError::Initialize(error.into())),
         }
     }
 }

@@ -8,10 +8,11 @@ use openraft::{Config as RaftConfig, SnapshotPolicy};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::task::TaskTracker;
 
-use super::Running;
+use super::{Running, error::RunError};
 use crate::{
     auth::Authenticator,
     config::Config,
+    data_dir::storage::StorageError,
     instruments::Instruments,
     lease::{clock::ClusterClock, renew::Renewer},
     maintenance::quota::Space,
@@ -42,7 +43,7 @@ pub(super) struct Parts {
 
 impl Running {
     /// Starts Raft. The node does not serve clients yet.
-    pub(super) async fn start_raft(&self, ids: Ids, parts: Parts) -> anyhow::Result<Node> {
+    pub(super) async fn start_raft(&self, ids: Ids, parts: Parts) -> Result<Node, RunError> {
         let Parts {
             wal,
             store,
@@ -61,17 +62,19 @@ impl Running {
             clock.clone(),
             network.transfers().clone(),
             instruments.clone(),
-        )?;
+        )
+        .map_err(StorageError::from)?;
         let config = raft_config(&self.config, ids.cluster_id);
         planted!("openraft-times-elections" => let config = crate::planted::with_elections(config));
         let raft = Raft::new(
             ids.member_id,
-            Arc::new(config.validate()?),
+            Arc::new(config.validate().map_err(|error| RunError::Raft(error.into()))?),
             network.clone(),
             LogStore::measured_by(wal.clone(), instruments.clone(), network.extent().clone()),
             machine,
         )
-        .await?;
+        .await
+        .map_err(|error| RunError::Raft(error.into()))?;
         let space = Space::new(wal.clone(), store.clone(), self.config.quota_bytes);
         let timeout = self.config.limits.request_timeout;
         let heard = LeaderContact::now();

@@ -1,18 +1,28 @@
 //! Self-signed certificates, which a node creates if it is started with `--auto-tls` or `--peer-auto-tls`.
 
 use std::{
+    io,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
-use anyhow::Context;
 use kv_process::private;
-use kv_tls::{ServerFiles, ServerTls};
+use kv_tls::{ServerFiles, ServerTls, TlsError};
 use rcgen::{
-    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
+    Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair,
+    KeyUsagePurpose,
 };
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Why a node has no self-signed certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum SelfSignedError {
+    #[error("cannot create {}", .0.display())]
+    Create(PathBuf, #[source] io::Error),
+    #[error(transparent)]
+    Load(#[from] TlsError),
+}
 
 /// The certificates that a node creates itself.
 #[derive(Debug, Clone, Default)]
@@ -35,7 +45,7 @@ pub(super) fn paths(port: &str) -> [Option<PathBuf>; 2] {
 impl Own {
     /// Loads a certificate, and creates it if it does not exist. As in etcd, an existing one is never replaced, because
     /// clients may trust exactly this one.
-    pub(super) fn load(&self, files: &ServerFiles, data_dir: &Path) -> anyhow::Result<ServerTls> {
+    pub(super) fn load(&self, files: &ServerFiles, data_dir: &Path) -> Result<ServerTls, SelfSignedError> {
         let files = ServerFiles {
             cert: data_dir.join(&files.cert),
             key: data_dir.join(&files.key),
@@ -43,13 +53,20 @@ impl Own {
         };
         if !files.cert.exists() || !files.key.exists() {
             let created = self.create(&files.cert, &files.key);
-            created.with_context(|| format!("cannot create {}", files.cert.display()))?;
+            created.map_err(|error| SelfSignedError::Create(files.cert.clone(), error))?;
             tracing::info!(cert = %files.cert.display(), "created a self-signed certificate");
         }
         Ok(ServerTls::load(files)?)
     }
 
-    fn create(&self, cert: &Path, key: &Path) -> anyhow::Result<()> {
+    fn create(&self, cert: &Path, key: &Path) -> io::Result<()> {
+        let (certificate, pair) = self.generate().map_err(io::Error::other)?;
+        private::create_dir(cert.parent().unwrap_or(cert))?;
+        private::replace(key, pair.serialize_pem().as_bytes())?;
+        private::replace(cert, certificate.pem().as_bytes())
+    }
+
+    fn generate(&self) -> Result<(Certificate, KeyPair), rcgen::Error> {
         let pair = KeyPair::generate()?;
         let mut params = CertificateParams::new(self.hosts.clone())?;
         params.distinguished_name = DistinguishedName::new();
@@ -61,10 +78,6 @@ impl Own {
         let now = SystemTime::now();
         params.not_before = now.into();
         params.not_after = (now + YEAR * self.years.into()).into();
-        let certificate = params.self_signed(&pair)?;
-        private::create_dir(cert.parent().unwrap_or(cert))?;
-        private::replace(key, pair.serialize_pem().as_bytes())?;
-        private::replace(cert, certificate.pem().as_bytes())?;
-        Ok(())
+        Ok((params.self_signed(&pair)?, pair))
     }
 }

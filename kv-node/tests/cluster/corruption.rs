@@ -21,14 +21,14 @@ fn forged() -> Env {
         let honest = open_store(dir, cluster_id)?;
         let point = honest.applied().unwrap();
         drop(honest);
-        std::fs::remove_dir_all(dir)?;
+        std::fs::remove_dir_all(dir).unwrap();
         let forged = open_store(dir, cluster_id)?;
         let mut entries: Vec<kv_store::Entry> = (0..=point.index).map(|index| (index, None)).collect();
         let at = entries.len() - 2;
         entries[at].1 = Some(put("a", "1"));
         entries[at + 1].1 = Some(put("b", "forged"));
-        forged.apply(&entries, point.raft)?;
-        forged.sync()?;
+        forged.apply(&entries, point.raft).unwrap();
+        forged.sync().unwrap();
         Ok(forged)
     };
     Env {

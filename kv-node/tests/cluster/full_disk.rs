@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-use kv_node::run_node;
+use kv_node::{RunError, run_node};
 use kv_store::{Store, sim::SimDir};
 use tokio::{sync::oneshot, task::JoinHandle};
 
@@ -44,7 +44,7 @@ impl Rest {
 struct Filling {
     disk: SimDir,
     rest: Rest,
-    node: JoinHandle<anyhow::Result<()>>,
+    node: JoinHandle<Result<(), RunError>>,
     stop: oneshot::Sender<()>,
     _root: tempfile::TempDir,
 }

@@ -10,9 +10,10 @@ use std::{
 };
 
 use kv_node::{
-    AuthOptions, Bootstrap, Browsers, Config, CorruptionChecks, Env, Limits, Node, Policy, Running,
+    AuthOptions, Bootstrap, Browsers, Config, CorruptionChecks, Env, Limits, Node, Policy, RunError, Running,
     internals::{DataDir, StoredIdentity},
 };
+use kv_process::words::with_causes;
 use kv_store::{Store, sim::SimDir};
 use kv_wal::{
     Drive, Driven, Wal,
@@ -180,12 +181,15 @@ impl Machine {
         });
     }
 
-    fn refused(&mut self, error: &anyhow::Error) {
-        if error.to_string().contains("was removed from its cluster") {
+    fn refused(&mut self, error: &RunError) {
+        if matches!(error, RunError::Removed) {
             self.is_removed = true;
         } else {
-            self.verdict
-                .violated(format!("node {} does not start: {error:#}", self.host));
+            self.verdict.violated(format!(
+                "node {} does not start: {}",
+                self.host,
+                with_causes(error)
+            ));
         }
     }
 
@@ -395,7 +399,7 @@ impl Life {
         let node = match started {
             Ok(node) => node,
             Err(error) => {
-                verdict.violated(format!("node {host} does not start: {error:#}"));
+                verdict.violated(format!("node {host} does not start: {}", with_causes(&error)));
                 return running.abandon(None).await;
             }
         };

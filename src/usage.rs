@@ -6,17 +6,18 @@ use std::{
 };
 
 use clap::Command;
+use kv_node::RunError;
 
 /// Exit code for an invalid command line, the same as clap's.
-pub const EXIT_CODE: u8 = 2;
+pub(crate) const EXIT_CODE: u8 = 2;
 
 /// An invalid flag, or an invalid environment variable that sets one. Nothing has been changed yet.
 #[derive(Debug, thiserror::Error)]
 #[error("{0:#}")]
-pub struct Usage(pub anyhow::Error);
+pub(crate) struct Usage(pub(crate) anyhow::Error);
 
 /// Prints clap's error message, or the help that was requested, and ends the process.
-pub fn exit(command: &Command, error: &clap::Error) -> ! {
+pub(crate) fn exit(command: &Command, error: &clap::Error) -> ! {
     let _ = error.print();
     if error.use_stderr() {
         write_stderr(&origins(command, &error.to_string()));
@@ -25,10 +26,10 @@ pub fn exit(command: &Command, error: &clap::Error) -> ! {
 }
 
 /// Prints why a server stopped, and returns the exit code.
-pub fn report(command: &Command, error: &anyhow::Error) -> ExitCode {
+pub(crate) fn report(command: &Command, error: &anyhow::Error) -> ExitCode {
     let text = format!("{error:#}");
     write_stderr(&format!("error: {text}\n{}", origins(command, &text)));
-    if error.is::<Usage>() {
+    if error.is::<Usage>() || error.downcast_ref().is_some_and(RunError::is_usage) {
         ExitCode::from(EXIT_CODE)
     } else {
         ExitCode::FAILURE
@@ -76,7 +77,7 @@ mod tests {
 
     #[test]
     fn the_variable_is_named_that_a_flag_came_from() {
-        let command = crate::cli::Args::augment_args(Command::new("kv-node"));
+        let command = kv_node::cli::Args::augment_args(Command::new("kv-node"));
         let text = "--election-timeout 20 is too short for --heartbeat-interval 50";
         let timeout =
             "note: --election-timeout comes from the environment variable QUORATE_ELECTION_TIMEOUT\n";
