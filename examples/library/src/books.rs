@@ -21,8 +21,8 @@ use http::{HeaderMap, StatusCode, header::AUTHORIZATION};
 use kv_client::{Client, Document, DocumentError, Documents};
 use serde::{Deserialize, Serialize};
 
-use crate::loan::Stage;
 use crate::neighbours::authorization;
+use crate::rules::Stage;
 
 /// How long a copy is reserved.
 const RESERVED_S: i64 = 10 * 60;

@@ -19,8 +19,8 @@ use http::StatusCode;
 use kv_client::{Client, Document, Documents};
 use serde::Deserialize;
 
-use crate::loan::{Loan, Stage, admit, conclude, hand_in};
 use crate::neighbours::Neighbours;
+use crate::rules::{Loan, Stage, admit, conclude, hand_in};
 
 /// The most users whose loans a list contains.
 const LIST_MAX: u32 = 10_000;

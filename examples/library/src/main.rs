@@ -7,12 +7,12 @@
 //! | [`loans`] | `/loans` | `library/loans/` |
 //!
 //! No module reads the documents of another one. What loans need of users and books is in [`neighbours`]: function calls as long as
-//! everything is one program, and HTTP requests afterwards. The rules of lending are in [`loan`].
+//! everything is one program, and HTTP requests afterwards. The rules of lending are in [`rules`].
 
 mod books;
-mod loan;
 mod loans;
 mod neighbours;
+mod rules;
 mod users;
 
 use clap::{Parser, Subcommand};

@@ -8,7 +8,7 @@ use kv_client::{Client, Documents};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::books::Books;
-use crate::loan::{Loan, Stage};
+use crate::rules::{Loan, Stage};
 use crate::users::Users;
 
 /// Shorter than the time that the balancer gives us, so that the client learns which service hangs.

@@ -14,8 +14,9 @@ use serde_json::{Value, json};
 
 use crate::accounts::Login;
 use crate::backend::{self, Call};
+use crate::cache::{Goods, Version};
 use crate::catalogue_admin::Saved;
-use crate::goods::{Goods, Item, Version, categories};
+use crate::rules::goods::{Item, categories};
 use crate::web::{Frame, Visitor, Web, call, explained, page_with, visit, with_cookies};
 
 const PICTURES: [&str; 8] = [

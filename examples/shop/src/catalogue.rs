@@ -15,7 +15,9 @@ use http::HeaderName;
 use kv_client::Documents;
 use serde::{Deserialize, Serialize};
 
-use crate::goods::{Goods, Item, Product, Stock, products, stock};
+use crate::cache::Goods;
+use crate::documents::{products, stock};
+use crate::rules::goods::{Item, Product, Stock};
 
 const X_CACHE: HeaderName = HeaderName::from_static("x-cache");
 

@@ -14,8 +14,9 @@ use kv_client::{Client, Documents};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::goods::{Product, Stock, edited, products, stock};
-use crate::money::Cents;
+use crate::documents::{products, stock};
+use crate::rules::goods::{Product, Stock, edited};
+use crate::rules::money::Cents;
 use crate::token::{User, Verifier};
 
 /// What staff enter.

@@ -14,20 +14,20 @@
 //!
 //! [`setup`] gives each of them a user of the store that can write nothing else. [`provider`] stands for another company.
 //!
-//! The rules of the shop are in [`money`], [`goods`] and [`order`]. [`token`] checks who sends a request, and [`web`] and [`backend`] are
-//! shared by the two services with pages.
+//! The services share the rest: the [`rules`] of the shop, its [`documents`] in the store, a [`cache`] of the goods, and [`token`], which
+//! checks who sends a request. [`web`] and [`backend`] are for the two services with pages.
 
 mod accounts;
 mod admin;
 mod backend;
+mod cache;
 mod catalogue;
 mod catalogue_admin;
-mod goods;
-mod money;
-mod order;
+mod documents;
 mod orders;
 mod payments;
 mod provider;
+mod rules;
 mod setup;
 mod storefront;
 mod token;

@@ -21,9 +21,11 @@ use kv_client::{Client, Document, Documents};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
-use crate::goods::{Goods, Product, Stock, products, stock};
-use crate::money::Cents;
-use crate::order::{Line, Order, Status, Task, Wish, check, orders, statuses, tasks};
+use crate::cache::Goods;
+use crate::documents::{orders, products, statuses, stock, tasks};
+use crate::rules::goods::{Product, Stock};
+use crate::rules::money::Cents;
+use crate::rules::order::{Line, Order, Status, Task, Wish, check};
 use crate::token::{User, Verifier};
 
 /// The longest that placing an order takes.
@@ -189,8 +191,8 @@ impl Shelf {
             let message = format!("there is no product {:?}", wish.product_id);
             return Err(Problem::invalid(format!("products[{at}].product_id"), message));
         };
-        let left = stock.value.sell(wish.quantity, &product.value.name);
-        let left = left.map_err(|message| Problem::conflict(format!("products[{at}].quantity"), message))?;
+        let field = format!("products[{at}].quantity");
+        let left = stock.value.sell(wish.quantity, &product.value.name, &field)?;
         Ok(Shelf { product, stock, left })
     }
 }

@@ -16,9 +16,10 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::money::Cents;
-use crate::order::{Status, Task, statuses, tasks};
+use crate::documents::{statuses, tasks};
 use crate::provider::{Charge, Verdict};
+use crate::rules::money::Cents;
+use crate::rules::order::{Status, Task};
 
 /// A leader that has not renewed its lease for so long is replaced.
 const LEASE_TTL_S: i64 = 3;

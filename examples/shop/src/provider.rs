@@ -16,7 +16,7 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::money::Cents;
+use crate::rules::money::Cents;
 
 /// Flags of the provider.
 #[derive(Clone, Debug, clap::Args)]

@@ -16,8 +16,9 @@ use kv_client::{Client, Config, Credentials, DocumentError, Error, prefix_end};
 use kv_process::private;
 
 use crate::accounts::{Account, accounts, hash};
-use crate::goods::{Product, Stock, products, stock};
-use crate::money::Cents;
+use crate::documents::{products, stock};
+use crate::rules::goods::{Product, Stock};
+use crate::rules::money::Cents;
 
 /// The longest that the store may take to start.
 const STORE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -3,7 +3,7 @@
 use example_service::{Problem, new_id};
 use http::{HeaderMap, HeaderValue};
 
-use crate::order::{LINES_MAX, PIECES_MAX, Wish};
+use crate::rules::order::{LINES_MAX, PIECES_MAX, Wish};
 use crate::web::{cookie, set_cookie};
 
 const NAME: &str = "cart";

@@ -33,9 +33,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::accounts::Login;
 use crate::backend::{self, Call};
-use crate::goods::{Goods, Item, Version, categories};
-use crate::money::Cents;
+use crate::cache::{Goods, Version};
 use crate::orders::{KEY_FIELD, OrderView, Placed};
+use crate::rules::goods::{Item, categories};
+use crate::rules::money::Cents;
 use crate::web::{
     Frame, Visitor, Web, call, explained, files, page, page_with, sentence, visit, with_cookies,
 };

@@ -5,18 +5,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::time::Duration;
 
-use http::StatusCode;
-use kv_client::{Client, Document, Documents, Mirror, Mirrored};
+use kv_client::Document;
 use serde::{Deserialize, Serialize};
 
 use example_service::Problem;
 
-use crate::money::Cents;
+use super::money::Cents;
 
-/// The longest that the staff page waits for changes that are known elsewhere.
-const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest name of a product or a category, in characters.
 const NAME_CHARS_MAX: usize = 80;
 /// The most pieces of a product.
@@ -87,16 +83,6 @@ pub(crate) fn categories(items: &[Item]) -> BTreeSet<String> {
     categories.cloned().collect()
 }
 
-/// All products by ID.
-pub(crate) fn products(store: &Client) -> Documents<Product> {
-    Documents::new(store, "shop/products/")
-}
-
-/// All stock by ID of the product.
-pub(crate) fn stock(store: &Client) -> Documents<Stock> {
-    Documents::new(store, "shop/stock/")
-}
-
 impl Product {
     /// The ID: the name in lower case with hyphens, so that `T-shirt` and `t shirt` are the same product.
     pub(crate) fn id(&self) -> String {
@@ -150,120 +136,20 @@ impl Stock {
         Ok(Stock { quantity })
     }
 
-    /// What is left after a sale, or a message for the customer if there are too few pieces.
-    pub(crate) fn sell(self, pieces: u32, name: &str) -> Result<Stock, String> {
-        match self.quantity.checked_sub(pieces) {
-            Some(quantity) => Ok(Stock { quantity }),
-            None if self.quantity == 0 => Err(format!("{name} is sold out")),
-            None => Err(format!("only {} of {name} left", self.quantity)),
-        }
+    /// What is left after a sale. If there are too few pieces, the problem concerns this field of the order.
+    pub(crate) fn sell(self, pieces: u32, name: &str, field: &str) -> Result<Stock, Problem> {
+        let message = match self.quantity.checked_sub(pieces) {
+            Some(quantity) => return Ok(Stock { quantity }),
+            None if self.quantity == 0 => format!("{name} is sold out"),
+            None => format!("only {} of {name} left", self.quantity),
+        };
+        Err(Problem::conflict(field, message))
     }
 
     /// The stock after pieces have come back.
     pub(crate) fn take_back(self, pieces: u32) -> Stock {
         Stock {
             quantity: (self.quantity + pieces).min(QUANTITY_MAX),
-        }
-    }
-}
-
-/// The revisions of the newest product and the newest stock. In the query of a page, they say what it must show.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-pub(crate) struct Version {
-    /// Of the products.
-    pub(crate) products: i64,
-    /// Of the stock.
-    pub(crate) stock: i64,
-}
-
-impl Version {
-    /// The query that asks for this version.
-    pub(crate) fn query(self) -> String {
-        format!("products={}&stock={}", self.products, self.stock)
-    }
-}
-
-fn newest<T>(mirror: &Mirror<T>) -> i64 {
-    let documents = mirror.documents().unwrap_or_default();
-    let revisions = documents.values().map(|document| document.revision);
-    revisions.max().unwrap_or_default()
-}
-
-/// All goods in memory, kept up to date by watches. Asking for them fails until they have been read for the first time.
-#[derive(Clone, Debug)]
-pub(crate) struct Goods {
-    products: Mirror<Product>,
-    stock: Mirror<Stock>,
-}
-
-impl Goods {
-    /// Starts to follow the goods.
-    pub(crate) fn follow(store: &Client) -> Goods {
-        Goods {
-            products: products(store).mirror(),
-            stock: stock(store).mirror(),
-        }
-    }
-
-    /// One item; none if there is no such product.
-    pub(crate) fn item(&self, id: &str) -> Result<Option<Item>, Problem> {
-        let (products, stock) = self.documents()?;
-        let product = products.get(id);
-        Ok(product.map(|product| Item::new(product, stock.get(id))))
-    }
-
-    /// A product and its stock, with their revisions; none if one of them is not known.
-    pub(crate) fn shelf(&self, id: &str) -> Option<(Document<Product>, Document<Stock>)> {
-        let (products, stock) = self.documents().ok()?;
-        Some((products.get(id)?.clone(), stock.get(id)?.clone()))
-    }
-
-    /// All items in the order of their names.
-    pub(crate) fn items(&self) -> Result<Vec<Item>, Problem> {
-        let (products, stock) = self.documents()?;
-        let items = products
-            .iter()
-            .map(|(id, product)| Item::new(product, stock.get(id)));
-        Ok(items.collect())
-    }
-
-    fn documents(&self) -> Result<(Mirrored<Product>, Mirrored<Stock>), Problem> {
-        let message = "the goods have not been read from the store yet: try again in a moment";
-        let both = self.products.documents().zip(self.stock.documents());
-        both.ok_or_else(|| Problem::new(StatusCode::SERVICE_UNAVAILABLE, message))
-    }
-
-    /// How new the goods are here, for [`Goods::have`].
-    pub(crate) fn version(&self) -> Version {
-        Version {
-            products: newest(&self.products),
-            stock: newest(&self.stock),
-        }
-    }
-
-    /// Whether the goods are as new here as they were at another instance.
-    pub(crate) fn have(&self, version: Version) -> bool {
-        let here = self.version();
-        here.products >= version.products && here.stock >= version.stock
-    }
-
-    /// Waits for a version, but not for long, so that staff see what they have just saved.
-    pub(crate) async fn reach(&mut self, version: Version) {
-        let reached = async {
-            while !self.have(version) {
-                self.changed().await;
-            }
-        };
-        // A page that is a little old is better than none.
-        let _ = tokio::time::timeout(REACH_TIMEOUT, reached).await;
-    }
-
-    /// Waits until something has changed.
-    pub(crate) async fn changed(&mut self) {
-        tokio::select! {
-            _ = self.products.changed() => {}
-            _ = self.stock.changed() => {}
         }
     }
 }
@@ -275,9 +161,15 @@ mod tests {
     #[test]
     fn stock_is_neither_sold_twice_nor_overwritten() {
         let stock = |quantity| Stock { quantity };
-        assert_eq!(stock(3).sell(3, "Hat"), Ok(stock(0)));
-        assert_eq!(stock(3).sell(4, "Hat").unwrap_err(), "only 3 of Hat left");
-        assert_eq!(stock(0).sell(1, "Hat").unwrap_err(), "Hat is sold out");
+        assert_eq!(stock(3).sell(3, "Hat", "quantity"), Ok(stock(0)));
+        assert_eq!(
+            stock(3).sell(4, "Hat", "quantity").unwrap_err().message,
+            "only 3 of Hat left"
+        );
+        assert_eq!(
+            stock(0).sell(1, "Hat", "quantity").unwrap_err().message,
+            "Hat is sold out"
+        );
         assert_eq!(stock(QUANTITY_MAX).take_back(1), stock(QUANTITY_MAX));
 
         assert_eq!(stock(3).count(20, None), Ok(stock(20)));

@@ -18,20 +18,23 @@ impl fmt::Display for Cents {
     }
 }
 
+/// A text or a JSON value is not an amount of money.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected an amount from 0 to {MAX}, such as 19.99")]
+pub(crate) struct NotAnAmount;
+
 impl FromStr for Cents {
-    type Err = String;
+    type Err = NotAnAmount;
 
     /// Reads `19.99`, `19.9` or `19`.
-    fn from_str(text: &str) -> Result<Cents, String> {
+    fn from_str(text: &str) -> Result<Cents, NotAnAmount> {
         let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
         let is_number =
             |digits: &str| !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_digit());
         let cents = (is_number(whole) && is_number(part) && part.len() <= 2)
             .then(|| format!("{whole}{part:0<2}").parse().ok().map(Cents))
             .flatten();
-        cents
-            .filter(|cents| *cents <= MAX)
-            .ok_or_else(|| format!("expected an amount from 0 to {MAX}, such as 19.99"))
+        cents.filter(|cents| *cents <= MAX).ok_or(NotAnAmount)
     }
 }
 
@@ -44,8 +47,8 @@ impl Serialize for Cents {
 
 impl<'de> Deserialize<'de> for Cents {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Cents, D::Error> {
-        let number = serde_json::Number::deserialize(deserializer)
-            .map_err(|_| de::Error::custom(format!("expected an amount from 0 to {MAX}, such as 19.99")))?;
+        let number =
+            serde_json::Number::deserialize(deserializer).map_err(|_| de::Error::custom(NotAnAmount))?;
         let text = number.to_string();
         text.strip_suffix(".0")
             .unwrap_or(&text)

@@ -13,13 +13,13 @@
 use std::fmt;
 
 use chrono::{DateTime, TimeDelta, Utc};
-use kv_client::{Client, Document, Documents};
+use kv_client::Document;
 use serde::{Deserialize, Serialize};
 
 use example_service::Problem;
 
-use crate::goods::Product;
-use crate::money::{self, Cents};
+use super::goods::Product;
+use super::money::{self, Cents};
 
 /// The most different products in an order or a cart.
 pub(crate) const LINES_MAX: usize = 50;
@@ -110,21 +110,6 @@ pub(crate) enum Task {
     Ship,
     /// Return the goods to the stock.
     Return,
-}
-
-/// The orders by `USER/ORDER`.
-pub(crate) fn orders(store: &Client) -> Documents<Order> {
-    Documents::new(store, "shop/orders/")
-}
-
-/// The status of each order.
-pub(crate) fn statuses(store: &Client) -> Documents<Status> {
-    Documents::new(store, "shop/order-status/")
-}
-
-/// What is due, by order.
-pub(crate) fn tasks(store: &Client) -> Documents<Task> {
-    Documents::new(store, "shop/tasks/")
 }
 
 /// What a customer wants to buy.

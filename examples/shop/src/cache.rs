@@ -1,0 +1,115 @@
+//! The goods in memory. Watches keep them up to date, so reading them needs no request to the store.
+
+use std::time::Duration;
+
+use example_service::Problem;
+use http::StatusCode;
+use kv_client::{Client, Document, Mirror, Mirrored};
+use serde::Deserialize;
+
+use crate::documents::{products, stock};
+use crate::rules::goods::{Item, Product, Stock};
+
+/// The longest that the staff page waits for changes that are known elsewhere.
+const REACH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The revisions of the newest product and the newest stock. In the query of a page, they say what it must show.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub(crate) struct Version {
+    /// Of the products.
+    pub(crate) products: i64,
+    /// Of the stock.
+    pub(crate) stock: i64,
+}
+
+impl Version {
+    /// The query that asks for this version.
+    pub(crate) fn query(self) -> String {
+        format!("products={}&stock={}", self.products, self.stock)
+    }
+}
+
+fn newest<T>(mirror: &Mirror<T>) -> i64 {
+    let documents = mirror.documents().unwrap_or_default();
+    let revisions = documents.values().map(|document| document.revision);
+    revisions.max().unwrap_or_default()
+}
+
+/// All goods in memory, kept up to date by watches. Asking for them fails until they have been read for the first time.
+#[derive(Clone, Debug)]
+pub(crate) struct Goods {
+    products: Mirror<Product>,
+    stock: Mirror<Stock>,
+}
+
+impl Goods {
+    /// Starts to follow the goods.
+    pub(crate) fn follow(store: &Client) -> Goods {
+        Goods {
+            products: products(store).mirror(),
+            stock: stock(store).mirror(),
+        }
+    }
+
+    /// One item; none if there is no such product.
+    pub(crate) fn item(&self, id: &str) -> Result<Option<Item>, Problem> {
+        let (products, stock) = self.documents()?;
+        let product = products.get(id);
+        Ok(product.map(|product| Item::new(product, stock.get(id))))
+    }
+
+    /// A product and its stock, with their revisions; none if one of them is not known.
+    pub(crate) fn shelf(&self, id: &str) -> Option<(Document<Product>, Document<Stock>)> {
+        let (products, stock) = self.documents().ok()?;
+        Some((products.get(id)?.clone(), stock.get(id)?.clone()))
+    }
+
+    /// All items in the order of their names.
+    pub(crate) fn items(&self) -> Result<Vec<Item>, Problem> {
+        let (products, stock) = self.documents()?;
+        let items = products
+            .iter()
+            .map(|(id, product)| Item::new(product, stock.get(id)));
+        Ok(items.collect())
+    }
+
+    fn documents(&self) -> Result<(Mirrored<Product>, Mirrored<Stock>), Problem> {
+        let message = "the goods have not been read from the store yet: try again in a moment";
+        let both = self.products.documents().zip(self.stock.documents());
+        both.ok_or_else(|| Problem::new(StatusCode::SERVICE_UNAVAILABLE, message))
+    }
+
+    /// How new the goods are here, for [`Goods::have`].
+    pub(crate) fn version(&self) -> Version {
+        Version {
+            products: newest(&self.products),
+            stock: newest(&self.stock),
+        }
+    }
+
+    /// Whether the goods are as new here as they were at another instance.
+    pub(crate) fn have(&self, version: Version) -> bool {
+        let here = self.version();
+        here.products >= version.products && here.stock >= version.stock
+    }
+
+    /// Waits for a version, but not for long, so that staff see what they have just saved.
+    pub(crate) async fn reach(&mut self, version: Version) {
+        let reached = async {
+            while !self.have(version) {
+                self.changed().await;
+            }
+        };
+        // A page that is a little old is better than none.
+        let _ = tokio::time::timeout(REACH_TIMEOUT, reached).await;
+    }
+
+    /// Waits until something has changed.
+    pub(crate) async fn changed(&mut self) {
+        tokio::select! {
+            _ = self.products.changed() => {}
+            _ = self.stock.changed() => {}
+        }
+    }
+}

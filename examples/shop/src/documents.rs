@@ -1,0 +1,31 @@
+//! Where the store keeps the documents that several services use.
+
+use kv_client::{Client, Documents};
+
+use crate::rules::goods::{Product, Stock};
+use crate::rules::order::{Order, Status, Task};
+
+/// All products by ID.
+pub(crate) fn products(store: &Client) -> Documents<Product> {
+    Documents::new(store, "shop/products/")
+}
+
+/// All stock by ID of the product.
+pub(crate) fn stock(store: &Client) -> Documents<Stock> {
+    Documents::new(store, "shop/stock/")
+}
+
+/// The orders by `USER/ORDER`.
+pub(crate) fn orders(store: &Client) -> Documents<Order> {
+    Documents::new(store, "shop/orders/")
+}
+
+/// The status of each order.
+pub(crate) fn statuses(store: &Client) -> Documents<Status> {
+    Documents::new(store, "shop/order-status/")
+}
+
+/// What is due, by order.
+pub(crate) fn tasks(store: &Client) -> Documents<Task> {
+    Documents::new(store, "shop/tasks/")
+}
