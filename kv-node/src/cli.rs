@@ -709,11 +709,11 @@ mod tests {
             ),
             (
                 "--peer-cert-file c --peer-key-file k --peer-cert-allowed-cn n",
-                "allowed names without --peer-trusted-ca-file",
+                "allowed names requires --peer-trusted-ca-file",
             ),
             (
                 "--cert-file c --key-file k --client-crl-file r",
-                "--client-crl-file without --trusted-ca-file",
+                "--client-crl-file requires --trusted-ca-file",
             ),
             (
                 "--peer-cert-file c --peer-key-file k --peer-trusted-ca-file a --peer-cert-allowed-cn n \

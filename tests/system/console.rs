@@ -505,6 +505,7 @@ async fn keys_can_be_browsed_and_changed() {
         .act("//dialog//textarea", "value", json!({"text": "goodbye"}))
         .await;
     browser.press("Write").await;
+    browser.sees("written 2 times").await;
     browser.press("Show earlier revisions").await;
     browser.sees("old: hello").await;
     browser.sees("new: goodbye").await;

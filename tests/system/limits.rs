@@ -103,7 +103,8 @@ async fn a_client_of_the_balancer_stops_no_other() {
     }
     is_served(&ordinary, "with incomplete puts").await;
 
-    let standing = careless.call(WATCH, watch("large/", 1), &[]).await;
+    // Without events: the node may cancel a large response that is not read.
+    let quiet = careless.call(WATCH, watch("nothing", 0), &[]).await;
     for _ in 0..3_000 {
         careless.call(RANGE, range("small"), &[]).await.cancel();
     }
@@ -118,9 +119,10 @@ async fn a_client_of_the_balancer_stops_no_other() {
             "the connection no longer works: {refused}"
         );
     }
+    let (status, created) = quiet.answer().await;
     assert!(
-        standing.answer().await.1.len() > 5,
-        "the watch on the connection no longer works"
+        created.len() > 5,
+        "the watch on the connection no longer works: {status}"
     );
 
     drop((careless, held));

@@ -1,6 +1,8 @@
 //! etcd's Cluster and Maintenance services, on a cluster of one.
 
+use common::DEADLINE;
 use kv_proto::etcdserverpb as pb;
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::harness::Server;
@@ -315,7 +317,8 @@ async fn a_leader_that_is_being_left() {
         key: "a".into(),
         ..Default::default()
     };
-    leader.kv().put(put()).await.unwrap();
+    // A new cluster may need longer than these requests wait.
+    leader.node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
     let gone = one.node.identity().member_id;
     one.stop().await;
     let add = || pb::MemberAddRequest {

@@ -14,7 +14,7 @@ fn args(survivors: &[&Machine], lost: &[&str], into: Option<&Machine>) -> Args {
 }
 
 fn refused(args: &Args) -> String {
-    format!("{:#}", run(args).unwrap_err())
+    with_causes(&run(args).unwrap_err())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -110,10 +110,15 @@ async fn an_upload_aborted_by_the_client_ejects_no_backend() {
 
 #[tokio::test]
 async fn an_upload_that_outlasts_its_response_stays_in_flight_and_arrives() {
-    let (arrived, mut bodies) = tokio::sync::mpsc::unbounded_channel();
+    let (arrived, mut parts) = tokio::sync::mpsc::unbounded_channel();
     let app = TestBackend::start(move |request| {
         let arrived = arrived.clone();
-        tokio::spawn(async move { arrived.send(request.into_body().collect().await.unwrap().to_bytes()) });
+        tokio::spawn(async move {
+            let mut body = request.into_body();
+            while let Some(Ok(frame)) = body.frame().await {
+                arrived.send(frame.into_data().unwrap()).unwrap();
+            }
+        });
         async { http::Response::new(full("early")) }
     })
     .await;
@@ -127,8 +132,15 @@ async fn an_upload_that_outlasts_its_response_stays_in_flight_and_arrives() {
     }
     assert_eq!(rig.backend(Kind::Web, app.addr).unwrap().in_flight, 1);
 
+    let mut next = async || {
+        tokio::time::timeout(PATIENCE, parts.recv())
+            .await
+            .unwrap()
+            .unwrap()
+    };
+    assert_eq!(next().await, "abc");
     client.write_all(b"def").await.unwrap();
-    assert_eq!(bodies.recv().await.unwrap(), "abcdef");
+    assert_eq!(next().await, "def");
     rig.until(Kind::Web, "over", |pool| pool.backends[0].in_flight == 0)
         .await;
 }
