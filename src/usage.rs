@@ -7,6 +7,7 @@ use std::{
 
 use clap::Command;
 use kv_node::RunError;
+use kv_process::words::with_causes;
 
 /// Exit code for an invalid command line, the same as clap's.
 pub(crate) const EXIT_CODE: u8 = 2;
@@ -27,7 +28,7 @@ pub(crate) fn exit(command: &Command, error: &clap::Error) -> ! {
 
 /// Prints why a server stopped, and returns the exit code.
 pub(crate) fn report(command: &Command, error: &anyhow::Error) -> ExitCode {
-    let text = format!("{error:#}");
+    let text = with_causes(error.as_ref());
     write_stderr(&format!("error: {text}\n{}", origins(command, &text)));
     if error.is::<Usage>() || error.downcast_ref().is_some_and(RunError::is_usage) {
         ExitCode::from(EXIT_CODE)

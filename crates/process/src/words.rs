@@ -18,16 +18,42 @@ pub fn list(items: &[impl AsRef<str>]) -> String {
     }
 }
 
-/// An error followed by its sources, separated by colons.
+/// An error followed by its sources, separated by colons. A source is left out if the text before it already quotes it.
 #[must_use]
 pub fn with_causes(error: &dyn Error) -> String {
-    let causes = std::iter::successors(Some(error), |&error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    let causes = std::iter::successors(error.source(), |&error| error.source());
+    causes.fold(error.to_string(), |text, cause| match cause.to_string() {
+        cause if text.contains(&cause) => text,
+        cause => format!("{text}: {cause}"),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[derive(Debug)]
+    struct Failure(&'static str, Option<Box<Failure>>);
+
+    impl std::fmt::Display for Failure {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str(self.0)
+        }
+    }
+
+    impl Error for Failure {
+        fn source(&self) -> Option<&(dyn Error + 'static)> {
+            Some(self.1.as_deref()?)
+        }
+    }
+
+    #[test]
+    fn each_cause_is_named_once() {
+        let system = Failure("no such file", None);
+        let file = Failure("a.pem: no such file", Some(system.into()));
+        let flag = Failure("--cert-file", Some(file.into()));
+        assert_eq!(with_causes(&flag), "--cert-file: a.pem: no such file");
+    }
 
     #[test]
     fn counts_and_lists() {
