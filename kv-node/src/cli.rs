@@ -8,6 +8,7 @@ pub mod like_etcd;
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use clap::ValueEnum;
+use kv_tls::address::Address;
 
 use crate::{
     api::Browsers,
@@ -22,7 +23,7 @@ use crate::{
     maintenance::{retention::Retention, schedule::Schedule},
     membership::autopilot::Policy,
     tls::TlsArgs,
-    urls::{self, Listen},
+    urls::{self, Listen, UrlError},
 };
 pub use error::ConfigError;
 use error::ELECTION_HEARTBEATS_MIN;
@@ -453,6 +454,10 @@ impl Args {
             });
         }
         if !self.join.is_empty() {
+            for host in self.join.iter().filter(|host| !host.is_empty()) {
+                host.parse::<Address>()
+                    .map_err(|error| UrlError::Address("--join", error))?;
+            }
             return Ok(Bootstrap::Dynamic {
                 join: self
                     .join
@@ -754,6 +759,8 @@ mod tests {
             ),
             ("--reap-after 1s", "is too short"),
             ("--cors app.example", "--cors: \"app.example\" is not an origin"),
+            ("--join n1,ftp://n2", "--join"),
+            ("--join n1:port", "--join"),
             ("--no-such-flag", "--no-such-flag"),
             ("--force-new-cluster", "quorate recover"),
             (

@@ -33,6 +33,8 @@ const BATCH_ENTRIES: usize = 512;
 pub enum RebuildError {
     #[error(transparent)]
     Dir(#[from] DirError),
+    #[error("--into {}", .0.display())]
+    Into(PathBuf, #[source] io::Error),
     #[error("the store cannot be copied")]
     Copy(#[source] io::Error),
     #[error(transparent)]
@@ -64,7 +66,10 @@ pub(super) struct Made {
 /// # Errors
 /// When a file operation fails, or the log does not fit the store.
 pub(super) fn rebuild(best: &Opened, into: &Path) -> Result<Made, RebuildError> {
-    let dir = DataDir::open(into)?;
+    let dir = DataDir::open(into).map_err(|error| match error {
+        DirError::Io { path, source } => RebuildError::Into(path, source),
+        error => error.into(),
+    })?;
     // The survivor's own store must not change: its log may contain entries that were never committed.
     let copy = into.join("copy");
     copy_dir(&best.store_path(), &copy).map_err(RebuildError::Copy)?;

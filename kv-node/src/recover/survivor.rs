@@ -32,6 +32,8 @@ use crate::{
 pub enum SurvivorError {
     #[error("this is not a data directory: there is no identity.json")]
     NoIdentity,
+    #[error("it is in use by another process, or given twice: stop its node, and specify it once")]
+    InUse,
     #[error("this node never belonged to a cluster")]
     NoCluster,
     #[error("this member was removed from its cluster: its data is outdated")]
@@ -105,7 +107,10 @@ impl Opened {
             return Err(SurvivorError::NoIdentity);
         }
         let _new_files = HandOver(path);
-        let dir = DataDir::open(path)?;
+        let dir = DataDir::open(path).map_err(|error| match error {
+            DirError::InUse(_) => SurvivorError::InUse,
+            error => error.into(),
+        })?;
         let identity = dir.load()?.ok_or(SurvivorError::NoIdentity)?;
         let cluster_id = identity.cluster_id.ok_or(SurvivorError::NoCluster)?;
         if identity.removed {
