@@ -1,5 +1,6 @@
 //! Static files, served by the balancer itself.
 
+use std::ffi::OsStr;
 use std::path::{self, PathBuf};
 use std::str::FromStr;
 
@@ -105,16 +106,18 @@ impl Files {
         Ok(response)
     }
 
-    /// Whether a path leads to a file or a folder. To open anything else, such as a named pipe, could block a thread for ever.
+    /// Whether a path leads to a file or a folder. To open anything else, such as a named pipe, could block a thread forever.
+    /// Hidden files, such as `.env` and `.git`, are not served, except for `.well-known` (RFC 8615).
     async fn is_readable(&self, path: &str) -> bool {
         let rest = self.path.rest(path).unwrap_or_default().trim_start_matches('/');
         let Ok(rest) = percent_decode_str(rest).decode_utf8() else {
             return false;
         };
         let rest = path::Path::new(&*rest);
+        let is_public = |name: &OsStr| name == ".well-known" || !name.as_encoded_bytes().starts_with(b".");
         let is_below = rest
             .components()
-            .all(|part| matches!(part, path::Component::Normal(_)));
+            .all(|part| matches!(part, path::Component::Normal(name) if is_public(name)));
         let found = tokio::fs::metadata(self.folder.join(rest)).await;
         is_below && found.is_ok_and(|found| found.is_file() || found.is_dir())
     }

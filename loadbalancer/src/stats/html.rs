@@ -102,15 +102,17 @@ fn pool(out: &mut String, pool: &PoolSnapshot) {
     }
     let clients = pool.clients.as_ref();
     let connections_rejected = clients.map_or(0, |clients| clients.connections_rejected);
+    // A listener that only has routes passes on no requests itself.
+    let own = |count| pool.has_backends.then_some(count);
     for (name, value) in [
-        ("requests", Some(pool.requests)),
+        ("requests", own(pool.requests)),
         (
             "client connections",
             clients.map(|clients| clients.connections as u64),
         ),
-        ("retries", Some(pool.retries)),
-        ("not delivered", Some(pool.undelivered)),
-        ("outcome unknown", Some(pool.broken)),
+        ("retries", own(pool.retries)),
+        ("not delivered", own(pool.undelivered)),
+        ("outcome unknown", own(pool.broken)),
         ("rejected", Some(pool.rejected + connections_rejected)),
     ] {
         if let Some(value) = value {
@@ -119,12 +121,10 @@ fn pool(out: &mut String, pool: &PoolSnapshot) {
     }
     out.push_str("</dl>\n");
     if pool.backends.is_empty() {
-        let notice = if pool.has_backends {
-            "No backends found yet. Check that the names resolve, or that the service has been announced."
-        } else {
-            "Services that announce a path are listed below."
-        };
-        let _ = writeln!(out, "<p class=\"notice\">{notice}</p></section>");
+        out.push_str(match pool.has_backends {
+            true => "<p class=\"notice\">No backends found yet. Check that the names resolve, or that the service has been announced.</p></section>\n",
+            false => "<p>Services that announce a path are listed below, with their requests.</p></section>\n",
+        });
         return;
     }
     out.push_str(

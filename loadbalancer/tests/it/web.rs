@@ -19,6 +19,9 @@ async fn files_are_served_below_their_path() {
     fs::write(public.join("index.html"), "<h1>Hello</h1>").unwrap();
     fs::create_dir(public.join("more")).unwrap();
     fs::write(public.join("a b.txt"), "text").unwrap();
+    fs::write(public.join(".hidden"), "hidden").unwrap();
+    fs::create_dir(public.join(".well-known")).unwrap();
+    fs::write(public.join(".well-known/known"), "known").unwrap();
     let backend = TestBackend::echo("app").await;
     let mut config = config();
     let web = config.web.as_mut().unwrap();
@@ -33,6 +36,8 @@ async fn files_are_served_below_their_path() {
         ("/assets/none", 404, "there is no such file"),
         ("/assets/../secret", 404, "there is no such file"),
         ("/assets/%2e%2e/secret", 404, "there is no such file"),
+        ("/assets/.hidden", 404, "there is no such file"),
+        ("/assets/.well-known/known", 200, "known"),
         ("/assetsabc", 200, "app:"),
         ("/", 200, "app:"),
     ] {
