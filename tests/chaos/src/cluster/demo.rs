@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use kv_process::errln;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
@@ -45,6 +46,14 @@ pub(crate) fn nodes(dir: &Path) -> anyhow::Result<Vec<Node>> {
         "the demo in {} runs with --tls: restart it without --tls to inject faults",
         dir.display()
     );
+    let has_data = |name: &String| dir.join(name).join("identity.json").exists();
+    for name in (1..).map(|number| format!("n{number}")).take_while(has_data) {
+        if found.iter().all(|node| node.name != name) {
+            errln!(
+                "warning: {name} is not running, so a fault may cost the cluster its quorum. If you killed it in the console, start it there."
+            );
+        }
+    }
     let node = |found: DemoNode| {
         Ok(Node {
             client: asker(&found.client_url)?,
