@@ -203,7 +203,7 @@ function panel(lesson, app) {
   const dots = h("ol", { class: "dots", "aria-hidden": "true" }, STEPS.map(() => h("li", {})));
   const add = h("button", { type: "button", class: "quiet", onclick: once(addNode) }, "Add a node");
   const comparison = () => h("button", { type: "button", class: "quiet", onclick: compareReads }, "Compare reads");
-  const about = h("p", { class: "soft" }, "Compare reads writes the time, and then reads it on every node: one that is cut off may return an old time.");
+  const about = h("p", { class: "soft" }, "To compare reads, the demo writes the time, and then reads it on every node: one that is cut off may return an old time.");
   const pause = h("p", { class: "soft" });
   const joining = h("p", { class: "soft", role: "status" });
   const trouble = h("p", { class: "bad", role: "alert" });
