@@ -32,8 +32,9 @@ const COPIES_MAX: u32 = 100;
 const LIST_MAX: u32 = 1000;
 
 /// Title, author and copies of the sample books.
-const SAMPLES: [(&str, &str, u32); 5] = [
+const SAMPLES: [(&str, &str, u32); 6] = [
     ("Emma", "Jane Austen", 2),
+    ("Frankenstein", "Mary Shelley", 2),
     ("Middlemarch", "George Eliot", 1),
     ("Moby-Dick", "Herman Melville", 3),
     ("The Time Machine", "H. G. Wells", 1),

@@ -170,8 +170,10 @@ fn check(new: &Registration) -> Result<(), Problem> {
         return Err(Problem::invalid("password", "expected 8 to 200 characters"));
     }
     let is_email = |(name, host): (&str, &str)| !name.is_empty() && host.contains('.') && !host.contains('@');
-    let is_text =
-        new.email.len() <= 254 && !new.email.contains(|c: char| c.is_whitespace() || c.is_control());
+    let is_text = new.email.len() <= 254
+        && !new
+            .email
+            .contains(|c: char| c.is_whitespace() || c.is_control() || "<>".contains(c));
     if !is_text || !new.email.split_once('@').is_some_and(is_email) {
         let message = "expected an address such as ada@example.com";
         return Err(Problem::invalid("email", message));

@@ -1,4 +1,9 @@
 //! The service `admin`: the page on which staff add and update products. The service `catalogue-admin` stores them.
+//!
+//! | request | response |
+//! | --- | --- |
+//! | `GET /admin` | the products and a form, or the login |
+//! | `POST /admin/login`, `POST /admin` | logs in, or saves a product; then leads to the page again |
 
 use std::collections::BTreeSet;
 

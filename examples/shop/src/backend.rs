@@ -132,7 +132,7 @@ fn not_available(call: &Call<'_>) -> Problem {
 fn no_answer(call: &Call<'_>, error: &dyn std::fmt::Display) -> Problem {
     tracing::warn!(purpose = call.purpose, %error, "no answer");
     let advice = match call.idempotency_key {
-        Some(_) => "You can try again: if it has worked, nothing happens twice.",
+        Some(_) => "You can safely try again: you will not be charged twice.",
         None => "It may have worked: check before you try again.",
     };
     let message = format!("{} did not answer in time. {advice}", call.purpose);

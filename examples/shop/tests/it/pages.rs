@@ -53,7 +53,7 @@ async fn people_can_buy() {
     staff.resize(PHONE_WIDTH, 900).await;
     fits(&staff, &shop, "/admin").await;
 
-    visitor.press("Log in").await;
+    visitor.press("Log in or register").await;
     let account = [
         ("username", "grace"),
         ("email", "grace@example.com"),
