@@ -8,6 +8,7 @@ mod files;
 mod load;
 mod node;
 mod process;
+pub(crate) mod programs;
 mod system;
 mod wait;
 

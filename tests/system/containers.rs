@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use kv_client::{Client, Config};
 use serde_json::{Value, json};
 
-use crate::harness::{Browser, Load, Outcome, StateHash, eventually, free_ports};
+use crate::harness::{Browser, Load, Outcome, StateHash, eventually, free_ports, programs};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Timeout for containers to become healthy, or for a name to be accepted.
@@ -328,11 +328,7 @@ fn build(image: &str, dockerfile: &str, binaries: &[&str]) {
             }
             let context = tempfile::tempdir().unwrap();
             for binary in binaries {
-                let built = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name(binary);
-                assert!(
-                    built.exists(),
-                    "build the whole workspace first: cargo build --workspace"
-                );
+                let built = programs::beside(Path::new(env!("CARGO_BIN_EXE_quorate")), binary);
                 let place = context.path().join(binary);
                 std::fs::copy(built, &place).unwrap();
                 // Most of the binary is debug information. If strip is not installed, the image is only larger.

@@ -15,8 +15,8 @@ use kv_client::{Client, Config, Documents};
 use kv_process::child::{Program, Running};
 use serde_json::{Value, json};
 
-#[path = "../../../tests/harness/quorate.rs"]
-mod quorate;
+#[path = "../../../tests/harness/programs.rs"]
+mod programs;
 
 const WITHIN: Duration = Duration::from_secs(60);
 
@@ -32,7 +32,7 @@ impl Library {
     /// Starts a store, a balancer, and these parts of the library.
     async fn open(parts: &[&str]) -> Library {
         let library = Path::new(env!("CARGO_BIN_EXE_library"));
-        let quorate = quorate::quorate_beside(library);
+        let quorate = programs::beside(library, "quorate");
         // The demo uses ports up to 61 above the first.
         let port = kv_process::ports::reserve(64).unwrap();
         let url = format!("http://127.0.0.1:{}", port + 1);
@@ -306,7 +306,7 @@ async fn the_steps_of_the_readme_work() {
 
     // This folder looks like the project after a build.
     let dir = tempfile::tempdir().unwrap();
-    let quorate = quorate::quorate_beside(Path::new(env!("CARGO_BIN_EXE_library")));
+    let quorate = programs::beside(Path::new(env!("CARGO_BIN_EXE_library")), "quorate");
     let binaries = quorate.parent().unwrap();
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     fs::create_dir(dir.path().join("target")).unwrap();

@@ -6,6 +6,6 @@
 mod api;
 mod failures;
 mod pages;
-#[path = "../../../../tests/harness/quorate.rs"]
-mod quorate;
+#[path = "../../../../tests/harness/programs.rs"]
+mod programs;
 mod shop;

@@ -10,7 +10,7 @@ use reqwest::{Client, Method, StatusCode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::quorate::quorate_beside;
+use crate::programs;
 
 /// Longest that the whole shop may take to start on a busy machine.
 const START_WITHIN: Duration = Duration::from_secs(120);
@@ -47,7 +47,7 @@ impl Shop {
     /// Like [`Shop::open`], with more flags for the script.
     pub(crate) async fn start(flags: &[&str]) -> Shop {
         let dir = tempfile::tempdir().unwrap();
-        let quorate = quorate_beside(Path::new(env!("CARGO_BIN_EXE_shop")));
+        let quorate = programs::beside(Path::new(env!("CARGO_BIN_EXE_shop")), "quorate");
         let binaries = quorate.parent().unwrap();
         // The demo uses ports up to 61 above the first.
         let port = kv_process::ports::reserve(64).unwrap();
