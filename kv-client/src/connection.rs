@@ -35,8 +35,10 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Bytes that a server can send ahead for one request. Large enough for fast reads of large ranges; also the
 /// most that is buffered for a watch that the application does not read.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// The same for a whole connection: the most that HTTP/2 allows, so that unread watches do not block other requests. h2 also
-/// derives from it how many small messages can be unread before it closes the connection (`findings/h2-slow-reader.sh`).
+/// The same for a whole connection: the most that HTTP/2 allows, so that unread watches do not block other
+/// requests. It also keeps a paused watch from closing the connection: h2 0.4.20 counts unread frames of less
+/// than 256 bytes against a budget that grows with this window, and fails all requests of the connection with
+/// `too_many_data_frames` when it is spent. With hyper's default window, about 10,000 small events suffice.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// A server that requires TLS closes other connections.

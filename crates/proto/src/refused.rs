@@ -13,8 +13,10 @@ pub fn was_refused(error: &(dyn Error + 'static)) -> bool {
     was_cut_off(error) || http2_error(error).is_some_and(|error| error.is_remote() && is_refusal(error))
 }
 
-/// Whether the server shut down the connection before it processed the request. HAProxy also refuses streams whose requests
-/// it has forwarded (`findings/haproxy-repeats-writes.sh`), so a refused stream does not prove that.
+/// Whether the server shut down the connection before it processed the request.
+///
+/// A refused stream does not count. HAProxy 2.6 also sends `REFUSED_STREAM` when a server dies after it has
+/// executed a request but before it responds, so repeating the request could execute a write twice.
 #[must_use]
 pub fn was_cut_off(error: &(dyn Error + 'static)) -> bool {
     // h2 reports the shutdown (GOAWAY) only to streams after the last one that the server processed.

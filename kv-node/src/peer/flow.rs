@@ -7,7 +7,8 @@
 //! that a majority still follows it, and answers a linearizable read with an old value.
 //!
 //! Therefore, openraft does not see a response if a later request ends at the same entry, and creates no such request while it counts a
-//! response.
+//! response. The fault is in openraft 0.10.0-alpha.37, with `ReadPolicy::ReadIndex` and any network that sends requests
+//! without waiting for earlier responses. Keep this rule until openraft matches each response to its own request.
 //!
 //! A request without entries also waits as long as another one will follow anyway: until all earlier ones have been answered, or all their
 //! entries are committed. This saves messages: under load, the next entries follow soon, and say as well what has been committed.

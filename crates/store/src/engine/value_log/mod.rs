@@ -1,8 +1,10 @@
 //! The engine on disk: value files, and an index of them, which is itself an ordered engine.
 //!
 //! sled handles small pages well. A page above 128 KiB, however, becomes a file that sled may never delete,
-//! and every change of a page rewrites all its values. So sled stores only keys and the locations of values,
-//! as in WiscKey (Lu et al., FAST 2016), and the values are appended to files:
+//! and every change of a page rewrites all its values. In sled 0.34.7, ten values of 200 kB that are
+//! overwritten 700 times in total leave 266 MB on disk, even after the database is reopened. So sled stores
+//! only keys and the locations of values, as in WiscKey (Lu et al., FAST 2016), and the values are appended to
+//! files:
 //!
 //! ```text
 //! batch ─→ append to value files ─→ pending: locations ─→ commit: sync files, then one batch to the index
