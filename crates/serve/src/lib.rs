@@ -57,6 +57,9 @@ use sniff::sniff;
 
 /// Maximum size of the head of an HTTP/1.1 request.
 const HTTP1_HEAD_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of headers of an HTTP/1.1 request. hyper's default of 100 would save an allocation for each request, but
+/// reject requests that earlier releases accept.
+const HTTP1_HEADERS_MAX: usize = 128;
 /// Maximum size of the headers of an HTTP/2 request, which include gRPC metadata. etcd has the same limit.
 const HTTP2_HEAD_BYTES_MAX: u32 = 2 << 20;
 /// Maximum number of concurrent requests on an HTTP/2 connection. A client that reaches it delays further
@@ -345,12 +348,12 @@ impl Port {
         builder
     }
 
-    /// A request can have up to 100 headers. With any other limit, hyper allocates memory for them at every request.
     fn http1(&self) -> http1::Builder {
         let mut builder = http1::Builder::new();
         builder
             .timer(TokioTimer::new())
             .header_read_timeout(self.timing.next)
+            .max_headers(HTTP1_HEADERS_MAX)
             .max_buf_size(HTTP1_HEAD_BYTES_MAX);
         builder
     }

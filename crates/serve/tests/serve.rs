@@ -182,6 +182,20 @@ async fn metadata_may_be_as_long_as_with_etcd() {
     }
 }
 
+#[tokio::test]
+async fn an_http1_request_may_have_128_headers() {
+    let address = start(&Clients::new(10, 10)).await;
+    for (count, status) in [(128, "HTTP/1.1 200"), (129, "HTTP/1.1 431")] {
+        let others: String = (1..count).map(|n| format!("x-{n}: a\r\n")).collect();
+        let head = format!("GET /echo HTTP/1.1\r\nhost: a\r\n{others}\r\n");
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.write_all(head.as_bytes()).await.unwrap();
+        let mut answer = [0; 12];
+        stream.read_exact(&mut answer).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&answer), status, "{count} headers");
+    }
+}
+
 /// A balancer sends requests of many clients on one connection.
 #[tokio::test]
 async fn an_unread_request_delays_no_other() {
