@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
+use quorate_needs::Need;
 use serde_json::Value;
 
 /// The output and the files of a run.
@@ -112,11 +113,17 @@ fn a_history_without_operations_shows_nothing(run: &Path) {
 #[test]
 fn nothing_is_lost_when_the_leader_is_cut_off() {
     let dir = tempfile::tempdir().unwrap();
-    let unshare = Command::new("unshare")
-        .args(["--net", "--mount", "--", "nft", "--version"])
-        .output();
-    if !unshare.is_ok_and(|output| output.status.success()) {
-        eprintln!("SKIPPED: network namespaces or nft are not available");
+    let need = Need {
+        what: "network namespaces and nft",
+        cure: "install the Debian packages iproute2 and nftables, and run as root or allow user namespaces",
+    };
+    let mut probe = Command::new("unshare");
+    probe.args(["--net", "--mount"]);
+    if !rustix::process::geteuid().is_root() {
+        probe.arg("--map-root-user");
+    }
+    let probed = probe.args(["sh", "-c", "ip -V && nft list ruleset"]).output();
+    if !need.is_met(probed.is_ok_and(|output| output.status.success())) {
         return;
     }
     passes(
@@ -131,8 +138,11 @@ fn a_node_whose_disk_was_full_recovers_automatically() {
     let dir = tempfile::tempdir().unwrap();
     let loop_device = Command::new("losetup").arg("--find").output();
     let is_root = rustix::process::geteuid().is_root();
-    if !is_root || !loop_device.is_ok_and(|output| output.status.success()) {
-        eprintln!("SKIPPED: filling a disk requires root and a loop device");
+    let need = Need {
+        what: "root and a loop device",
+        cure: "run as root, outside of containers",
+    };
+    if !need.is_met(is_root && loop_device.is_ok_and(|output| output.status.success())) {
         return;
     }
     passes(dir.path(), &["full-disk", "--rounds", "2"], 2);

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
+use quorate_needs::Need;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
@@ -22,8 +23,8 @@ fn between(begin: &str, end: &str) -> &'static str {
     rest.split_once(end).unwrap().0
 }
 
-/// Installs the package that the page names, once for each build directory. If that is impossible, the test is
-/// skipped, or fails in CI.
+/// Installs the package that the page names, once for each build directory. If that is impossible, the test
+/// counts as skipped.
 fn library() -> Option<PathBuf> {
     let package = between("pip install ", "\n");
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(package);
@@ -41,9 +42,11 @@ fn library() -> Option<PathBuf> {
             ])
             .arg(unfinished.path())
             .status();
-        if !pip.is_ok_and(|status| status.success()) {
-            assert!(std::env::var_os("CI").is_none(), "cannot install {package}");
-            eprintln!("skipped: cannot install {package}");
+        let need = Need {
+            what: "a client library from PyPI",
+            cure: "install the Debian package python3-pip, and connect to the network",
+        };
+        if !need.is_met(pip.is_ok_and(|status| status.success())) {
             return None;
         }
         std::fs::rename(unfinished.keep(), &dir).unwrap();

@@ -1,8 +1,7 @@
 //! The whole system and the examples in containers, with each Dockerfile and docker-compose.yml.
 //!
-//! The tests are skipped if Docker is not available, except with CI=true, where that is an error. The images contain the
-//! binaries under test, so that nothing is compiled twice. With QUORATE_CONTAINER_BUILD=source, they are compiled in
-//! the builder stage instead, as with `docker compose up --build`.
+//! The images contain the binaries under test, so that nothing is compiled twice. With QUORATE_CONTAINER_BUILD=source,
+//! they are compiled in the builder stage instead, as with `docker compose up --build`.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -11,6 +10,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use kv_client::{Client, Config};
+use quorate_needs::Need;
 use serde_json::{Value, json};
 
 use crate::harness::{Browser, Load, Outcome, StateHash, eventually, free_ports, programs};
@@ -53,21 +53,18 @@ fn succeeds(program: &str, args: &[&str]) -> bool {
         .is_ok_and(|output| output.status.success())
 }
 
-/// The command of Docker Compose, or why the tests cannot run on this machine. QUORATE_COMPOSE selects another command.
-fn compose() -> Result<Vec<String>, &'static str> {
+/// The command of Docker Compose, if it can run on this machine. QUORATE_COMPOSE selects another command.
+fn compose() -> Option<Vec<String>> {
     if !succeeds("docker", &["version"]) {
-        return Err("docker is not available");
+        return None;
     }
     if let Ok(named) = std::env::var("QUORATE_COMPOSE") {
-        return Ok(named.split_whitespace().map(str::to_owned).collect());
+        return Some(named.split_whitespace().map(str::to_owned).collect());
     }
     if succeeds("docker", &["compose", "version"]) {
-        return Ok(vec!["docker".to_owned(), "compose".to_owned()]);
+        return Some(vec!["docker".to_owned(), "compose".to_owned()]);
     }
-    if succeeds("docker-compose", &["version"]) {
-        return Ok(vec!["docker-compose".to_owned()]);
-    }
-    Err("neither docker-compose nor docker compose is installed")
+    succeeds("docker-compose", &["version"]).then(|| vec!["docker-compose".to_owned()])
 }
 
 /// A Compose project with a unique name, image and ports. Dropping it removes everything, including volumes and image.
@@ -84,17 +81,15 @@ struct Project {
 impl Project {
     /// Builds an image with these binaries, and starts the containers of a folder. None if the test must be skipped.
     fn up(folder: &'static str, dockerfile: &str, binaries: &[&str]) -> Option<Project> {
-        let compose = match compose() {
-            Ok(compose) => compose,
-            Err(reason) => {
-                assert!(
-                    !std::env::var("CI").is_ok_and(|ci| ci == "true"),
-                    "the container tests must run in CI, but cannot: {reason}"
-                );
-                eprintln!("SKIPPED: a container test, because {reason}");
-                return None;
-            }
+        let need = Need {
+            what: "Docker with Compose",
+            cure: "install the Debian packages docker.io and docker-compose, and start the daemon",
         };
+        let compose = compose();
+        if !need.is_met(compose.is_some()) {
+            return None;
+        }
+        let compose = compose?;
         // The directory itself, because a file in it would belong to the first user who runs the tests.
         let turn = File::open(std::env::temp_dir()).unwrap();
         turn.lock().unwrap();

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use quorate_needs::Need;
 use regex::{Captures, Regex};
 use serde_json::Value;
 
@@ -26,17 +27,13 @@ fn file(name: &str) -> String {
     std::fs::read_to_string(Path::new(FOLDER).join(name)).unwrap()
 }
 
-/// Whether Prometheus is installed. If not, the test should end, which is an error in CI.
+/// Whether Prometheus is installed. If not, the test counts as skipped, and should return.
 fn is_installed() -> bool {
-    let is_installed = Command::new("promtool").arg("--version").output().is_ok();
-    assert!(
-        is_installed || std::env::var("CI").as_deref() != Ok("true"),
-        "CI installs Prometheus: scripts/test setup"
-    );
-    if !is_installed {
-        eprintln!("skipped: there is no promtool; on Debian, install prometheus");
-    }
-    is_installed
+    let need = Need {
+        what: "Prometheus",
+        cure: "install the Debian package prometheus",
+    };
+    need.is_met(Command::new("promtool").arg("--version").output().is_ok())
 }
 
 /// The rules, but alerts fire at once and look back only a few seconds.

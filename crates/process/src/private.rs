@@ -13,7 +13,7 @@ use std::{
 };
 
 use rustix::{
-    fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, openat, statat},
+    fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, chmod, chownat, openat, statat},
     process::{geteuid, umask},
 };
 
@@ -36,7 +36,7 @@ pub fn keep_all() {
 /// If the file system returns an error.
 pub fn share(path: &Path) -> io::Result<()> {
     match UMASK.get() {
-        Some(umask) => fs::set_permissions(path, Permissions::from_mode(0o777 & !umask.bits())),
+        Some(umask) => Ok(chmod(path, (Mode::RWXU | Mode::RWXG | Mode::RWXO) - *umask)?),
         None => Ok(()),
     }
 }
@@ -227,7 +227,11 @@ mod tests {
 
     #[test]
     fn what_root_creates_is_given_to_the_owner_of_the_directory() {
-        if !geteuid().is_root() {
+        let need = quorate_needs::Need {
+            what: "root",
+            cure: "run as root",
+        };
+        if !need.is_met(geteuid().is_root()) {
             return;
         }
         let dir = tempfile::tempdir().unwrap();

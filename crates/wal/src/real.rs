@@ -212,6 +212,8 @@ impl DiskFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        // On macOS, `fsync` leaves the data in the drive's cache. The standard library uses `F_FULLFSYNC` there, here and in
+        // `sync_all`, which is why clippy.toml forbids other ways to sync.
         self.file.sync_data()?;
         // A deleted file is lost when this process ends, and acknowledged entries with it.
         if self.had_name && self.file.metadata()?.nlink() == 0 {

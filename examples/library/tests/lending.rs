@@ -290,13 +290,11 @@ async fn the_steps_of_the_readme_work() {
         .args(own_network)
         .args(["bash", "-c", probe])
         .output();
-    if !probed.is_ok_and(|output| output.status.success()) {
-        assert_ne!(
-            std::env::var("CI").as_deref(),
-            Ok("true"),
-            "`unshare`, `ip`, `curl` and `jq` must work in CI"
-        );
-        eprintln!("skipped: `unshare` is not permitted, or `ip`, `curl` or `jq` is missing");
+    let need = quorate_needs::Need {
+        what: "network namespaces, ip, curl and jq",
+        cure: "install the Debian packages iproute2, curl and jq, and run as root or allow user namespaces",
+    };
+    if !need.is_met(probed.is_ok_and(|output| output.status.success())) {
         return;
     }
     let (_, steps) = include_str!("../README.md").split_once("\n## 1.").unwrap();

@@ -135,8 +135,11 @@ impl Passwords {
 impl PasswordsInner {
     /// Works until the queue is empty.
     fn work(&self) {
-        // On Linux, this only affects the calling thread. Lowering the priority is always permitted.
-        if let Err(error) = rustix::process::setpriority_process(None, NICE) {
+        // Only on Linux is the priority that of a thread: elsewhere, this would slow down the whole node. Lowering it is always
+        // permitted.
+        if cfg!(target_os = "linux")
+            && let Err(error) = rustix::process::setpriority_process(None, NICE)
+        {
             tracing::debug!(%error, "cannot lower the priority of the thread that hashes passwords");
         }
         let mut queue = self.queue.lock();

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use rustix::system::sysinfo;
+use sysinfo::{MemoryRefreshKind, System};
 
 /// Files that contain the memory limit of a container, for cgroups v2 and v1.
 const LIMITS: [&str; 2] = [
@@ -16,8 +16,9 @@ const BYTES_MIN: u64 = 256 << 20;
 
 /// The limit for all clients together, in bytes.
 pub(super) fn for_messages() -> usize {
-    let machine = sysinfo();
-    let machine = machine.totalram * u64::from(machine.mem_unit);
+    let mut system = System::new();
+    system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
+    let machine = system.total_memory();
     let limits = LIMITS
         .iter()
         .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok());

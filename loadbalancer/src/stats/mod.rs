@@ -182,12 +182,11 @@ impl Stats {
     /// Statistics of these pools. `draining` is cancelled when the balancer starts to shut down.
     #[must_use]
     pub(crate) fn new(pools: Vec<StatsPool>, draining: CancellationToken) -> Self {
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         Stats {
             pools,
             draining,
             started: Instant::now(),
-            host: host.trim().to_owned(),
+            host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
         }
     }
 

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kv_process::child::{Program, Running};
+use quorate_needs::Need;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -44,18 +45,14 @@ pub struct Browser {
 /// Where Debian has the driver.
 const DRIVER: &str = "/usr/bin/chromedriver";
 
-/// Whether there is a browser. If not, a test should end, which is an error in CI.
+/// Whether there is a browser. If not, the test counts as skipped, and should return.
 #[must_use]
 pub fn exists() -> bool {
-    let exists = Path::new(DRIVER).exists();
-    assert!(
-        exists || std::env::var("CI").as_deref() != Ok("true"),
-        "CI installs a browser: scripts/test setup"
-    );
-    if !exists {
-        eprintln!("skipped: there is no {DRIVER}; on Debian, install chromium-driver");
-    }
-    exists
+    let need = Need {
+        what: "Chromium and its driver",
+        cure: "install the Debian packages chromium and chromium-driver",
+    };
+    need.is_met(Path::new(DRIVER).exists())
 }
 
 impl Browser {

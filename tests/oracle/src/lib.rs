@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use quorate_needs::Need;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
@@ -30,24 +31,15 @@ pub fn dir() -> PathBuf {
         .unwrap_or(installed)
 }
 
-/// Whether etcd, etcdctl and etcdutl are installed. If not, the test is skipped, or fails in CI.
+/// Whether etcd, etcdctl and etcdutl are installed. If not, the test counts as skipped, and should return.
 #[must_use]
 pub fn is_here() -> bool {
-    let here = ["etcd", "etcdctl", "etcdutl"]
-        .iter()
-        .all(|program| dir().join(program).exists());
-    if !here {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "etcd, etcdctl or etcdutl is missing in {}: scripts/test setup installs them",
-            dir().display()
-        );
-        eprintln!(
-            "skipped: etcd, etcdctl or etcdutl is missing in {} (scripts/oracle installs them)",
-            dir().display()
-        );
-    }
-    here
+    let need = Need {
+        what: "etcd, etcdctl and etcdutl",
+        cure: "run scripts/oracle",
+    };
+    let programs = ["etcd", "etcdctl", "etcdutl"];
+    need.is_met(programs.iter().all(|program| dir().join(program).exists()))
 }
 
 /// A running etcd of one node. Killed when dropped.

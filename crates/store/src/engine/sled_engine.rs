@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rustix::fs::{Advice, fadvise, statvfs};
+use rustix::fs::statvfs;
 
 use super::{
     Batch, Engine, EngineError, KeyRange, Scan, Size,
@@ -181,9 +181,10 @@ impl SledEngine {
         for paths in new.chunks(BLOBS_AT_ONCE) {
             let files = paths.iter().filter_map(|path| open_if_there(path).transpose());
             let files = files.collect::<io::Result<Vec<File>>>()?;
+            #[cfg(target_os = "linux")]
             for file in &files {
                 // `DontNeed` starts writing dirty pages. Errors do not matter, because only the sync counts.
-                let _ = fadvise(file, 0, None, Advice::DontNeed);
+                let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
             }
             files.iter().try_for_each(File::sync_all)?;
         }

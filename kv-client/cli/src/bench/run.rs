@@ -30,7 +30,7 @@ const FILL_CLIENTS: u32 = 128;
 pub(crate) async fn run(global: &GlobalArgs, command: &BenchCommand) -> Result<Exit, Failure> {
     if env!("OPT_LEVEL") == "0" && std::io::stderr().is_terminal() {
         errln!(
-            "warning: this build is only partly optimized and several times slower; for benchmarks, use `cargo build --profile dist`"
+            "warning: this build is not optimized and several times slower; for benchmarks, use `cargo build --release`"
         );
     }
     let (name, args, consistency, write_percent) = match command {

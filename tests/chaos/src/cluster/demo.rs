@@ -1,16 +1,19 @@
 //! The cluster of a running `quorate demo` on this machine. The nodes are child processes of the demo, which
 //! restarts them when they exit. They are identified by their command line.
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use kv_process::errln;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
 
 use super::node::{Body, Node, State, asker};
+
+/// Pause between two checks whether a node has exited. There is no portable way to wait for a process that is not a child.
+const EXIT_POLL: Duration = Duration::from_millis(2);
 
 /// A node of the demo. Its process changes with every restart.
 pub(crate) struct Child {
@@ -35,7 +38,7 @@ struct DemoNode {
 /// The nodes of the demo whose data is in `dir`.
 pub(crate) fn nodes(dir: &Path) -> anyhow::Result<Vec<Node>> {
     let dir = dir.canonicalize().with_context(|| no_demo(dir))?;
-    let mut found = running()?;
+    let mut found = running();
     found.retain(|node| node.data_dir.parent() == Some(&dir));
     if found.is_empty() {
         bail!(no_demo(&dir));
@@ -82,57 +85,48 @@ impl Child {
     /// Stops or continues the process (SIGSTOP, SIGCONT).
     pub(crate) fn set_paused(&self, paused: bool) -> anyhow::Result<()> {
         let signal = if paused { Signal::STOP } else { Signal::CONT };
-        pidfd_send_signal(self.process()?, signal).context("cannot signal a node")
+        kill_process(self.process()?, signal).context("cannot signal a node")
     }
 
     async fn end(&self, signal: Signal, within: Duration) -> anyhow::Result<()> {
         let process = self.process()?;
-        pidfd_send_signal(process.as_fd(), signal).context("cannot signal a node")?;
-        let ended = tokio::task::spawn_blocking(move || ends(&process, within)).await??;
+        kill_process(process, signal).context("cannot signal a node")?;
+        let exit = async {
+            while test_kill_process(process).is_ok() {
+                tokio::time::sleep(EXIT_POLL).await;
+            }
+        };
+        let ended = tokio::time::timeout(within, exit).await.is_ok();
         ensure!(ended, "it is still running after {} s", within.as_secs());
         Ok(())
     }
 
-    fn process(&self) -> anyhow::Result<OwnedFd> {
-        let found = running()?;
-        let found = found.iter().find(|node| node.data_dir == self.data_dir);
-        let found = found.with_context(|| {
+    fn process(&self) -> anyhow::Result<Pid> {
+        let found = running().into_iter().find(|node| node.data_dir == self.data_dir);
+        found.map(|node| node.pid).with_context(|| {
             format!(
                 "no node is running with the data directory {}",
                 self.data_dir.display()
             )
-        })?;
-        pidfd_open(found.pid, PidfdFlags::empty()).context("the node has just exited")
+        })
     }
 }
 
-/// Whether a process exits in time. Its descriptor becomes readable then.
-fn ends(process: &OwnedFd, within: Duration) -> anyhow::Result<bool> {
-    let mut wanted = [PollFd::new(process, PollFlags::IN)];
-    let within = Timespec::try_from(within)?;
-    let ready = poll(&mut wanted, Some(&within)).context("cannot wait for a node")?;
-    Ok(ready > 0)
-}
-
 /// All nodes running on this machine.
-fn running() -> anyhow::Result<Vec<DemoNode>> {
-    let processes = std::fs::read_dir("/proc").context("cannot list the processes")?;
-    let found = processes.filter_map(|process| {
-        let process = process.ok()?;
-        let pid = process.file_name().to_str()?.parse().ok()?;
-        // The process may have exited in the meantime.
-        let line = std::fs::read(process.path().join("cmdline")).ok()?;
-        found(Pid::from_raw(pid)?, &line)
-    });
-    Ok(found.collect())
+fn running() -> Vec<DemoNode> {
+    let mut system = System::new();
+    let arguments = ProcessRefreshKind::nothing()
+        .without_tasks()
+        .with_cmd(UpdateKind::Always);
+    system.refresh_processes_specifics(ProcessesToUpdate::All, true, arguments);
+    let processes = system.processes().iter();
+    processes
+        .filter_map(|(pid, process)| found(Pid::from_raw(pid.as_u32().cast_signed())?, process.cmd()))
+        .collect()
 }
 
-fn found(pid: Pid, line: &[u8]) -> Option<DemoNode> {
-    let words: Vec<&str> = line
-        .split(|byte| *byte == 0)
-        .map(std::str::from_utf8)
-        .collect::<Result<_, _>>()
-        .ok()?;
+fn found(pid: Pid, line: &[OsString]) -> Option<DemoNode> {
+    let words: Vec<&str> = line.iter().map(|word| word.to_str()).collect::<Option<_>>()?;
     let value = |flag: &str| {
         let at = words.iter().position(|word| *word == flag)?;
         words.get(at + 1).map(|value| (*value).to_owned())
@@ -154,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_node_is_known_by_its_arguments() {
-        let line = |words: &[&str]| words.join("\0").into_bytes();
+        let line = |words: &[&str]| words.iter().map(OsString::from).collect::<Vec<_>>();
         let pid = Pid::from_raw(7).unwrap();
         let words = [
             "quorate",
@@ -165,7 +159,6 @@ mod tests {
             "/data/n1",
             "--advertise-client-urls",
             "http://127.0.0.1:12379",
-            "",
         ];
         let node = found(pid, &line(&words)).unwrap();
         assert_eq!(
@@ -175,6 +168,6 @@ mod tests {
         assert_eq!(node.data_dir, Path::new("/data/n1"));
         assert!(found(pid, &line(&words[..5])).is_none());
         assert!(found(pid, &line(&["quorate", "web"])).is_none());
-        assert!(found(pid, b"").is_none());
+        assert!(found(pid, &[]).is_none());
     }
 }

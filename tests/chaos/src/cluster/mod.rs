@@ -230,10 +230,17 @@ impl Cluster {
 }
 
 /// Whether a path is on a file system in memory.
+#[cfg(target_os = "linux")]
 pub(crate) fn is_in_memory(path: &Path) -> anyhow::Result<bool> {
     const TMPFS_MAGIC: u64 = 0x0102_1994;
     const RAMFS_MAGIC: u64 = 0x8584_58f6;
     let file_system =
         rustix::fs::statfs(path).with_context(|| format!("cannot examine {}", path.display()))?;
     Ok([TMPFS_MAGIC, RAMFS_MAGIC].contains(&file_system.f_type.cast_unsigned()))
+}
+
+/// Only Linux commonly keeps temporary files in memory.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn is_in_memory(_: &Path) -> anyhow::Result<bool> {
+    Ok(false)
 }

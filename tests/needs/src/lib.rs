@@ -1,0 +1,120 @@
+//! Reports the tests that cannot run on this machine.
+//!
+//! Rust's test runners count a test that returns early as passed. So a test may only do that after [`Need::is_met`] has
+//! said no, which makes sure that somebody hears of it.
+
+use std::{
+    env,
+    fs::File,
+    io::{self, Write},
+    path::PathBuf,
+    thread,
+};
+
+/// The variable in which `scripts/test` names its list of skipped tests. A line has the fields of the [`Need`] and the name of
+/// the test, separated by tabs.
+const LIST: &str = "SKIPPED_TESTS";
+
+/// Something that a test needs, and that not every machine has.
+#[derive(Debug, Clone, Copy)]
+pub struct Need {
+    /// What it is, such as `Docker`.
+    pub what: &'static str,
+    /// What to do to get it, such as `install docker.io`.
+    pub cure: &'static str,
+}
+
+impl Need {
+    /// Returns `is_present`. If that is false, the calling test is reported as skipped, and should return.
+    ///
+    /// # Panics
+    /// If it is false with `CI=true`, or if a report would go unnoticed.
+    #[must_use]
+    pub fn is_met(self, is_present: bool) -> bool {
+        if !is_present {
+            // Test runners name the thread after the test.
+            let thread = thread::current();
+            self.report(thread.name().unwrap_or("a test"), &Audience::of_this_run());
+        }
+        is_present
+    }
+
+    fn report(self, test: &str, audience: &Audience) {
+        let Need { what, cure } = self;
+        // Each line is written at once, so that those of concurrent tests do not mix.
+        let written = match audience {
+            Audience::Ci => panic!("this test needs {what}, and with CI=true no test is skipped: {cure}"),
+            Audience::None => panic!("this test needs {what}: {cure}, or let scripts/test skip it"),
+            Audience::List(path) => File::options()
+                .create(true)
+                .append(true)
+                .open(path)
+                .and_then(|mut list| list.write_all(format!("{what}\t{cure}\t{test}\n").as_bytes())),
+            // `cargo test` would hide the output of `eprintln!`.
+            Audience::Terminal => {
+                io::stderr().write_all(format!("SKIPPED {test}, which needs {what}: {cure}\n").as_bytes())
+            }
+        };
+        written.unwrap_or_else(|error| panic!("cannot report that this test needs {what}: {error}"));
+    }
+}
+
+/// Who learns that a test was skipped.
+enum Audience {
+    Ci,
+    /// `scripts/test`, which counts the lines of this file.
+    List(PathBuf),
+    Terminal,
+    /// nextest hides all output of a test that passes.
+    None,
+}
+
+impl Audience {
+    fn of_this_run() -> Audience {
+        if env::var_os("CI").is_some_and(|ci| ci == "true") {
+            Audience::Ci
+        } else if let Some(list) = env::var_os(LIST) {
+            Audience::List(list.into())
+        } else if env::var_os("NEXTEST").is_some() {
+            Audience::None
+        } else {
+            Audience::Terminal
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DOCKER: Need = Need {
+        what: "Docker",
+        cure: "install it",
+    };
+
+    #[test]
+    fn every_skipped_test_is_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("skipped");
+        for test in ["one", "other"] {
+            DOCKER.report(test, &Audience::List(path.clone()));
+        }
+        assert_eq!(
+            std::fs::read_to_string(path).unwrap(),
+            "Docker\tinstall it\tone\nDocker\tinstall it\tother\n"
+        );
+    }
+
+    #[test]
+    #[should_panic(expected = "needs Docker, and with CI=true no test is skipped: install it")]
+    fn nothing_is_skipped_in_ci() {
+        DOCKER.report("one", &Audience::Ci);
+    }
+
+    #[test]
+    #[should_panic(expected = "cannot report that this test needs Docker")]
+    fn a_test_fails_if_it_cannot_be_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        DOCKER.report("one", &Audience::List(dir.path().into()));
+    }
+}
