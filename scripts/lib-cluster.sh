@@ -5,6 +5,7 @@
 # number.
 
 pids=()
+scheme=http tls_flags=()
 
 # set_size NODES: sets how many nodes the next clusters have, up to nine.
 set_size() {
@@ -12,13 +13,28 @@ set_size() {
   size=$1 endpoints='' members=''
   for ((n = 1; n <= size; n++)); do
     endpoints+=${endpoints:+,}127.0.0.1:2${n}079
-    members+=${members:+,}n$n=http://127.0.0.1:2${n}080
+    members+=${members:+,}n$n=$scheme://127.0.0.1:2${n}080
   done
 }
 set_size 3
 
+# use_tls: the next clusters use TLS and require certificates, from clients and from each other.
+use_tls() {
+  local certs=${work:?}/certs
+  "${quorate:?}" certs "$certs" --host localhost,127.0.0.1 >/dev/null
+  tls_flags=(
+    --cert-file "$certs/server.pem" --key-file "$certs/server-key.pem"
+    --trusted-ca-file "$certs/client-ca.pem" --client-cert-auth
+    --peer-cert-file "$certs/peer.pem" --peer-key-file "$certs/peer-key.pem"
+    --peer-trusted-ca-file "$certs/peer-ca.pem" --peer-client-cert-auth
+  )
+  export ETCDCTL_CACERT=$certs/client-ca.pem ETCDCTL_CERT=$certs/user-root.pem ETCDCTL_KEY=$certs/user-root-key.pem
+  scheme=https
+  set_size "$size"
+}
+
 # usage: prints the comment at the head of the script.
-usage() { sed -n '2,/^set /{/^#/s/^# \{0,1\}//p}' "$0"; }
+usage() { sed -n '2,/^set /{/^#/s/^# \{0,1\}//p;}' "$0"; }
 
 # binary_of_this_tree [PROFILE]: prints the path of the binary, which is QUORATE_BINARY or a new build. The default
 # profile is dist, as in releases.
@@ -61,9 +77,9 @@ start_node() {
   [ -z "${joins:-}" ] || bootstrap=(--join "${members//n?=/}" --bootstrap-expect "$size")
   shift 2
   "$@" --name "n$n" --data-dir "$dir" \
-    --listen-client-urls "http://127.0.0.1:2${n}079" --advertise-client-urls "http://127.0.0.1:2${n}079" \
-    --listen-peer-urls "http://127.0.0.1:2${n}080" --initial-advertise-peer-urls "http://127.0.0.1:2${n}080" \
-    "${bootstrap[@]}" --log-level error >>"$dir.log" 2>&1 &
+    --listen-client-urls "$scheme://127.0.0.1:2${n}079" --advertise-client-urls "$scheme://127.0.0.1:2${n}079" \
+    --listen-peer-urls "$scheme://127.0.0.1:2${n}080" --initial-advertise-peer-urls "$scheme://127.0.0.1:2${n}080" \
+    "${bootstrap[@]}" "${tls_flags[@]}" --log-level error >>"$dir.log" 2>&1 &
   pids[n]=$!
 }
 
