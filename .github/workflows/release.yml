@@ -15,6 +15,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: scripts/release
+      - run: scripts/try-demo target/dist/quorate
       - run: |
           # The notes are the version's section of the changelog. The other job may create the release first.
           gh release view "$GITHUB_REF_NAME" ||

@@ -1,0 +1,33 @@
+# What can fail although the code has not changed: new seeds, and new security advisories.
+name: nightly
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+env:
+  # Each run has another number, and so other seeds. Running it again repeats them.
+  RUN: ${{ github.run_number }}
+jobs:
+  simulation:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo run --release --locked -p quorate-sim -- simulate --from $((RUN * 10000)) --seeds 1000 --seconds 60 --jobs 4
+
+  etcd:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - run: scripts/oracle
+      - run: QUORATE_SEED=$RUN QUORATE_SEQUENCES=5000 cargo test --profile ci --locked -p kv-node-tests --test api_server the_same_answers
+
+  advisories:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-deny
+      - run: cargo deny --locked check advisories
