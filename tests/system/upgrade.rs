@@ -1,51 +1,62 @@
-//! Opens data directories and backups of earlier builds. Clients must get the same responses as from those builds.
-//! tests/fixtures/README.md describes the data.
+//! Opens data directories, standbys and backups of earlier builds. Clients must get the same responses as from those
+//! builds. tests/fixtures/README.md describes the data.
+
+#[path = "../fixtures/mod.rs"]
+mod fixtures;
 
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use quorate_oracle as oracle;
 use serde_json::Value;
 
 use crate::harness::{Process, eventually, free_ports};
+use fixtures::{difference, recorded, unpacked};
 
-const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 const NODES: usize = 3;
-/// Timeout for nodes to become ready, in a build without optimization.
+/// Timeout for nodes to become ready or to stop, in a build without optimization.
 const SERVES_WITHIN: Duration = Duration::from_secs(60);
-/// Timeout for another run of these tests on this machine, which uses the same addresses.
-const TURN_WITHIN: Duration = Duration::from_secs(300);
-/// Address that a run binds to keep others waiting.
-const TURN: &str = "127.77.0.9:14380";
+/// The beginning of the peer addresses in the archives of clusters.
+const CLUSTER_NETWORK: &str = "127.77.0";
+/// The same for standbys.
+const STANDBY_NETWORK: &str = "127.77.1";
+const ROOT: &str = "root:root-secret";
+/// The questions about data, as opposed to members.
+const DATA: [&str; 4] = ["get", "lease", "user", "role"];
+/// Part of the error with which a standby rejects a request.
+const IS_STANDBY: &str = "is a standby";
 
-/// Unpacks an archive of every earlier build, each into its own directory.
-fn unpacked(archive: &str) -> Vec<tempfile::TempDir> {
-    let builds = std::fs::read_dir(FIXTURES)
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
-    let builds: Vec<PathBuf> = builds.filter(|path| path.is_dir()).collect();
-    assert!(!builds.is_empty(), "there are no fixtures");
-    let unpack = |build: &PathBuf| {
-        println!("{archive} of {}", build.display());
-        let dir = tempfile::tempdir().unwrap();
-        let file = build.join(archive).with_extension("tar.gz");
-        let tar = Command::new("tar")
-            .arg("-xzf")
-            .arg(file)
-            .arg("-C")
-            .arg(dir.path())
-            .status();
-        assert!(tar.unwrap().success());
-        dir
-    };
-    builds.iter().map(unpack).collect()
+/// Waits until the peer addresses in a network are free. Returns their URLs, and the turn to use them.
+async fn peers(network: &str) -> ([String; NODES], TcpListener) {
+    let address = |n: u8| format!("{network}.{n}:14380");
+    let turn = fixtures::turn(&address(9), [1, 2, 3].map(address)).await;
+    ([1, 2, 3].map(|n| format!("http://{}", address(n))), turn)
+}
+
+/// Runs a client command. Checking a password can take long on a busy machine.
+fn run(endpoints: &str, user: Option<&str>, words: &[&str]) -> Result<String, String> {
+    let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
+        .args(words)
+        .args(["--endpoints", endpoints])
+        .args(["--dial-timeout=30s", "--command-timeout=30s"])
+        .args(user.map(|user| format!("--user={user}")))
+        .output()
+        .unwrap();
+    match output.status.success() {
+        true => Ok(String::from_utf8(output.stdout).unwrap()),
+        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    }
 }
 
 /// Three nodes with existing data. `n1` is the first.
 struct Nodes {
     processes: Vec<Process>,
     endpoints: Vec<String>,
+    /// Who asks, once authentication is enabled.
+    user: Option<&'static str>,
+    is_standby: bool,
 }
 
 impl Nodes {
@@ -85,6 +96,8 @@ impl Nodes {
         Nodes {
             processes: peer_urls.iter().enumerate().map(node).collect(),
             endpoints,
+            user: None,
+            is_standby: false,
         }
     }
 
@@ -96,8 +109,12 @@ impl Nodes {
         for index in which {
             eventually("a ready node", SERVES_WITHIN, || {
                 self.processes[index].check();
-                let answer = self.ask(index, &["get", "greeting"]);
-                async { answer.map(drop) }
+                let answer = match self.ask(index, &["get", "greeting"]) {
+                    // It says so once it has applied its whole log.
+                    Err(error) if self.is_standby && error.contains(IS_STANDBY) => Ok(()),
+                    answer => answer.map(drop),
+                };
+                async { answer }
             })
             .await;
         }
@@ -105,24 +122,12 @@ impl Nodes {
 
     /// Runs a client command against one node.
     fn ask(&self, index: usize, words: &[&str]) -> Result<String, String> {
-        let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
-            .args(words)
-            .args(["--endpoints", &self.endpoints[index]])
-            .output()
-            .unwrap();
-        match output.status.success() {
-            true => Ok(String::from_utf8(output.stdout).unwrap()),
-            false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
-        }
+        run(&self.endpoints[index], self.user, words)
     }
 
     /// Repeats the recorded commands that begin with one of the words in `about`, and compares the responses with those
     /// of the old build.
-    fn answers_as_before(&self, index: usize, dir: &Path, about: &[&str]) {
-        let answers = std::fs::read_to_string(dir.join("answers.jsonl")).unwrap();
-        let answers = answers
-            .lines()
-            .map(|line| serde_json::from_str::<Value>(line).unwrap());
+    fn answers_as_before(&self, index: usize, answers: &[Value], about: &[&str]) {
         let mut asked = 0;
         for line in answers {
             let words = line["ask"].as_array().unwrap().iter();
@@ -147,69 +152,121 @@ impl Nodes {
         );
     }
 
-    /// Checks that passwords are required, and that the permissions of the old build apply.
-    fn knows_its_users(&self) {
+    fn enable_authentication(&mut self) {
         self.ask(0, &["auth", "enable"]).unwrap();
-        let alice = ["--user", "alice:alice-secret"];
-        let ask = |words: &[&str], user: [&str; 2]| self.ask(1, &[words, &user].concat());
-        ask(&["put", "app/owner", "alice still"], alice).unwrap();
+        self.user = Some(ROOT);
+    }
+
+    /// Checks that passwords are required, and that the permissions of the old build apply.
+    fn knows_its_users(&self, answers: &[Value]) {
+        let has_role = |line: &&Value| line["ask"][0] == "user" && line["answer"]["roles"][0] == "app";
+        let name = answers.iter().find(has_role).unwrap()["ask"][2].as_str().unwrap();
+        let (right, wrong) = (format!("{name}:{name}-secret"), format!("{name}:wrong"));
+        let ask = |words: &[&str], user: &str| run(&self.endpoints[1], Some(user), words);
+        ask(&["put", "app/owner", "the same"], &right).unwrap();
         assert_eq!(
-            ask(&["get", "app/owner"], alice).unwrap(),
-            "app/owner\nalice still\n"
+            ask(&["get", "app/owner"], &right).unwrap(),
+            "app/owner\nthe same\n"
         );
-        let refused = ask(&["put", "greeting", "x"], alice).unwrap_err();
+        let refused = ask(&["put", "greeting", "x"], &right).unwrap_err();
         assert!(refused.contains("permission denied"), "{refused}");
-        let refused = ask(&["get", "greeting"], ["--user", "alice:wrong"]).unwrap_err();
+        let refused = ask(&["get", "greeting"], &wrong).unwrap_err();
         assert!(refused.contains("authentication failed"), "{refused}");
-        ask(&["put", "greeting", "from root"], ["--user", "root:root-secret"]).unwrap();
+    }
+
+    /// Checks that a node starts again on files to which both builds have written.
+    async fn keeps_old_and_new_data(&mut self) {
+        let large = "new ".repeat(5000);
+        self.ask(2, &["put", "large/2", &large]).unwrap();
+        let all = ["get", "", "--from-key", "-w", "json"];
+        let keys = |nodes: &Nodes| {
+            let mut answer: Value = serde_json::from_str(&nodes.ask(2, &all).unwrap()).unwrap();
+            answer["kvs"].take()
+        };
+        let before = keys(self);
+        assert!(self.processes[2].terminate(SERVES_WITHIN).await.success());
+        self.start(2..3).await;
+        assert_eq!(difference(&before, &keys(self)), None);
+        let read = self.ask(2, &["get", "large/2"]).unwrap();
+        assert!(read == format!("large/2\n{large}\n"), "{read:.200}");
     }
 }
 
-/// The first difference between two responses. Additional fields are ignored.
-fn difference(before: &Value, now: &Value) -> Option<String> {
-    match (before, now) {
-        (Value::Object(before), Value::Object(now)) => before.iter().find_map(|(name, value)| {
-            let inside = difference(value, now.get(name).unwrap_or(&Value::Null))?;
-            Some(format!("{name}: {inside}"))
-        }),
-        (Value::Array(before), Value::Array(now)) if before.len() == now.len() => {
-            let mut pairs = before.iter().zip(now).enumerate();
-            pairs.find_map(|(index, (before, now))| Some(format!("{index}: {}", difference(before, now)?)))
-        }
-        _ if before == now => None,
-        _ => Some(format!(
-            "{:.200} became {:.200}",
-            before.to_string(),
-            now.to_string()
-        )),
-    }
+/// Starts the etcd that a standby has copied, and returns it with its address.
+async fn source_of_standby(dir: &Path) -> (Process, String) {
+    let port = free_ports(2);
+    let endpoint = format!("127.0.0.1:{port}");
+    let flags = vec![
+        "--name=old".to_owned(),
+        format!("--data-dir={}", dir.join("etcd").display()),
+        format!("--listen-client-urls=http://{endpoint}"),
+        format!("--advertise-client-urls=http://{endpoint}"),
+        format!("--listen-peer-urls=http://127.0.0.1:{}", port + 1),
+    ];
+    let mut etcd = Process::start_program(&oracle::dir().join("etcd"), "etcd", dir, flags);
+    eventually("a ready etcd", SERVES_WITHIN, || {
+        etcd.check();
+        let answer = run(&endpoint, Some(ROOT), &["get", "greeting"]);
+        async { answer.map(drop) }
+    })
+    .await;
+    (etcd, endpoint)
 }
 
 /// The archive `log` contains the complete log but no store, which has to be rebuilt. In `store`, the log begins long
 /// after the data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directories_of_earlier_builds_are_taken_over() {
-    let _turn = eventually("the addresses of the fixtures", TURN_WITHIN, || async {
-        TcpListener::bind(TURN).map_err(|error| format!("{TURN}: {error}"))
-    })
-    .await;
-    for archive in ["log", "store"] {
-        for dir in unpacked(archive) {
-            let peer_urls = [1, 2, 3].map(|n| format!("http://127.77.0.{n}:14380"));
-            let mut nodes = Nodes::prepared(dir.path(), peer_urls);
-            // While n1 is down, its name, address and zone are known only from the data.
-            nodes.start(1..3).await;
-            nodes.answers_as_before(1, dir.path(), &["member", "cluster"]);
-            nodes.start(0..1).await;
-            for index in 0..NODES {
-                nodes.answers_as_before(
-                    index,
-                    dir.path(),
-                    &["get", "lease", "user", "role", "member", "cluster"],
-                );
-            }
-            nodes.knows_its_users();
+    let (peer_urls, _turn) = peers(CLUSTER_NETWORK).await;
+    for dir in unpacked("log").chain(unpacked("store")) {
+        let answers = recorded(&dir.path().join("answers.jsonl"));
+        let mut nodes = Nodes::prepared(dir.path(), peer_urls.clone());
+        // While n1 is down, its name, address and zone are known only from the data.
+        nodes.start(1..3).await;
+        nodes.answers_as_before(1, &answers, &["member", "cluster"]);
+        nodes.start(0..1).await;
+        for index in 0..NODES {
+            nodes.answers_as_before(index, &answers, &DATA);
+            nodes.answers_as_before(index, &answers, &["member", "cluster"]);
         }
+        nodes.keeps_old_and_new_data().await;
+        nodes.enable_authentication();
+        nodes.knows_its_users(&answers);
+    }
+}
+
+/// A move from etcd that an earlier build has begun is completed by this one. The archives differ like `log` and `store`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standbys_of_earlier_builds_are_taken_into_service() {
+    let has_etcd = oracle::is_here();
+    let (peer_urls, _turn) = peers(STANDBY_NETWORK).await;
+    for dir in unpacked("standby-log").chain(unpacked("standby-store")) {
+        let mut nodes = Nodes::prepared(dir.path(), peer_urls.clone());
+        (nodes.user, nodes.is_standby) = (Some(ROOT), true);
+        nodes.start(0..NODES).await;
+        let answers = recorded(&dir.path().join("answers.jsonl"));
+        for index in 0..NODES {
+            for words in [&["get", "greeting"][..], &["put", "greeting", "too early"]] {
+                let refused = nodes.ask(index, words).unwrap_err();
+                assert!(refused.contains(IS_STANDBY), "{refused}");
+            }
+            nodes.answers_as_before(index, &answers, &["get"]);
+        }
+        if !has_etcd {
+            continue;
+        }
+
+        let (_etcd, source) = source_of_standby(dir.path()).await;
+        let cutover = ["migrate", "--from", &source, "--cutover"];
+        run(&nodes.endpoints.join(","), Some(ROOT), &cutover).unwrap();
+        nodes.is_standby = false;
+        // They contain a write that the standby had missed.
+        let answers = recorded(&dir.path().join("etcd.jsonl"));
+        for index in 0..NODES {
+            nodes.answers_as_before(index, &answers, &DATA);
+        }
+        nodes.knows_its_users(&answers);
+        nodes.keeps_old_and_new_data().await;
     }
 }
 
@@ -225,9 +282,11 @@ async fn backups_of_earlier_builds_are_restored() {
             assert!(restore.current_dir(dir.path()).status().unwrap().success());
         }
         nodes.start(0..NODES).await;
+        let answers = recorded(&dir.path().join("answers.jsonl"));
         for index in 0..NODES {
-            nodes.answers_as_before(index, dir.path(), &["get", "lease", "user", "role"]);
+            nodes.answers_as_before(index, &answers, &DATA);
         }
-        nodes.knows_its_users();
+        nodes.enable_authentication();
+        nodes.knows_its_users(&answers);
     }
 }
