@@ -4,8 +4,13 @@
 #![allow(clippy::unwrap_used)]
 
 mod api;
+#[path = "../../../../tests/fixtures/demo.rs"]
+mod demo;
 mod failures;
+#[path = "../../../../tests/fixtures/mod.rs"]
+mod fixtures;
 mod pages;
 #[path = "../../../../tests/harness/programs.rs"]
 mod programs;
 mod shop;
+mod upgrade;

@@ -33,7 +33,7 @@ pub(crate) struct Shop {
     pub(crate) url: String,
     port: u16,
     http: Client,
-    _script: Running,
+    script: Running,
     // The last field, because fields are dropped in order.
     dir: TempDir,
 }
@@ -46,11 +46,15 @@ impl Shop {
 
     /// Like [`Shop::open`], with more flags for the script.
     pub(crate) async fn start(flags: &[&str]) -> Shop {
-        let dir = tempfile::tempdir().unwrap();
-        let quorate = programs::beside(Path::new(env!("CARGO_BIN_EXE_shop")), "quorate");
-        let binaries = quorate.parent().unwrap();
         // The demo uses ports up to 61 above the first.
         let port = kv_process::ports::reserve(64).unwrap();
+        Shop::start_in(tempfile::tempdir().unwrap(), port, flags).await
+    }
+
+    /// Like [`Shop::start`], with a data directory and its base port.
+    pub(crate) async fn start_in(dir: TempDir, port: u16, flags: &[&str]) -> Shop {
+        let quorate = programs::beside(Path::new(env!("CARGO_BIN_EXE_shop")), "quorate");
+        let binaries = quorate.parent().unwrap();
         let arguments = [
             "shop",
             "--data-dir",
@@ -73,12 +77,12 @@ impl Shop {
             url: format!("http://127.0.0.1:{}", port + 1),
             port,
             http: Client::builder().no_proxy().timeout(WITHIN).build().unwrap(),
-            _script: program.start(log).unwrap(),
+            script: program.start(log).unwrap(),
             dir,
         };
         let is_open = async || {
             let (status, goods) = shop.get("/products", None).await.ok()?;
-            let is_full = status == 200 && goods["products"].as_array()?.len() == 12;
+            let is_full = status == 200 && goods["products"].as_array()?.len() >= 12;
             // Customers can log in as soon as there is a key for tokens.
             let (status, _) = shop
                 .post("/login", None, json!({"username": "nobody", "password": "x"}))
@@ -99,6 +103,13 @@ impl Shop {
             tokio::time::sleep(PAUSE).await;
         }
         shop
+    }
+
+    /// Stops the shop, and waits until all its processes have ended.
+    pub(crate) async fn close(mut self) {
+        self.script.signal(Signal::TERM).unwrap();
+        let ended = tokio::time::timeout(START_WITHIN, self.script.wait()).await;
+        assert!(ended.unwrap().unwrap().success());
     }
 
     /// Sends a request with a JSON body; returns the status and the JSON of the response.
