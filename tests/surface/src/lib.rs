@@ -1,1 +1,12 @@
 //! Listings of what each release offers to its users, and the check that none of it disappears.
+//!
+//! A test observes the entries of one [`Kind`], and passes them to [`check`]. The README of this package says where these
+//! tests are, and how to write the listing of a release.
+
+mod command_line;
+mod folding;
+pub mod items;
+mod listing;
+
+pub use command_line::CommandLine;
+pub use listing::{Entries, Kind, check};

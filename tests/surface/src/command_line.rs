@@ -1,0 +1,134 @@
+//! The entries for a command line, from clap's tree of commands. Unlike the help, the tree also has what is hidden.
+
+use clap::{Arg, Command};
+
+use crate::Entries;
+
+/// Everything that a program accepts.
+#[derive(Debug, Default)]
+pub struct CommandLine {
+    /// Commands and their aliases, such as `quorate lease grant`.
+    pub commands: Entries,
+    /// Flags, arguments and possible values, such as `quorate get --order DESCEND`.
+    pub flags: Entries,
+    /// Environment variables, such as `ETCDCTL_USER sets quorate get --user`.
+    pub variables: Entries,
+}
+
+impl CommandLine {
+    /// Describes a program with all its subcommands.
+    pub fn of(program: &str, mut command: Command) -> CommandLine {
+        // Adds the help, numbers the arguments, and passes global flags on to subcommands.
+        command.build();
+        let mut line = CommandLine::default();
+        line.add_command(program, &command);
+        line
+    }
+
+    /// All entries together.
+    pub fn entries(self) -> Entries {
+        self.commands
+            .into_iter()
+            .chain(self.flags)
+            .chain(self.variables)
+            .collect()
+    }
+
+    fn add_command(&mut self, path: &str, command: &Command) {
+        for arg in command.get_arguments() {
+            self.add_arg(path, arg);
+        }
+        for subcommand in command.get_subcommands() {
+            let name = subcommand.get_name();
+            let aliases = subcommand.get_all_aliases();
+            self.commands.insert(format!("{path} {name}"));
+            self.commands
+                .extend(aliases.map(|alias| format!("{path} {alias}")));
+            // clap's own command repeats the whole tree.
+            if name != "help" {
+                self.add_command(&format!("{path} {name}"), subcommand);
+            }
+        }
+    }
+
+    fn add_arg(&mut self, path: &str, arg: &Arg) {
+        let names = names(arg);
+        for name in &names {
+            self.flags
+                .extend(forms(arg).map(|form| format!("{path} {name}{form}")));
+        }
+        let Some(name) = names.first() else { return };
+        for value in arg.get_possible_values() {
+            let spellings = value.get_name_and_aliases();
+            self.flags
+                .extend(spellings.map(|value| format!("{path} {name} {value}")));
+        }
+        if let Some(variable) = arg.get_env() {
+            self.variables
+                .insert(format!("{} sets {path} {name}", variable.display()));
+        }
+    }
+}
+
+/// All names of a flag, the long one first. An argument is known by its position, because its name is never typed.
+fn names(arg: &Arg) -> Vec<String> {
+    let longs = arg
+        .get_long()
+        .into_iter()
+        .chain(arg.get_all_aliases().unwrap_or_default());
+    let shorts = arg
+        .get_short()
+        .into_iter()
+        .chain(arg.get_all_short_aliases().unwrap_or_default());
+    (longs.map(|long| format!("--{long}")))
+        .chain(shorts.map(|short| format!("-{short}")))
+        .chain(arg.get_index().map(|index| format!("<{index}>")))
+        .collect()
+}
+
+/// What can follow the name: nothing, a value, or either.
+fn forms(arg: &Arg) -> impl Iterator<Item = &'static str> {
+    let values = arg.get_num_args().filter(|_| !arg.is_positional());
+    let alone = values.is_none_or(|values| values.min_values() == 0);
+    let with_value = values.is_some_and(|values| values.takes_values());
+    alone
+        .then_some("")
+        .into_iter()
+        .chain(with_value.then_some("=VALUE"))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{ArgAction, builder::PossibleValue};
+
+    use super::*;
+
+    #[test]
+    fn what_is_hidden_is_listed_too() {
+        let size = Arg::new("size").long("size").short('s').alias("old").env("SIZE");
+        let size = size
+            .hide(true)
+            .value_parser([PossibleValue::new("l").alias("large")]);
+        let put = Command::new("put").alias("set").hide(true);
+        let quiet = Arg::new("quiet").long("quiet").global(true);
+        let program = Command::new("any")
+            .disable_help_flag(true)
+            .arg(quiet.action(ArgAction::SetTrue))
+            .subcommand(put.arg(size).arg(Arg::new("key")));
+        let entries = CommandLine::of("p", program).entries();
+        for expected in [
+            "p put",
+            "p set",
+            "p put <1>",
+            "p put --quiet",
+            "p put --size=VALUE",
+            "p put --old=VALUE",
+            "p put -s=VALUE",
+            "p put --size large",
+            "SIZE sets p put --size",
+        ] {
+            assert!(entries.contains(expected), "{expected}: {entries:#?}");
+        }
+        assert!(!entries.contains("p put --size") && !entries.contains("p put --quiet=VALUE"));
+    }
+}

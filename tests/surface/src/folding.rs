@@ -1,0 +1,59 @@
+//! The text of a listing. It has one entry a line, except that the traits of a type share one: they would be most of the file.
+
+use std::collections::BTreeMap;
+
+use crate::Entries;
+
+/// What stands between a type and a trait in an entry.
+pub(crate) const IMPLEMENTS: &str = " implements ";
+/// Unlike `,` and `+`, this does not occur in the arguments of a trait.
+const SEPARATOR: &str = " | ";
+
+/// The sorted lines for these entries.
+pub(crate) fn fold(entries: &Entries) -> String {
+    let mut lines = Vec::new();
+    let mut traits: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for entry in entries {
+        match entry.split_once(IMPLEMENTS) {
+            Some((owner, name)) => traits.entry(owner).or_default().push(name),
+            None => lines.push(format!("{entry}\n")),
+        }
+    }
+    for (owner, names) in traits {
+        lines.push(format!("{owner}{IMPLEMENTS}{}\n", names.join(SEPARATOR)));
+    }
+    lines.sort();
+    lines.concat()
+}
+
+/// The entries in these lines.
+pub(crate) fn unfold(text: &str) -> Entries {
+    let mut entries = Entries::new();
+    for line in text.lines() {
+        match line.split_once(IMPLEMENTS) {
+            Some((owner, names)) => {
+                entries.extend(
+                    names
+                        .split(SEPARATOR)
+                        .map(|name| format!("{owner}{IMPLEMENTS}{name}")),
+                );
+            }
+            None => entries.extend([line.to_owned()]),
+        }
+    }
+    entries
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_trait_on_a_line_is_an_entry() {
+        let text = "a::B fn new() -> B\na::B implements From<(u8, u8)> | Send\na::C implements Send\n";
+        let entries = unfold(text);
+        assert_eq!(entries.len(), 4);
+        assert!(entries.contains("a::B implements From<(u8, u8)>"));
+        assert_eq!(fold(&entries), text);
+    }
+}

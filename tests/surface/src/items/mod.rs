@@ -1,0 +1,123 @@
+//! The entries for the public items of a library: the public path of a module or type, and then one thing that it has.
+//!
+//! ```text
+//! kv_wal struct Wal
+//! kv_wal::Wal fn stats(&self) -> Stats
+//! kv_wal::Wal implements Send
+//! ```
+
+mod rustdoc;
+mod signature;
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use public_api::PublicItem;
+use public_api::tokens::Token;
+
+use crate::Entries;
+use crate::folding::IMPLEMENTS;
+
+/// Traits that the compiler implements unasked, and that are unstable or change with any private field.
+const INCIDENTAL: [&str; 6] = [
+    "Freeze",
+    "RefUnwindSafe",
+    "StructuralPartialEq",
+    "Unpin",
+    "UnsafeUnpin",
+    "UnwindSafe",
+];
+
+/// The public items of the library that this file of rustdoc describes.
+///
+/// # Errors
+/// If the file cannot be read.
+pub fn of_library(json: &Path) -> anyhow::Result<Entries> {
+    let api = rustdoc::read(json)?;
+    let mut entries = Entries::new();
+    // An item comes before its members, once for each of its public paths.
+    let mut owners: HashMap<u32, Owner> = HashMap::new();
+    for item in api.items() {
+        let owner = item.parent_id().and_then(|parent| owners.get(&parent.0));
+        if let Some(owner) = owner {
+            entries.extend(entries_of(item, owner));
+        }
+        let as_owner = Owner::new(item, owner);
+        owners.insert(item.id().0, as_owner);
+    }
+    Ok(entries)
+}
+
+/// What an item belongs to.
+struct Owner {
+    /// The public path of a module, type, variant or trait.
+    path: String,
+    /// Whether the members are those of `impl Trait for Type`.
+    is_trait_impl: bool,
+}
+
+impl Owner {
+    fn new(item: &PublicItem, parent: Option<&Owner>) -> Owner {
+        match parent.filter(|_| is_impl(item)) {
+            Some(parent) => Owner {
+                path: parent.path.clone(),
+                is_trait_impl: item.tokens().any(|token| is_keyword(token, "for")),
+            },
+            None => Owner {
+                path: signature::first_path(item),
+                is_trait_impl: false,
+            },
+        }
+    }
+
+    fn library(&self) -> &str {
+        self.path.split("::").next().unwrap_or_default()
+    }
+
+    fn name(&self) -> &str {
+        self.path.rsplit("::").next().unwrap_or_default()
+    }
+}
+
+fn is_keyword(token: &Token, word: &str) -> bool {
+    matches!(token, Token::Keyword(keyword) if keyword == word)
+}
+
+fn is_impl(item: &PublicItem) -> bool {
+    let mut words = item.tokens().filter(|token| **token != Token::Whitespace);
+    let first = words.find(|token| !is_keyword(token, "unsafe"));
+    first.is_some_and(|token| is_keyword(token, "impl"))
+}
+
+fn entries_of(item: &PublicItem, owner: &Owner) -> Vec<String> {
+    let (path, text) = (&owner.path, signature::of(item, owner.library(), owner.name()));
+    if is_impl(item) {
+        return Vec::from_iter(entry_of_impl(text.trim_start_matches("unsafe "), owner));
+    }
+    // The trait dictates everything but the associated types.
+    if owner.is_trait_impl && !text.starts_with("type ") {
+        return Vec::new();
+    }
+    match text.strip_prefix("const fn ") {
+        // Two entries, so that making a function `const` is an addition.
+        Some(function) => vec![format!("{path} fn {function}"), format!("{path} {text}")],
+        None => vec![format!("{path} {text}")],
+    }
+}
+
+fn entry_of_impl(text: &str, owner: &Owner) -> Option<String> {
+    let Some((head, target)) = text.split_once(" for ") else {
+        // Without a trait, only the bounds say anything.
+        return text.contains(": ").then(|| format!("{} {text}", owner.path));
+    };
+    let last_word = head.rsplit(' ').next().unwrap_or_default();
+    if last_word.starts_with('!') || INCIDENTAL.contains(&last_word) {
+        return None;
+    }
+    Some(
+        match head.strip_prefix("impl ").filter(|_| target == owner.name()) {
+            Some(name) => format!("{}{IMPLEMENTS}{name}", owner.path),
+            None => format!("{} {text}", owner.path),
+        },
+    )
+}

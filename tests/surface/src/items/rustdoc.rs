@@ -1,0 +1,38 @@
+//! Reads the JSON of rustdoc, whose format changes between versions of Rust.
+
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use public_api::{Builder, PublicApi};
+use serde::Deserialize;
+
+/// The format for which our version of `public-api` was written, and a version of Rust that writes it.
+const FORMAT: u32 = 57;
+const RUST: &str = "1.95";
+
+#[derive(Deserialize)]
+struct Head {
+    format_version: u32,
+}
+
+/// The items in a file, each before its members. Other formats are tried as well, because many differ only in details.
+pub(super) fn read(json: &Path) -> anyhow::Result<PublicApi> {
+    let builder = Builder::from_rustdoc_json(json).omit_blanket_impls(true);
+    let read = builder.sorted(false).build();
+    if read.is_err()
+        && let Some(format) = format_of(json).filter(|format| *format != FORMAT)
+    {
+        bail!(
+            "{} has format {format} of rustdoc's JSON, but the crate public-api reads format {FORMAT}. Either use Rust {RUST} \
+             (RUSTUP_TOOLCHAIN={RUST}), or choose the version of public-api that depends on rustdoc-types 0.{format} in \
+             tests/surface/Cargo.toml, and update FORMAT in tests/surface/src/items/rustdoc.rs",
+            json.display()
+        );
+    }
+    read.with_context(|| format!("cannot read {}", json.display()))
+}
+
+fn format_of(json: &Path) -> Option<u32> {
+    let head: Head = serde_json::from_slice(&std::fs::read(json).ok()?).ok()?;
+    Some(head.format_version)
+}

@@ -1,0 +1,78 @@
+//! The text of an item, without what can change unnoticed by its users: the modules in which types are defined, and the names of
+//! type parameters and lifetimes. `public-api` already omits the names of function parameters.
+
+use public_api::PublicItem;
+use public_api::tokens::Token;
+
+/// Types move between these crates from one version of Rust to the next.
+const STANDARD: [&str; 3] = ["alloc", "core", "std"];
+
+/// The text of an item that belongs to the type or module `owner` in `library`.
+pub(super) fn of(item: &PublicItem, library: &str, owner: &str) -> String {
+    let (mut generics, mut lifetimes) = (Vec::new(), Vec::new());
+    let mut text = String::new();
+    for part in parts(item) {
+        match part {
+            Part::Path(segments) => text += &shortened(&segments, library),
+            Part::Other(Token::Annotation(_)) => {}
+            Part::Other(Token::Generic(name)) if name == "Self" => text += owner,
+            Part::Other(Token::Generic(name)) => text += &format!("T{}", number(&mut generics, name)),
+            Part::Other(Token::Lifetime(name)) if name != "'static" && name != "'_" => {
+                text += &format!("'l{}", number(&mut lifetimes, name));
+            }
+            Part::Other(token) => text += token.text(),
+        }
+    }
+    text.trim_start().trim_start_matches("pub ").to_owned()
+}
+
+/// The first path in the text of an item. For a module, type, variant or trait, this is its own.
+pub(super) fn first_path(item: &PublicItem) -> String {
+    let path = parts(item).into_iter().find_map(|part| match part {
+        Part::Path(segments) => Some(segments.join("::")),
+        Part::Other(_) => None,
+    });
+    path.unwrap_or_default()
+}
+
+enum Part<'a> {
+    Path(Vec<&'a str>),
+    Other(&'a Token),
+}
+
+/// The tokens of an item, with those of each path taken together.
+fn parts(item: &PublicItem) -> Vec<Part<'_>> {
+    let mut parts = Vec::new();
+    let mut tokens = item.tokens().peekable();
+    while let Some(token) = tokens.next() {
+        if !matches!(token, Token::Identifier(_) | Token::Type(_) | Token::Function(_)) {
+            parts.push(Part::Other(token));
+            continue;
+        }
+        let mut segments = vec![token.text()];
+        while tokens.next_if(|next| next.text() == "::").is_some() {
+            segments.extend(tokens.next().map(Token::text));
+        }
+        parts.push(Part::Path(segments));
+    }
+    parts
+}
+
+/// The last segment of a path, after the name of its crate if that is a dependency.
+fn shortened(segments: &[&str], library: &str) -> String {
+    match segments {
+        // The standard library has several types with this name.
+        [first, module, .., "Error"] if STANDARD.contains(first) => format!("{module}::Error"),
+        [first, .., last] if *first == library || STANDARD.contains(first) => (*last).to_owned(),
+        [first, .., last] => format!("{first}::{last}"),
+        _ => segments.concat(),
+    }
+}
+
+/// Numbers names in the order in which they appear.
+fn number<'a>(seen: &mut Vec<&'a str>, name: &'a str) -> usize {
+    seen.iter().position(|known| *known == name).unwrap_or_else(|| {
+        seen.push(name);
+        seen.len() - 1
+    })
+}

@@ -1,0 +1,91 @@
+//! Checks that the libraries still have the public items of all releases. Reads what `scripts/lint-rustc` has written during
+//! `scripts/test build`.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, ensure};
+use clap::Parser;
+use quorate_surface::{Entries, Kind, check, items};
+use serde::Deserialize;
+
+/// They replace dependencies of openraft, in this release or an earlier one, and are not for anybody else.
+const STAND_INS: [&str; 2] = ["base2histogram", "chrono_tz"];
+
+/// Check that the libraries still have the public items of all releases. Run `scripts/test build` first.
+#[derive(Parser)]
+struct Args {
+    /// The checkout whose libraries are checked
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    workspace: PathBuf,
+    /// The folder with rustdoc's JSON of these libraries
+    #[arg(long, value_name = "DIR", default_value = "target/public-items")]
+    json: PathBuf,
+}
+
+/// What is needed of the output of `cargo metadata`.
+#[derive(Deserialize)]
+struct Metadata {
+    workspace_root: PathBuf,
+    packages: Vec<Package>,
+}
+
+#[derive(Deserialize)]
+struct Package {
+    targets: Vec<Target>,
+}
+
+#[derive(Deserialize)]
+struct Target {
+    name: String,
+    kind: Vec<String>,
+    src_path: PathBuf,
+}
+
+fn main() -> anyhow::Result<()> {
+    let args = Args::parse();
+    let libraries = libraries(&args.workspace)?;
+    let mut entries = Entries::new();
+    for Target { name, src_path, .. } in &libraries {
+        let json = args.json.join(format!("{name}.json"));
+        ensure!(
+            json.exists(),
+            "{} is missing. It is written when the library is compiled: touch {} && scripts/test build",
+            json.display(),
+            src_path.display()
+        );
+        let items = items::of_library(&json)?;
+        entries.extend(items.into_iter().filter(|entry| !is_for_fuzzing(entry, name)));
+    }
+    check(Kind::Items, &entries)?;
+    println!(
+        "{} libraries have all public items of earlier releases",
+        libraries.len()
+    );
+    Ok(())
+}
+
+/// The modules `fuzz` exist only with a feature that the tests enable.
+fn is_for_fuzzing(entry: &str, library: &str) -> bool {
+    let rest = entry.strip_prefix(library).unwrap_or_default();
+    rest == " mod fuzz" || rest.starts_with("::fuzz ") || rest.starts_with("::fuzz::")
+}
+
+/// The libraries for users. cargo is asked for them, because the JSON of a library remains after it was removed.
+fn libraries(workspace: &Path) -> anyhow::Result<Vec<Target>> {
+    let output = Command::new("cargo")
+        .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
+        .current_dir(workspace)
+        .stderr(Stdio::inherit())
+        .output()
+        .context("cannot run cargo")?;
+    ensure!(output.status.success(), "cargo metadata failed");
+    let metadata: Metadata = serde_json::from_slice(&output.stdout)?;
+    let is_for_users = |target: &Target| {
+        let path = target.src_path.strip_prefix(&metadata.workspace_root);
+        let is_for_tests = path.is_ok_and(|path| path.iter().any(|folder| folder == "tests"));
+        target.kind == ["lib"] && !is_for_tests && !STAND_INS.contains(&target.name.as_str())
+    };
+    let targets = metadata.packages.into_iter().flat_map(|package| package.targets);
+    Ok(targets.filter(is_for_users).collect())
+}
