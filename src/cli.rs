@@ -228,6 +228,29 @@ mod tests {
         whole().debug_assert();
     }
 
+    /// See tests/surface/README.md. This test is here because no other crate can see the commands.
+    #[test]
+    fn commands_flags_and_their_variables_remain() {
+        use quorate_surface::{CommandLine, Kind, check};
+
+        let line = CommandLine::of(PROGRAM, whole());
+        // etcd's variables are not in clap's tree, but a node asks for each of them.
+        let variables = std::cell::RefCell::new(line.variables);
+        let asked = |name: &str| {
+            if name.starts_with("ETCD_") {
+                variables
+                    .borrow_mut()
+                    .insert(format!("{name} is read by {PROGRAM} {NODE}"));
+            }
+            None
+        };
+        let node = whole().find_subcommand(NODE).cloned().unwrap();
+        like_etcd::rewrite(&node, [], asked, |_| Ok(String::new())).unwrap();
+        check(Kind::Commands, &line.commands).unwrap();
+        check(Kind::Flags, &line.flags).unwrap();
+        check(Kind::FlagVariables, &variables.into_inner()).unwrap();
+    }
+
     #[test]
     fn the_help_has_the_exit_codes_of_the_clients_commands() {
         let help = whole().render_long_help().to_string();

@@ -110,3 +110,16 @@ async fn fill(store: &Client) -> anyhow::Result<()> {
     Users::new(store).fill().await?;
     Books::new(store).fill().await
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+    use quorate_surface::{CommandLine, Kind, check};
+
+    /// See tests/surface/README.md.
+    #[test]
+    fn commands_flags_and_their_variables_remain() {
+        let line = CommandLine::of("library", super::Cli::command());
+        check(Kind::Library, &line.entries()).unwrap();
+    }
+}

@@ -118,3 +118,16 @@ async fn main() -> anyhow::Result<()> {
         Command::Provider(args) => provider::run(args).await,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+    use quorate_surface::{CommandLine, Kind, check};
+
+    /// See tests/surface/README.md.
+    #[test]
+    fn commands_flags_and_their_variables_remain() {
+        let line = CommandLine::of("shop", super::Cli::command());
+        check(Kind::Shop, &line.entries()).unwrap();
+    }
+}
