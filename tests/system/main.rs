@@ -26,5 +26,6 @@ mod observe;
 mod registration;
 mod rights;
 mod routes;
+mod surface;
 mod tls;
 mod upgrade;

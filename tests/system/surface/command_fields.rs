@@ -1,0 +1,155 @@
+//! The fields in the output of `-w json`. Those of `status` and `cluster autopilot` are in `reports`.
+//!
+//! As in etcdctl, fields that are zero are omitted. So the commands are chosen to give every field a value.
+
+use quorate_surface::{Entries, Kind, check};
+use serde_json::Value;
+
+use super::fields;
+use super::servers::{Node, free_address};
+
+/// Commands, each with its arguments. They run in this order, and each finds what the previous ones have left.
+type Commands<'a> = &'a [(&'a str, &'a str)];
+
+const KEYS: Commands<'static> = &[
+    ("put", "a 1 --lease {id}"),
+    ("put", "a 2 --lease {id} --prev-kv"),
+    ("put", "b 1 --lease {id}"),
+    ("put", "c 1 --lease {id}"),
+    ("get", "'' --prefix --limit 1"),
+    ("ls", ""),
+    ("lease timetolive", "{id} --keys"),
+    ("lease list", ""),
+    ("lease keep-alive", "{id} --once"),
+    ("del", "b --prev-kv"),
+];
+const TRANSACTION: &str = "\nput a 3 --prev-kv --ignore-lease\nget a z --limit 1\ndel c --prev-kv\n";
+const MAINTENANCE: Commands<'static> = &[
+    ("lease revoke", "{id}"),
+    ("compact", "2"),
+    ("endpoint status", ""),
+    ("endpoint health", ""),
+    ("endpoint hashkv", ""),
+    ("snapshot save", "backup.db"),
+    ("snapshot status", "backup.db"),
+    ("check perf", "--duration 100ms"),
+    ("bench put", "--total 2 --clients 1 --conns 1"),
+    ("bench create", "--total 2 --clients 1 --conns 1"),
+    ("bench range", "--total 2 --clients 1 --conns 1 --key-count 2"),
+    ("bench mixed", "--total 2 --clients 1 --conns 1 --key-count 2"),
+    ("bench watch", "--total 2 --writers 1 --watchers 1 --conns 1"),
+    ("bench lease", "--total 2 --keepalives 2 --clients 1 --conns 1"),
+];
+const ACCOUNTS: Commands<'static> = &[
+    ("user add", "root:secret"),
+    ("user add", "ann --no-password"),
+    ("role add", "root"),
+    ("role add", "staff"),
+    ("role grant-permission", "staff readwrite a z"),
+    ("user grant-role", "root root"),
+    ("user grant-role", "ann staff"),
+    ("user get", "ann"),
+    ("user list", ""),
+    ("role get", "staff"),
+    ("role list", ""),
+    ("auth enable", ""),
+    ("auth status", "--user root:secret"),
+    ("auth disable", "--user root:secret"),
+    ("user passwd", "root --interactive=false"),
+    ("user revoke-role", "ann staff"),
+    ("role revoke-permission", "staff a z"),
+    ("role delete", "staff"),
+    ("user delete", "ann"),
+];
+
+/// Runs commands on a node, and collects their fields.
+struct Observer {
+    node: Node,
+    entries: Entries,
+}
+
+impl Observer {
+    async fn run(&mut self, command: &str, arguments: &str, input: &str) -> Value {
+        let run = self.node.client(&format!("-w json {command} {arguments}"));
+        let json = run.input(input).json().await;
+        self.entries.extend(fields::of(command, &json));
+        json
+    }
+
+    /// In the arguments, `{id}` stands for this ID of a lease or member.
+    async fn run_all(&mut self, commands: Commands<'_>, id: &Value) {
+        let id = format!("{:x}", id.as_u64().unwrap_or_default());
+        for (command, arguments) in commands {
+            self.run(command, &arguments.replace("{id}", &id), "a line\n")
+                .await;
+        }
+    }
+
+    /// Commands that keep running. They all do until the last one has printed something, which needs a leader of the election.
+    async fn run_lasting(&mut self, deleted_at: &Value) {
+        let mut running = Vec::new();
+        for (command, arguments) in [
+            ("watch", "a --prev-kv --rev 3"),
+            ("watch", &format!("b --prev-kv --rev {deleted_at}")),
+            ("lock", "a-lock"),
+            ("elect", "an-election proposal"),
+            ("elect --listen", "an-election"),
+        ] {
+            let run = self.node.client(&format!("-w json {command} {arguments}"));
+            let (json, child) = run.first_json().await;
+            self.entries.extend(fields::of(command, &json));
+            running.push(child);
+        }
+    }
+
+    async fn change_members(&mut self) {
+        let urls = format!("--peer-urls http://{}", free_address());
+        let added = self.run("member add", &format!("new --learner {urls}"), "").await;
+        let update = format!("{{id}} {urls}");
+        let commands = [
+            ("member list", ""),
+            ("member update", update.as_str()),
+            ("member remove", "{id}"),
+        ];
+        self.run_all(&commands, &added["member"]["ID"]).await;
+        self.run_all(&[("move-leader", "{id}")], &added["header"]["member_id"])
+            .await;
+    }
+
+    /// Fields that only some endpoints have: those that are missing, are learners, or have an alarm.
+    async fn ask_unusual_endpoints(&mut self) {
+        let nobody = format!("--endpoints {} --dial-timeout 10ms", free_address());
+        for command in ["endpoint status", "endpoint health", "endpoint hashkv"] {
+            self.run(command, &nobody, "").await;
+        }
+        let learner = self.node.learner().await;
+        self.run(
+            "endpoint status",
+            &format!("--endpoints {}", learner.server.address),
+            "",
+        )
+        .await;
+        self.node.raise_alarm().await;
+        for command in ["endpoint status", "alarm list", "alarm disarm"] {
+            self.run(command, "", "").await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn fields_of_commands_remain() {
+    let mut observer = Observer {
+        node: Node::start("").await,
+        entries: Entries::new(),
+    };
+    let lease = observer.run("lease grant", "3600", "").await;
+    observer.run_all(KEYS, &lease["ID"]).await;
+    let last = observer.run("get", "a", "").await;
+    observer.run_lasting(&last["header"]["revision"]).await;
+    observer.run("txn", "", TRANSACTION).await;
+    observer.run_all(MAINTENANCE, &lease["ID"]).await;
+    observer.run_all(ACCOUNTS, &Value::Null).await;
+    observer.change_members().await;
+    observer.ask_unusual_endpoints().await;
+    check(Kind::CommandFields, &observer.entries).unwrap();
+}

@@ -1,0 +1,38 @@
+//! What the program does under other names, and the flags of etcd that it handles before clap sees them.
+
+use std::os::unix::fs::symlink;
+
+use quorate_surface::{Entries, Kind, check};
+
+use super::program::{self, Run};
+
+/// The name of a link, its arguments, and what only the right command prints for them.
+const CASES: [(&str, &str, &str); 9] = [
+    ("etcd", "--help", "--listen-peer-urls"),
+    ("etcd", "--version", "etcd Version: "),
+    ("etcd", "-version", "etcd Version: "),
+    ("etcd", "--config-file missing", "--config-file missing:"),
+    ("kv-node", "--help", "--listen-peer-urls"),
+    ("kv-client", "--help", "--dial-timeout"),
+    ("kv-client", "version", "API version: "),
+    ("loadbalancer", "--help", "--listen-stats"),
+    ("webapp", "--help", "--host-name"),
+];
+
+#[tokio::test]
+async fn links_remain() {
+    let mut entries = Entries::new();
+    for (name, arguments, expected) in CASES {
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join(name);
+        symlink(program::path(), &link).unwrap();
+        if Run::of(&link, dir.path(), arguments)
+            .text()
+            .await
+            .contains(expected)
+        {
+            entries.insert(format!("{name} {arguments} prints {expected:?}"));
+        }
+    }
+    check(Kind::Links, &entries).unwrap();
+}

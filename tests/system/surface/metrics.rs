@@ -1,0 +1,68 @@
+//! The names, types and labels of metrics.
+
+use quorate_surface::{Entries, Kind, check};
+use regex::Regex;
+
+use super::WITHIN;
+use super::servers::{Node, Server};
+use crate::harness::eventually;
+
+/// Metrics that a node has only after some event, first while it has a learner, and then when that is dead.
+const WITH_LEARNER: [&str; 6] = [
+    "etcd_disk_backend_commit_duration_seconds histogram",
+    "etcd_disk_backend_snapshot_duration_seconds histogram",
+    "etcd_network_peer_received_bytes_total counter",
+    "etcd_network_peer_round_trip_time_seconds histogram",
+    "etcd_network_peer_sent_bytes_total counter",
+    "quorate_backup_failures_total counter",
+];
+const WITH_DEAD_LEARNER: [&str; 2] = [
+    "etcd_network_peer_sent_failures_total counter",
+    "quorate_autopilot_actions_total counter",
+];
+
+/// `SERVER NAME TYPE` for each metric, and `SERVER NAME{LABEL}` for each label of its samples.
+fn parse(server: &str, page: &str) -> Entries {
+    let label = Regex::new(r#"[{,](\w+)=""#).unwrap();
+    let mut entries = Entries::new();
+    for line in page.lines() {
+        if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
+            entries.insert(format!("{server} {name_and_type}"));
+        } else if let Some((name, _)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
+            let labels = label.captures_iter(line);
+            entries.extend(labels.map(|label| format!("{server} {name}{{{}}}", &label[1])));
+        }
+    }
+    entries
+}
+
+/// The metrics of a server, once it has the awaited ones.
+async fn once_there(server: &Server, awaited: &[&str]) -> Entries {
+    let name = &server.process.name;
+    eventually(&format!("the metrics of the {name}"), WITHIN, || async {
+        let page = server.text("/metrics").await?;
+        // Cheaper than parsing a thousand lines each time.
+        match awaited.iter().find(|metric| !page.contains(**metric)) {
+            Some(metric) => Err(format!("{metric} is missing")),
+            None => Ok(parse(name, &page)),
+        }
+    })
+    .await
+}
+
+#[tokio::test]
+async fn metrics_remain() {
+    let node = Node::start("--metrics extensive --reap-after 5s --backup-dir {dir}").await;
+    let learner = node.learner().await;
+    for command in ["put a 1", "lease grant 60", "snapshot save backup"] {
+        assert!(node.client(command).output().await.status.success(), "{command}");
+    }
+    let mut entries = once_there(&node.server, &WITH_LEARNER).await;
+    drop(learner);
+
+    let (web, balancer) = node.web_and_balancer().await;
+    entries.extend(once_there(&web, &["quorate_web_http_requests_total"]).await);
+    entries.extend(once_there(&balancer, &[r#"route="/extra",backend="#]).await);
+    entries.extend(once_there(&node.server, &WITH_DEAD_LEARNER).await);
+    check(Kind::Metrics, &entries).unwrap();
+}

@@ -1,0 +1,20 @@
+//! Observes what the real program offers, and checks it against the listings of all releases: see tests/surface/README.md.
+//!
+//! The tables here only say what is tried. What is promised is in the listings, so removing a row fails the test as well.
+
+mod command_fields;
+mod exit_codes;
+mod fields;
+mod links;
+mod metrics;
+mod program;
+mod reports;
+mod routes;
+mod rpc;
+mod servers;
+mod variables;
+
+use std::time::Duration;
+
+/// Timeout for everything. Nothing here is about speed, and the machine may be overloaded.
+const WITHIN: Duration = Duration::from_secs(120);

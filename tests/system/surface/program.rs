@@ -1,0 +1,98 @@
+//! Runs the program that is observed.
+
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+use super::WITHIN;
+
+/// The program of this build or, to write the listing of a release, another one.
+pub(super) fn path() -> PathBuf {
+    let other = std::env::var_os("QUORATE_SURFACE_PROGRAM");
+    other.map_or(env!("CARGO_BIN_EXE_quorate").into(), PathBuf::from)
+}
+
+/// One run of the program.
+pub(super) struct Run {
+    command: Command,
+    input: String,
+}
+
+impl Run {
+    /// `quorate WORDS` in `dir`, without the variables of whoever runs the tests.
+    pub(super) fn new(dir: &Path, words: &str) -> Run {
+        Run::of(&path(), dir, words)
+    }
+
+    /// The same under another name of the program.
+    pub(super) fn of(program: &Path, dir: &Path, words: &str) -> Run {
+        let mut command = Command::new(program);
+        command.args(shlex::split(words).unwrap()).current_dir(dir);
+        command
+            .env_clear()
+            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true);
+        let input = String::new();
+        Run { command, input }
+    }
+
+    pub(super) fn variable(mut self, name: &str, value: &str) -> Run {
+        self.command.env(name, value);
+        self
+    }
+
+    pub(super) fn input(mut self, input: &str) -> Run {
+        input.clone_into(&mut self.input);
+        self
+    }
+
+    /// Starts it, and closes its standard input. It is killed when the child is dropped.
+    pub(super) async fn start(&mut self) -> Child {
+        let mut child = self.command.spawn().unwrap();
+        let mut stdin = child.stdin.take().unwrap();
+        // A program that has failed no longer reads, and its output says why.
+        let _ = stdin.write_all(self.input.as_bytes()).await;
+        child
+    }
+
+    /// Waits until it has ended.
+    pub(super) async fn output(mut self) -> Output {
+        self.command.stderr(Stdio::piped());
+        let ended = timeout(WITHIN, self.start().await.wait_with_output()).await;
+        let output = ended.unwrap_or_else(|_| panic!("does not end: {:?}", self.command.as_std()));
+        output.unwrap()
+    }
+
+    /// All that it prints, once it has ended.
+    pub(super) async fn text(self) -> String {
+        let Output { stdout, stderr, .. } = self.output().await;
+        String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned()
+    }
+
+    /// The JSON that it prints, once it has ended.
+    pub(super) async fn json(self) -> Value {
+        let command = format!("{:?}", self.command.as_std());
+        let text = self.text().await;
+        let json = text.lines().find_map(|line| serde_json::from_str(line).ok());
+        json.unwrap_or_else(|| panic!("prints no JSON: {command}\n{text}"))
+    }
+
+    /// The first line of a command that keeps running, as JSON.
+    pub(super) async fn first_json(mut self) -> (Value, Child) {
+        let mut child = self.start().await;
+        let (mut stdout, mut line) = (BufReader::new(child.stdout.as_mut().unwrap()), String::new());
+        let read = timeout(WITHIN, stdout.read_line(&mut line)).await;
+        let json = read.ok().and_then(|_| serde_json::from_str(&line).ok());
+        (
+            json.unwrap_or_else(|| panic!("prints no JSON: {:?}\n{line}", self.command.as_std())),
+            child,
+        )
+    }
+}

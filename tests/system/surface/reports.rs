@@ -1,0 +1,87 @@
+//! The fields in the reports about a cluster, over HTTP and from the commands. Many appear only when something is wrong.
+
+use quorate_surface::{Entries, Kind, check};
+
+use super::fields;
+use super::servers::Node;
+
+/// The route of a report, and the command that prints it.
+type Report = (&'static str, &'static str);
+
+const STATUS: Report = ("/v1/cluster", "status");
+const AUTOPILOT: Report = ("/v1/cluster/autopilot", "cluster autopilot");
+
+/// The fields of a report, once it has the awaited ones. Keeps writing meanwhile if `is_busy`.
+async fn observe(node: &Node, (route, command): Report, awaited: &[&str], is_busy: bool) -> Entries {
+    let write = async || {
+        if is_busy {
+            node.put("busy/key", "value").await;
+        }
+    };
+    let ask = async || {
+        write().await;
+        node.server.json(route).await
+    };
+    let run = async || {
+        write().await;
+        Ok(node.client(&format!("{command} -w json")).json().await)
+    };
+    let mut entries = fields::once_there(&format!("GET {route}"), awaited, ask).await;
+    entries.extend(fields::once_there(command, awaited, run).await);
+    entries
+}
+
+/// A cluster whose learner has been killed.
+async fn with_dead_learner(flags: &str) -> Node {
+    let node = Node::start(flags).await;
+    drop(node.learner().await);
+    node
+}
+
+async fn with_everything_wrong() -> Entries {
+    let flags = "--reap-after 1h --backup-dir {dir} --backup-interval 4s --backup-command false";
+    let node = with_dead_learner(flags).await;
+    // A node measures only while somebody watches.
+    let _watching = node
+        .server
+        .http
+        .get(node.server.url("/v1/cluster/events"))
+        .send()
+        .await
+        .unwrap();
+    let lasting = [
+        ".members[].node.backup_failure",
+        ".problems[].unreachable",
+        ".timeline[].member",
+    ];
+    let mut entries = observe(&node, STATUS, &lasting, false).await;
+    entries.extend(
+        observe(
+            &node,
+            STATUS,
+            &[".busiest[].prefix", ".members[].load.writes_per_s"],
+            true,
+        )
+        .await,
+    );
+    node.raise_alarm().await;
+    entries.extend(observe(&node, STATUS, &[".alarms[].kind"], false).await);
+    entries.extend(observe(&node, AUTOPILOT, &[".members[].next.in_ms"], false).await);
+    entries
+}
+
+async fn of_autopilot(flags: &str, awaited: &str) -> Entries {
+    observe(&with_dead_learner(flags).await, AUTOPILOT, &[awaited], false).await
+}
+
+#[tokio::test]
+async fn fields_of_reports_remain() {
+    // Together, because they mostly wait until the learner counts as dead.
+    let (mut entries, kept, removed) = tokio::join!(
+        Box::pin(with_everything_wrong()),
+        Box::pin(of_autopilot("--reap-after 0", ".members[].next.why")),
+        Box::pin(of_autopilot("--reap-after 5s", ".decisions[].action")),
+    );
+    entries.extend(kept.into_iter().chain(removed));
+    check(Kind::ReportFields, &entries).unwrap();
+}

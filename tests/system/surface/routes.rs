@@ -1,0 +1,211 @@
+//! HTTP routes with the status of their responses, and the fields of these responses.
+
+use quorate_surface::{Entries, Kind, check};
+use reqwest::{Response, StatusCode, header};
+use serde_json::Value;
+
+use super::servers::{Node, Server};
+use super::{WITHIN, fields, rpc};
+use crate::harness::eventually;
+
+/// Requests, each as method, target and body. They are sent in this order. `{name}` stands for this field of an earlier
+/// response, and headers can follow in further lines.
+type Requests = &'static [&'static str];
+
+const REST: Requests = &[
+    r#"POST /v3/lease/grant {"TTL": 3600, "ID": 7}"#,
+    r#"POST /v3/kv/put {"key": "YQ==", "value": "YQ==", "lease": 7}"#,
+    // Key and value are not UTF-8.
+    r#"POST /v3/kv/put {"key": "/w==", "value": "/w=="}"#,
+    "PUT /v1/kv/%FF/b 1",
+    "PUT /v1/kv/b/c 1",
+    "GET /v1/kv/a",
+    "HEAD /v1/kv/a",
+    "GET /v1/kv/a?rev=2&consistency=serializable",
+    "GET /v1/kv/missing",
+    "GET /v1/kv",
+    "GET /v1/kv/",
+    "GET /v1/kv/?limit=1",
+    "GET /v1/kv/?limit=1&cursor={cursor}",
+    "GET /v1/kv/?prefix=a&keys_only&rev=2&consistency=linearizable",
+    "GET /v1/kv/?delimiter=/",
+    "PUT /v1/kv/a?prev 2\nIf-None-Match: *",
+    "PUT /v1/kv/a?prev 2",
+    "PUT /v1/kv/%FF?prev 2",
+    "DELETE /v1/kv/a?prev",
+];
+/// Whether a path of the gateway exists is seen in `rpc`. These are for the fields of some responses.
+const GATEWAY: Requests = &[
+    r#"POST /v3/kv/put {"key": "YQ==", "value": "YQ==", "lease": 7}"#,
+    r#"POST /v3/kv/put {"key": "YQ==", "value": "YQ==", "lease": 7, "prev_kv": true}"#,
+    r#"POST /v3/kv/range {"key": "AA==", "range_end": "AA==", "limit": 1}"#,
+    r#"POST /v3/kv/txn {"success": [{"request_range": {"key": "YQ=="}}]}"#,
+    r#"POST /v3/lease/timetolive {"ID": 7, "keys": true}"#,
+    r#"POST /v3/lease/keepalive {"ID": 7}"#,
+    r#"POST /v3/kv/deleterange {"key": "YQ==", "prev_kv": true}"#,
+    "POST /v3/kv/range {}",
+    "POST /v3/cluster/member/list {}",
+    "POST /v3/maintenance/status {}",
+];
+const PROBES: Requests = &[
+    "GET /health",
+    "GET /livez",
+    "GET /livez/running",
+    "GET /livez/serializable_read",
+    "GET /readyz",
+    "GET /readyz/caught_up",
+    "GET /readyz/data_corruption",
+    "GET /readyz/leader",
+    "GET /readyz/linearizable_read",
+    "GET /readyz/log",
+    "GET /readyz/running",
+    "GET /readyz/serializable_read",
+    "GET /readyz/standby",
+    "GET /readyz/stopping",
+    "GET /metrics",
+    "GET /version",
+    "GET /missing",
+];
+/// Of the console's files only the pages are listed: what they load is their own business.
+const CONSOLE: Requests = &[
+    "GET /\nAccept: text/html",
+    "OPTIONS /",
+    "GET /console",
+    "GET /console/",
+    "GET /console/index.html",
+    "GET /console/raft.html",
+    "GET /v1/cluster/events",
+    "GET /v1/cluster/standby",
+    "POST /v1/cluster/standby invalid",
+    "POST /v1/cluster/trace",
+    "GET /v1/cluster/autopilot",
+    "POST /v1/cluster/leader/{leader}",
+];
+const BALANCER: Requests = &[
+    "GET /",
+    "GET /stats",
+    "GET /style.css",
+    "GET /live.js",
+    "GET /metrics",
+    "GET /healthz",
+    "GET /livez",
+    "GET /readyz",
+];
+const WEB: Requests = &[
+    "GET /",
+    "POST /names name=ann",
+    "GET /names?name=ann",
+    "GET /names/ann",
+    r#"POST /api/names {"name": "bob"}"#,
+    r#"POST /api/names {"name": "bob"}"#,
+    "GET /api/names?limit=1",
+    "GET /api/names?cursor={next}",
+    "GET /api/names/bob",
+    "GET /api/names/missing",
+    "GET /events?after=1",
+    "GET /console",
+    "GET /assets/style.css",
+    "GET /assets/live.js",
+    "GET /assets/icon.svg",
+    "GET /livez",
+    "GET /readyz",
+    "GET /metrics",
+];
+
+#[derive(Default)]
+struct Observer {
+    routes: Entries,
+    fields: Entries,
+    /// The fields of earlier responses that are texts.
+    known: Vec<(String, String)>,
+}
+
+impl Observer {
+    async fn send_all(&mut self, server: &Server, requests: Requests) {
+        for &request in requests {
+            let (line, headers) = request.split_once('\n').unwrap_or((request, ""));
+            let mut words = line.splitn(3, ' ');
+            let [method, target, body] = [(); 3].map(|()| words.next().unwrap_or_default());
+            let response = send(server, method, &self.filled_in(target), headers, body).await;
+            let (name, status) = (&server.process.name, response.status().as_u16());
+            self.routes
+                .insert(format!("{name} {method} {target} -> {status}"));
+            let path = target.split('?').next().unwrap_or_default();
+            let source = format!("{name} {method} {path} -> {status}");
+            let json = json_of(response).await;
+            self.fields.extend(fields::of(&source, &json));
+            let top = json.as_object().into_iter().flatten();
+            let texts =
+                top.filter_map(|(name, value)| Some((format!("{{{name}}}"), value.as_str()?.to_owned())));
+            self.known.extend(texts);
+        }
+    }
+
+    fn filled_in(&self, target: &str) -> String {
+        let newest_first = self.known.iter().rev();
+        newest_first.fold(target.to_owned(), |target, (name, value)| {
+            target.replace(name, value)
+        })
+    }
+
+    /// For a route whose response is complete only after some time.
+    async fn get_once_there(&mut self, server: &Server, path: &str, awaited: &[&str]) {
+        let route = format!("{} GET {path} -> 200", server.process.name);
+        self.fields
+            .extend(fields::once_there(&route, awaited, async || server.json(path).await).await);
+        self.routes.insert(route);
+    }
+}
+
+async fn send(server: &Server, method: &str, target: &str, headers: &str, body: &str) -> Response {
+    let kind = match body.starts_with('{') {
+        true => "application/json",
+        false => "application/x-www-form-urlencoded",
+    };
+    eventually(target, WITHIN, || async {
+        let mut request = server.http.request(method.parse().unwrap(), server.url(target));
+        for (name, value) in headers.lines().filter_map(|line| line.split_once(": ")) {
+            request = request.header(name, value);
+        }
+        let request = request.header(header::CONTENT_TYPE, kind).body(body.to_owned());
+        let response = request.send().await.unwrap();
+        // A server on an overloaded machine rightly says that it is not ready.
+        match method == "GET" && response.status() == StatusCode::SERVICE_UNAVAILABLE {
+            true => Err("not available".to_owned()),
+            false => Ok(response),
+        }
+    })
+    .await
+}
+
+/// Null if the response is something else. Its body is not read then, because it may be a stream without end.
+async fn json_of(response: Response) -> Value {
+    let kind = response.headers().get(header::CONTENT_TYPE);
+    match kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/json")) {
+        true => response.json().await.unwrap_or_default(),
+        false => Value::Null,
+    }
+}
+
+#[tokio::test]
+async fn routes_and_their_fields_remain() {
+    let node = Node::start("").await;
+    let mut observer = Observer::default();
+    for requests in [REST, GATEWAY, PROBES, CONSOLE] {
+        observer.send_all(&node.server, requests).await;
+    }
+    observer
+        .get_once_there(&node.server, "/v1/cluster/revisions", &["[].revision"])
+        .await;
+    observer.routes.extend(rpc::methods(&node.server).await);
+    observer.routes.extend(rpc::gateway_paths(&node.server).await);
+
+    let (web, balancer) = node.web_and_balancer().await;
+    observer.send_all(&web, WEB).await;
+    observer.send_all(&balancer, BALANCER).await;
+    let awaited = [".pools[].route", ".pools[].backends[].last_check.good"];
+    observer.get_once_there(&balancer, "/stats.json", &awaited).await;
+
+    check(Kind::Routes, &observer.routes).unwrap();
+    check(Kind::RouteFields, &observer.fields).unwrap();
+}

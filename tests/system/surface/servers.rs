@@ -1,0 +1,130 @@
+//! The servers that are observed. Every cluster has a single voter, so that no election can change what is seen.
+
+use std::path::Path;
+
+use reqwest::{Client, Response, redirect::Policy};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::WITHIN;
+use super::program::{self, Run};
+use crate::harness::{Process, eventually, free_ports};
+
+/// An address at which nothing listens yet.
+pub(super) fn free_address() -> String {
+    format!("127.0.0.1:{}", free_ports(1))
+}
+
+/// A process that serves HTTP.
+pub(super) struct Server {
+    pub(super) address: String,
+    pub(super) process: Process,
+    pub(super) http: Client,
+}
+
+impl Server {
+    /// Starts `quorate WORDS`, and waits until it is ready at `address`.
+    async fn start(dir: &Path, address: String, words: &str) -> Server {
+        let words = shlex::split(words).unwrap();
+        let http = Client::builder().no_proxy().redirect(Policy::none());
+        let mut server = Server {
+            process: Process::start_program(&program::path(), &words[0].clone(), dir, words),
+            http: http.timeout(WITHIN).build().unwrap(),
+            address,
+        };
+        let url = server.url("/readyz");
+        eventually(&url, WITHIN, || {
+            server.process.check();
+            let response = server.http.get(&url).send();
+            async { success(response.await).map(drop) }
+        })
+        .await;
+        server
+    }
+
+    pub(super) fn url(&self, target: &str) -> String {
+        format!("http://{}{target}", self.address)
+    }
+
+    pub(super) async fn text(&self, target: &str) -> Result<String, String> {
+        let response = success(self.http.get(self.url(target)).send().await)?;
+        response.text().await.map_err(|error| error.to_string())
+    }
+
+    pub(super) async fn json(&self, target: &str) -> Result<Value, String> {
+        serde_json::from_str(&self.text(target).await?).map_err(|error| error.to_string())
+    }
+}
+
+fn success(response: reqwest::Result<Response>) -> Result<Response, String> {
+    let response = response.and_then(Response::error_for_status);
+    response.map_err(|error| format!("{error:?}"))
+}
+
+/// A node, with a folder for its files and those of the test.
+pub(super) struct Node {
+    pub(super) server: Server,
+    peer: String,
+    // The last field, because the process must end before its data are deleted.
+    dir: TempDir,
+}
+
+impl Node {
+    /// Starts a node. In the flags, `{dir}` stands for its folder.
+    pub(super) async fn start(flags: &str) -> Node {
+        let (dir, client, peer) = (tempfile::tempdir().unwrap(), free_address(), free_address());
+        let words = format!(
+            "node --data-dir {{dir}}/data --listen-client-urls http://{client} --listen-peer-urls http://{peer} \
+             --min-voters 1 --max-voters 1 --request-timeout 60000 {flags}"
+        );
+        let words = words.replace("{dir}", dir.path().to_str().unwrap());
+        let server = Server::start(dir.path(), client, &words).await;
+        Node { server, peer, dir }
+    }
+
+    pub(super) fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// A command of the client, for this node.
+    pub(super) fn client(&self, words: &str) -> Run {
+        Run::new(self.dir(), words)
+            .variable("ETCDCTL_ENDPOINTS", &self.server.address)
+            .variable("ETCDCTL_DIAL_TIMEOUT", "60s")
+            .variable("ETCDCTL_COMMAND_TIMEOUT", "60s")
+    }
+
+    pub(super) async fn put(&self, key: &str, value: &str) {
+        let put = self.server.http.put(self.server.url(&format!("/v1/kv/{key}")));
+        success(put.body(value.to_owned()).send().await).unwrap();
+    }
+
+    /// Raises the alarm NOSPACE. Nothing can be written afterwards.
+    pub(super) async fn raise_alarm(&self) {
+        let id = self.client("member list -w json").json().await["members"][0]["ID"].to_string();
+        let alarm = json!({"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": id});
+        let post = self.server.http.post(self.server.url("/v3/maintenance/alarm"));
+        success(post.json(&alarm).send().await).unwrap();
+    }
+
+    /// Starts another node, which stays a learner. Dropping it kills it.
+    pub(super) async fn learner(&self) -> Node {
+        Node::start(&format!("--name learner --join {}", self.peer)).await
+    }
+
+    /// Starts a web app, and a balancer that knows it twice: as the web app, and as a service with a path.
+    /// The address of the balancer is that of its statistics.
+    pub(super) async fn web_and_balancer(&self) -> (Server, Server) {
+        let [web, kv, http, stats] = [(); 4].map(|()| free_address());
+        let node = &self.server.address;
+        let service = json!({"address": format!("http://{web}"), "host": "any", "path": ["/extra"]});
+        self.put("services/extra/1", &service.to_string()).await;
+        let of_web = format!("web --listen {web} --endpoints {node} --console http://{node}/console/");
+        let of_balancer = format!(
+            "balancer --seed {node} --web-seed {web} --web-routes --check-timeout 60s \
+             --listen-client {kv} --listen-http {http} --listen-stats {stats}"
+        );
+        let web = Server::start(self.dir(), web, &of_web).await;
+        (web, Server::start(self.dir(), stats, &of_balancer).await)
+    }
+}

@@ -1,0 +1,119 @@
+//! Environment variables that are not those of a flag. Each is seen by its effect.
+
+use std::fs;
+
+use quorate_surface::{Entries, Kind, check};
+use tokio::net::UnixDatagram;
+use tokio::time::timeout;
+
+use super::WITHIN;
+use super::servers::{Node, free_address};
+use crate::harness::eventually;
+
+/// A script that writes its environment to the file `$1`, all at once.
+const WRITE_ENVIRONMENT: &str = r#"env >"$1.new" && mv "$1.new" "$1""#;
+
+/// The variables that are set for the commands of `lock`, `watch` and `--backup-command`.
+async fn set_for_commands(node: &Node) -> Entries {
+    fs::write(node.dir().join("script"), WRITE_ENVIRONMENT).unwrap();
+    node.put("a", "1").await;
+    let _lock = node.client("lock name -- sh script lock").start().await;
+    let _watch = node.client("watch a --rev 1 -- sh script watch").start().await;
+    let mut entries = Entries::new();
+    for command in ["lock", "watch", "backup"] {
+        let read =
+            || async { fs::read_to_string(node.dir().join(command)).map_err(|error| error.to_string()) };
+        let environment = eventually(&format!("the command of {command}"), WITHIN, read).await;
+        let names = environment
+            .lines()
+            .filter_map(|line| Some(line.split_once('=')?.0));
+        // The others are inherited.
+        let is_own = |name: &&str| name.contains(&format!("_{}", command.to_uppercase()));
+        entries.extend(
+            names
+                .filter(is_own)
+                .map(|name| format!("{name} is set for the command of {command}")),
+        );
+    }
+    entries
+}
+
+/// Servers log where they send traces. They end afterwards, because their port is in use.
+async fn for_traces(node: &Node) -> Entries {
+    let (used, free) = (&node.server.address, free_address());
+    let mut entries = Entries::new();
+    for (server, flags) in [
+        (
+            "node",
+            format!("--data-dir other --listen-client-urls http://{used} --listen-peer-urls http://{free}"),
+        ),
+        (
+            "balancer",
+            format!("--seed {used} --listen-client {used} --listen-http {used} --listen-stats {used}"),
+        ),
+        ("web", format!("--endpoints {used} --listen {used}")),
+    ] {
+        for endpoint in [
+            "OTEL_EXPORTER_OTLP_ENDPOINT",
+            "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
+        ] {
+            let url = format!("http://{free}/collector");
+            let variables = [(endpoint, url.as_str()), ("OTEL_SERVICE_NAME", "observed")];
+            let run = node.client(&format!("{server} {flags}"));
+            let run = variables
+                .iter()
+                .fold(run, |run, (name, value)| run.variable(name, value));
+            let log = run.text().await;
+            let read = variables.iter().filter(|(_, value)| log.contains(value));
+            entries.extend(read.map(|(name, _)| format!("{name} is read by {server}")));
+        }
+    }
+    entries
+}
+
+/// The variables with which another program supervises a node.
+async fn for_supervisors(node: &Node) -> Entries {
+    let start = |data: &str| {
+        let (client, peer) = (free_address(), free_address());
+        node.client(&format!(
+            "node --data-dir {data} --listen-client-urls http://{client} --listen-peer-urls http://{peer}"
+        ))
+    };
+    let mut entries = Entries::new();
+    let path = node.dir().join("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    let mut notifying = start("notifying")
+        .variable("NOTIFY_SOCKET", path.to_str().unwrap())
+        .start()
+        .await;
+    if timeout(WITHIN, socket.recv(&mut [0; 256])).await.is_ok() {
+        entries.insert("NOTIFY_SOCKET is read by node".to_owned());
+    }
+    notifying.kill().await.unwrap();
+    let mut orphan = start("orphan")
+        .variable("QUORATE_EXIT_WITH_PARENT", "1")
+        .start()
+        .await;
+    if timeout(WITHIN, orphan.wait())
+        .await
+        .is_ok_and(|status| status.unwrap().success())
+    {
+        entries.insert("QUORATE_EXIT_WITH_PARENT is read by node".to_owned());
+    }
+    entries
+}
+
+#[tokio::test]
+async fn other_variables_remain() {
+    let backups = "--backup-dir {dir} --backup-interval 2s --backup-command 'sh {dir}/script {dir}/backup'";
+    let node = Node::start(backups).await;
+    let mut entries = set_for_commands(&node).await;
+    entries.extend(for_traces(&node).await);
+    entries.extend(for_supervisors(&node).await);
+    let log = node.client("get a").variable("RUST_LOG", "debug").text().await;
+    entries.extend(
+        log.contains("DEBUG")
+            .then(|| "RUST_LOG is read by get".to_owned()),
+    );
+    check(Kind::OtherVariables, &entries).unwrap();
+}
