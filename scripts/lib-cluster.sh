@@ -5,15 +5,15 @@
 # number.
 
 pids=()
-scheme=http tls_flags=()
+scheme=http host=127.0.0.1 tls_flags=()
 
 # set_size NODES: sets how many nodes the next clusters have, up to nine.
 set_size() {
   local n
   size=$1 endpoints='' members=''
   for ((n = 1; n <= size; n++)); do
-    endpoints+=${endpoints:+,}127.0.0.1:2${n}079
-    members+=${members:+,}n$n=$scheme://127.0.0.1:2${n}080
+    endpoints+=${endpoints:+,}$host:2${n}079
+    members+=${members:+,}n$n=$scheme://$host:2${n}080
   done
 }
 set_size 3
@@ -21,7 +21,7 @@ set_size 3
 # use_tls: the next clusters use TLS and require certificates, from clients and from each other.
 use_tls() {
   local certs=${work:?}/certs
-  "${quorate:?}" certs "$certs" --host localhost,127.0.0.1 >/dev/null
+  "${quorate:?}" certs "$certs" --host localhost,127.0.0.1,127.0.0.2 >/dev/null
   tls_flags=(
     --cert-file "$certs/server.pem" --key-file "$certs/server-key.pem"
     --trusted-ca-file "$certs/client-ca.pem" --client-cert-auth
@@ -77,8 +77,8 @@ start_node() {
   [ -z "${joins:-}" ] || bootstrap=(--join "${members//n?=/}" --bootstrap-expect "$size")
   shift 2
   "$@" --name "n$n" --data-dir "$dir" \
-    --listen-client-urls "$scheme://127.0.0.1:2${n}079" --advertise-client-urls "$scheme://127.0.0.1:2${n}079" \
-    --listen-peer-urls "$scheme://127.0.0.1:2${n}080" --initial-advertise-peer-urls "$scheme://127.0.0.1:2${n}080" \
+    --listen-client-urls "$scheme://$host:2${n}079" --advertise-client-urls "$scheme://$host:2${n}079" \
+    --listen-peer-urls "$scheme://$host:2${n}080" --initial-advertise-peer-urls "$scheme://$host:2${n}080" \
     "${bootstrap[@]}" "${tls_flags[@]}" --log-level error >>"$dir.log" 2>&1 &
   pids[n]=$!
 }
