@@ -52,7 +52,7 @@ binary_of_this_tree() {
 # in target/revisions.
 binary_of() {
   local commit home=$PWD/target/revisions profile=${2:-dist} binary
-  commit=$(git rev-parse --verify --short=12 "$1^{commit}") || return
+  commit=$(git rev-parse --quiet --verify --short=12 "$1^{commit}") || { echo "there is no revision $1" >&2; return 2; }
   binary=$home/quorate-$commit-$profile
   if [ ! -x "$binary" ]; then
     if [ -d "$home/source" ]; then
