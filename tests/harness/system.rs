@@ -88,7 +88,7 @@ fn node(ports: Ports, index: u16, dir: &Path) -> Process {
     Process::start(&name, dir, args)
 }
 
-fn balancer(ports: Ports, dir: &Path) -> Process {
+fn balancer(ports: Ports, dir: &Path, flags: &[&str]) -> Process {
     let list = |ports: &[u16]| {
         ports
             .iter()
@@ -97,7 +97,7 @@ fn balancer(ports: Ports, dir: &Path) -> Process {
             .join(",")
     };
     let nodes: Vec<u16> = (0..ports.nodes).map(|node| ports.client(node)).collect();
-    let args = command(
+    let mut args = command(
         "balancer",
         &[
             ("--listen-client", list(&[ports.kv()])),
@@ -107,6 +107,7 @@ fn balancer(ports: Ports, dir: &Path) -> Process {
             ("--web-service", "webapp".to_owned()),
         ],
     );
+    args.extend(flags.iter().map(ToString::to_string));
     Process::start("balancer", dir, args)
 }
 
@@ -127,6 +128,11 @@ fn web(ports: Ports, index: u16, dir: &Path) -> Process {
 impl System {
     /// Starts all processes and waits until they are ready.
     pub(crate) async fn start(nodes: u16) -> System {
+        System::start_with_balancer_flags(nodes, &[]).await
+    }
+
+    /// The same, with further flags for the balancer.
+    pub(crate) async fn start_with_balancer_flags(nodes: u16, flags: &[&str]) -> System {
         let dir = tempfile::tempdir().unwrap();
         let ports = Ports {
             first: free_ports(5 + 2 * nodes),
@@ -135,7 +141,7 @@ impl System {
         let endpoints: Vec<String> = (0..nodes).map(|node| url(ports.client(node))).collect();
         let mut system = System {
             nodes: (0..nodes).map(|index| node(ports, index, dir.path())).collect(),
-            balancer: balancer(ports, dir.path()),
+            balancer: balancer(ports, dir.path(), flags),
             web: (0..2).map(|index| web(ports, index, dir.path())).collect(),
             ports,
             client: Client::new(Config::new(endpoints)).unwrap(),

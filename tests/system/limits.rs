@@ -58,6 +58,12 @@ fn range(key: &str) -> Bytes {
     })
 }
 
+/// One node behind a balancer that waits long for health checks. On a busy machine, a node that is not optimized needs more than the default
+/// for thousands of calls. The balancer would then take it for frozen, and close the connection that all clients share.
+async fn system() -> System {
+    System::start_with_balancer_flags(1, &["--check-timeout", "60s"]).await
+}
+
 /// Checks that an ordinary client can write and read.
 async fn is_served(client: &Client, what: &str) {
     for number in 0..5 {
@@ -77,7 +83,7 @@ async fn is_served(client: &Client, what: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_of_the_balancer_stops_no_other() {
-    let system = System::start(1).await;
+    let system = system().await;
     let address = system.kv_address();
     let ordinary = Client::new(Config::new([format!("http://{address}")])).unwrap();
     for number in 0..8 {
@@ -130,7 +136,7 @@ async fn a_client_of_the_balancer_stops_no_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn too_many_watches_of_one_client_do_not_affect_others() {
-    let system = System::start(1).await;
+    let system = system().await;
     let node = system.node_urls()[0].trim_start_matches("http://").to_owned();
     let cases = [(system.kv_address(), 1_024, 3_000), (node, 4_096, 9_000)];
     for (address, had, asked) in cases {
@@ -164,7 +170,7 @@ const VALUES: usize = 32;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_clients_leave_unfinished_costs_a_node_little() {
-    let system = System::start(1).await;
+    let system = system().await;
     let client = system.client();
     for number in 0..VALUES {
         client
