@@ -136,7 +136,11 @@ impl Session {
         if let Some(caller) = token.caller.get() {
             return Ok(caller.clone());
         }
-        let look = || self.node().caller(token.value.as_bytes());
+        let value = token.value.as_bytes();
+        let look = || {
+            self.node()
+                .caller(value.strip_prefix(b"Bearer ").unwrap_or(value))
+        };
         let mut found = look();
         if found.is_err() && self.barrier().await.is_ok() {
             found = look();

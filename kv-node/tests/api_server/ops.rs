@@ -34,7 +34,7 @@ async fn a_node_that_can_serve() {
     let version = server.get("/version").await.json();
     assert_eq!(
         (&version["etcdserver"], &version["etcdcluster"]),
-        (&json!("3.5.21"), &json!("3.5.0"))
+        (&json!("3.5.33"), &json!("3.5.0"))
     );
     assert_eq!(version["quorate"], env!("CARGO_PKG_VERSION"));
     let head = server.ask("HEAD", "/health", &[], "").await;

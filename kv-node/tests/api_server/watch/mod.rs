@@ -1,5 +1,5 @@
-//! The Watch service, as transcripts. If `ETCD_ENDPOINT` is the URL of an etcd 3.5 without other clients, each
-//! transcript is also recorded there and must be the same.
+//! The Watch service, as transcripts. If `ETCD_ENDPOINT` is the URL of an etcd 3.5.24 or later without other clients,
+//! each transcript is also recorded there and must be the same.
 
 mod streams;
 mod transcripts;

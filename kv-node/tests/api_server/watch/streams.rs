@@ -71,6 +71,35 @@ async fn idle_watches_get_progress_notifications() {
 }
 
 #[tokio::test]
+async fn a_watch_gets_no_progress_from_before_its_start() {
+    compare(
+        async |mut talk| {
+            let notified = |key, start_revision| WatchCreateRequest {
+                start_revision,
+                progress_notify: true,
+                ..of(key)
+            };
+            talk.create(notified("a", 100)).await;
+            talk.progress().await;
+            talk.create(notified("b", 0)).await;
+            // Only the second watch gets notifications.
+            talk.hear().await;
+            talk.hear().await;
+            talk.said
+        },
+        r#"> watch "a" "" from +100
+0 at +0 created
+> progress
+> watch "b" ""
+1 at +0 created
+1 at +0
+1 at +0
+"#,
+    )
+    .await;
+}
+
+#[tokio::test]
 async fn a_stream_outlives_its_requests_and_ends_with_the_node() {
     let server = Server::start().await;
     let mut talk = Talk::begin(server.url("")).await;

@@ -133,7 +133,6 @@ async fn the_past_the_future_and_what_is_compacted() {
             talk.create(from(2)).await;
             talk.hear().await;
             talk.create(from(-1_000_000)).await;
-            talk.hear().await;
             talk.said
         },
         r#"> put a 1
@@ -168,8 +167,7 @@ async fn the_past_the_future_and_what_is_compacted() {
     put a +5 = "3" created +5 version 1
     put a +6 = "4" created +5 version 2
 > watch "a" "" from -1000000
-4 at +6 created
-4 at NONE canceled compacted +2
+-1 at +6 created canceled (etcdserver: mvcc: required revision has been compacted)
 "#,
     )
     .await;
@@ -313,7 +311,7 @@ async fn keys_that_may_not_be_read_may_not_be_watched() {
     auth.user_grant_role(grant).await.unwrap();
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
     let mut answers = Vec::new();
-    for name in ["root", "somebody"] {
+    for (name, prefix) in [("root", ""), ("root", "Bearer "), ("somebody", "")] {
         let who = pb::AuthenticateRequest {
             name: name.into(),
             password: "secret".into(),
@@ -323,6 +321,7 @@ async fn keys_that_may_not_be_read_may_not_be_watched() {
             request_union: Some(RequestUnion::CreateRequest(of("a"))),
         };
         let mut request = Request::new(stream::iter([create]));
+        let token = format!("{prefix}{token}");
         request.metadata_mut().insert("token", token.parse().unwrap());
         let mut stream = server.watch().watch(request).await.unwrap().into_inner();
         answers.push(stream.message().await.unwrap().unwrap());
@@ -333,6 +332,7 @@ async fn keys_that_may_not_be_read_may_not_be_watched() {
     assert_eq!(
         answers,
         [
+            "0 at +0 created\n".to_owned(),
             "0 at +0 created\n".to_owned(),
             format!("-1 at +0 created canceled ({denied})\n")
         ]

@@ -45,6 +45,8 @@ const NO_WATCH: i64 = -1;
 enum CreateWatchError {
     #[error("{}", in_gos_words(.0))]
     NotAllowed(#[from] ApiError),
+    #[error("etcdserver: mvcc: required revision has been compacted")]
+    NegativeRevision,
     #[error("mvcc: watcher range is empty")]
     EmptyRange,
     #[error("mvcc: duplicate watch ID provided on the WatchStream")]
@@ -62,10 +64,19 @@ fn in_gos_words(error: &ApiError) -> String {
 /// A watch as its client knows it.
 struct Served {
     key: WatchKey,
+    start_revision: i64,
     answering: Answering,
     progress_notify: bool,
     /// No event has been sent since the last progress report was due.
     is_quiet: bool,
+}
+
+impl Served {
+    /// Whether the watch may be told that it has all events up to this revision. A client resumes after the reported revision, so
+    /// an earlier one, for example from a member that is behind, would bring it events from before its start.
+    fn accepts_progress(&self, revision: i64) -> bool {
+        self.start_revision <= revision + 1
+    }
 }
 
 /// A stream's state.
@@ -124,7 +135,14 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 && let Some(revision) = self.feed.progress(None)
             {
                 self.progress_asked = false;
-                return Some(Ok(self.blank(NO_WATCH, revision)));
+                // As in etcd, the request is dropped otherwise: clients apply the response to all watches of the stream.
+                if self
+                    .watches
+                    .values()
+                    .all(|served| served.accepts_progress(revision))
+                {
+                    return Some(Ok(self.blank(NO_WATCH, revision)));
+                }
             }
             let end = match self.wait().await {
                 Happened::Request(Some(Ok(request))) => {
@@ -214,6 +232,9 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     }
 
     async fn try_create(&mut self, create: WatchCreateRequest) -> Result<(i64, i64), CreateWatchError> {
+        if create.start_revision < 0 {
+            return Err(CreateWatchError::NegativeRevision);
+        }
         let interest = interest(&create);
         self.session
             .allow(kv_core::Request::Read(interest.range()))
@@ -239,6 +260,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         let fragment_bytes = create.fragment.then(|| self.session.message_bytes_max());
         let served = Served {
             key,
+            start_revision: create.start_revision,
             answering: Answering {
                 with_previous: create.prev_kv,
                 fragment_bytes,
@@ -317,6 +339,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         {
             if std::mem::replace(&mut served.is_quiet, true)
                 && let Some(revision) = self.feed.progress(Some(served.key))
+                && served.accepts_progress(revision)
             {
                 due.push((*id, revision));
             }
