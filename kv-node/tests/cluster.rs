@@ -24,6 +24,8 @@ mod joining;
 mod leases;
 #[path = "cluster/membership.rs"]
 mod membership;
+#[path = "cluster/moves.rs"]
+mod moves;
 #[path = "cluster/own_writes.rs"]
 mod own_writes;
 #[path = "cluster/partition.rs"]

@@ -53,7 +53,9 @@ pub(super) async fn claim(
         join: false,
     };
     let others = members.iter().filter(|(other, _)| **other != id);
-    let mut urls: Vec<String> = others.flat_map(|(_, member)| member.peer_urls.clone()).collect();
+    let mut urls: Vec<String> = others
+        .flat_map(|(_, member)| member.addresses().to_vec())
+        .collect();
     let mut asked = 0;
     while let Some(url) = urls.get(asked).cloned() {
         asked += 1;
@@ -63,8 +65,8 @@ pub(super) async fn claim(
             Ok(MemberAnswer::Removed) => return Ok(false),
             Ok(MemberAnswer::Leader(Some(leader))) => {
                 // Each address is asked once.
-                let leads = leader.peer_urls.into_iter().filter(|url| !urls.contains(url));
-                urls.extend(leads.collect::<Vec<_>>());
+                let leads = leader.addresses().iter().filter(|url| !urls.contains(url));
+                urls.extend(leads.cloned().collect::<Vec<_>>());
             }
             Ok(MemberAnswer::Leader(None) | MemberAnswer::OtherCluster(_)) => {}
             Err(error) => tracing::debug!(url, %error, "cannot claim a member ID at this address"),

@@ -34,13 +34,16 @@ impl Form<Member> for MemberV1 {
             role,
             claim,
             zone,
+            advertised_peer_urls,
+            former_peer_urls,
             later,
         } = member;
         let mut peer_urls = peer_urls.clone();
         if !zone.is_empty() {
             peer_urls.push(format!("{ZONE_SCHEME}{zone}"));
         }
-        later.is_empty().then(|| MemberV1 {
+        let fits = later.is_empty() && advertised_peer_urls.is_empty() && former_peer_urls.is_empty();
+        fits.then(|| MemberV1 {
             name: name.clone(),
             peer_urls,
             client_urls: client_urls.clone(),
@@ -58,7 +61,7 @@ impl Form<Member> for MemberV1 {
             role: self.role,
             claim: self.claim,
             zone: zone.map_or_else(String::new, |zone| zone[ZONE_SCHEME.len()..].to_owned()),
-            later: BTreeMap::new(),
+            ..Member::default()
         })
     }
 }

@@ -59,8 +59,18 @@ pub(crate) struct Announced {
 
 impl Announced {
     /// Announces the node when it starts, and again whenever there is no leader for a while. Returns only if the
-    /// cluster rejects the node, with the reason.
-    pub(crate) async fn keep(mut self) -> Refused {
+    /// cluster rejects the node, with the reason. Meanwhile, it follows members that move.
+    pub(crate) async fn keep(self) -> Refused {
+        let moves = self.membership.clone().follow_moves(self.network.clone());
+        let mut announce = Box::pin(self.announce());
+        tokio::select! {
+            biased;
+            refused = &mut announce => refused,
+            () = moves => announce.await,
+        }
+    }
+
+    async fn announce(mut self) -> Refused {
         let (mut round, mut stranger, mut is_known) = (0usize, None, false);
         loop {
             if is_known {
@@ -102,7 +112,7 @@ impl Announced {
     async fn once(&self, round: usize) -> Result<MemberAnswer, NotAnnounced> {
         let at = match self.membership.leadership.current() {
             Leader::Here => return Ok(self.membership.admit(self.request.clone()).await),
-            Leader::There(_, leader) => leader.peer_urls.first().cloned(),
+            Leader::There(_, leader) => leader.address().cloned(),
             Leader::Unknown => {
                 self.find_members().await;
                 self.next_peer_url(round).await
@@ -112,7 +122,7 @@ impl Announced {
         let client = &self.membership.client;
         match client.members(&at, &self.request).await? {
             MemberAnswer::Leader(Some(leader)) => {
-                let at = leader.peer_urls.first().ok_or(NotAnnounced::NoAddress)?;
+                let at = leader.address().ok_or(NotAnnounced::NoAddress)?;
                 Ok(client.members(at, &self.request).await?)
             }
             other => Ok(other),
@@ -147,9 +157,15 @@ impl Announced {
         let Ok(answers) = discover::ask_all(client, &discovery_urls, self.request.node_id).await else {
             return;
         };
+        let members = may_wait(|| self.local.lock().identity().members.clone());
         for (id, (_, hello)) in answers {
-            if hello.seen.cluster_id == Some(self.request.cluster_id) {
-                self.network.found(id, hello.seen.member.peer_urls);
+            let said = hello.seen.member;
+            let member = members
+                .get(&id)
+                .map_or(said.clone(), |listed| listed.announced(said));
+            // A member that is moving does not know at which of its addresses it can be reached.
+            if hello.seen.cluster_id == Some(self.request.cluster_id) && !member.is_moving() {
+                self.network.found(id, member.peer_urls);
             }
         }
     }
@@ -159,7 +175,9 @@ impl Announced {
     async fn next_peer_url(&self, round: usize) -> Option<String> {
         let members = may_wait(|| self.local.lock().identity().members.clone());
         let others = members.into_iter().filter(|(id, _)| *id != self.request.node_id);
-        let mut urls: Vec<String> = others.flat_map(|(_, member)| member.peer_urls).collect();
+        let mut urls: Vec<String> = others
+            .flat_map(|(_, member)| [member.former_peer_urls, member.peer_urls].concat())
+            .collect();
         urls.extend(self.bootstrap.discovery_urls().await);
         urls.get(round.checked_rem(urls.len())?).cloned()
     }

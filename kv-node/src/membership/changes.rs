@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use openraft::ChangeMembers;
+use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -22,9 +22,11 @@ use crate::{
 /// Pause before a request is retried, unless the leader changes earlier.
 pub(super) const REROUTE_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a promotion waits for a learner that has been started: the leader may not know yet that it has caught up.
+/// The shortest time that a promotion waits for entries that are on their way to the learner.
+const IN_FLIGHT_MIN: Duration = Duration::from_millis(200);
+/// How long it waits for a learner that has all entries: it may have started since the last heartbeat.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How often it checks that.
+/// How often it checks the learner.
 const PATIENCE_PAUSE: Duration = Duration::from_millis(20);
 
 /// Why a client's change has no result.
@@ -71,7 +73,7 @@ impl Membership {
     }
 
     async fn ask_leader(&self, leader: &Member, request: &ChangeRequest, deadline: Instant) -> ChangeAnswer {
-        let Some(at) = leader.peer_urls.first() else {
+        let Some(at) = leader.address() else {
             return ChangeAnswer::NotLeader;
         };
         match timeout_at(deadline, self.client.change(at, request)).await {
@@ -112,17 +114,11 @@ impl Membership {
 
     async fn change_permitted(self, _permit: ChangePermit, change: Change) -> ChangeAnswer {
         let new_id = rand::random::<u64>().max(1);
-        let patient_until = Instant::now() + PATIENCE;
-        let (roster, checked) = loop {
-            let roster = self.roster();
-            let checked = roster.check(&change, new_id);
-            let is_early = checked == Err(Refusal::LearnerNotReady) && Instant::now() < patient_until;
-            if !is_early || !self.is_started(&change) {
-                break (roster, checked);
-            }
-            tokio::time::sleep(PATIENCE_PAUSE).await;
+        let roster = match change {
+            Change::Promote { id } => self.roster_to_promote(id).await,
+            _ => self.roster(),
         };
-        if let Err(refusal) = checked {
+        if let Err(refusal) = roster.check(&change, new_id) {
             tracing::info!(?change, %refusal, "membership change rejected");
             return ChangeAnswer::Refused(refusal);
         }
@@ -165,9 +161,25 @@ impl Membership {
         }
     }
 
-    /// Whether the learner to be promoted has been started.
-    fn is_started(&self, change: &Change) -> bool {
-        matches!(change, Change::Promote { id } if self.member(*id).is_some_and(|member| member.is_started()))
+    /// The members, among which a learner is only in sync if it has everything that was applied before this call. A few
+    /// entries can take a slow learner long, and the promotion would wait for them, as would all writes behind it.
+    async fn roster_to_promote(&self, id: u64) -> Roster {
+        let metrics = self.raft.metrics();
+        let applied = metrics.borrow_watched().last_applied.map(|last| last.index);
+        let (asked, in_flight) = (Instant::now(), IN_FLIGHT_MIN.max(self.leadership.election() / 5));
+        loop {
+            let mut roster = self.roster();
+            let learner = roster.peers.get_mut(&id);
+            let Some(learner) = learner.filter(|peer| !peer.is_voting() && peer.member.is_started()) else {
+                return roster;
+            };
+            learner.is_in_sync = super::matched(&metrics.borrow_watched(), id) >= applied;
+            let patience = if learner.is_in_sync { PATIENCE } else { in_flight };
+            if (learner.is_in_sync && learner.answers) || asked.elapsed() >= patience {
+                return roster;
+            }
+            tokio::time::sleep(PATIENCE_PAUSE).await;
+        }
     }
 
     /// Notifies a member that was removed. Otherwise it would only notice after some silence, while its clients
@@ -175,7 +187,7 @@ impl Membership {
     fn notify_removed(&self, member: Member) {
         let client = self.client.clone();
         kv_process::spawn(async move {
-            for url in &member.peer_urls {
+            for url in member.former_peer_urls.iter().chain(&member.peer_urls) {
                 if let Err(error) = client.look_again(url).await {
                     tracing::debug!(url, %error, "cannot notify the removed member");
                 }
@@ -185,11 +197,6 @@ impl Membership {
 
     /// Converts a change that was checked to openraft's type. Also returns the ID of the member.
     fn steps(&self, change: Change, new_id: u64, roster: &Roster) -> (u64, ChangeMembers<u64, Member>) {
-        let with = |id: u64, change: &dyn Fn(&mut Member)| {
-            let mut member = self.member(id).unwrap_or_default();
-            change(&mut member);
-            ChangeMembers::SetNodes([(id, member)].into())
-        };
         match change {
             Change::Add {
                 mut peer_urls,
@@ -210,10 +217,13 @@ impl Membership {
             }
             Change::Remove { id } | Change::Leave { id } => (id, roster.removal(id).steps(&self.raft)),
             Change::Update { id, peer_urls } => {
-                (id, with(id, &|member| member.peer_urls = peer_urls.clone()))
+                let member = self.member(id).unwrap_or_default().updated(peer_urls);
+                (id, ChangeMembers::SetNodes([(id, member)].into()))
             }
             Change::Promote { id } => {
-                let voter = with(id, &|member| member.role = MemberRole::Voter);
+                let mut member = self.member(id).unwrap_or_default();
+                member.role = MemberRole::Voter;
+                let voter = ChangeMembers::SetNodes([(id, member)].into());
                 let promotion = ChangeMembers::AddVoterIds([id].into());
                 (id, ChangeMembers::Batch(vec![voter, promotion]))
             }

@@ -13,12 +13,14 @@
 //! | `pilot` | carries out the decisions of `autopilot` |
 //! | `report`, `reporting` | a report on the members and autopilot's decisions for operators |
 //! | `announce` | registers this node with the cluster, and detects when it was removed |
+//! | `moves` | follows members to the addresses that clients have given them |
 //! | `remember` | keeps the member list for the network and on disk |
 
 mod announce;
 pub(crate) mod autopilot;
 pub(crate) mod changes;
 mod health;
+mod moves;
 mod pilot;
 pub(crate) mod remember;
 pub(crate) mod report;
@@ -170,6 +172,7 @@ impl Membership {
             }
             Some(known) => {
                 member.role = known.role;
+                let member = known.announced(member);
                 if known == member {
                     return MemberAnswer::Done;
                 }
@@ -326,13 +329,7 @@ impl Membership {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or(0);
-        let behind = |id: &u64| {
-            let matched = metrics.replication.as_ref().and_then(|matched| matched.get(id));
-            match matched {
-                Some(Some(matched)) => last.saturating_sub(matched.index),
-                _ => u64::MAX,
-            }
-        };
+        let behind = |id: &u64| matched(&metrics, *id).map_or(u64::MAX, |index| last.saturating_sub(index));
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let (health, now, within) = (self.health.lock(), self.started.elapsed(), self.answered_within());
@@ -354,6 +351,11 @@ impl Membership {
             policy: self.policy,
         }
     }
+}
+
+/// The index of the last entry that a member has confirmed to this leader.
+fn matched(metrics: &RaftMetrics<TypeConfig>, id: u64) -> Option<u64> {
+    Some(metrics.replication.as_ref()?.get(&id)?.as_ref()?.index)
 }
 
 /// Whether a member has responded to this leader in this time. Always `true` for the leader itself.

@@ -109,7 +109,7 @@ impl Membership {
                 Leader::There(_, leader) => leader,
                 Leader::Unknown => return None,
             };
-            match self.ask_leader_for_report(leader.peer_urls.first()).await {
+            match self.ask_leader_for_report(leader.address()).await {
                 Ok(report) => report.map(Ok),
                 Err(error) => {
                     *failure.lock() = NoReport::Unavailable(error.to_string());

@@ -257,7 +257,7 @@ impl Overview {
         if id == self.0.node.identity().member_id {
             return Asked::Answered(id, Box::new(self.own()));
         }
-        let Some(url) = member.peer_urls.first() else {
+        let Some(url) = member.address() else {
             return Asked::Silent(id);
         };
         let call = self.0.client.call::<StateResponse>(url, STATE, &(), within);

@@ -22,7 +22,7 @@ impl Overview {
         match self.0.node.inner.leadership.current() {
             Leader::Here => transfer(&self.0.node, member).await,
             Leader::There(_, leader) => {
-                let Some(url) = leader.peer_urls.first() else {
+                let Some(url) = leader.address() else {
                     return false;
                 };
                 let call = self.0.client.call::<bool>(url, LEAD, &member, TRANSFER_WITHIN);

@@ -34,7 +34,7 @@ impl Overview {
         };
         let mut others = self.members();
         others.remove(&ids.member_id);
-        let urls = others.values().filter_map(|(member, _)| member.peer_urls.first());
+        let urls = others.values().filter_map(|(member, _)| member.address());
         let asked = urls.map(|url| {
             self.0
                 .client

@@ -98,7 +98,7 @@ impl Overview {
             let ago = self.0.node.instruments().stages().ago(index);
             return stages(ago, Instant::now());
         }
-        let Some(url) = member.peer_urls.first() else {
+        let Some(url) = member.address() else {
             return Vec::new();
         };
         let mut best: Option<(Duration, Vec<_>)> = None;

@@ -158,7 +158,7 @@ struct AddressBook {
     found: BTreeMap<u64, DiscoveredUrls>,
 }
 
-/// The addresses where a member was found, if they differ from those in the membership. If all members move at
+/// The addresses where a member was found, if the membership expects it at others. If all members move at
 /// once, there is no leader that could update the membership.
 struct DiscoveredUrls {
     listed: Vec<String>,
@@ -166,14 +166,15 @@ struct DiscoveredUrls {
 }
 
 impl AddressBook {
-    /// The member with the addresses where it was found, unless the membership has been updated since.
+    /// The member with the addresses to call: those where it was found, unless the membership has been updated since.
     fn found(&self, id: u64, member: &Member) -> Member {
         let found = self
             .found
             .get(&id)
-            .filter(|found| found.listed == member.peer_urls);
+            .filter(|found| found.listed == member.addresses());
         Member {
-            peer_urls: found.map_or(&member.peer_urls, |found| &found.at).clone(),
+            peer_urls: found.map_or(member.addresses(), |found| &found.at).to_vec(),
+            former_peer_urls: Vec::new(),
             ..member.clone()
         }
     }
@@ -232,7 +233,7 @@ impl Network {
         known.found.retain(|id, found| {
             members
                 .get(id)
-                .is_some_and(|member| member.peer_urls == found.listed)
+                .is_some_and(|member| member.addresses() == found.listed)
         });
         (known.members, known.voters) = (members, voters);
     }
@@ -243,9 +244,12 @@ impl Network {
         let Some(member) = known.members.get(&id) else {
             return;
         };
-        let listed = member.peer_urls.clone();
-        if listed == peer_urls {
+        let listed = member.addresses().to_vec();
+        if listed.first() == peer_urls.first() {
             known.found.remove(&id);
+            return;
+        }
+        if known.found.get(&id).is_some_and(|found| found.at == peer_urls) {
             return;
         }
         tracing::info!(

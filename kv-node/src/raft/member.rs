@@ -1,8 +1,11 @@
 //! The data of a member in the cluster's membership.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+
+/// Maximum number of former peer URLs of a member.
+const FORMER_URLS_MAX: usize = 8;
 
 /// A member, as stored in the cluster's membership.
 ///
@@ -26,6 +29,13 @@ pub struct Member {
     /// Its failure domain, `--zone`; empty if not configured.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
+    /// The peer URLs that its node advertises, if a client has replaced them (`member update`). The update stays as long
+    /// as the node advertises these.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub advertised_peer_urls: Vec<String>,
+    /// Where its node ran when a client replaced its peer URLs, until the node has been found at the new ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_peer_urls: Vec<String>,
     /// Fields of later releases, preserved unchanged.
     #[serde(flatten)]
     pub later: BTreeMap<String, serde_json::Value>,
@@ -41,6 +51,82 @@ impl Member {
     pub(crate) fn shares_url(&self, peer_urls: &[String]) -> bool {
         self.peer_urls.iter().any(|url| peer_urls.contains(url))
     }
+
+    /// Whether it has new peer URLs, at which its node has not been found yet.
+    pub(crate) fn is_moving(&self) -> bool {
+        !self.former_peer_urls.is_empty()
+    }
+
+    /// The peer URLs at which its node is expected.
+    pub(crate) fn addresses(&self) -> &[String] {
+        match self.is_moving() {
+            true => &self.former_peer_urls,
+            false => &self.peer_urls,
+        }
+    }
+
+    /// The peer URL to which calls go.
+    pub(crate) fn address(&self) -> Option<&String> {
+        self.addresses().first()
+    }
+
+    /// The peer URLs that its node advertises.
+    pub(crate) fn advertised(&self) -> &[String] {
+        match self.advertised_peer_urls.is_empty() {
+            true => &self.peer_urls,
+            false => &self.advertised_peer_urls,
+        }
+    }
+
+    /// This member, after a client has given it other peer URLs.
+    pub(crate) fn updated(self, peer_urls: Vec<String>) -> Member {
+        if !self.is_started() {
+            return Member { peer_urls, ..self };
+        }
+        let mut former = self.former_peer_urls.clone();
+        let left = self
+            .peer_urls
+            .iter()
+            .filter(|url| !self.former_peer_urls.contains(url));
+        former.extend(left.cloned());
+        // The node is at the first, unless it has just moved to one of the last.
+        while former.len() > FORMER_URLS_MAX {
+            former.remove(FORMER_URLS_MAX / 2);
+        }
+        let unless_new = |urls: &[String]| {
+            if urls == peer_urls {
+                Vec::new()
+            } else {
+                urls.to_vec()
+            }
+        };
+        Member {
+            advertised_peer_urls: unless_new(self.advertised()),
+            former_peer_urls: unless_new(&former),
+            peer_urls,
+            ..self
+        }
+    }
+
+    /// This member, after its node has described itself as `said`. Its peer URLs only change if the node advertises
+    /// others than before, so that a flag which is older than an update does not undo it.
+    pub(crate) fn announced(&self, said: Member) -> Member {
+        let is_stale = BTreeSet::from_iter(said.advertised()) == BTreeSet::from_iter(self.advertised());
+        let is_updated = self.is_moving() || !self.advertised_peer_urls.is_empty();
+        let addresses = match is_updated && is_stale {
+            true => self.clone(),
+            false => Member {
+                peer_urls: said.advertised().to_vec(),
+                ..Member::default()
+            },
+        };
+        Member {
+            peer_urls: addresses.peer_urls,
+            advertised_peer_urls: addresses.advertised_peer_urls,
+            former_peer_urls: addresses.former_peer_urls,
+            ..said
+        }
+    }
 }
 
 /// How a member joined, and whether it may become a voter.
@@ -53,4 +139,55 @@ pub enum MemberRole {
     Voter,
     /// A client added it as a learner: it stays one until a client promotes it.
     Learner,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn urls(hosts: &str) -> Vec<String> {
+        hosts.chars().map(|host| format!("http://{host}:2380")).collect()
+    }
+
+    fn at(hosts: &str) -> Member {
+        Member {
+            name: "n1".to_owned(),
+            peer_urls: urls(hosts),
+            ..Member::default()
+        }
+    }
+
+    #[test]
+    fn an_update_stays_until_the_node_advertises_something_new() {
+        let updated = at("ab").updated(urls("c"));
+        assert_eq!(
+            (&updated.peer_urls, updated.addresses()),
+            (&urls("c"), &urls("ab")[..])
+        );
+        assert_eq!(updated.announced(at("ab")), updated);
+        assert_eq!(updated.announced(at("ba")), updated);
+        assert_eq!(updated.announced(at("c")), at("c"));
+        assert_eq!(updated.announced(at("d")), at("d"));
+        // The node repeats what it knew when it started.
+        let again = updated.clone().updated(urls("d"));
+        assert_eq!(again.announced(updated), again);
+    }
+
+    #[test]
+    fn many_updates_keep_the_first_address_and_the_latest_ones() {
+        let updates = ('b'..='z').map(|host| urls(&host.to_string()));
+        let member = updates.fold(at("a"), Member::updated);
+        assert_eq!(member.former_peer_urls, urls("abcdvwxy"));
+        assert_eq!(member.advertised(), urls("a"));
+    }
+
+    #[test]
+    fn an_update_that_moves_nothing_leaves_no_trace() {
+        assert_eq!(at("a").updated(urls("a")), at("a"));
+        let unstarted = |hosts| Member {
+            name: String::new(),
+            ..at(hosts)
+        };
+        assert_eq!(unstarted("a").updated(urls("b")), unstarted("b"));
+    }
 }

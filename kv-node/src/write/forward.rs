@@ -125,7 +125,7 @@ impl Forwarder {
         let mut lanes = self.lanes.lock();
         if let Some((_, lane)) = lanes
             .get(&leader)
-            .filter(|(known, _)| known.peer_urls == member.peer_urls)
+            .filter(|(known, _)| known.addresses() == member.addresses())
         {
             return Ok(lane.clone());
         }

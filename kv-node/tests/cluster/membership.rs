@@ -182,6 +182,31 @@ async fn learners_stay_learners_until_they_are_promoted() {
     stop_all(nodes).await;
 }
 
+/// The learner lacks a single entry, and has responded a moment ago. With its vote, nothing could be committed any more.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_that_is_behind_is_not_promoted() {
+    let root = tempfile::tempdir().unwrap();
+    let machines = machines(root.path(), 2);
+    let config = |i: usize, bootstrap| Config {
+        election_timeout_ms: 2000,
+        ..machines[i].config(&format!("n{i}"), bootstrap)
+    };
+    let leader = start(config(0, static_list(&machines[..1]))).await;
+    leader.put("a", "1").await;
+    let added = leader.add(&machines[1], true).await.unwrap();
+    let learner = start(config(1, existing(&machines))).await;
+    until("the learner has caught up", || {
+        learner.node.store().revision() == 2
+    })
+    .await;
+    learner.stop().await;
+    leader.put("a", "2").await;
+    let refused = leader.change(Change::Promote { id: added.id }).await;
+    assert_eq!(refused, Err(Refusal::LearnerNotReady.into()));
+    leader.put("a", "3").await;
+    leader.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lost_its_data_is_removed_and_comes_back_as_another() {
     let root = tempfile::tempdir().unwrap();

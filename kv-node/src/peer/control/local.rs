@@ -28,11 +28,16 @@ impl Local {
 
     /// What this node tells other nodes about itself.
     pub(crate) fn seen(&self) -> BootstrapStatus {
+        let own = self.member.clone();
+        let member = match self.identity.members.get(&self.identity.node_id) {
+            Some(listed) => listed.announced(own),
+            None => own,
+        };
         BootstrapStatus {
             node_id: self.identity.node_id,
             member: Member {
                 claim: self.identity.claim,
-                ..self.member.clone()
+                ..member
             },
             cluster_id: self.identity.cluster_id,
             ballot: self.identity.ballot.clone(),

@@ -1,0 +1,137 @@
+//! Members that get other peer URLs through `member update`, and move there later.
+
+use kv_node::Change;
+
+use super::*;
+
+fn machines(root: &Path) -> Vec<Machine> {
+    (0..3).map(|i| Machine::new(root, &format!("n{i}"))).collect()
+}
+
+fn url(address: &str) -> Vec<String> {
+    vec![format!("http://{address}")]
+}
+
+/// The flags of the first start, except for the address to listen on.
+fn stale_flags(machines: &[Machine], i: usize, listen: &str) -> Config {
+    Config {
+        listen_peer: vec![listen.to_owned().into()],
+        ..machines[i].config(&format!("n{i}"), static_list(machines))
+    }
+}
+
+/// Gives every member an address at which nothing listens, the leader first. Each request goes to another member.
+async fn update_all(nodes: &[Up]) -> Vec<String> {
+    nodes[0].put("a", "1").await;
+    let addresses: Vec<String> = nodes.iter().map(|_| free_address()).collect();
+    let leader = nodes.iter().position(Up::leads).unwrap_or(0);
+    for i in (leader..leader + 3).map(|i| i % 3) {
+        let update = Change::Update {
+            id: nodes[i].node.identity().member_id,
+            peer_urls: url(&addresses[i]),
+        };
+        let asked = &nodes[(i + 1) % 3].node;
+        asked
+            .change_members(update, Instant::now() + DEADLINE)
+            .await
+            .unwrap();
+    }
+    addresses
+}
+
+/// Every node takes writes, sees those of the others, and lists the members at these addresses.
+async fn all_serve(nodes: &[Up], addresses: &[String], value: &str) {
+    for (i, writer) in nodes.iter().enumerate() {
+        let key = format!("from {i}");
+        writer.put(&key, value).await;
+        for reader in nodes {
+            assert_eq!(reader.get(&key).await.unwrap(), value);
+        }
+    }
+    for up in nodes {
+        let mut members = up.node.members();
+        members.sort_by(|one, other| one.name.cmp(&other.name));
+        let listed: Vec<_> = members.into_iter().map(|member| member.peer_urls).collect();
+        assert_eq!(
+            listed,
+            addresses.iter().map(|address| url(address)).collect::<Vec<_>>()
+        );
+    }
+}
+
+/// Restarts a node, and waits until it has announced itself, which the zone shows.
+async fn restart(nodes: &mut Vec<Up>, i: usize, config: Config, zone: &str) {
+    nodes.remove(i).stop().await;
+    let (dir, zone) = (config.data_dir.clone(), format!("{zone}-{i}"));
+    let config = Config {
+        zone: zone.clone(),
+        ..config
+    };
+    nodes.insert(i, start(config).await);
+    until("it has announced itself", || identity(&dir).contains(&zone)).await;
+}
+
+fn identity(dir: &Path) -> String {
+    std::fs::read_to_string(dir.join("identity.json")).unwrap()
+}
+
+async fn until_all_have_arrived(machines: &[Machine]) {
+    let has_arrived = |machine: &Machine| !identity(&machine.dir).contains("former_peer_urls");
+    until("no former address is left", || machines.iter().all(has_arrived)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_stops_nobody_and_outlives_stale_flags() {
+    let root = tempfile::tempdir().unwrap();
+    let machines = machines(root.path());
+    let mut nodes = static_cluster(&machines).await;
+    let addresses = update_all(&nodes).await;
+    all_serve(&nodes, &addresses, "updated").await;
+
+    restart(
+        &mut nodes,
+        0,
+        stale_flags(&machines, 0, &machines[0].peer),
+        "in-place",
+    )
+    .await;
+    all_serve(&nodes, &addresses, "restarted in place").await;
+
+    for (i, address) in addresses.iter().enumerate() {
+        restart(&mut nodes, i, stale_flags(&machines, i, address), "moved").await;
+    }
+    until_all_have_arrived(&machines).await;
+    all_serve(&nodes, &addresses, "moved").await;
+
+    // A flag that the operator has changed since is not stale.
+    let mut addresses = addresses;
+    addresses[1] = free_address();
+    let config = Config {
+        peer_urls: url(&addresses[1]),
+        ..stale_flags(&machines, 1, &addresses[1])
+    };
+    restart(&mut nodes, 1, config, "by-flag").await;
+    all_serve(&nodes, &addresses, "moved by its flag").await;
+    for up in nodes {
+        up.stop().await;
+    }
+}
+
+/// There is no leader that could tell them where the others are.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_members_move_at_once_after_their_updates() {
+    let root = tempfile::tempdir().unwrap();
+    let machines = machines(root.path());
+    let nodes = static_cluster(&machines).await;
+    let addresses = update_all(&nodes).await;
+    all_serve(&nodes, &addresses, "updated").await;
+    futures::future::join_all(nodes.into_iter().map(Up::stop)).await;
+
+    let started = (0..3).map(|i| start(stale_flags(&machines, i, &addresses[i])));
+    let nodes = futures::future::join_all(started).await;
+    until_all_have_arrived(&machines).await;
+    all_serve(&nodes, &addresses, "moved").await;
+    for up in nodes {
+        up.stop().await;
+    }
+}
