@@ -4,8 +4,13 @@
 mod error;
 mod etcd_flags;
 pub mod like_etcd;
+mod remembered;
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::ValueEnum;
 use kv_tls::address::Address;
@@ -17,7 +22,7 @@ use crate::{
     cli::etcd_flags::EtcdFlags,
     config::{Config, CorruptionChecks, Limits},
     data_dir::{
-        identity::{DataDir, DirError},
+        last_start::{Advertised, DEFAULT_LISTEN_PEER, LastStart},
         storage::CACHES_BYTES,
     },
     maintenance::{retention::Retention, schedule::Schedule},
@@ -43,7 +48,7 @@ const REAP_AFTER_MIN: Duration = Duration::from_secs(5);
 /// Arguments of a storage node.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Args {
-    /// Name of this member [default: the host name; with --initial-cluster: default]
+    /// Name of this member [default: the one in the data directory, or else the host name; with --initial-cluster: default]
     #[arg(long, env = "QUORATE_NAME")]
     pub name: Option<String>,
     /// Directory for the data of this member [default: NAME.quorate]
@@ -93,7 +98,7 @@ pub struct Args {
         env = "QUORATE_LISTEN_PEER_URLS",
         value_name = "URLS",
         value_delimiter = ',',
-        default_value = "http://localhost:2380"
+        default_value = DEFAULT_LISTEN_PEER
     )]
     pub listen_peer_urls: Vec<String>,
     /// Where other members reach this one [default: the listen URLs, with the host name for 0.0.0.0]
@@ -325,11 +330,17 @@ impl Args {
         }
     }
 
-    /// The configuration that these arguments describe.
+    /// The configuration that these arguments describe. What they leave open about the member is taken from its data
+    /// directory.
     ///
     /// # Errors
     /// When they contradict each other or a URL is malformed; the message names the flag.
     pub fn config(self) -> Result<Config, ConfigError> {
+        Ok(self.resolve()?.0)
+    }
+
+    /// The configuration, and what the data directory is to remember of it.
+    pub(crate) fn resolve(self) -> Result<(Config, LastStart), ConfigError> {
         self.etcd.check()?;
         if self.election_timeout < ELECTION_HEARTBEATS_MIN * self.heartbeat_interval {
             return Err(ConfigError::ElectionTimeout(
@@ -339,15 +350,6 @@ impl Args {
         }
         let retention = Retention::parse(&self.auto_compaction_mode, &self.auto_compaction_retention)
             .map_err(|error| ConfigError::Retention(self.auto_compaction_retention.clone(), error))?;
-        let host = host_name();
-        let static_start = !self.initial_cluster.is_empty();
-        let name = self.name.clone().unwrap_or_else(|| {
-            if static_start {
-                "default".into()
-            } else {
-                host.clone()
-            }
-        });
         let client_urls = [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
         let listen_client = urls::listen(&client_urls, "--listen-client-urls")?;
         let listen_metrics = urls::listen(&self.listen_metrics_urls, "--listen-metrics-urls")?;
@@ -356,29 +358,32 @@ impl Args {
         if self.demo && !listen_peer.iter().all(is_loopback) {
             return Err(ConfigError::DemoIsPublic);
         }
-        let client_urls = urls::advertised(
-            &self.advertise_client_urls,
-            &listen_client,
-            &host,
-            "--advertise-client-urls",
-        )?;
-        let peer_urls = urls::advertised(
-            &self.initial_advertise_peer_urls,
-            &listen_peer,
-            &host,
-            "--initial-advertise-peer-urls",
-        )?;
+        let flags = self.describe(&listen_client, &listen_peer)?;
+        let data_dir = match &self.data_dir {
+            Some(dir) => dir.clone(),
+            None => remembered::default_data_dir(Path::new(""), &flags)?,
+        };
+        // Replicas that share a directory have no identity: any of them continues as any member, under its own name.
+        let member = remembered::member_in(&data_dir).filter(|_| !self.shared_data_dir);
+        let own = match &member {
+            Some(member) => remembered::restarted(member, flags, !self.join.is_empty()),
+            None => flags,
+        };
+        let (client_urls, peer_urls) = (own.client.urls.clone(), own.peer.urls.clone());
         if peer_urls.iter().any(|url| url.starts_with("unix"))
             || listen_peer.iter().any(|place| place.is_socket)
         {
             return Err(ConfigError::PeerSocket);
         }
-        let bootstrap = self.bootstrap(&name, &peer_urls)?;
+        let bootstrap = self.bootstrap(&own.name, &peer_urls)?;
         let is_static = matches!(bootstrap, Bootstrap::Static { .. } | Bootstrap::Srv { .. });
         let own_urls = [&client_urls[..], &peer_urls].concat();
+        let known = member.iter().flat_map(|identity| identity.members.values());
+        let mut dialed = bootstrap.urls();
+        dialed.extend(known.flat_map(|member| &member.peer_urls).map(String::as_str));
         let tls = self
             .tls
-            .config(&listen_client, &listen_peer, &own_urls, &bootstrap.urls())?;
+            .config(&listen_client, &listen_peer, &own_urls, &dialed)?;
         let browsers = Browsers::new(&self.cors, &self.host_whitelist, &own_urls)?;
         let auth = AuthOptions {
             kind: TokenKind::parse(&self.auth_token)?,
@@ -386,20 +391,17 @@ impl Args {
             client_certificates: self.tls.client_cert_auth,
             bcrypt_cost: self.bcrypt_cost,
         };
-        Ok(Config {
-            data_dir: match self.data_dir {
-                Some(dir) => dir,
-                None => default_data_dir(&name)?,
-            },
+        let config = Config {
+            data_dir,
             shares_data_dir: self.shared_data_dir,
-            name,
+            name: own.name.clone(),
             listen_client,
             listen_metrics,
             client_urls,
             listen_peer,
             peer_urls,
             tls,
-            zone: self.zone,
+            zone: own.zone.clone(),
             autopilot: Policy {
                 min_voters: self.min_voters.into(),
                 max_voters: self.max_voters.into(),
@@ -439,6 +441,39 @@ impl Args {
             },
             auth,
             browsers,
+        };
+        Ok((config, own))
+    }
+
+    /// The member that the flags and their defaults describe.
+    fn describe(&self, listen_client: &[Listen], listen_peer: &[Listen]) -> Result<LastStart, UrlError> {
+        let host = host_name();
+        let advertised = |given: &[String], listen: &[Listen], flag| {
+            Ok::<_, UrlError>(Advertised {
+                urls: urls::advertised(given, listen, &host, flag)?,
+                listen: listen.iter().flat_map(Listen::urls).collect(),
+                is_derived: given.is_empty(),
+                stale: Vec::new(),
+            })
+        };
+        let default_name = match self.initial_cluster.is_empty() {
+            true => &host,
+            false => remembered::DEFAULT_NAME,
+        };
+        Ok(LastStart {
+            name: self.name.as_deref().unwrap_or(default_name).to_owned(),
+            is_unnamed: self.name.is_none(),
+            zone: self.zone.clone(),
+            client: advertised(
+                &self.advertise_client_urls,
+                listen_client,
+                "--advertise-client-urls",
+            )?,
+            peer: advertised(
+                &self.initial_advertise_peer_urls,
+                listen_peer,
+                "--initial-advertise-peer-urls",
+            )?,
         })
     }
 
@@ -484,16 +519,6 @@ impl Args {
             token: self.initial_cluster_token.clone(),
             existing: self.initial_cluster_state == ClusterState::Existing,
         })
-    }
-}
-
-/// NAME.quorate, unless there only is etcd's default directory, whose data the caller would miss.
-fn default_data_dir(name: &str) -> Result<PathBuf, ConfigError> {
-    let own = PathBuf::from(format!("{name}.quorate"));
-    let of_etcd = [format!("{name}.etcd"), "default.etcd".to_owned()].map(PathBuf::from);
-    match of_etcd.into_iter().find(|dir| DataDir::is_of_etcd(dir)) {
-        Some(dir) if !own.exists() => Err(DirError::Etcd(dir).into()),
-        _ => Ok(own),
     }
 }
 

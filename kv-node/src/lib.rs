@@ -116,10 +116,10 @@ pub async fn run(args: cli::Args, shutdown: impl Future<Output = ()> + Send) -> 
         metrics::measure_calls();
     }
     let (is_demo, real) = (args.demo, Env::with_caches(args.memory_budget));
-    let config = args.config()?;
+    let (config, own) = args.resolve()?;
     let env = match is_demo {
         true => faults::Faults::default().on(real),
         false => real,
     };
-    running::run(config, env, shutdown).await
+    running::run_as(config, Some(own), env, shutdown).await
 }

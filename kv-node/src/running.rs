@@ -36,11 +36,11 @@ use crate::{
     blocking::elsewhere,
     bootstrap::Start,
     config::Config,
-    data_dir::{identity::DataDir, shared, storage},
+    data_dir::{identity::DataDir, last_start::LastStart, shared, storage},
     env::Env,
     instruments::Instruments,
     lease::clock::ClusterClock,
-    maintenance::backup::{Backup, RestoreError},
+    maintenance::backup::Backup,
     metrics,
     node::{Ids, Node},
     peer::{
@@ -68,10 +68,27 @@ pub async fn run(
     env: Env,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), RunError> {
+    run_as(config, None, env, shutdown).await
+}
+
+/// Like [`run`]. `own` is what the data directory is to remember of the flags, if the configuration comes from flags.
+pub(crate) async fn run_as(
+    config: Config,
+    own: Option<LastStart>,
+    env: Env,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), RunError> {
     tokio::pin!(shutdown);
     let mut has_run = false;
     loop {
-        match Box::pin(run_once(config.clone(), env.clone(), shutdown.as_mut())).await {
+        match Box::pin(run_once(
+            config.clone(),
+            own.clone(),
+            env.clone(),
+            shutdown.as_mut(),
+        ))
+        .await
+        {
             Ok(Ended::Asked) => return Ok(()),
             Ok(Ended::ToStartAgain(why)) => {
                 tracing::warn!("restarting from the data directory: {why}");
@@ -110,10 +127,11 @@ enum Ended {
 
 async fn run_once(
     config: Config,
+    own: Option<LastStart>,
     env: Env,
     mut shutdown: Pin<&mut (impl Future<Output = ()> + Send)>,
 ) -> Result<Ended, RunError> {
-    let mut running = Running::open(config).await?;
+    let mut running = Box::pin(Running::open_ports(config, own)).await?;
     let node = tokio::select! {
         node = running.start(env) => match node {
             Ok(node) => node,
@@ -180,10 +198,10 @@ impl Running {
     /// When the data directory cannot be used, or a port cannot be opened.
     pub async fn open(config: Config) -> Result<Running, RunError> {
         // This future contains the configuration several times.
-        Box::pin(Running::open_ports(config)).await
+        Box::pin(Running::open_ports(config, None)).await
     }
 
-    async fn open_ports(mut config: Config) -> Result<Running, RunError> {
+    async fn open_ports(mut config: Config, own: Option<LastStart>) -> Result<Running, RunError> {
         // Invalid flags must be found before anything is written to disk.
         let mut tls = config.tls.load()?;
         for warning in config.tls.peer_port_warnings(&config.listen_peer)? {
@@ -207,7 +225,7 @@ impl Running {
         let peer_ports = listen_all(&config.listen_peer, &tls.peer, "--listen-peer-urls").await?;
         let client_ports = listen_all(&config.listen_client, &tls.client, "--listen-client-urls").await?;
         let metrics_ports = listen_all(&config.listen_metrics, &tls.client, "--listen-metrics-urls").await?;
-        let running = Running::with(config, dir, backup, tls.dial)?;
+        let running = Running::with(config, own, dir, backup, tls.dial)?;
         let for_members = Bounds::for_members();
         let for_clients = Bounds::for_clients(kv_serve::raise_open_files());
         let for_probes = Bounds::for_probes();
@@ -250,46 +268,18 @@ impl Running {
     /// # Errors
     /// When the data directory cannot be used.
     pub fn without_ports(config: Config, dir: DataDir) -> Result<Running, RunError> {
-        Running::with(config, dir, None, None)
+        Running::with(config, None, dir, None, None)
     }
 
     /// `backup` is the hash of the backup from which the cluster is to be created.
     fn with(
         config: Config,
+        own: Option<LastStart>,
         dir: DataDir,
         backup: Option<String>,
         dial: Option<ClientTls>,
     ) -> Result<Running, RunError> {
-        let stored = match beginning::load(&dir, &config)? {
-            Some(identity) if beginning::is_outdated(&identity, &config)? => {
-                // Only the identity: a log or a store beside it belongs to an earlier identity whose file was lost, and may
-                // be the last copy.
-                dir.forget()?;
-                None
-            }
-            stored => stored,
-        };
-        let identity = match stored {
-            Some(identity) => {
-                if backup.is_some() && backup != identity.restored {
-                    return Err(RestoreError::UsedDir(config.data_dir).into());
-                }
-                identity
-            }
-            None => {
-                let identity = beginning::new_identity(&config, backup)?;
-                // Stored before anything is created under this ID, in particular the log. The ID of a founder comes
-                // from the static list. It is only stored once the node may use it: a member that lost its data is
-                // rejected, and must not have its old ID when it is started again to join.
-                if !beginning::founds(&config) {
-                    dir.save(&identity)?;
-                }
-                identity
-            }
-        };
-        if identity.removed {
-            return Err(RunError::Removed);
-        }
+        let identity = beginning::identify(&dir, &config, own, backup)?;
         let member = Member {
             name: config.name.clone(),
             peer_urls: config.peer_urls.clone(),

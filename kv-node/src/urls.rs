@@ -52,7 +52,8 @@ impl Listen {
         format!("{scheme}://{}", self.address)
     }
 
-    fn urls(&self) -> impl Iterator<Item = String> {
+    /// Its URLs, one for each protocol.
+    pub(crate) fn urls(&self) -> impl Iterator<Item = String> {
         let spoken = [(false, self.http), (true, self.https)];
         let spoken = spoken.into_iter().filter(|(_, is_spoken)| *is_spoken);
         spoken.map(|(tls, _)| self.url(tls))

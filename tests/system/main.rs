@@ -24,6 +24,7 @@ mod live;
 mod migrate;
 mod observe;
 mod registration;
+mod restarts;
 mod rights;
 mod routes;
 mod surface;

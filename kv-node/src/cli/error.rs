@@ -1,5 +1,7 @@
 //! Errors in the command line of a node.
 
+use std::path::PathBuf;
+
 use crate::{
     api::OriginError, auth::TokenOptionsError, data_dir::identity::DirError,
     maintenance::retention::RetentionError, tls::TlsFlagsError, urls::UrlError,
@@ -61,4 +63,7 @@ pub enum ConfigError {
     /// The default data directory cannot be used.
     #[error(transparent)]
     Dir(#[from] DirError),
+    /// There are several default data directories, under other names than the current one.
+    #[error("both {} and {} may contain the data of this node: choose one with --data-dir", .0.display(), .1.display())]
+    WhichDataDir(PathBuf, PathBuf),
 }

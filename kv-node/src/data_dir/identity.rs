@@ -14,6 +14,7 @@ use kv_process::private;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::last_start::LastStart;
 use crate::{bootstrap::agree::Ballot, raft::types::Member};
 
 /// The version of the data directory's layout that this release writes, and the newest it reads.
@@ -74,6 +75,9 @@ pub struct Identity {
     /// The last known members. If the store must be rebuilt, they are asked for a snapshot.
     #[serde(default)]
     pub members: BTreeMap<u64, Member>,
+    /// How this node described itself when it was started last. Earlier releases do not have this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_start: Option<LastStart>,
 }
 
 impl Identity {
@@ -93,6 +97,7 @@ impl Identity {
             ballot: None,
             floor: None,
             members: BTreeMap::new(),
+            last_start: None,
         }
     }
 
@@ -211,6 +216,17 @@ impl DataDir {
     /// Whether a directory contains the identity of a node.
     pub(crate) fn is_used(path: &Path) -> bool {
         path.join(FILE).exists()
+    }
+
+    /// Whether a node runs on a directory.
+    pub(crate) fn is_locked(path: &Path) -> bool {
+        let lock = File::open(path.join("LOCK"));
+        lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    }
+
+    /// The identity in a directory that is not locked, if it can be read.
+    pub(crate) fn peek(path: &Path) -> Option<Identity> {
+        serde_json::from_slice(&fs::read(path.join(FILE)).ok()?).ok()
     }
 
     /// The stored identity, if there is one.

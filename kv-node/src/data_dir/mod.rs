@@ -1,5 +1,6 @@
 //! What a node keeps on disk: its identity, its log and its store.
 
 pub(crate) mod identity;
+pub(crate) mod last_start;
 pub(crate) mod shared;
 pub(crate) mod storage;

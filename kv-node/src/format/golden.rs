@@ -21,7 +21,10 @@ use super::{
 };
 use crate::{
     bootstrap::agree::{Ballot, BootstrapStatus},
-    data_dir::identity::Identity,
+    data_dir::{
+        identity::Identity,
+        last_start::{Advertised, LastStart},
+    },
     membership::rules::{Change, Changed, Refusal},
     peer::control::{ChangeAnswer, ChangeRequest, Hello, MemberAnswer, MemberRequest, Speaks},
     status::MemberInfo,
@@ -249,6 +252,24 @@ fn json() {
     golden.json("Identity", &identity);
     identity.leaving = true;
     golden.json("Identity leaving", &identity);
+    let advertised = |port: u16| Advertised {
+        urls: vec![format!("http://a:{port}")],
+        listen: vec![format!("http://0.0.0.0:{port}")],
+        is_derived: port == 2379,
+        stale: vec![format!("http://b:{port}")],
+    };
+    identity.last_start = Some(LastStart {
+        name: "n1".to_owned(),
+        is_unnamed: true,
+        zone: "z2".to_owned(),
+        client: advertised(2379),
+        peer: advertised(2380),
+    });
+    golden.json("Identity with its last start", &identity);
+    golden.json(
+        "Member updated",
+        &member.clone().updated(vec!["http://b:2380".to_owned()]),
+    );
     golden.json("Ballot", &ballot);
     let seen = BootstrapStatus {
         node_id: 2,

@@ -7,20 +7,112 @@ use super::{Running, error::RunError};
 use crate::{
     bootstrap::{self, Bootstrap, BootstrapError, Start, founding},
     config::Config,
-    data_dir::identity::{DataDir, Identity},
+    data_dir::{
+        identity::{DataDir, Identity},
+        last_start::LastStart,
+    },
     maintenance::backup::{self, Backup, RestoreError},
     node::Node,
     peer::control::ControlClient,
 };
 
+/// The stored identity, or a new one. `own` is what it is to remember of the flags, and `backup` the hash of the backup from
+/// which the cluster is to be created.
+pub(super) fn identify(
+    dir: &DataDir,
+    config: &Config,
+    own: Option<LastStart>,
+    backup: Option<String>,
+) -> Result<Identity, RunError> {
+    let stored = match load(dir, config)? {
+        Some(identity) if is_outdated(&identity, config)? => {
+            // Only the identity: a log or a store beside it belongs to an earlier identity whose file was lost, and may
+            // be the last copy.
+            dir.forget()?;
+            None
+        }
+        stored => stored,
+    };
+    let Some(mut identity) = stored else {
+        let mut identity = new_identity(config, backup)?;
+        identity.last_start = own;
+        // Stored before anything is created under this ID, in particular the log. The ID of a founder comes from the
+        // static list. It is only stored once the node may use it: a member that lost its data is rejected, and must not
+        // have its old ID when it is started again to join.
+        if !founds(config) {
+            dir.save(&identity)?;
+        }
+        return Ok(identity);
+    };
+    if backup.is_some() && backup != identity.restored {
+        return Err(RestoreError::UsedDir(config.data_dir.clone()).into());
+    }
+    if identity.removed {
+        return Err(RunError::Removed);
+    }
+    check_name(&identity, config)?;
+    if identity.last_start != own {
+        identity.last_start = own;
+        dir.save(&identity)?;
+    }
+    Ok(identity)
+}
+
+/// `--name` renames a member, as in etcd. But with the name of another member, the data directories have been mixed up.
+fn check_name(identity: &Identity, config: &Config) -> Result<(), BootstrapError> {
+    // A member that a client has added has no name until this node has received the membership.
+    let owner = identity.members.get(&identity.node_id);
+    let Some(owner) = owner.filter(|owner| owner.is_started() && owner.name != config.name) else {
+        return Ok(());
+    };
+    let Bootstrap::Static { members, .. } = &config.bootstrap else {
+        return Ok(());
+    };
+    let is_taken = identity.members.values().any(|other| other.name == config.name);
+    if is_taken || members.contains_key(&owner.name) {
+        let (owner, name) = (owner.name.clone(), config.name.clone());
+        return Err(BootstrapError::OtherMember { owner, name });
+    }
+    Ok(())
+}
+
+/// How a node continues that stopped after it had found its cluster, but before its log had an entry. `None` if its flags
+/// lead there as well; others, such as none at all, could describe a new cluster.
+fn interrupted(identity: Identity, config: &Config) -> Option<Start> {
+    if let Some(ballot) = identity.ballot {
+        return Some(Start::Found(ballot.founders));
+    }
+    // A member has client URLs once it has announced itself, which needs a log.
+    let is_founder = identity.members.contains_key(&identity.node_id)
+        && identity
+            .members
+            .values()
+            .all(|member| member.client_urls.is_empty());
+    let has_same_flags = match &config.bootstrap {
+        Bootstrap::Static { existing: true, .. } => !is_founder,
+        Bootstrap::Static { members, token, .. } => {
+            let token = backup::founding_token(token, identity.restored.as_deref());
+            let ids = bootstrap::static_ids(members, &token, &config.name, &config.peer_urls);
+            ids.is_ok_and(|ids| {
+                (Some(ids.cluster_id), ids.node_id) == (identity.cluster_id, identity.node_id)
+            })
+        }
+        Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => false,
+    };
+    (!has_same_flags).then_some(match is_founder {
+        true => Start::Found(identity.members),
+        false => Start::Join,
+    })
+}
+
 /// Whether this node creates a cluster from a static list.
-pub(super) fn founds(config: &Config) -> bool {
+fn founds(config: &Config) -> bool {
     matches!(config.bootstrap, Bootstrap::Static { existing: false, .. })
 }
 
 /// Loads the stored identity. If the member has left its cluster, its directory is emptied for a new member, unless
 /// the static list would give it the old ID again.
-pub(super) fn load(dir: &DataDir, config: &Config) -> Result<Option<Identity>, RunError> {
+fn load(dir: &DataDir, config: &Config) -> Result<Option<Identity>, RunError> {
     let identity = dir.load()?;
     if founds(config) || !identity.as_ref().is_some_and(|identity| identity.left) {
         return Ok(identity);
@@ -32,7 +124,7 @@ pub(super) fn load(dir: &DataDir, config: &Config) -> Result<Option<Identity>, R
 
 /// Whether an identity was made with other flags, such as a wrong token, and the node has only waited for the other
 /// founders since. Nothing depends on it then.
-pub(super) fn is_outdated(identity: &Identity, config: &Config) -> Result<bool, RunError> {
+fn is_outdated(identity: &Identity, config: &Config) -> Result<bool, RunError> {
     let has_waited = identity.cluster_id.is_none() && identity.ballot.is_none() && !identity.log_created;
     if !founds(config) || !has_waited || identity.removed {
         return Ok(false);
@@ -54,7 +146,7 @@ pub(super) fn check_founding(config: &Config) -> Result<(), BootstrapError> {
 }
 
 /// A new identity; `backup` is the hash of the backup from which the cluster is to be created.
-pub(super) fn new_identity(config: &Config, backup: Option<String>) -> Result<Identity, RunError> {
+fn new_identity(config: &Config, backup: Option<String>) -> Result<Identity, RunError> {
     let node_id = match &config.bootstrap {
         Bootstrap::Static {
             members,
@@ -86,12 +178,13 @@ impl Running {
             if !was_settled {
                 return Err(RunError::IdentityLost(self.config.data_dir.join("identity.json")));
             }
-            self.check_same_cluster(client).await?;
+            let urls = self.config.bootstrap.discovery_urls().await;
+            founding::check_same_cluster(&self.local, client, &urls).await?;
             return Ok(Start::Restart);
         }
         let identity = self.local.lock().identity().clone();
-        if was_settled && let Some(ballot) = identity.ballot {
-            return Ok(Start::Found(ballot.founders));
+        if was_settled && let Some(start) = interrupted(identity.clone(), &self.config) {
+            return Ok(start);
         }
         match &self.config.bootstrap {
             Bootstrap::Static {
@@ -107,7 +200,6 @@ impl Running {
                 let ids = bootstrap::static_ids(members, &token, &self.config.name, &self.config.peer_urls)?;
                 Ok(founding::found_static(&self.local, client, ids, &self.progress).await?)
             }
-            Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } if was_settled => Ok(Start::Join),
             Bootstrap::Dynamic { join, expect } => {
                 Ok(founding::found_or_join(&self.local, client, join, *expect, &self.progress).await?)
             }
@@ -121,24 +213,6 @@ impl Running {
                 Ok(founding::found_or_join(&self.local, client, &listed, expect, &self.progress).await?)
             }
         }
-    }
-
-    async fn check_same_cluster(&self, client: &ControlClient) -> Result<(), RunError> {
-        if let Bootstrap::Static { .. } = &self.config.bootstrap {
-            let identity = self.local.lock().identity().clone();
-            // A member that a client has added has no name until this node has received the membership.
-            let owner = identity
-                .members
-                .get(&identity.node_id)
-                .filter(|member| member.is_started())
-                .map(|member| member.name.clone());
-            if let Some(owner) = owner.filter(|owner| *owner != self.config.name) {
-                let name = self.config.name.clone();
-                return Err(BootstrapError::OtherMember { owner, name }.into());
-            }
-        }
-        let urls = self.config.bootstrap.discovery_urls().await;
-        Ok(founding::check_same_cluster(&self.local, client, &urls).await?)
     }
 
     /// Restores the backup from which this cluster is created, if there is one and it has not been restored yet.

@@ -60,6 +60,43 @@ async fn the_same_data_twice_are_refused() {
     up.stop().await;
 }
 
+/// Without flags, a node with an empty data directory would create a cluster of its own.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founder_without_a_log_does_not_need_its_list_again() {
+    let root = tempfile::tempdir().unwrap();
+    let machines = machines(root.path(), 3);
+    // The second founder only responds, so the first one finds a majority but no leader.
+    let second = Running::open(machines[1].config("n1", static_list(&machines)));
+    let mut second = second.await.unwrap();
+    let first = start(machines[0].config("n0", static_list(&machines))).await;
+    let ids = first.node.identity();
+    first.stop().await;
+    // As if it had crashed right after it had stored its cluster.
+    let file = machines[0].dir.join("identity.json");
+    let identity = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(
+        file,
+        identity.replace("\"log_created\": true", "\"log_created\": false"),
+    )
+    .unwrap();
+    for data in ["wal", "store"] {
+        std::fs::remove_dir_all(machines[0].dir.join(data)).unwrap();
+    }
+
+    let first = start(machines[0].config("n0", static_list(&machines[..1]))).await;
+    assert_eq!(first.node.identity().cluster_id, ids.cluster_id);
+    let node = second.start(Env::real()).await.unwrap();
+    let second = Up {
+        running: second,
+        node,
+    };
+    first.put("a", "1").await;
+    assert_eq!(second.get("a").await.unwrap(), "1");
+    assert_eq!(first.node.members().len(), 3);
+    first.stop().await;
+    second.stop().await;
+}
+
 fn copy_all(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {

@@ -1,0 +1,149 @@
+//! Completes the flags with what the data directory knows. The directory is only read here: the node locks it later, and
+//! reports what is wrong with it then.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::ConfigError;
+use crate::data_dir::{
+    identity::{DataDir, DirError, Identity},
+    last_start::{Advertised, LastStart, Situation},
+};
+
+/// The default name with a static list, as in etcd.
+pub(super) const DEFAULT_NAME: &str = "default";
+/// The extension of default data directories.
+const EXTENSION: &str = "quorate";
+
+/// NAME.quorate in `parent`, unless the data of this node are in another directory there, and the caller would miss them.
+pub(super) fn default_data_dir(parent: &Path, flags: &LastStart) -> Result<PathBuf, ConfigError> {
+    let name = &flags.name;
+    let own = parent.join(format!("{name}.{EXTENSION}"));
+    if own.exists() {
+        return Ok(own);
+    }
+    if flags.is_unnamed {
+        match &unnamed_dirs(parent)[..] {
+            [] => {}
+            [dir] => {
+                tracing::info!(data_dir = %dir.display(), "using the data directory of an earlier start");
+                return Ok(dir.clone());
+            }
+            [one, other, ..] => return Err(ConfigError::WhichDataDir(one.clone(), other.clone())),
+        }
+    }
+    let of_etcd = [name, DEFAULT_NAME].map(|name| parent.join(format!("{name}.etcd")));
+    match of_etcd.into_iter().find(|dir| DataDir::is_of_etcd(dir)) {
+        Some(dir) => Err(DirError::Etcd(dir).into()),
+        None => Ok(own),
+    }
+}
+
+/// The unused directories that are named after a default name, such as an earlier name of this host.
+fn unnamed_dirs(parent: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(Path::new(".").join(parent))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let dirs = entries.map(|entry| parent.join(entry.file_name()));
+    let is_unnamed = |dir: &PathBuf| {
+        let last_start = DataDir::peek(dir).and_then(|identity| identity.last_start);
+        match last_start {
+            Some(last) => last.is_unnamed && dir.file_stem().is_some_and(|stem| *stem == *last.name),
+            None => dir.file_stem().is_some_and(|stem| stem == DEFAULT_NAME),
+        }
+    };
+    let mut dirs: Vec<PathBuf> = dirs
+        .filter(|dir| dir.extension().is_some_and(|extension| extension == EXTENSION))
+        .filter(|dir| is_unnamed(dir) && !DataDir::is_locked(dir))
+        .collect();
+    dirs.sort();
+    dirs
+}
+
+/// The identity in a data directory, if it is that of a member.
+pub(super) fn member_in(dir: &Path) -> Option<Identity> {
+    DataDir::peek(dir).filter(|identity| identity.cluster_id.is_some() && !identity.removed)
+}
+
+/// How a member describes itself, if it is restarted with flags that alone would lead to `flags`.
+pub(super) fn restarted(identity: &Identity, flags: LastStart, is_dynamic: bool) -> LastStart {
+    let listed = identity.members.get(&identity.node_id);
+    let situation = Situation {
+        is_dynamic,
+        has_peers: identity.members.len() > 1,
+        is_updated: listed.is_some_and(|member| !member.advertised_peer_urls.is_empty()),
+    };
+    let guessed = listed
+        .filter(|member| member.is_started())
+        .map(|member| LastStart {
+            name: member.name.clone(),
+            is_unnamed: flags.is_unnamed,
+            zone: member.zone.clone(),
+            client: flags.client.clone(),
+            peer: Advertised::guessed(member.advertised().to_vec(), &flags.peer, situation),
+        });
+    let Some(last) = identity.last_start.clone().or(guessed) else {
+        return flags;
+    };
+    let peer = last.peer.for_peers(flags.peer.clone(), situation);
+    if peer.urls != flags.peer.urls && !situation.is_updated {
+        tracing::info!(
+            peer_urls = peer.urls.join(","),
+            "keeping the address in the data directory: a new --initial-advertise-peer-urls or `member update` changes it"
+        );
+    }
+    LastStart {
+        name: if flags.is_unnamed { last.name } else { flags.name },
+        is_unnamed: flags.is_unnamed && last.is_unnamed,
+        zone: if flags.zone.is_empty() {
+            last.zone
+        } else {
+            flags.zone
+        },
+        client: last.client.for_clients(flags.client),
+        peer,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn flags(name: &str, is_unnamed: bool) -> LastStart {
+        LastStart {
+            name: name.to_owned(),
+            is_unnamed,
+            ..LastStart::default()
+        }
+    }
+
+    /// Starts a node with the default data directory. It runs until the result is dropped.
+    fn start(parent: &Path, flags: LastStart) -> (String, DataDir) {
+        let path = default_data_dir(parent, &flags).unwrap();
+        let dir = DataDir::open(&path).unwrap();
+        if dir.load().unwrap().is_none() {
+            let mut identity = Identity::new(1);
+            identity.last_start = Some(flags);
+            dir.save(&identity).unwrap();
+        }
+        (path.file_name().unwrap().to_str().unwrap().to_owned(), dir)
+    }
+
+    #[test]
+    fn the_default_data_directory_outlives_the_host_name() {
+        let parent = tempfile::tempdir().unwrap();
+        let start = |name, is_unnamed| start(parent.path(), flags(name, is_unnamed));
+        assert_eq!(start("n1", false).0, "n1.quorate");
+        assert_eq!(start("old", true).0, "old.quorate");
+        assert_eq!(start("n2", false).0, "n2.quorate");
+        let running = start("new", true);
+        assert_eq!(running.0, "old.quorate");
+        assert_eq!(start("other", true).0, "other.quorate");
+        drop(running);
+        let error = default_data_dir(parent.path(), &flags("third", true)).unwrap_err();
+        assert!(error.to_string().contains("--data-dir"), "{error}");
+    }
+}

@@ -1,0 +1,133 @@
+//! What a data directory knows wins over the flags of later starts, and over their defaults.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::harness::{Process, eventually, free_ports};
+
+/// Timeout for a node to serve.
+const WITHIN: Duration = Duration::from_secs(60);
+
+/// Machines with a common working directory.
+struct Hosts {
+    dir: TempDir,
+    port: u16,
+}
+
+impl Hosts {
+    fn new(count: u16) -> Hosts {
+        Hosts {
+            dir: tempfile::tempdir().unwrap(),
+            port: free_ports(2 * count),
+        }
+    }
+
+    fn client(&self, i: u16) -> String {
+        format!("http://127.0.0.1:{}", self.port + 2 * i)
+    }
+
+    fn peer(&self, i: u16) -> String {
+        format!("http://127.0.0.1:{}", self.port + 2 * i + 1)
+    }
+
+    /// Starts a node with the URLs to listen on, and these flags.
+    fn start(&self, i: u16, flags: &str) -> Process {
+        let script = format!(
+            "cd {} && exec {} node --listen-client-urls {} --listen-peer-urls {} {flags}",
+            self.dir.path().display(),
+            env!("CARGO_BIN_EXE_quorate"),
+            self.client(i),
+            self.peer(i),
+        );
+        let arguments = vec!["-c".to_owned(), script];
+        Process::start_program(Path::new("/bin/sh"), &format!("n{i}"), self.dir.path(), arguments)
+    }
+
+    /// Runs a command of the client. Returns what it prints, or its error.
+    fn run(&self, line: &str) -> Result<String, String> {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let output = command
+            .args(line.split_whitespace())
+            .current_dir(&self.dir)
+            .output()
+            .unwrap();
+        match output.status.success() {
+            true => Ok(String::from_utf8(output.stdout).unwrap()),
+            false => Err(String::from_utf8(output.stderr).unwrap()),
+        }
+    }
+
+    /// Runs a command against a node, once that serves.
+    async fn ask(&self, i: u16, line: &str) -> String {
+        let ready = format!("{}/readyz", self.client(i));
+        eventually(&ready, WITHIN, || async {
+            let response = reqwest::get(&ready)
+                .await
+                .and_then(reqwest::Response::error_for_status);
+            response.map_err(|error| error.to_string())
+        })
+        .await;
+        self.run(&format!("{line} --endpoints {}", self.client(i)))
+            .unwrap()
+    }
+
+    /// Waits until a node lists these members, each as its name, peer URLs and client URLs.
+    async fn until_listed(&self, i: u16, expected: &[Value]) {
+        eventually("the members are listed", WITHIN, || async {
+            let list: Value = serde_json::from_str(&self.ask(i, "member list -w json").await).unwrap();
+            let members = list["members"].as_array().unwrap().iter();
+            let mut listed: Vec<Value> = members
+                .map(|member| json!([member["name"], member["peerURLs"], member["clientURLs"]]))
+                .collect();
+            listed.sort_by_key(Value::to_string);
+            (listed == expected).then_some(()).ok_or(format!("{listed:?}"))
+        })
+        .await;
+    }
+}
+
+fn by_name(url: &str) -> String {
+    url.replace("127.0.0.1", "localhost")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_keeps_what_its_flags_no_longer_say() {
+    let hosts = Hosts::new(1);
+    let (peer, client) = (by_name(&hosts.peer(0)), by_name(&hosts.client(0)));
+    let flags = format!(
+        "--data-dir data --name first --zone east --initial-advertise-peer-urls {peer} --advertise-client-urls {client}"
+    );
+    let mut node = hosts.start(0, &flags);
+    hosts.until_listed(0, &[json!(["first", [peer], [client]])]).await;
+    assert!(node.terminate(WITHIN).await.success());
+
+    // One flag at a time, which shows that the node has announced itself.
+    let client = hosts.client(0);
+    let mut node = hosts.start(0, &format!("--data-dir data --advertise-client-urls {client}"));
+    hosts.until_listed(0, &[json!(["first", [peer], [client]])]).await;
+    assert!(node.terminate(WITHIN).await.success());
+
+    let _node = hosts.start(0, "--data-dir data --name second");
+    hosts
+        .until_listed(0, &[json!(["second", [peer], [client]])])
+        .await;
+    let report = hosts.ask(0, "autopilot -w json").await;
+    assert!(report.contains("\"east\""), "{report}");
+}
+
+/// The default name, and with it the default data directory, depends on `--initial-cluster` and on the host name.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_a_name_finds_its_data() {
+    let hosts = Hosts::new(1);
+    let mut node = hosts.start(0, &format!("--initial-cluster default={}", hosts.peer(0)));
+    hosts.ask(0, "put greeting hello").await;
+    assert!(node.terminate(WITHIN).await.success());
+    let _node = hosts.start(0, "");
+    assert_eq!(hosts.ask(0, "get greeting --print-value-only").await, "hello\n");
+    let member = json!(["default", [hosts.peer(0)], [hosts.client(0)]]);
+    hosts.until_listed(0, &[member]).await;
+}
