@@ -365,9 +365,11 @@ impl Args {
         };
         // Replicas that share a directory have no identity: any of them continues as any member, under its own name.
         let member = remembered::member_in(&data_dir).filter(|_| !self.shared_data_dir);
-        let own = match &member {
-            Some(member) => remembered::restarted(member, flags, !self.join.is_empty()),
-            None => flags,
+        let founder = remembered::founder_in(&data_dir)?;
+        let own = match (&founder, &member) {
+            (Some(founder), _) => remembered::restored(founder, flags)?,
+            (None, Some(member)) => remembered::restarted(member, flags, !self.join.is_empty()),
+            (None, None) => flags,
         };
         let (client_urls, peer_urls) = (own.client.urls.clone(), own.peer.urls.clone());
         if peer_urls.iter().any(|url| url.starts_with("unix"))
@@ -377,6 +379,11 @@ impl Args {
         }
         let bootstrap = self.bootstrap(&own.name, &peer_urls)?;
         let is_static = matches!(bootstrap, Bootstrap::Static { .. } | Bootstrap::Srv { .. });
+        let bootstrap = founder.map_or(bootstrap, |founder| Bootstrap::Static {
+            members: founder.members,
+            token: founder.token,
+            existing: false,
+        });
         let own_urls = [&client_urls[..], &peer_urls].concat();
         let known = member.iter().flat_map(|identity| identity.members.values());
         let mut dialed = bootstrap.urls();

@@ -115,7 +115,7 @@ async fn a_member_keeps_what_its_flags_no_longer_say() {
     hosts
         .until_listed(0, &[json!(["second", [peer], [client]])])
         .await;
-    let report = hosts.ask(0, "autopilot -w json").await;
+    let report = hosts.ask(0, "cluster autopilot -w json").await;
     assert!(report.contains("\"east\""), "{report}");
 }
 
@@ -130,4 +130,95 @@ async fn a_member_without_a_name_finds_its_data() {
     assert_eq!(hosts.ask(0, "get greeting --print-value-only").await, "hello\n");
     let member = json!(["default", [hosts.peer(0)], [hosts.client(0)]]);
     hosts.until_listed(0, &[member]).await;
+}
+
+impl Hosts {
+    /// Saves `backup.db` from a cluster that consists of one host, which goes on running.
+    async fn old_cluster(&self, i: u16) -> Process {
+        let node = self.start(i, "--name old --data-dir old");
+        self.ask(i, "put greeting hello").await;
+        self.ask(i, "snapshot save backup.db").await;
+        node
+    }
+
+    fn list(&self, count: u16) -> String {
+        let pairs: Vec<String> = (0..count).map(|i| format!("m{i}={}", self.peer(i))).collect();
+        pairs.join(",")
+    }
+
+    /// Restores one of `count` members into its default data directory, as etcd's guide does.
+    fn restore(&self, i: u16, count: u16) -> String {
+        let (list, peer) = (self.list(count), self.peer(i));
+        let line = format!(
+            "snapshot restore backup.db --name m{i} --initial-cluster {list} --initial-cluster-token new \
+             --initial-advertise-peer-urls {peer}"
+        );
+        self.run(&line).unwrap()
+    }
+
+    fn members(&self, count: u16) -> Vec<Value> {
+        let member = |i| json!([format!("m{i}"), [self.peer(i)], [self.client(i)]]);
+        (0..count).map(member).collect()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_members_form_one_cluster_whatever_their_flags_say() {
+    let hosts = Hosts::new(3);
+    let mut old = hosts.old_cluster(2).await;
+    for i in 0..3 {
+        hosts.restore(i, 3);
+    }
+    let mixed_up = hosts.run("node --name m1 --data-dir m0.quorate").unwrap_err();
+    assert!(mixed_up.contains("restored for member \"m0\""), "{mixed_up}");
+
+    // A member of the old cluster still runs at the third address.
+    let gone = by_name(&hosts.peer(1));
+    let stale = format!(
+        "--name m1 --initial-cluster m1={gone} --initial-advertise-peer-urls {gone} --initial-cluster-token old"
+    );
+    let _without_flags = hosts.start(0, "--data-dir m0.quorate");
+    let mut with_stale_flags = hosts.start(1, &stale);
+    hosts.ask(0, "put from m0").await;
+    assert!(old.terminate(WITHIN).await.success());
+    let existing = format!(
+        "--name m2 --initial-cluster {} --initial-cluster-state existing",
+        hosts.list(3)
+    );
+    let _existing = hosts.start(2, &existing);
+    for i in 0..3 {
+        hosts.until_listed(i, &hosts.members(3)).await;
+        assert_eq!(hosts.ask(i, "get greeting --print-value-only").await, "hello\n");
+        assert_eq!(hosts.ask(i, "get from --print-value-only").await, "m0\n");
+    }
+
+    // The flags are as stale at the next start. The new client URL shows that the node has announced itself.
+    assert!(with_stale_flags.terminate(WITHIN).await.success());
+    let client = by_name(&hosts.client(1));
+    let _again = hosts.start(1, &format!("{stale} --advertise-client-urls {client}"));
+    let mut members = hosts.members(3);
+    members[1][2] = json!([client]);
+    hosts.until_listed(1, &members).await;
+}
+
+/// OpenShift, RKE2 and kubespray restore one member, and add the others.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_restored_member_grows() {
+    let hosts = Hosts::new(2);
+    assert!(hosts.old_cluster(0).await.terminate(WITHIN).await.success());
+    hosts.restore(0, 1);
+    let flags = |i| {
+        format!(
+            "--name m{i} --initial-cluster {} --initial-cluster-state existing",
+            hosts.list(2)
+        )
+    };
+    let _first = hosts.start(0, &flags(0));
+    hosts.until_listed(0, &hosts.members(1)).await;
+    hosts
+        .ask(0, &format!("member add m1 --peer-urls {}", hosts.peer(1)))
+        .await;
+    let _second = hosts.start(1, &flags(1));
+    hosts.until_listed(1, &hosts.members(2)).await;
+    assert_eq!(hosts.ask(1, "get greeting --print-value-only").await, "hello\n");
 }

@@ -7,12 +7,14 @@ mod bolt;
 mod error;
 pub mod etcd;
 pub mod etcd_log;
+mod founder;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 pub mod legacy;
 
 pub use bolt::ReadAt;
 pub use error::{BackupError, Hash};
+pub use founder::Founder;
 
 use std::{
     fs::File,

@@ -1,6 +1,8 @@
 //! `snapshot save|status|restore`: saves and checks a backup, and creates a data directory from it. Backups are databases of
 //! etcd, so `etcdutl` can read them, and etcd's own can be restored here.
 
+mod member;
+
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufReader, BufWriter, IsTerminal, Write};
 use std::net::{Ipv4Addr, TcpListener};
@@ -8,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use indicatif::{ProgressBar, ProgressStyle};
-use kv_backup::{Backup, BackupError, Changes, RESTORE_FILE, etcd, etcd_log, legacy};
+use kv_backup::{Backup, BackupError, Changes, Founder, RESTORE_FILE, etcd, etcd_log, legacy};
 use kv_process::{errln, private};
 use serde_json::json;
 
@@ -21,6 +23,7 @@ use super::{
     program::{node_command, shell_word},
 };
 use kv_client::Client;
+use member::MemberFlags;
 
 /// Commands about backups.
 #[derive(Clone, Debug, Subcommand)]
@@ -45,9 +48,9 @@ pub enum SnapshotCommand {
 pub struct Restore {
     /// The backup, from a node or from etcd, or the data directory of a stopped etcd
     file: PathBuf,
-    /// Directory to create; if it exists, it must be empty
+    /// Directory to create; if it exists, it must be empty [default: NAME.quorate, as for a node]
     #[arg(long, value_name = "DIR")]
-    data_dir: PathBuf,
+    data_dir: Option<PathBuf>,
     /// Number of revisions to skip, more than were written since the backup; clients that have seen those then read
     /// everything again
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..=BUMP_MAX))]
@@ -60,34 +63,12 @@ pub struct Restore {
     skip_hash_check: bool,
     #[command(flatten)]
     member: MemberFlags,
-}
-
-/// Flags of `etcdutl snapshot restore` that describe the first member. A restored node gets them when it starts.
-#[derive(Clone, Debug, Default, clap::Args)]
-struct MemberFlags {
-    #[arg(long, hide = true)]
-    name: Option<String>,
-    #[arg(long, hide = true)]
-    initial_cluster: Option<String>,
-    #[arg(long, hide = true)]
-    initial_cluster_token: Option<String>,
-    #[arg(long, hide = true)]
-    initial_advertise_peer_urls: Option<String>,
+    /// Accepted for etcdutl's sake: a node keeps its log in the data directory.
     #[arg(long, hide = true)]
     wal_dir: Option<String>,
-}
-
-impl MemberFlags {
-    fn are_given(&self) -> bool {
-        let flags = [
-            &self.name,
-            &self.initial_cluster,
-            &self.initial_cluster_token,
-            &self.initial_advertise_peer_urls,
-            &self.wal_dir,
-        ];
-        flags.into_iter().any(Option::is_some)
-    }
+    /// Likewise: nothing is mapped into memory.
+    #[arg(long, hide = true)]
+    initial_memory_map_size: Option<u64>,
 }
 
 /// More revisions than any cluster has.
@@ -98,17 +79,18 @@ const ETCD_DATABASE: &str = "member/snap/db";
 const ETCD_LOG: &str = "member/wal";
 
 const RESTORE_HELP: &str = "\
-Prints the command that starts a new cluster of one node. For more nodes, restore the same file into a separate \
-directory for each of them, and start them together. The command for the first node:
+Restore the same file for every member of the new cluster, and start them together. For the first of three:
 
-  quorate node --name n1 --data-dir DIR \\
-    --listen-client-urls http://0.0.0.0:2379 \\
-    --advertise-client-urls http://HOST1:2379 \\
-    --listen-peer-urls http://0.0.0.0:2380 \\
+  quorate snapshot restore backup.db --data-dir DIR --name n1 \\
     --initial-advertise-peer-urls http://HOST1:2380 \\
     --initial-cluster n1=http://HOST1:2380,n2=http://HOST2:2380,...
+  quorate node --data-dir DIR \\
+    --listen-client-urls http://0.0.0.0:2379 \\
+    --advertise-client-urls http://HOST1:2379 \\
+    --listen-peer-urls http://0.0.0.0:2380
 
-The cluster gets a new ID. Members that start without the backup, or with a different one, are rejected.";
+Without --name and the --initial-… flags, those of the node describe the new cluster. It gets a new ID. Members that start \
+without the backup, or with a different one, are rejected.";
 
 /// The default port for clients of a node. The next port is for its peers.
 const CLIENT_PORT: u16 = 2379;
@@ -329,7 +311,9 @@ fn size(bytes: u64) -> String {
 }
 
 fn restore(args: &Restore) -> Outcome {
-    let Restore { file, data_dir, .. } = args;
+    let (file, founder) = (&args.file, args.member.founder()?);
+    let default_dir = || format!("{}.quorate", args.member.name()).into();
+    let data_dir = &args.data_dir.clone().unwrap_or_else(default_dir);
     let database = file.join(ETCD_DATABASE);
     let is_directory = database.exists();
     let file = if is_directory { &database } else { file };
@@ -390,29 +374,59 @@ fn restore(args: &Restore) -> Outcome {
                 )),
             },
         )
-        .and_then(|checked| change(args, &checked).map(|()| checked))
+        .and_then(|checked| change(args, data_dir, &checked).map(|()| checked))
         .inspect_err(|_| drop(fs::remove_file(&new)))?;
     File::open(&new)
         .and_then(|copy| copy.sync_all())
         .map_err(|error| unwritable(&new, &error))?;
+    if let Some(founder) = &founder {
+        let saved = founder
+            .save(data_dir)
+            .inspect_err(|_| drop(fs::remove_file(&new)));
+        saved.map_err(|error| unwritable(&Founder::file(data_dir), &error))?;
+    }
     put_in_place(&new, &place)?;
     private::hand_over(data_dir).map_err(in_dir)?;
-    if args.member.are_given() {
-        errln!("The flags that describe members have no effect here. Give them to `quorate node`.");
+    if args.wal_dir.is_some() {
+        errln!(
+            "--wal-dir has no effect: a node keeps its log in {}",
+            data_dir.join("wal").display()
+        );
     }
-    let client_port = free_port();
+    let revision = checked.revision + args.bump_revision;
+    let next = how_to_start(data_dir, founder.as_ref());
     print(format!(
-        "{} contains the data of revision {}.\n\nFor a cluster of several nodes, restore the same backup on each of them, and start all of them \
-         with --initial-cluster and --initial-cluster-state new. For a single node:\n\n  \
-         {} --data-dir {} \\\n    --listen-client-urls http://127.0.0.1:{client_port} \\\n    \
-         --listen-peer-urls http://127.0.0.1:{}\n",
-        data_dir.display(),
-        checked.revision + args.bump_revision,
-        node_command(),
-        shell_word(data_dir),
-        client_port + 1,
+        "{} contains the data of revision {revision}.\n\n{next}\n",
+        data_dir.display()
     ))?;
     Ok(Exit::Ok)
+}
+
+/// What to do with a restored data directory. The last paragraph is the command.
+fn how_to_start(data_dir: &Path, founder: Option<&Founder>) -> String {
+    let client_port = free_port();
+    let (what, peer_urls) = match founder {
+        Some(Founder { name, members, .. }) => {
+            let names = members.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+            let what = format!(
+                "It belongs to {name} in a new cluster of {names}, which serves once a majority has been restored from the \
+                 same backup and started. Start this member with its usual flags, or:"
+            );
+            (what, members[name].join(","))
+        }
+        None => {
+            let what = "For a cluster of several nodes, restore the same backup on each of them, and start all of them with \
+                        --initial-cluster and --initial-cluster-state new. For a single node:";
+            (what.to_owned(), format!("http://127.0.0.1:{}", client_port + 1))
+        }
+    };
+    format!(
+        "{what}\n\n  {} --data-dir {} \\\n    --listen-client-urls http://127.0.0.1:{client_port} \\\n    \
+         --listen-peer-urls {}",
+        node_command(),
+        shell_word(data_dir),
+        shell_word(Path::new(&peer_urls)),
+    )
 }
 
 /// Checks that the database of a stopped etcd contains its whole log.
@@ -446,7 +460,7 @@ fn complete(etcd: &Path) -> Result<(), Failure> {
 }
 
 /// Stores how the restored data are to differ from the backup.
-fn change(args: &Restore, checked: &Checked) -> Result<(), Failure> {
+fn change(args: &Restore, data_dir: &Path, checked: &Checked) -> Result<(), Failure> {
     if args.bump_revision == 0 {
         return Ok(());
     }
@@ -460,8 +474,8 @@ fn change(args: &Restore, checked: &Checked) -> Result<(), Failure> {
         revisions_skipped: args.bump_revision,
     };
     changes
-        .save(&args.data_dir)
-        .map_err(|error| unwritable(&Changes::file(&args.data_dir), &error))
+        .save(data_dir)
+        .map_err(|error| unwritable(&Changes::file(data_dir), &error))
 }
 
 /// The first free client port whose next port is free as well, because a restored node is often tried beside others.
@@ -545,11 +559,13 @@ mod tests {
     fn into(file: &Path, data_dir: &Path) -> Restore {
         Restore {
             file: file.to_owned(),
-            data_dir: data_dir.to_owned(),
+            data_dir: Some(data_dir.to_owned()),
             bump_revision: 0,
             mark_compacted: false,
             skip_hash_check: false,
             member: MemberFlags::default(),
+            wal_dir: None,
+            initial_memory_map_size: None,
         }
     }
 

@@ -78,7 +78,8 @@ pub(crate) async fn check_same_cluster(
 }
 
 /// Creates the cluster of a static list, once a majority of the list responds and none of them remembers this node
-/// as an active or removed member.
+/// as an active or removed member. If this node `replaces` a member of an older cluster, the others may still run at
+/// their addresses: members are often restored one after the other.
 ///
 /// # Errors
 /// See [`BootstrapError`].
@@ -86,6 +87,7 @@ pub(crate) async fn found_static(
     local: &Arc<Mutex<Local>>,
     client: &ControlClient,
     ids: StaticIds,
+    replaces: bool,
     progress: &Progress,
 ) -> Result<Start, BootstrapError> {
     let urls: Vec<String> = ids
@@ -95,20 +97,24 @@ pub(crate) async fn found_static(
         .collect();
     let majority = ids.members.len() / 2 + 1;
     loop {
-        let answers = discover::ask_all(client, &urls, ids.node_id).await?;
+        let mut answers = discover::ask_all(client, &urls, ids.node_id).await?;
+        let is_elsewhere = |cluster_id: Option<u64>| cluster_id.is_some_and(|id| id != ids.cluster_id);
+        let elsewhere = answers
+            .values()
+            .find(|(_, hello)| is_elsewhere(hello.seen.cluster_id));
+        let elsewhere = elsewhere.map(|(url, _)| url.clone());
+        if replaces {
+            answers.retain(|_, (_, hello)| !is_elsewhere(hello.seen.cluster_id));
+        }
         refuse_other_backup(&answers, &ids, local.lock().identity().restored.clone())?;
         refuse_reused_id(&answers, &ids)?;
         // If a node of the list belongs to a cluster already, the others must not create a second one, unless that is
         // what they have done before. Its ID may differ from that in the list: a single node that is to be extended
         // often had the URL of localhost.
         let listed = || answers.iter().filter(|(id, _)| ids.members.contains_key(id));
-        let is_elsewhere = |cluster_id: Option<u64>| cluster_id.is_some_and(|id| id != ids.cluster_id);
-        let elsewhere = answers
-            .iter()
-            .find(|(_, (_, hello))| is_elsewhere(hello.seen.cluster_id));
         let is_founded = listed().any(|(_, (_, hello))| hello.seen.cluster_id == Some(ids.cluster_id));
         let found = 1 + listed().count();
-        if found >= majority && (elsewhere.is_none() || is_founded) {
+        if found >= majority && (elsewhere.is_none() || is_founded || replaces) {
             local.lock().update(|identity| {
                 identity.cluster_id = Some(ids.cluster_id);
                 identity.members = ids.members.clone();
@@ -116,7 +122,11 @@ pub(crate) async fn found_static(
             return Ok(Start::Found(ids.members));
         }
         let what = match elsewhere {
-            Some((_, (url, _))) => format!(
+            Some(url) if replaces => format!(
+                "waiting for a majority of the restored members: {found} of {majority} found. The node at {url} belongs \
+                 to another cluster: restore it from the same backup, with the same members and token"
+            ),
+            Some(url) => format!(
                 "the node at {url} belongs to another cluster: to join it, add this node (member add) and use \
                  --initial-cluster-state existing; to create a new cluster without its data, empty the data directory of \
                  that node"

@@ -66,4 +66,12 @@ pub enum ConfigError {
     /// There are several default data directories, under other names than the current one.
     #[error("both {} and {} may contain the data of this node: choose one with --data-dir", .0.display(), .1.display())]
     WhichDataDir(PathBuf, PathBuf),
+    /// The member that `snapshot restore` has created cannot be used.
+    #[error("{}: restore the backup again into an empty data directory", .0.display())]
+    Restored(PathBuf, #[source] std::io::Error),
+    /// The data directory was restored for another member: its name, followed by the one given.
+    #[error(
+        "the data directory was restored for member {0:?}, but --name says {1:?}: use this node's own data directory (--data-dir)"
+    )]
+    RestoredForOther(String, String),
 }

@@ -2,9 +2,12 @@
 //! reports what is wrong with it then.
 
 use std::{
-    fs,
+    collections::BTreeSet,
+    fs, io,
     path::{Path, PathBuf},
 };
+
+use kv_backup::{Founder, RESTORE_FILE};
 
 use super::ConfigError;
 use crate::data_dir::{
@@ -66,6 +69,48 @@ fn unnamed_dirs(parent: &Path) -> Vec<PathBuf> {
 /// The identity in a data directory, if it is that of a member.
 pub(super) fn member_in(dir: &Path) -> Option<Identity> {
     DataDir::peek(dir).filter(|identity| identity.cluster_id.is_some() && !identity.removed)
+}
+
+/// The member that `snapshot restore` has created in a data directory, until its node has loaded the backup.
+pub(super) fn founder_in(dir: &Path) -> Result<Option<Founder>, ConfigError> {
+    let unreadable = |error| ConfigError::Restored(Founder::file(dir), error);
+    let founder = Founder::load(dir).map_err(unreadable)?;
+    match dir.join(RESTORE_FILE).exists() {
+        true => Ok(founder),
+        // The restore was interrupted. The node must not start without the data.
+        false if founder.is_some() && !DataDir::is_used(dir) => {
+            Err(unreadable(io::Error::other("the backup is missing")))
+        }
+        false => Ok(None),
+    }
+}
+
+/// How a restored member describes itself. As in etcd, flags that describe the old cluster have no effect.
+pub(super) fn restored(founder: &Founder, flags: LastStart) -> Result<LastStart, ConfigError> {
+    if !flags.is_unnamed && flags.name != founder.name && founder.members.contains_key(&flags.name) {
+        return Err(ConfigError::RestoredForOther(founder.name.clone(), flags.name));
+    }
+    let urls = founder.members.get(&founder.name).cloned().unwrap_or_default();
+    let is_stale =
+        !flags.peer.is_derived && BTreeSet::from_iter(&flags.peer.urls) != BTreeSet::from_iter(&urls);
+    if is_stale {
+        tracing::warn!(
+            peer_urls = urls.join(","),
+            "--initial-advertise-peer-urls has no effect, because the member was restored with another address: \
+             `member update` changes it"
+        );
+    }
+    Ok(LastStart {
+        name: founder.name.clone(),
+        is_unnamed: founder.name == DEFAULT_NAME,
+        peer: Advertised {
+            urls,
+            listen: flags.peer.listen,
+            is_derived: false,
+            stale: if is_stale { flags.peer.urls } else { Vec::new() },
+        },
+        ..flags
+    })
 }
 
 /// How a member describes itself, if it is restarted with flags that alone would lead to `flags`.

@@ -128,6 +128,12 @@ pub enum DirError {
          store to {0}/node-1 first"
     )]
     NotShared(PathBuf),
+    /// It cannot be shared, because a backup was restored into it.
+    #[error(
+        "{0} contains a restored backup: restore it into {0}/node-1 instead, and start that member once without \
+         --shared-data-dir"
+    )]
+    RestoredNotShared(PathBuf),
     /// A file operation failed.
     #[error(
         "data directory {path} cannot be used: it must be a directory on a writable disk and belong to this user (--data-dir)"

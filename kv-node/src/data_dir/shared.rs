@@ -11,6 +11,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use kv_backup::RESTORE_FILE;
+
 use super::identity::{DataDir, DirError};
 
 /// Prefix of the subdirectories' names, which is followed by a number.
@@ -37,6 +39,9 @@ pub(crate) fn take(shared: &Path) -> Result<(PathBuf, DataDir), DirError> {
     // Beside that data, the node would start without any.
     if DataDir::is_used(shared) {
         return Err(DirError::NotShared(shared.to_owned()));
+    }
+    if shared.join(RESTORE_FILE).exists() {
+        return Err(DirError::RestoredNotShared(shared.to_owned()));
     }
     let numbers = numbers(shared).map_err(failed)?;
     let mut vacant = None;
@@ -130,6 +135,13 @@ mod tests {
         save_identity(&alone, 1, false);
         drop(alone);
         assert!(matches!(take(shared.path()), Err(DirError::NotShared(_))));
+    }
+
+    #[test]
+    fn a_restored_backup_is_not_passed_over() {
+        let shared = tempfile::tempdir().unwrap();
+        fs::write(shared.path().join(RESTORE_FILE), "").unwrap();
+        assert!(matches!(take(shared.path()), Err(DirError::RestoredNotShared(_))));
     }
 
     #[test]

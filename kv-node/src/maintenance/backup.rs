@@ -5,7 +5,7 @@
 //! To restore it, it is copied into the data directory of every founder of a new cluster. Its hash is part of the IDs
 //! of the cluster and its members, so founders without the backup, or with a different one, belong to another cluster
 //! and are rejected. Each founder loads the data before it takes part, as if the first entry of the log had contained
-//! it.
+//! it. The founders are those of the node's flags, unless the restore has named them ([`Founder`]).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use std::{
 use bytes::Bytes;
 use futures::Stream;
 use kv_backup::{
-    BackupError, Changes, RESTORE_FILE,
+    BackupError, Changes, Founder, RESTORE_FILE,
     etcd::{self, Database},
     legacy::Decoder,
 };
@@ -106,7 +106,7 @@ pub enum RestoreError {
     #[error("the backup to start from is missing from {}: restore it again into an empty data directory", .0.display())]
     Missing(PathBuf),
     #[error(
-        "a backup must be restored on all members of a new cluster: start them with --initial-cluster and --initial-cluster-state new"
+        "a backup must be restored on all members of a new cluster: start them with --initial-cluster and --initial-cluster-state new, or give --name, --initial-cluster and --initial-advertise-peer-urls to `snapshot restore`"
     )]
     NotFounding,
     #[error("{} has been used before: a backup can only be restored into an empty data directory", .0.display())]
@@ -236,12 +236,15 @@ impl Backup {
     /// # Errors
     /// When the file cannot be removed.
     pub(crate) fn remove(&self) -> Result<(), RestoreError> {
-        let (backup, changes) = (self.dir.join(RESTORE_FILE), Changes::file(&self.dir));
+        let backup = self.dir.join(RESTORE_FILE);
         fs::remove_file(&backup).map_err(|error| RestoreError::File(backup, error))?;
-        match fs::remove_file(&changes) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(RestoreError::File(changes, error)),
-            _ => Ok(()),
-        }
+        let beside = [Changes::file(&self.dir), Founder::file(&self.dir)];
+        beside
+            .into_iter()
+            .try_for_each(|file| match fs::remove_file(&file) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(RestoreError::File(file, error)),
+                _ => Ok(()),
+            })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The identity of a node, and how it finds its cluster.
 
+use kv_backup::Founder;
 use kv_store::Store;
 use kv_wal::Wal;
 
@@ -198,7 +199,8 @@ impl Running {
             Bootstrap::Static { members, token, .. } => {
                 let token = backup::founding_token(token, identity.restored.as_deref());
                 let ids = bootstrap::static_ids(members, &token, &self.config.name, &self.config.peer_urls)?;
-                Ok(founding::found_static(&self.local, client, ids, &self.progress).await?)
+                let replaces = identity.restored.is_some() && Founder::file(&self.config.data_dir).exists();
+                Ok(founding::found_static(&self.local, client, ids, replaces, &self.progress).await?)
             }
             Bootstrap::Dynamic { join, expect } => {
                 Ok(founding::found_or_join(&self.local, client, join, *expect, &self.progress).await?)

@@ -1,0 +1,54 @@
+//! The member for which a backup was restored.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, Write},
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+
+/// The name of the file beside the backup that contains a [`Founder`].
+const FILE: &str = "restore.quorate.member.json";
+
+/// A member of the cluster that starts from a backup. Its node needs no flags to create that cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Founder {
+    /// Its name, which is one of `members`.
+    pub name: String,
+    /// The peer URLs of all founders, by name.
+    pub members: BTreeMap<String, Vec<String>>,
+    /// Distinguishes clusters with the same members.
+    pub token: String,
+}
+
+impl Founder {
+    /// Stores the member durably in a data directory, before the backup is there.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn save(&self, dir: &Path) -> io::Result<()> {
+        let mut file = File::create(Founder::file(dir))?;
+        file.write_all(&serde_json::to_vec_pretty(self)?)?;
+        file.sync_all()
+    }
+
+    /// The member in a data directory, if there is one.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    pub fn load(dir: &Path) -> io::Result<Option<Founder>> {
+        let file = Founder::file(dir);
+        // Whoever uses the directory reports why it cannot be read.
+        if !file.exists() {
+            return Ok(None);
+        }
+        Ok(Some(serde_json::from_slice(&fs::read(file)?)?))
+    }
+
+    /// Where it is stored.
+    pub fn file(dir: &Path) -> PathBuf {
+        dir.join(FILE)
+    }
+}

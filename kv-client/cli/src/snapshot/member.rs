@@ -1,0 +1,204 @@
+//! The flags of `snapshot restore` that describe the member, with the defaults and checks of etcdutl.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::ToSocketAddrs;
+
+use kv_backup::Founder;
+use kv_tls::address::Address;
+
+use crate::exit::{Exit, Failure};
+
+/// The name of a member without `--name`.
+const DEFAULT_NAME: &str = "default";
+const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+const DEFAULT_TOKEN: &str = "etcd-cluster";
+
+/// The member to create. As in etcdutl, no variable sets these flags: a node's `ETCD_…` variables describe the old cluster.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(super) struct MemberFlags {
+    /// Name of this member in --initial-cluster [default: default]
+    #[arg(long)]
+    name: Option<String>,
+    /// All members of the new cluster, as name=peer-url pairs
+    #[arg(long, value_name = "NAME=URL,…")]
+    initial_cluster: Option<String>,
+    /// Where other members reach this one: its URLs in --initial-cluster
+    #[arg(long, value_name = "URLS")]
+    initial_advertise_peer_urls: Option<String>,
+    /// Distinguishes clusters with the same members and the same backup [default: etcd-cluster]
+    #[arg(long, value_name = "TOKEN")]
+    initial_cluster_token: Option<String>,
+}
+
+impl MemberFlags {
+    pub(super) fn name(&self) -> &str {
+        self.name.as_deref().unwrap_or(DEFAULT_NAME)
+    }
+
+    /// The member, unless the flags leave it to those of the node.
+    pub(super) fn founder(&self) -> Result<Option<Founder>, Failure> {
+        let flags = [
+            &self.name,
+            &self.initial_cluster,
+            &self.initial_advertise_peer_urls,
+        ];
+        if flags.into_iter().all(Option::is_none) {
+            return Ok(None);
+        }
+        let default_list = format!("{DEFAULT_NAME}={DEFAULT_PEER_URL}");
+        let members = members(self.initial_cluster.as_deref().unwrap_or(&default_list))?;
+        let name = self.name();
+        let listed = members.get(name).ok_or_else(|| {
+            invalid(
+                format!("couldn't find local name {name:?} in the initial cluster configuration"),
+                "list this member in --initial-cluster, and give its name with --name",
+            )
+        })?;
+        let given = self
+            .initial_advertise_peer_urls
+            .as_deref()
+            .unwrap_or(DEFAULT_PEER_URL);
+        let advertised = given
+            .split(',')
+            .map(|url| peer_url(url, "--initial-advertise-peer-urls"));
+        let advertised = advertised.collect::<Result<Vec<_>, _>>()?;
+        if !covers(listed, &advertised) || !covers(&advertised, listed) {
+            let listed = listed.join(",");
+            return Err(invalid(
+                format!(
+                    "--initial-cluster has {name}={listed}, but --initial-advertise-peer-urls is {given}"
+                ),
+                "give the same URLs in both flags",
+            ));
+        }
+        Ok(Some(Founder {
+            name: name.to_owned(),
+            members,
+            token: self
+                .initial_cluster_token
+                .as_deref()
+                .unwrap_or(DEFAULT_TOKEN)
+                .to_owned(),
+        }))
+    }
+}
+
+/// Parses `--initial-cluster`.
+fn members(list: &str) -> Result<BTreeMap<String, Vec<String>>, Failure> {
+    let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut urls = BTreeSet::new();
+    for pair in list.split(',').filter(|pair| !pair.is_empty()) {
+        let Some((name, url)) = pair.split_once('=').filter(|(name, _)| !name.is_empty()) else {
+            let what = format!("--initial-cluster: {pair:?} is not NAME=URL");
+            return Err(invalid(
+                what,
+                "list the members as in n1=http://HOST1:2380,n2=http://HOST2:2380",
+            ));
+        };
+        let url = peer_url(url, "--initial-cluster")?;
+        if !urls.insert(url.clone()) {
+            let what = format!("--initial-cluster has duplicate url {url}");
+            return Err(invalid(what, "give each member its own address"));
+        }
+        members.entry(name.to_owned()).or_default().push(url);
+    }
+    // The first entry of the log must be the same on all founders, in whatever order they were given the URLs.
+    members.values_mut().for_each(|urls| urls.sort());
+    Ok(members)
+}
+
+/// A URL in the form in which nodes compare them.
+fn peer_url(url: &str, flag: &str) -> Result<String, Failure> {
+    let address = url
+        .parse::<Address>()
+        .ok()
+        .filter(|address| address.port.is_some());
+    match address.map(|address| (address.tls, address)) {
+        Some((Some(true), address)) => Ok(format!("https://{address}")),
+        Some((Some(false), address)) => Ok(format!("http://{address}")),
+        _ => Err(invalid(
+            format!("{flag}: {url:?} is not a peer URL"),
+            "give a scheme, a host and a port, as in http://HOST:2380",
+        )),
+    }
+}
+
+/// Whether `these` contain all of `those`, where a name also stands for its addresses.
+fn covers(these: &[String], those: &[String]) -> bool {
+    let resolved = |url: &String| -> BTreeSet<String> {
+        let (scheme, address) = url.split_once("://").unwrap_or_default();
+        let addresses = address.to_socket_addrs().into_iter().flatten();
+        addresses.map(|address| format!("{scheme}://{address}")).collect()
+    };
+    let is_alias = |one, other| !resolved(one).is_disjoint(&resolved(other));
+    those
+        .iter()
+        .all(|url| these.contains(url) || these.iter().any(|other| is_alias(url, other)))
+}
+
+/// etcdutl exits with 1 here.
+fn invalid(what: String, hint: &str) -> Failure {
+    Failure::new(Exit::Other, what, hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        member: MemberFlags,
+    }
+
+    fn founder(line: &str) -> Result<Option<Founder>, Failure> {
+        let words = std::iter::once("restore").chain(line.split_whitespace());
+        Line::parse_from(words).member.founder()
+    }
+
+    #[test]
+    fn the_list_decides_how_a_member_is_spelled() {
+        let line = "--name b --initial-advertise-peer-urls http://127.0.0.1:2 \
+                    --initial-cluster a=https://a:2,b=http://localhost:2/,a=http://a:1";
+        let members = [
+            ("a", vec!["http://a:1", "https://a:2"]),
+            ("b", vec!["http://localhost:2"]),
+        ];
+        let members =
+            members.map(|(name, urls)| (name.to_owned(), urls.into_iter().map(str::to_owned).collect()));
+        let expected = Founder {
+            name: "b".to_owned(),
+            members: members.into(),
+            token: "etcd-cluster".to_owned(),
+        };
+        assert_eq!(founder(line), Ok(Some(expected)));
+        assert_eq!(founder(""), Ok(None));
+        assert_eq!(founder("--initial-cluster-token t"), Ok(None));
+    }
+
+    /// etcdutl 3.5.30 rejects each of these with exit code 1.
+    #[test]
+    fn flags_that_do_not_fit_are_rejected() {
+        for (line, expected) in [
+            ("--name m1", "couldn't find local name \"m1\""),
+            ("--initial-cluster=", "couldn't find local name \"default\""),
+            (
+                "--initial-cluster default=http://127.0.0.1:1",
+                "--initial-advertise-peer-urls is",
+            ),
+            (
+                "--initial-cluster default=http://localhost:2380,b=http://localhost:2380",
+                "duplicate url",
+            ),
+            ("--initial-cluster default=localhost:2380", "is not a peer URL"),
+        ] {
+            let failure = founder(line).unwrap_err();
+            assert!(
+                failure.exit == Exit::Other && failure.what.contains(expected),
+                "{line}: {failure:?}"
+            );
+        }
+    }
+}
