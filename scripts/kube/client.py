@@ -1,0 +1,90 @@
+"""JSON over HTTP, for the API server and for the gateway of the nodes."""
+
+import http.client
+import json
+import re
+import ssl
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from .processes import HOST, Failure
+
+NO_RESPONSE = 0
+BROKEN = (OSError, http.client.HTTPException)
+
+
+@dataclass(frozen=True)
+class Response:
+    status: int
+    text: str
+
+    @property
+    def is_ok(self) -> bool:
+        return 200 <= self.status < 300
+
+    @property
+    def is_outage(self) -> bool:
+        """A fault explains this response. It does not tell whether a write was executed."""
+        return self.status in (NO_RESPONSE, 429) or self.status >= 500
+
+    def __str__(self) -> str:
+        message = re.search(r'"message": ?"((?:\\.|[^"\\])*)"', self.text)
+        return f"{self.status} {message[1] if message else self.text}"
+
+    def json(self) -> Any:
+        if not self.is_ok:
+            raise Failure(f"unexpected response: {self}")
+        return json.loads(self.text)
+
+
+def tls_context(ca: Path, cert: Path, key: Path) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(ca)
+    context.load_cert_chain(cert, key)
+    return context
+
+
+class Client:
+    """One connection, for one thread. It never repeats a request."""
+
+    def __init__(self, port: int, tls: ssl.SSLContext | None, timeout_seconds: float | None) -> None:
+        self._connection = (
+            http.client.HTTPSConnection(HOST, port, timeout=timeout_seconds, context=tls)
+            if tls
+            else http.client.HTTPConnection(HOST, port, timeout=timeout_seconds)
+        )
+
+    def call(self, method: str, path: str, body: object = None) -> Response:
+        headers = {"Content-Type": "application/merge-patch+json" if method == "PATCH" else "application/json"}
+        try:
+            self._connection.request(method, path, None if body is None else json.dumps(body).encode(), headers)
+            response = self._connection.getresponse()
+            return Response(response.status, response.read().decode(errors="replace"))
+        except BROKEN as error:
+            self._connection.close()
+            return Response(NO_RESPONSE, repr(error))
+
+    def call_once(self, method: str, path: str, body: object = None) -> Response:
+        """Closes the connection afterwards, because the server may be another process next time."""
+        response = self.call(method, path, body)
+        self._connection.close()
+        return response
+
+    def stream(self, path: str) -> Iterator[Any]:
+        """The lines of a response, until it ends or breaks."""
+        try:
+            self._connection.request("GET", path)
+            response = self._connection.getresponse()
+            if response.status != 200:
+                refusal = Response(response.status, response.read().decode(errors="replace"))
+                if refusal.is_outage:
+                    return
+                raise Failure(f"GET {path}: {refusal}")
+            while (line := response.readline()).endswith(b"\n"):
+                yield json.loads(line)
+        except BROKEN:
+            return
+        finally:
+            self._connection.close()

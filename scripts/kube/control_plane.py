@@ -1,0 +1,75 @@
+"""API server, controller manager and scheduler."""
+
+import base64
+import re
+from typing import Any
+
+from .client import Client, Response, tls_context
+from .kubeadm import Kubeadm
+from .processes import HOST, Failure, Processes
+
+# The API server gives up after 60 s.
+CALL_SECONDS_MAX = 70
+# With the default of 5 minutes, a run would end before the first compaction.
+COMPACTION_INTERVAL = "90s"
+
+
+class ControlPlane:
+    def __init__(self, kubeadm: Kubeadm, processes: Processes) -> None:
+        # The user in admin.conf has no rights before a later phase of kubeadm.
+        self.kubeconfig = kubeadm.folder / "super-admin.conf"
+        self._kubeadm = kubeadm
+        self._processes = processes
+        cert, key = kubeadm.pki / "super-admin.crt", kubeadm.pki / "super-admin.key"
+        fields = dict(re.findall(r"client-(\w+)-data: (\S+)", self.kubeconfig.read_text()))
+        cert.write_bytes(base64.b64decode(fields["certificate"]))
+        key.write_bytes(base64.b64decode(fields["key"]))
+        self._tls = tls_context(kubeadm.pki / "ca.crt", cert, key)
+
+    def client(self, timeout_seconds: float | None = CALL_SECONDS_MAX) -> Client:
+        return Client(self._kubeadm.api_port, self._tls, timeout_seconds)
+
+    def start(self, store_urls: list[str]) -> None:
+        self._start(
+            "kube-apiserver",
+            {"bind-address": HOST, "etcd-servers": ",".join(store_urls), "etcd-compaction-interval": COMPACTION_INTERVAL},
+        )
+        self.wait_until_ready()
+        # These two exit when they cannot renew their leases for 10 s.
+        plugins = self._kubeadm.folder / "volume-plugins"
+        self._start("kube-controller-manager", {"secure-port": 0, "flex-volume-plugin-dir": plugins}, is_supervised=True)
+        self._start("kube-scheduler", {"secure-port": 0}, is_supervised=True)
+
+    def wait_until_ready(self) -> None:
+        self._processes.wait_until("the API server is ready", lambda: self.client().call_once("GET", "/readyz").is_ok, 0.5)
+
+    def create(self, path: str, body: dict[str, Any]) -> Any:
+        """Creates an object, and returns it. A busy machine may cause an election even before the first fault."""
+        self._answer("POST", path, body, accepted=409)
+        return self._answer("GET", f"{path}/{body['metadata']['name']}").json()
+
+    def cache_fills(self) -> int:
+        """How often the API server has listed a whole resource to fill its cache. It does when its watch fails."""
+        metrics = self._answer("GET", "/metrics").text
+        counts = re.findall(r"^apiserver_watch_cache_initializations_total\S* (\d+)$", metrics, re.MULTILINE)
+        if not counts:
+            raise Failure("the API server has no metric apiserver_watch_cache_initializations_total")
+        return sum(map(int, counts))
+
+    def _answer(self, method: str, path: str, body: object = None, accepted: int = 200) -> Response:
+        responses: list[Response] = []
+
+        def is_answered() -> bool:
+            responses.append(self.client().call_once(method, path, body))
+            return not responses[-1].is_outage
+
+        self._processes.wait_until(f"{method} {path} is answered", is_answered, 0.5)
+        response = responses[-1]
+        if not response.is_ok and response.status != accepted:
+            raise Failure(f"{method} {path}: {response}")
+        return response
+
+    def _start(self, component: str, changes: dict[str, object], is_supervised: bool = False) -> None:
+        process = self._processes.add(component, is_supervised)
+        process.command = [str(self._kubeadm.programs / component), *self._kubeadm.flags(component, changes)]
+        process.start()

@@ -1,0 +1,195 @@
+"""The clients of the API server: the counter with its watch, and the churn of pods."""
+
+import threading
+import time
+from collections.abc import Callable
+from typing import Any
+
+from .control_plane import ControlPlane
+from .history import Event, History, Outcome, Read, State, Write
+from .processes import Failure, Processes, Stuck, say
+
+# The counter is an object of the kind Event, the only one that the API server does not cache. So its reads and its
+# watch reach the store, and its writes also use leases. The controllers depend on the caches.
+EVENTS = "/api/v1/namespaces/default/events"
+COUNTER = f"{EVENTS}/counter"
+DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
+PODS = "/api/v1/namespaces/default/pods"
+WRITE_INTERVAL_SECONDS = 0.05
+CHURN_INTERVAL_SECONDS = 0.5
+MACHINES = 3
+
+
+class Loop:
+    """Repeats a step on a thread. An exception ends the run at its next wait."""
+
+    def __init__(self, processes: Processes, step: Callable[[], None], interval_seconds: float) -> None:
+        self._processes = processes
+        self._is_stopping = threading.Event()
+        self._error: Exception | None = None
+        self._thread = threading.Thread(target=self._run, args=(step, interval_seconds), daemon=True)
+        processes.checks.append(self._check)
+        processes.cleanups.append(self._is_stopping.set)
+        self._thread.start()
+
+    def stop(self) -> None:
+        self._is_stopping.set()
+        self._processes.wait_until("a client has stopped", lambda: not self._thread.is_alive())
+        self._check()
+
+    def _run(self, step: Callable[[], None], interval_seconds: float) -> None:
+        try:
+            while not self._is_stopping.wait(interval_seconds):
+                step()
+        except Exception as error:  # noqa: BLE001 (the main thread raises it)
+            self._error = error
+
+    def _check(self) -> None:
+        if self._error:
+            raise self._error
+
+
+def _state_of(counter: Any) -> State:
+    return State(counter.get("count", 0), int(counter["message"]), int(counter["metadata"]["resourceVersion"]))
+
+
+class Counter:
+    def __init__(self, plane: ControlPlane, processes: Processes) -> None:
+        subject = {"kind": "Namespace", "namespace": "default", "name": "default"}
+        self._object = plane.create(EVENTS, {"metadata": {"name": "counter"}, "involvedObject": subject, "message": "-1"})
+        self.history = History(_state_of(self._object))
+        self._processes = processes
+        self._must_read = False
+        self._writer = plane.client()
+        self._watcher = plane.client(timeout_seconds=None)
+        self._writing = Loop(processes, self._step, WRITE_INTERVAL_SECONDS)
+        Loop(processes, self._watch, WRITE_INTERVAL_SECONDS)
+
+    def wait_for_write(self) -> None:
+        """Waits until a write that begins after this call is acknowledged."""
+        writes = self.history.writes
+        first = len(writes) + 1
+        self._processes.wait_until("a write is acknowledged", lambda: any(write.result for write in writes[first:]))
+
+    def wait_for_watch(self) -> None:
+        revision = _state_of(self._object).revision
+        self._processes.wait_until(f"the watch has reached revision {revision}", lambda: self._watched() >= revision)
+
+    def finish(self) -> None:
+        """Stops the writer, and fails if the history is not allowed."""
+        self._writing.stop()
+        self._processes.wait_until("the counter can be read", self._read)
+        self.wait_for_watch()
+        if violations := self.history.violations():
+            raise Failure("\n".join([f"violations: {len(violations)}", *violations[:10]]))
+
+    def _step(self) -> None:
+        # It also reads now and then without need, to notice a node that answers with old data.
+        if self._must_read or len(self.history.writes) % 5 == 0:
+            self._must_read = not self._read()
+        if not self._must_read:
+            self._must_read = not self._increment()
+
+    def _read(self) -> bool:
+        response = self._writer.call("GET", COUNTER)
+        if response.is_outage:
+            return False
+        known, self._object = _state_of(self._object), response.json()
+        self.history.reads.append(Read(_state_of(self._object), known))
+        return True
+
+    def _increment(self) -> bool:
+        writes = self.history.writes
+        changes = {"count": _state_of(self._object).count + 1, "message": str(len(writes))}
+        response = self._writer.call("PUT", COUNTER, self._object | changes)
+        if response.is_outage or response.status == 409:
+            say(f"  a write failed: {response}")
+            writes.append(Write(Outcome.UNKNOWN if response.is_outage else Outcome.CONFLICT, time.monotonic()))
+            return False
+        self._object = response.json()
+        writes.append(Write(Outcome.ACKNOWLEDGED, time.monotonic(), _state_of(self._object)))
+        return True
+
+    def _watched(self) -> int:
+        events = self.history.events
+        return (events[-1].state if events else self.history.initial).revision
+
+    def _watch(self) -> None:
+        path = f"{EVENTS}?watch=true&fieldSelector=metadata.name%3Dcounter&resourceVersion={self._watched()}"
+        for change in self._watcher.stream(path):
+            if change["type"] == "MODIFIED":
+                self.history.events.append(Event(_state_of(change["object"]), time.monotonic()))
+            elif change["type"] != "ERROR" or change["object"]["code"] < 500:
+                raise Failure(f"the watch of the counter delivered {change}")
+
+
+def create_machines(plane: ControlPlane) -> None:
+    """Gives the scheduler somewhere to put pods."""
+    resources = {"cpu": "64", "memory": "256Gi", "pods": "1000"}
+    for number in range(MACHINES):
+        status = {"capacity": resources, "allocatable": resources}
+        plane.create("/api/v1/nodes", {"metadata": {"name": f"machine-{number + 1}"}, "status": status})
+
+
+class Churn:
+    """Replaces all pods of a deployment, again and again. Each rollout needs the controllers and the scheduler."""
+
+    def __init__(self, plane: ControlPlane, processes: Processes, pods: int) -> None:
+        self.rollouts = 0
+        self._pods = pods
+        self._processes = processes
+        self._client = plane.client()
+        self._is_requested = True
+        self._seen: list[tuple[str, bool]] = []
+        self._marked: set[str] = set()
+        pod = {
+            "containers": [{"name": "web", "image": "web", "resources": {"requests": {"cpu": "10m"}}}],
+            # Without kubelets, no machine is ready, and nobody confirms that a pod has ended.
+            "tolerations": [{"operator": "Exists"}],
+            "terminationGracePeriodSeconds": 0,
+        }
+        spec = {
+            "replicas": pods,
+            "revisionHistoryLimit": 1,
+            "strategy": {"type": "Recreate"},
+            "selector": {"matchLabels": {"app": "churn"}},
+            "template": {"metadata": {"labels": self._labels()}, "spec": pod},
+        }
+        plane.create(DEPLOYMENTS, {"metadata": {"name": "churn"}, "spec": spec})
+        Loop(processes, self._step, CHURN_INTERVAL_SECONDS)
+
+    def wait_for_rollout(self) -> None:
+        """Waits until a rollout that begins after this call is complete."""
+        wanted = self.rollouts + 2
+        try:
+            self._processes.wait_until("all pods are replaced and scheduled", lambda: self.rollouts >= wanted)
+        except Stuck as stuck:
+            raise Stuck(f"{stuck}; in rollout {self.rollouts}, the pods are (rollout, is scheduled): {self._seen}") from None
+
+    def _labels(self) -> dict[str, str]:
+        return {"app": "churn", "rollout": str(self.rollouts)}
+
+    def _step(self) -> None:
+        if self._is_requested and self._is_complete():
+            self.rollouts += 1
+            self._is_requested = False
+        if not self._is_requested:
+            patch = {"spec": {"template": {"metadata": {"labels": self._labels()}}}}
+            response = self._client.call("PATCH", f"{DEPLOYMENTS}/churn", patch)
+            self._is_requested = not response.is_outage and bool(response.json())
+
+    def _is_complete(self) -> bool:
+        response = self._client.call("GET", f"{PODS}?labelSelector=app%3Dchurn")
+        if response.is_outage:
+            return False
+        pods = response.json()["items"]
+        self._finish_deletions(pods)
+        self._seen = [(pod["metadata"]["labels"]["rollout"], "nodeName" in pod["spec"]) for pod in pods]
+        return self._seen == [(str(self.rollouts), True)] * self._pods
+
+    def _finish_deletions(self, pods: list[Any]) -> None:
+        """A kubelet's job. The API server marks a pod before it deletes it, and an outage can come in between."""
+        marked = {pod["metadata"]["name"] for pod in pods if "deletionTimestamp" in pod["metadata"]}
+        for name in marked & self._marked:
+            say(f"  finishing the deletion of the pod {name}: {self._client.call('DELETE', f'{PODS}/{name}').status}")
+        self._marked = marked

@@ -1,0 +1,112 @@
+"""The command line."""
+
+import argparse
+import math
+import sys
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from . import preflight, programs, trial
+from .faults import FAULTS, Fault
+from .processes import Failure, exit_on_signals, say
+from .store import Kind
+
+STORES = ["quorate", "balancer", "etcd"]
+
+
+def main(description: str) -> int:
+    args = _parse(description)
+    exit_on_signals()
+    try:
+        kubernetes = programs.kubernetes()
+        if args.command == "preflight":
+            preflight.enter(kubernetes, programs.quorate())
+        elif args.command == "up":
+            _keep_running(_kind(args.stores[0]), kubernetes)
+        elif args.command == "run":
+            _compare([_kind(name) for name in args.stores], kubernetes, _plan(args.faults, args.rounds), args.pods)
+    except (Failure, OSError) as failure:
+        print(f"FAILED: {failure}", file=sys.stderr)
+        return 1
+    return 0
+
+
+def _parse(description: str) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("command", nargs="?", default="run", choices=["run", "up", "preflight", "install"])
+    add("--short", action="store_true", help="what scripts/test runs; the flags below take precedence")
+    add("--stores", type=_some_of(STORES), help="some of quorate,balancer,etcd; balancer is Quorate behind its balancer")
+    add("--faults", type=_some_of(FAULTS), help=f"some of {','.join(FAULTS)}")
+    add("--rounds", type=_number(100), help="how often each fault happens, except long-pause (default: 3)")
+    add("--pods", type=_number(1000), help="how many pods are replaced again and again (default: 20)")
+    args = parser.parse_args()
+    if args.command == "up" and len(args.stores or []) > 1:
+        parser.error("up takes one store")
+    args.stores = args.stores or (STORES[:1] if args.short else STORES)
+    args.faults = args.faults or [name for name, fault in FAULTS.items() if not (args.short and fault.is_long)]
+    args.rounds = args.rounds or (1 if args.short else 3)
+    args.pods = args.pods or (3 if args.short else 20)
+    return args
+
+
+def _some_of(known: Iterable[str]) -> Callable[[str], list[str]]:
+    def parse(text: str) -> list[str]:
+        names = list(dict.fromkeys(text.split(",")))
+        for name in names:
+            if name not in known:
+                raise argparse.ArgumentTypeError(f"{name!r} is none of {', '.join(known)}")
+        return names
+
+    return parse
+
+
+def _number(highest: int) -> Callable[[str], int]:
+    def parse(text: str) -> int:
+        if not text.isdecimal() or not 1 <= int(text) <= highest:
+            raise argparse.ArgumentTypeError(f"{text!r} is no number from 1 to {highest}")
+        return int(text)
+
+    return parse
+
+
+def _kind(name: str) -> Kind:
+    if name == "etcd":
+        etcd = programs.etcd()
+        version = programs.version_of_etcd(etcd)
+        return Kind(name, f"etcd {version}", [str(etcd)], {"local": {"imageTag": f"{version}-0"}})
+    quorate = programs.quorate()
+    if name == "balancer":
+        return Kind(name, "Quorate with its balancer", [str(quorate), "node"], {}, balancer=quorate)
+    return Kind(name, "Quorate", [str(quorate), "node"], {})
+
+
+def _plan(names: list[str], rounds: int) -> list[Fault]:
+    return [FAULTS[name] for name in names for _ in range(1 if FAULTS[name].is_long else rounds)]
+
+
+def _compare(kinds: list[Kind], kubernetes: Path, faults: list[Fault], pods: int) -> None:
+    columns = {}
+    try:
+        for kind in kinds:
+            with trial.cluster_on(kind, kubernetes) as cluster:
+                columns[kind.title] = trial.run(cluster, faults, pods)
+    finally:
+        # A failure of a later store does not cost the results of the earlier ones.
+        if columns:
+            print(f"\n{trial.table(columns)}", flush=True)
+
+
+def _keep_running(kind: Kind, kubernetes: Path) -> None:
+    with trial.cluster_on(kind, kubernetes) as cluster:
+        pki = cluster.processes.folder / "pki/etcd"
+        variables = {
+            "KUBECONFIG": cluster.plane.kubeconfig,
+            "ETCDCTL_ENDPOINTS": ",".join(node.client_url for node in cluster.store.nodes),
+            "ETCDCTL_CACERT": pki / "ca.crt",
+            "ETCDCTL_CERT": pki / "healthcheck-client.crt",
+            "ETCDCTL_KEY": pki / "healthcheck-client.key",
+        }
+        print("\n".join(f"export {name}={value}" for name, value in variables.items()), flush=True)
+        say("running; Ctrl-C stops it, and deletes its data")
+        cluster.processes.sleep(math.inf)

@@ -1,0 +1,70 @@
+"""The checks of the counter accept what is allowed, and find each mistake that a store can make."""
+
+import unittest
+
+from kube.history import Event, History, Outcome, Read, State, Write
+
+FIRST, LATE, LAST = State(1, 0, 11), State(2, 1, 15), State(3, 4, 20)
+
+
+def allowed():
+    """A write with an unknown outcome is executed late, and makes the next one conflict. Another is never executed."""
+    writes = [
+        Write(Outcome.ACKNOWLEDGED, 1, FIRST),
+        Write(Outcome.UNKNOWN, 2),
+        Write(Outcome.CONFLICT, 3),
+        Write(Outcome.UNKNOWN, 4),
+        Write(Outcome.ACKNOWLEDGED, 8, LAST),
+    ]
+    reads = [Read(FIRST, known=FIRST), Read(LATE, known=FIRST), Read(LAST, known=LAST)]
+    return History(State(0, -1, 10), writes, reads, [Event(FIRST, 0.9), Event(LATE, 2.5), Event(LAST, 10)])
+
+
+class Violations(unittest.TestCase):
+    def assert_finds(self, history, text):
+        self.assertIn(text, "\n".join(history.violations()))
+
+    def with_events(self, *states):
+        history = allowed()
+        history.events = [Event(state, 0) for state in states]
+        return history
+
+    def test_an_unknown_outcome_may_be_either(self):
+        self.assertEqual(allowed().violations(), [])
+
+    def test_a_missed_repeated_or_swapped_event(self):
+        for states in [(FIRST, LAST), (FIRST, LATE, LATE, LAST), (LATE, FIRST, LAST)]:
+            self.assert_finds(self.with_events(*states), "missed, repeated or out of order")
+
+    def test_a_write_that_is_executed_twice(self):
+        self.assert_finds(self.with_events(FIRST, LATE, LAST, State(4, 4, 21)), "missed, repeated or out of order")
+
+    def test_an_acknowledged_write_that_another_one_replaces(self):
+        history = allowed()
+        history.writes[1] = Write(Outcome.ACKNOWLEDGED, 2, LATE)
+        history.events[1] = Event(State(2, 3, 15), 0)
+        self.assert_finds(history, "an acknowledged write has no event")
+
+    def test_a_rejected_write_that_is_executed(self):
+        self.assert_finds(self.with_events(FIRST, State(2, 2, 15), LAST), "rejected, but executed")
+
+    def test_an_event_without_a_write(self):
+        self.assert_finds(self.with_events(FIRST, LATE, LAST, State(4, 5, 21)), "nobody wrote")
+
+    def test_a_stale_read(self):
+        history = allowed()
+        history.reads.append(Read(LATE, known=LAST))
+        self.assert_finds(history, "went back")
+
+    def test_a_read_of_a_write_that_is_lost_later(self):
+        history = allowed()
+        history.reads.append(Read(State(3, 3, 18), known=LATE))
+        self.assert_finds(history, "a state that was read has no event")
+
+
+class Figures(unittest.TestCase):
+    def test_a_pause_spans_failed_writes_and_the_start_of_the_fault(self):
+        self.assertEqual([allowed().longest_pause(since) for since in (0, 5, 9)], [7, 7, 0])
+
+    def test_a_delay_counts_from_the_acknowledgement(self):
+        self.assertEqual([allowed().longest_delay(since) for since in (0, 11)], [2, 0])

@@ -1,0 +1,103 @@
+"""One run of Kubernetes on one kind of store."""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from .control_plane import ControlPlane
+from .faults import Fault, Target
+from .history import Outcome
+from .kubeadm import Kubeadm
+from .load import Churn, Counter, create_machines
+from .processes import Processes, running, say
+from .programs import KUBERNETES_VERSION
+from .store import Kind, Store
+
+
+@dataclass(frozen=True)
+class Cluster:
+    processes: Processes
+    store: Store
+    plane: ControlPlane
+
+
+@dataclass
+class Results:
+    # The longest pause of writes in each round, by the title of the fault.
+    pauses: dict[str, list[float]] = field(default_factory=dict)
+    totals: dict[str, str] = field(default_factory=dict)
+
+
+@contextmanager
+def cluster_on(kind: Kind, programs: Path) -> Iterator[Cluster]:
+    with running(kind.name) as processes:
+        say(f"{kind.title}: starting three nodes")
+        kubeadm = Kubeadm(programs, processes.folder, processes.reserve_port(), kind.kubeadm_etcd)
+        kubeadm.write_files()
+        store = Store(kind, kubeadm, processes)
+        urls = store.start()
+        say(f"starting Kubernetes {KUBERNETES_VERSION}")
+        plane = ControlPlane(kubeadm, processes)
+        plane.start(urls)
+        create_machines(plane)
+        yield Cluster(processes, store, plane)
+
+
+def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
+    say("waiting for the controllers and the scheduler")
+    churn = Churn(cluster.plane, cluster.processes, pods)
+    churn.wait_for_rollout()
+    counter = Counter(cluster.plane, cluster.processes)
+    counter.wait_for_write()
+    history = counter.history
+    results = Results()
+    fills = first_fills = cluster.plane.cache_fills()
+    for fault in faults:
+        say(fault.title)
+        began = time.monotonic()
+        fault.inject(Target(cluster.store, counter, cluster.processes))
+        _wait_for_recovery(cluster, counter, churn)
+        pause = history.longest_pause(began)
+        results.pauses.setdefault(fault.title, []).append(pause)
+        earlier_fills, fills = fills, cluster.plane.cache_fills()
+        say(
+            f"  writes paused for {pause:.2f} s, events were up to {history.longest_delay(began):.2f} s late; "
+            f"unknown outcomes: {history.count(Outcome.UNKNOWN, began)}, caches refilled: {fills - earlier_fills}"
+        )
+    counter.finish()
+    say(f"none of {len(history.events)} updates was lost, repeated or out of order; {churn.rollouts} rollouts")
+    results.totals = {
+        "in all: acknowledged writes": f"{history.count(Outcome.ACKNOWLEDGED):,}",
+        "writes with an unknown outcome": f"{history.count(Outcome.UNKNOWN):,}",
+        "longest delay of an event": f"{history.longest_delay(0):.2f} s",
+        "caches that the API server refilled": f"{fills - first_fills:,}",
+        "exits of controller manager or scheduler": f"{cluster.processes.restarts()}",
+    }
+    return results
+
+
+def _wait_for_recovery(cluster: Cluster, counter: Counter, churn: Churn) -> None:
+    cluster.store.wait_until_ready()
+    cluster.store.check_members()
+    cluster.plane.wait_until_ready()
+    churn.wait_for_rollout()
+    counter.wait_for_write()
+    counter.wait_for_watch()
+
+
+def table(columns: dict[str, Results]) -> str:
+    """In Markdown."""
+    all_results = list(columns.values())
+    rows = [[f"Kubernetes {KUBERNETES_VERSION}: longest pause of writes", *columns]]
+    rows += [[title, *(_span(results.pauses[title]) for results in all_results)] for title in all_results[0].pauses]
+    rows += [[title, *(results.totals[title] for results in all_results)] for title in all_results[0].totals]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    rows.insert(1, ["-" * width for width in widths])
+    return "\n".join(f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows)
+
+
+def _span(seconds: list[float]) -> str:
+    shortest, longest = f"{min(seconds):.2f}", f"{max(seconds):.2f}"
+    return f"{longest} s" if shortest == longest else f"{shortest} to {longest} s"
