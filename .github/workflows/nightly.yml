@@ -1,4 +1,4 @@
-# What can fail although the code has not changed: new seeds, and new security advisories.
+# What can fail although the code has not changed: new seeds, new security advisories, and runs that are too long for each push.
 name: nightly
 on:
   schedule:
@@ -22,6 +22,23 @@ jobs:
       - uses: actions/checkout@v4
       - run: scripts/oracle
       - run: QUORATE_SEED=$RUN QUORATE_SEQUENCES=5000 cargo test --profile ci --locked -p kv-node-tests --test api_server the_same_answers
+
+  kubernetes:
+    runs-on: ubuntu-24.04
+    # Debian, whose archive has the etcd to compare with.
+    container: rust:1-trixie
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: scripts/kubernetes >>"$GITHUB_STEP_SUMMARY"
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: kubernetes-logs
+          path: target/kubernetes-logs
 
   advisories:
     runs-on: ubuntu-24.04

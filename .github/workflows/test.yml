@@ -14,6 +14,10 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest,cargo-deny
+      # For Kubernetes.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - run: sudo env "PATH=$PATH" "HOME=$HOME" "DEBIAN_MIRROR=$DEBIAN_MIRROR" .ci/run
 
   # Not every dependency states which Rust it needs.
