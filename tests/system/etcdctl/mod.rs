@@ -3,6 +3,7 @@
 //! Each script in this directory runs against a new etcd, a new node (or three), and the same behind a balancer. The
 //! transcripts must be equal, except for IDs, times, sizes and hashes, which [`mask`] replaces.
 
+mod backups;
 mod mask;
 pub(crate) mod target;
 

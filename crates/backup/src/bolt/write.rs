@@ -207,13 +207,17 @@ impl Bucket {
 /// The first key of a page, and its number.
 type Child = (Box<[u8]>, u64);
 
-/// The children that share a branch. There are at least two in each, so every level is smaller than the one below.
+/// Divides two or more children among branches.
+///
+/// Each branch gets at least two, even if it then needs more than one page: when bbolt deletes entries, it merges a small
+/// page with another child of its branch, and panics if there is none.
 fn groups(children: &[Child]) -> Vec<&[Child]> {
     let mut packer = Packer::default();
     let mut starts: Vec<usize> = Vec::new();
     for (at, (key, _)) in children.iter().enumerate() {
         let is_first = packer.add(key.len());
-        if is_first && starts.last().is_none_or(|start| at - start > 1) {
+        let has_two_before = starts.last().is_none_or(|start| at - start >= 2);
+        if is_first && has_two_before && children.len() - at >= 2 {
             starts.push(at);
         }
     }

@@ -1,0 +1,196 @@
+//! A real etcd works with the backups of a node: it restores, compacts, writes and defragments them.
+
+#[path = "../../../crates/backup/src/bolt/invariants.rs"]
+mod invariants;
+
+use std::{fs, path::Path, process::Command, time::Duration};
+
+use kv_client::{Client, Config};
+use kv_proto::{
+    etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse},
+    mvccpb::KeyValue,
+};
+use quorate_oracle as oracle;
+
+use super::target::Target;
+
+/// What `quorate snapshot save` of revision 6e312c1 wrote for 124 leaves: the second branch has only one child.
+const LONE_CHILD: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/system/etcdctl/lone-child.db.gz"
+);
+/// A value that leaves no space for another entry in its leaf.
+const LEAF_BYTES: usize = 4010;
+/// With the longest names, each role has a leaf, and three fill a branch. So ten have a remainder at two levels.
+const ROLES: usize = 10;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn client(target: &Target) -> Client {
+    let mut config = Config::new([target.endpoint()]);
+    config.request_timeout = PATIENCE;
+    Client::new(config).unwrap()
+}
+
+async fn put(client: &Client, key: &str, bytes: usize) {
+    let request = PutRequest {
+        key: key.to_owned().into(),
+        value: vec![b'x'; bytes].into(),
+        ..Default::default()
+    };
+    client.put(request).await.unwrap();
+}
+
+async fn everything(client: &Client) -> RangeResponse {
+    let request = RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        ..Default::default()
+    };
+    client.range(request).await.unwrap()
+}
+
+/// Compacts all history, and waits until it has been deleted from the database. Returns what is left.
+async fn compact(client: &Client) -> Vec<KeyValue> {
+    let request = CompactionRequest {
+        revision: everything(client).await.header.unwrap().revision,
+        physical: true,
+    };
+    client.compact(request).await.unwrap();
+    everything(client).await.kvs
+}
+
+/// Calls a method of the JSON gateway.
+async fn call(target: &Target, path: &str, body: String) {
+    let http = reqwest::Client::builder()
+        .no_proxy()
+        .timeout(PATIENCE)
+        .build()
+        .unwrap();
+    let request = http.post(format!("{}/v3/{path}", target.endpoint())).body(body);
+    request.send().await.unwrap().error_for_status().unwrap();
+}
+
+fn role(number: usize) -> String {
+    format!("{number:0>1024}")
+}
+
+/// Saves a backup, and checks it. Returns the number of its leaves.
+fn save(target: &Target, backup: &Path) -> usize {
+    let mut command = Command::new(oracle::dir().join("etcdctl"));
+    command.args([
+        "--dial-timeout=60s",
+        "--endpoints",
+        &target.endpoint(),
+        "snapshot",
+        "save",
+    ]);
+    let output = command.arg(backup).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let file = fs::read(backup).unwrap();
+    assert_eq!(invariants::check(&file).err(), None, "{}", backup.display());
+    file.chunks_exact(4096)
+        .filter(|page| page[8..10] == [2, 0])
+        .count()
+}
+
+/// Lets etcd rewrite every page of the keys.
+async fn works_with(etcd: &Target, expected: &[KeyValue], work: &Path) {
+    let client = client(etcd);
+    assert!(
+        compact(&client).await == expected,
+        "the keys differ after a compaction"
+    );
+    for kv in expected.iter().step_by(40) {
+        put(&client, str::from_utf8(&kv.key).unwrap(), 3 * LEAF_BYTES).await;
+    }
+    let written = compact(&client).await;
+    assert_eq!(written.len(), expected.len());
+    // This also shows that the checker asks for no more than bbolt itself keeps.
+    save(etcd, &work.join("of-etcd"));
+    call(etcd, "maintenance/defragment", String::new()).await;
+    assert!(
+        everything(&client).await.kvs == written,
+        "the keys differ after defragmenting"
+    );
+    let all = DeleteRangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        prev_kv: false,
+    };
+    client.delete_range(all).await.unwrap();
+    put(&client, "last", 1).await;
+    assert_eq!(compact(&client).await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcd_works_with_backups_around_the_size_of_a_branch() {
+    if !oracle::is_here() {
+        return;
+    }
+    let work = tempfile::tempdir().unwrap();
+    let node = Target::nodes(1).await;
+    let client = client(&node);
+    for number in 0..ROLES {
+        call(
+            &node,
+            "auth/role/add",
+            format!(r#"{{"name":"{}"}}"#, role(number)),
+        )
+        .await;
+    }
+    // The bucket of keys has an empty leaf now.
+    let other_leaves = save(&node, &work.path().join("empty")) - 1;
+    let mut written = 0;
+    // A branch holds 123 leaves.
+    for leaves in [1, 123, 124, 125, 247] {
+        for number in written + 1..leaves {
+            put(&client, &format!("big{number:03}"), LEAF_BYTES).await;
+        }
+        // A compaction leaves little of the last leaf, so bbolt merges it with a sibling. It is full, so that the next
+        // round begins with a new one.
+        put(&client, "k", LEAF_BYTES - 60).await;
+        put(&client, "k", 1).await;
+        written = leaves;
+        let backup = work.path().join(format!("{leaves}-leaves"));
+        assert_eq!(save(&node, &backup) - other_leaves, leaves);
+        let etcd = Target::etcd_from(&backup).await;
+        for number in (0..ROLES).rev().step_by(3) {
+            call(
+                &etcd,
+                "auth/role/delete",
+                format!(r#"{{"role":"{}"}}"#, role(number)),
+            )
+            .await;
+        }
+        works_with(&etcd, &everything(&client).await.kvs, work.path()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_backup_with_a_lone_child_is_restored_and_can_be_made_safe_for_etcd() {
+    if !oracle::is_here() {
+        return;
+    }
+    let work = tempfile::tempdir().unwrap();
+    let [old, new] = ["old", "new"].map(|name| work.path().join(name));
+    let file = Command::new("gzip")
+        .args(["-dc", LONE_CHILD])
+        .output()
+        .unwrap()
+        .stdout;
+    let finding = invariants::check(&file).err().unwrap_or_default();
+    assert!(finding.contains("fewer than two children"), "{finding}");
+    fs::write(&old, file).unwrap();
+
+    let node = Target::node_from(&old).await;
+    let restored = everything(&client(&node)).await.kvs;
+    let (last, big) = restored.split_last().unwrap();
+    assert_eq!(big.iter().filter(|kv| kv.value.len() == LEAF_BYTES).count(), 123);
+    assert_eq!((&last.value[..], last.mod_revision), (&b"new"[..], 126));
+    save(&node, &new);
+    works_with(&Target::etcd_from(&new).await, &restored, work.path()).await;
+
+    let etcd = Target::etcd_from(&old).await;
+    call(&etcd, "maintenance/defragment", String::new()).await;
+    works_with(&etcd, &restored, work.path()).await;
+}
