@@ -17,6 +17,7 @@ pub struct Plan {
     pub header_revision: i64,
     revision: i64,
     revisions: Vec<Revision>,
+    memory_bytes: usize,
     /// How many of `revisions` [`Plan::next_piece`] has fetched.
     fetched: usize,
     count: i64,
@@ -61,8 +62,10 @@ impl Plan {
         if by_value.is_none() {
             found.truncate(limit);
         }
+        let bytes = |point: &Point| point.bytes() + size_of::<KeyValue>() as u64;
         Plan {
             header_revision,
+            memory_bytes: usize::try_from(found.iter().map(bytes).sum::<u64>()).unwrap_or(usize::MAX),
             revision: at,
             fetched: 0,
             revisions: found.iter().map(Point::revision).collect(),
@@ -76,6 +79,12 @@ impl Plan {
     /// The revisions whose values [`Plan::finish`] will read, in this order.
     pub fn revisions(&self) -> &[Revision] {
         &self.revisions
+    }
+
+    /// How much memory the pairs of [`Plan::revisions`] take once they are read. The values count even if only keys
+    /// are returned, because both are read together.
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     /// Whether there are more keys than the limit allows.

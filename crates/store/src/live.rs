@@ -13,7 +13,7 @@ use std::{
 };
 
 use foldhash::fast::FixedState;
-use kv_core::{KeyValue, Record, Revision, State, Values};
+use kv_core::{Caller, KeyRange, KeyValue, Plan, Range, Record, Request, Revision, State, Values};
 use parking_lot::{Mutex, RwLock};
 use quick_cache::{
     Weighter,
@@ -23,7 +23,7 @@ use quick_cache::{
 use crate::{
     AppliedPoint, Drive, Options,
     engine::{Engine, EngineError},
-    error::StoreFault,
+    error::{ReadError, StoreFault},
     home::Generation,
     meta::Meta,
     queue::Queue,
@@ -113,6 +113,14 @@ impl Live {
             engine,
             generation,
         })
+    }
+
+    /// Plans a read for a caller, whose permission is checked in the same state. Also returns its compacted revision.
+    pub(crate) fn plan(&self, caller: &Caller, range: &Range) -> Result<(Plan, i64), ReadError> {
+        let core = self.core.read();
+        let keys = KeyRange::new(&range.key, &range.range_end);
+        core.state.authorize(caller, Request::Read(keys))?;
+        Ok((core.state.plan(range)?, core.state.compacted()))
     }
 
     /// The value of a revision; `None` if there is none, or it was removed.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv_core::{Caller, Error, KeyRange, KeyValue, Plan, Range, Request};
+use kv_core::{Caller, Error, KeyValue, Plan, Range};
 
 use crate::{
     Store,
@@ -24,12 +24,7 @@ impl Store {
     /// permission.
     pub fn range_pieces_by(&self, caller: &Caller, range: &Range) -> Result<RangePieces, ReadError> {
         let live = self.live();
-        let plan = {
-            let core = live.core.read();
-            let keys = KeyRange::new(&range.key, &range.range_end);
-            core.state.authorize(caller, Request::Read(keys))?;
-            core.state.plan(range)?
-        };
+        let (plan, _) = live.plan(caller, range)?;
         Ok(RangePieces { live, plan })
     }
 }
@@ -38,6 +33,11 @@ impl RangePieces {
     /// The revision for the response header: the current one when the read was planned.
     pub fn header_revision(&self) -> i64 {
         self.plan.header_revision
+    }
+
+    /// How much memory all pieces take together.
+    pub fn memory_bytes(&self) -> usize {
+        self.plan.memory_bytes()
     }
 
     /// Whether everything has been fetched.

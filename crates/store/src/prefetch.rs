@@ -23,22 +23,32 @@ pub(crate) fn prefetch<'a>(
     for command in commands {
         reads_of(command, &mut wanted);
     }
-    fetch(live, &wanted)
+    if wanted.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let revisions = planned(&live.core.read().state, &wanted);
+    fetch(live, revisions)
 }
 
-/// The values that a transaction will need, if they are in the engine now.
-pub(crate) fn prefetch_txn(live: &Live, txn: &Txn) -> Result<BTreeMap<Revision, KeyValue>, StoreFault> {
+/// The revisions to prefetch for a transaction, and the memory for everything that it may read.
+pub(crate) fn plan_txn(state: &State, txn: &Txn) -> (Vec<Revision>, usize) {
     let mut wanted = Vec::new();
     reads_of_txn(txn, &mut wanted);
-    fetch(live, &wanted)
+    let (mut revisions, mut bytes) = (Vec::new(), 0_usize);
+    // Errors are ignored here, because the transaction will return them.
+    for plan in wanted.iter().filter_map(|range| state.plan(range).ok()) {
+        revisions.extend(plan.revisions().iter().take(VALUES_MAX - revisions.len()));
+        bytes = bytes.saturating_add(plan.memory_bytes());
+    }
+    (revisions, bytes)
 }
 
-fn fetch(live: &Live, wanted: &[Range]) -> Result<BTreeMap<Revision, KeyValue>, StoreFault> {
+/// The values of those revisions that are in the engine now.
+pub(crate) fn fetch(
+    live: &Live,
+    revisions: Vec<Revision>,
+) -> Result<BTreeMap<Revision, KeyValue>, StoreFault> {
     let mut values = BTreeMap::new();
-    if wanted.is_empty() {
-        return Ok(values);
-    }
-    let revisions = planned(&live.core.read().state, wanted);
     for at in revisions {
         if let Some(kv) = live.value(at)? {
             values.insert(at, kv);

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{
-    Auth, Caller, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Request, State, Txn,
+    Auth, Caller, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Request, Revision, State, Txn,
 };
 use parking_lot::{Mutex, RwLock};
 
@@ -23,7 +23,7 @@ use crate::{
     home::{self, Home, open_error},
     live::{Live, Missing},
     load::{LoadError, load},
-    prefetch::{may_take_long, prefetch_txn},
+    prefetch::{fetch, may_take_long, plan_txn},
     sim::SimDir,
 };
 
@@ -303,14 +303,24 @@ impl Store {
     /// # Errors
     /// As [`Store::range`], and if the caller lacks permission.
     pub fn range_by(&self, caller: &Caller, range: &Range) -> Result<RangeRead, ReadError> {
+        self.range_if(caller, range, |_| Ok(()))
+    }
+
+    /// Like [`Store::range_by`], if `admit` accepts the number of bytes that the result will take in memory. It is asked
+    /// before any value is read, and again if a compaction makes the read start over.
+    ///
+    /// # Errors
+    /// As [`Store::range_by`], and that of `admit`.
+    pub fn range_if<E: From<ReadError>>(
+        &self,
+        caller: &Caller,
+        range: &Range,
+        mut admit: impl FnMut(usize) -> Result<(), E>,
+    ) -> Result<RangeRead, E> {
         loop {
             let live = self.live();
-            let (plan, compacted) = {
-                let core = live.core.read();
-                let keys = KeyRange::new(&range.key, &range.range_end);
-                core.state.authorize(caller, Request::Read(keys))?;
-                (core.state.plan(range)?, core.state.compacted())
-            };
+            let (plan, compacted) = live.plan(caller, range)?;
+            admit(plan.memory_bytes())?;
             let header_revision = plan.header_revision;
             match plan.finish(&*live) {
                 Ok(result) => {
@@ -321,7 +331,7 @@ impl Store {
                 }
                 // A compaction removed a value after the read was planned: plan it again.
                 Err(Missing::Gone(_)) if live.core.read().state.compacted() > compacted => {}
-                Err(missing) => return Err(StoreFault::from(missing).into()),
+                Err(missing) => return Err(ReadError::from(StoreFault::from(missing)).into()),
             }
         }
     }
@@ -373,16 +383,32 @@ impl Store {
     /// # Panics
     /// As [`Store::read_txn`].
     pub fn read_txn_by(&self, caller: &Caller, txn: &Txn) -> Result<Outcome, ReadError> {
+        self.read_txn_if(caller, txn, |_| Ok(()))
+    }
+
+    /// Like [`Store::read_txn_by`], if `admit` accepts the number of bytes that the comparisons and both branches take in
+    /// memory. It is asked before any value is read.
+    ///
+    /// # Errors
+    /// As [`Store::read_txn_by`], and that of `admit`.
+    ///
+    /// # Panics
+    /// As [`Store::read_txn`].
+    pub fn read_txn_if<E: From<ReadError>>(
+        &self,
+        caller: &Caller,
+        txn: &Txn,
+        admit: impl FnOnce(usize) -> Result<(), E>,
+    ) -> Result<Outcome, E> {
         let live = self.live();
-        let fetched = prefetch_txn(&live, txn)?;
-        let core = live.core.read();
-        core.state.authorize(caller, Request::Txn(txn))?;
-        let values = CurrentValues {
-            live: &live,
-            fetched: &fetched,
-            written: &[],
+        let (revisions, bytes) = {
+            let core = live.core.read();
+            let allowed = core.state.authorize(caller, Request::Txn(txn));
+            allowed.map_err(ReadError::from)?;
+            plan_txn(&core.state, txn)
         };
-        Ok(core.state.read_txn(&values, txn).map_err(StoreFault::from)?)
+        admit(bytes)?;
+        Ok(read_planned_txn(&live, caller, txn, revisions)?)
     }
 
     /// With [`Drive::Caller`], writes one batch of applied entries to the engine; false if nothing was
@@ -419,4 +445,23 @@ impl Store {
         self.inner.durable.fetch_max(index, Ordering::AcqRel);
         Ok(self.durable_index())
     }
+}
+
+/// Executes a read-only transaction after prefetching these revisions. The permissions may have changed since it was
+/// planned.
+fn read_planned_txn(
+    live: &Live,
+    caller: &Caller,
+    txn: &Txn,
+    revisions: Vec<Revision>,
+) -> Result<Outcome, ReadError> {
+    let fetched = fetch(live, revisions)?;
+    let core = live.core.read();
+    core.state.authorize(caller, Request::Txn(txn))?;
+    let values = CurrentValues {
+        live,
+        fetched: &fetched,
+        written: &[],
+    };
+    Ok(core.state.read_txn(&values, txn).map_err(StoreFault::from)?)
 }

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use common::{all, apply_log, options, sweep, transfer};
-use kv_core::{Command, Compact, Put, Range};
+use kv_core::{Caller, Command, Compact, KeyValue, Op, Put, Range, Txn};
 use kv_store::{
     AppliedPoint, Drive, Install, OpenError, Options, ReadError, SledOptions, SnapshotError,
     SnapshotProgress, Store, StoreFault, SweepStep, sim::SimDir,
@@ -585,4 +585,55 @@ fn a_failed_sync_is_known_before_the_next_write() {
     assert!(store.trouble().is_none());
     store.sync().expect_err("the power is off");
     assert!(matches!(store.trouble(), Some(StoreFault::Engine(_))));
+}
+
+#[test]
+fn a_read_knows_its_size_before_it_is_admitted() {
+    let store = Store::in_memory(options()).expect("opens");
+    let log = [
+        put("a", vec![0; 5000]),
+        put("a", vec![0; 1000]),
+        put("b", vec![0; 2000]),
+    ];
+    let entries: Vec<_> = (1..).zip(log).collect();
+    store.apply(&entries, Bytes::new()).expect("applies");
+    let list = |limit, revision, count_only| Range {
+        key: "a".into(),
+        range_end: "z".into(),
+        limit,
+        revision,
+        count_only,
+        ..Range::default()
+    };
+    let pair = 1 + size_of::<KeyValue>();
+    for (range, expected) in [
+        (list(0, 0, false), 3000 + 2 * pair),
+        (list(1, 0, false), 1000 + pair),
+        (list(0, 2, false), 5000 + pair),
+        (list(0, 0, true), 0),
+    ] {
+        let refuse = |bytes| Err(Refusal::Bytes(bytes));
+        let read = store.range_if(&Caller::Node, &range, refuse);
+        assert_eq!(read, Err(Refusal::Bytes(expected)));
+        let pieces = store.range_pieces_by(&Caller::Node, &range).expect("plans");
+        assert_eq!(pieces.memory_bytes(), expected);
+        let txn = Txn {
+            success: vec![Op::Range(range); 2],
+            ..Txn::default()
+        };
+        let read = store.read_txn_if(&Caller::Node, &txn, refuse);
+        assert_eq!(read, Err(Refusal::Bytes(2 * expected)));
+    }
+}
+
+#[derive(Debug, PartialEq)]
+enum Refusal {
+    Bytes(usize),
+    Store(String),
+}
+
+impl From<ReadError> for Refusal {
+    fn from(error: ReadError) -> Refusal {
+        Refusal::Store(error.to_string())
+    }
 }
