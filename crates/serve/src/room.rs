@@ -144,6 +144,17 @@ impl Place {
         true
     }
 
+    /// Corrects the size of a place that was reserved by an estimate. What is in use already cannot be refused, so the room
+    /// can be more than full afterwards.
+    pub fn resize(&self, size: usize) {
+        let size = size.min(self.room.0.size.div_ceil(2));
+        let mut taken = self.room.0.taken.lock();
+        if let Some((own, _)) = taken.seats.get_mut(&self.number) {
+            let before = std::mem::replace(own, size);
+            taken.total = taken.total - before + size;
+        }
+    }
+
     /// Records progress.
     pub fn moved(&self) {
         self.seat.still_since.store(self.room.now(), SeqCst);
@@ -214,5 +225,25 @@ impl Taken {
                 seat.loser.wake();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_corrected_place_frees_space_or_overfills_the_room() {
+        let room = Room::new(100, Duration::from_secs(3600));
+        let place = |size| room.place(IpAddr::from([127, 0, 0, 1]), size);
+        let (first, second) = (place(50).unwrap(), place(50).unwrap());
+        first.resize(10);
+        let third = place(40).unwrap();
+        first.resize(1000);
+        assert_eq!(room.taken(), 140, "no place counts as more than half");
+        drop(third);
+        assert!(place(1).is_none());
+        drop((first, second));
+        assert_eq!(room.taken(), 0);
     }
 }
