@@ -74,10 +74,13 @@ impl From<Status> for Failure {
             Some(_) => Kind::Lost,
             None => of_answer(status.code(), status.message()),
         };
+        // A node that is catching up says "no leader", which every release retries, and adds the real reason.
+        let reason = status.metadata().get("quorate-reason");
+        let reason = reason.and_then(|reason| reason.to_str().ok());
         Failure {
             kind,
             code: status.code(),
-            message: status.message().to_owned(),
+            message: reason.unwrap_or(status.message()).to_owned(),
         }
     }
 }

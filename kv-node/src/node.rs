@@ -58,6 +58,8 @@ pub(crate) struct NodeInner {
     pub(crate) authenticator: Authenticator,
     pub(crate) hub: Hub,
     pub(crate) watch_progress_interval: Duration,
+    /// Whether the node has begun to serve clients.
+    pub(crate) serves: watch::Sender<bool>,
     /// Whether there has been no leader for some time.
     pub(crate) leaderless: watch::Sender<bool>,
     pub(crate) proposer: Proposer,
@@ -137,6 +139,22 @@ impl Node {
     /// See [`ReadBarrierError`].
     pub(crate) async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
         self.inner.read_index.since_start(deadline).await
+    }
+
+    /// Waits until this node serves clients. Returns `false` at the deadline, and earlier if it finds no leader or stops.
+    pub(crate) async fn serves_by(&self, deadline: Instant) -> bool {
+        let mut serves = self.inner.serves.subscribe();
+        loop {
+            tokio::select! {
+                biased;
+                served = serves.wait_for(|serves| *serves) => return served.is_ok(),
+                () = self.inner.stop.cancelled() => return false,
+                () = tokio::time::sleep_until(deadline.min(self.elected_by())) => {}
+            }
+            if Instant::now() >= deadline || self.leader().is_none() {
+                return false;
+            }
+        }
     }
 
     /// The cluster clock, by which leases expire, in milliseconds. Never ahead of the leader's.
@@ -309,6 +327,13 @@ impl Node {
         MemberInfo::all(&self.inner.raft)
     }
 
+    /// Whether the members contain this node with client URLs, which may be those of an earlier start.
+    pub(crate) fn is_listed(&self) -> bool {
+        let is_own = |member: &MemberInfo| member.id == self.inner.ids.member_id;
+        let own = self.members().into_iter().find(is_own);
+        own.is_some_and(|own| !own.client_urls.is_empty())
+    }
+
     /// Number of voting members.
     pub fn voters(&self) -> usize {
         self.inner.raft.voter_ids().count()
@@ -347,6 +372,20 @@ impl Node {
         handover::transfer_leader(&self.inner.raft, to, timeout).await
     }
 
+    /// Why this node does not follow a leader, and is none itself.
+    pub(crate) fn unled(&self) -> Option<&'static str> {
+        // A restarted node remembers the leader, which may still look for it at its old address. A rolling restart has
+        // to wait until it counts towards the quorum again.
+        let is_heard = self.inner.leadership.has_heard(self.term());
+        match self.leader() {
+            None => Some("no leader with a quorum"),
+            Some(leader) if leader != self.inner.ids.member_id && !is_heard => {
+                Some("the leader has not reached this node yet")
+            }
+            Some(_) => None,
+        }
+    }
+
     /// The conditions for being ready.
     pub fn checks(&self) -> Vec<Check> {
         let status = self.status();
@@ -362,19 +401,10 @@ impl Node {
         let stalled = log
             .stalled_for
             .map(|for_| format!("the disk has been full for {} s", for_.as_secs()));
-        // A restarted node remembers the leader, which may still look for it at its old address. A rolling restart has
-        // to wait until it counts towards the quorum again.
-        let own = self.inner.ids.member_id;
-        let is_heard = self.inner.leadership.has_heard(status.term);
-        let unled = match status.leader {
-            None => Some("no leader with a quorum"),
-            Some(leader) if leader != own && !is_heard => Some("the leader has not reached this node yet"),
-            Some(_) => None,
-        };
         let check = |name, failure| Check { name, failure };
         vec![
             check("running", running),
-            check("leader", unled.map(str::to_owned)),
+            check("leader", self.unled().map(str::to_owned)),
             check(
                 "caught_up",
                 (behind > READY_BEHIND_MAX).then(|| format!("{behind} entries behind")),

@@ -128,16 +128,20 @@ impl ReadIndex {
         }
     }
 
-    /// Retries [`ReadIndex::since_start`] until it succeeds, so that later calls do not need a quorum.
-    pub(crate) async fn catch_up(self) {
-        while let Err(error) = self
-            .since_start(Instant::now() + round_timeout(&self.leadership))
-            .await
-        {
-            if error == ReadBarrierError::Stopped {
-                return;
+    /// Waits until barriers take no longer than a round, or at least succeed within `timeout` and become no faster.
+    /// Returns `false` if Raft has stopped.
+    pub(crate) async fn catch_up(&self, timeout: Duration) -> bool {
+        let round = round_timeout(&self.leadership);
+        let mut before = Duration::MAX;
+        loop {
+            let asked = Instant::now();
+            match self.barrier(asked + timeout.max(round)).await {
+                // What was written meanwhile may take nearly as long again.
+                Ok(()) if round < asked.elapsed() && asked.elapsed() < before => before = asked.elapsed(),
+                Ok(()) => return true,
+                Err(ReadBarrierError::Stopped) => return false,
+                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 

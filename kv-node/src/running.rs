@@ -6,6 +6,7 @@
 //! | `beginning` | the identity of the node, and how it finds its cluster |
 //! | `consensus` | starts Raft |
 //! | `error` | why a node does not start, or cannot continue |
+//! | `opening` | when the node begins to serve clients |
 //! | `serving` | the APIs and background tasks |
 //! | `stopping` | leaving the cluster and stopping |
 
@@ -26,6 +27,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 mod beginning;
 mod consensus;
 mod error;
+mod opening;
 mod service_manager;
 mod serving;
 mod stopping;
@@ -112,9 +114,6 @@ pub(crate) async fn run_as(
 /// Docker, as configured, kill the process.
 const STOP_WITHIN: Duration = Duration::from_secs(25);
 
-/// How long calls of gRPC clients wait for a node that is starting. A restarted node needs less, as long as there is a
-/// quorum.
-const CLIENT_PATIENCE: Duration = Duration::from_secs(2);
 /// How often a node whose disk was full tries to start again.
 const ROOM_RETRY: Duration = Duration::from_secs(1);
 
@@ -181,6 +180,7 @@ pub struct Running {
     control: Control,
     peers: Port<PeerPort>,
     clients: Port<api::ClientPort>,
+    admission: api::Admission,
     progress: watch::Sender<String>,
     /// Stops the client ports, and signals that the node is stopping.
     stop: CancellationToken,
@@ -293,15 +293,16 @@ impl Running {
             members: Arc::new(OnceLock::new()),
         };
         let progress = watch::Sender::new("starting".to_owned());
+        let admission = api::Admission::new(progress.subscribe());
         Ok(Running {
             peers: Port::new(
                 control
                     .add_to(Calls::while_starting())
                     .router()
                     .fallback(async || control::starting().into_http::<axum::body::Body>()),
-                Duration::ZERO,
             ),
-            clients: Port::new(api::starting(progress.subscribe()), CLIENT_PATIENCE),
+            clients: Port::new(admission.router()),
+            admission,
             control,
             config,
             dial,
@@ -324,7 +325,8 @@ impl Running {
         self.clients.clone()
     }
 
-    /// Creates or joins the cluster, or continues as a member, and starts serving.
+    /// Creates or joins the cluster, or continues as a member, and starts serving. Calls of clients that need the
+    /// data wait, or are turned away, until the node has caught up.
     ///
     /// # Errors
     /// When the log or the store cannot be used, or the node cannot become a member.

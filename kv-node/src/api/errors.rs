@@ -50,6 +50,9 @@ pub enum ApiError {
     /// Compactions interrupted a long read, several times in a row.
     #[error("the read was interrupted by compactions")]
     Overtaken,
+    /// This node has a leader, but has not caught up since it was started.
+    #[error("this node is catching up")]
+    CatchingUp,
     /// A user could not log in, because this node found no leader in time.
     #[error("cannot log in without a leader")]
     Login(ReadBarrierError),
@@ -196,6 +199,12 @@ impl ApiError {
                 Http::SERVICE_UNAVAILABLE,
                 "overtaken",
                 "quorate: the read was interrupted by compactions, try again",
+            ),
+            ApiError::CatchingUp => row(
+                Code::Unavailable,
+                Http::SERVICE_UNAVAILABLE,
+                "catching_up",
+                "quorate: this node is catching up, try again or use another one",
             ),
             // These two are not errors of etcd: its client library logs in for every stream, and ends a watch for good at those.
             ApiError::Login(_) => row(
@@ -541,6 +550,7 @@ mod tests {
             ApiError::UnknownCompare,
             ApiError::Store("disk".into()),
             ApiError::Overtaken,
+            ApiError::CatchingUp,
             ApiError::WrongAnswer,
             ApiError::Login(R::NoLeader),
             ApiError::RefusedInService(Error::LeaseNotFound),

@@ -16,10 +16,11 @@
 //! | `standby` | how a cluster copies another one |
 //! | `health` | gRPC's standard health service |
 //! | `probes`, `metrics`, `autopilot` | `/health`, `/livez`, `/readyz`, `/version`, `/metrics`, `/v1/cluster/autopilot` |
-//! | `starting` | responses before the node is up |
+//! | `admission`, `starting` | which requests are answered before the node has caught up, and how the others are turned away |
 
 use crate::{node::Node, overview::Overview, server::switch::Front};
 
+mod admission;
 mod autopilot;
 mod body;
 mod browsers;
@@ -45,17 +46,13 @@ mod standby;
 mod starting;
 mod version;
 
+pub(crate) use admission::Admission;
 pub use browsers::Browsers;
 pub(crate) use browsers::{OriginError, is_probe};
 pub(crate) use version::ETCD_VERSION;
 
 /// The service of a client port.
 pub type ClientPort = Front<etcd::KvEndpoint>;
-
-/// The routes of a client port before the node is up. `progress` describes what the node is waiting for.
-pub(crate) fn starting(progress: tokio::sync::watch::Receiver<String>) -> axum::Router {
-    starting::router(progress)
-}
 
 /// Everything that a node serves on its client port. Must be called inside a tokio runtime, once per node. `is_demo`
 /// allows the console to call the control port of `quorate demo`.

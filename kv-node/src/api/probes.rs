@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 use super::{
     calls::{Api, Consistency},
+    errors::ApiError,
     problem::Problem,
     version::{ETCD_CLUSTER_VERSION, ETCD_VERSION},
 };
@@ -143,7 +144,11 @@ async fn unhealthy(api: &Api, serializable: bool, excluded: &[String]) -> Option
         // Otherwise the probe would fail on a node that was restarted without a quorum, and Kubernetes would restart it
         // again and again.
         if !serializable {
+            let deadline = api.deadline();
             api.wait_until_readable(Consistency::Linearizable).await?;
+            if !api.node().serves_by(deadline).await {
+                return Err(ApiError::CatchingUp);
+            }
         }
         api.range_by(&Caller::Node, &probe()).await
     };
@@ -187,10 +192,14 @@ async fn ready(api: &Api) -> Vec<Check> {
     // Without a leader, the response is certain. If it were delayed, a probe with a short timeout would not learn the reason.
     let timeout = node.leader().map_or(Duration::ZERO, |_| PROBE_TIMEOUT);
     let deadline = api.deadline().min(Instant::now() + timeout);
-    let read = node.read_barrier(deadline).await;
+    let failure = match node.read_barrier(deadline).await {
+        Err(error) => Some(error.to_string()),
+        Ok(()) if node.serves_by(deadline).await => None,
+        Ok(()) => Some("it is catching up, or the list of members lacks its client URLs".to_owned()),
+    };
     checks.push(Check {
         name: "linearizable_read",
-        failure: read.err().map(|error| error.to_string()),
+        failure,
     });
     checks
 }

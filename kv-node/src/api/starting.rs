@@ -1,21 +1,47 @@
-//! Responses of the client port before the node is up: errors in each protocol's own form, which say that nothing was
-//! executed and that the request can be retried.
+//! Responses of the client port before the node serves clients: errors in each protocol's own form, which say that nothing
+//! was executed and that the request can be retried.
 
 use axum::{
     Router,
-    extract::Request,
     response::{IntoResponse, Response},
     routing::get,
 };
 use http::{HeaderValue, StatusCode, header};
 use kv_proto::Method;
 use tokio::sync::watch;
-use tonic::Status;
+use tonic::{Status, metadata::MetadataValue};
 
 use super::{console, errors::ApiError, gateway, problem::Problem};
 use crate::read_index::ReadBarrierError;
 
-/// The routes. `progress` describes what the node is waiting for.
+/// The only error after which all releases of etcd's Go client send a write again, to their next endpoint.
+const NO_CONNECTION: &str = "there is no connection available";
+
+/// The kinds of clients, by how they react to errors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Client {
+    /// etcd's client library for Go, which Kubernetes and etcdctl use.
+    EtcdGo,
+    /// Our own library.
+    Quorate,
+    /// Any other client of gRPC. It may not try again.
+    Grpc,
+    /// A client of the JSON gateway or of the REST API.
+    Http,
+}
+
+/// Why the node does not serve clients yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// Raft does not run yet.
+    Starting,
+    /// It has found no leader.
+    NoLeader,
+    /// It has a leader, but has not caught up.
+    Behind,
+}
+
+/// The routes until Raft runs. `progress` describes what the node is waiting for.
 pub(super) fn router(progress: watch::Receiver<String>) -> Router {
     let readyz = move || {
         let what = progress.borrow().clone();
@@ -30,12 +56,36 @@ pub(super) fn router(progress: watch::Receiver<String>) -> Router {
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
         .merge(console::router(false))
-        .fallback(unavailable)
+        .fallback(async || is_starting().into_response())
 }
 
-/// The error of a gRPC call. At "no leader", etcd's client libraries end a watch for good, also if only the login before it fails, and tell their
-/// program that its leases are lost. But the other members may well have a leader.
-fn refusal(path: &str) -> ApiError {
+/// The response to a request for `path` that is turned away.
+pub(super) fn refusal(client: Client, path: &str, obstacle: Obstacle) -> Response {
+    let error = match obstacle {
+        Obstacle::Starting | Obstacle::NoLeader => no_leader(path),
+        Obstacle::Behind => ApiError::CatchingUp,
+    };
+    match client {
+        Client::EtcdGo => Status::unavailable(NO_CONNECTION).into_http(),
+        Client::Quorate => {
+            // Earlier releases would not know that a write with another error was not executed.
+            let mut status = Status::from(no_leader(path));
+            if obstacle == Obstacle::Behind {
+                let reason = MetadataValue::from_static(error.row().message);
+                status.metadata_mut().insert("quorate-reason", reason);
+            }
+            status.into_http()
+        }
+        Client::Grpc => Status::from(error).into_http(),
+        Client::Http if gateway::is_path(path) => gateway::failure(&error.into()),
+        Client::Http if obstacle == Obstacle::Starting => is_starting().into_response(),
+        Client::Http => Problem::from(error).into_response(),
+    }
+}
+
+/// The error of a node that knows no leader yet. At "no leader", etcd's client libraries end a watch for good, also if only the login before it
+/// fails, and tell their program that its leases are lost. But the other members may well have a leader.
+fn no_leader(path: &str) -> ApiError {
     match Method::of_path(path) {
         Some(Method::Authenticate) => ApiError::Login(ReadBarrierError::NoLeader),
         Some(Method::LeaseKeepAlive | Method::Watch) => ReadBarrierError::TimedOut.into(),
@@ -43,37 +93,31 @@ fn refusal(path: &str) -> ApiError {
     }
 }
 
-async fn unavailable(request: Request) -> Response {
-    let is_grpc = |value: &HeaderValue| value.as_bytes().starts_with(b"application/grpc");
-    if request.headers().get(header::CONTENT_TYPE).is_some_and(is_grpc) {
-        return Status::from(refusal(request.uri().path())).into_http();
-    }
-    if gateway::is_path(request.uri().path()) {
-        return gateway::failure(&ApiError::from(ReadBarrierError::NoLeader).into());
-    }
+fn is_starting() -> Problem {
     Problem::new(
         StatusCode::SERVICE_UNAVAILABLE,
         "starting",
         "the node is starting, see /readyz",
     )
     .header(header::RETRY_AFTER, HeaderValue::from_static("1"))
-    .into_response()
 }
 
 #[cfg(test)]
 mod tests {
-    use axum::body::Body;
+    use axum::{body::Body, extract::Request};
     use http_body_util::BodyExt;
     use serde_json::{Value, json};
     use tower::ServiceExt;
 
     use super::*;
+    use crate::api::Admission;
 
     async fn asked(path: &str, content_type: &str) -> Response {
         let progress = watch::Sender::new("waiting for peers".to_owned());
         let request = Request::builder().uri(path).header("content-type", content_type);
         let request = request.body(Body::empty()).unwrap();
-        router(progress.subscribe()).oneshot(request).await.unwrap()
+        let router = Admission::new(progress.subscribe()).router();
+        router.oneshot(request).await.unwrap()
     }
 
     async fn body(response: Response) -> Value {

@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::Membership;
 use crate::{
@@ -105,7 +106,9 @@ impl Announced {
                 Err(error) => tracing::debug!(%error, "cannot announce this instance yet"),
             }
             round += 1;
-            tokio::time::sleep(ANNOUNCE_PAUSE).await;
+            // Clients are not served before the first announcement, so it does not wait if a leader is found.
+            let leadership = &mut self.membership.leadership;
+            leadership.changed(Instant::now() + ANNOUNCE_PAUSE).await;
         }
     }
 

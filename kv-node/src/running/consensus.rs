@@ -112,6 +112,7 @@ impl Running {
                 authenticator,
                 hub,
                 watch_progress_interval: self.config.watch_progress_interval,
+                serves: watch::Sender::new(false),
                 leaderless: watch::Sender::new(false),
                 proposer,
                 read_index,

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use kv_process::panics::contained;
 use tokio_util::sync::CancellationToken;
 
-use super::{Running, service_manager};
+use super::{Running, opening, service_manager};
 use crate::{
     api,
     blocking::may_wait,
@@ -92,6 +92,7 @@ impl Running {
             "a node starts once"
         );
         let member = self.local.lock().seen().member;
+        let client_urls = member.client_urls.clone();
         let request = MemberRequest {
             speaks: Speaks::OURS,
             cluster_id,
@@ -122,7 +123,6 @@ impl Running {
             }
             refused.send_replace(Some(why));
         });
-        self.background(node, inner.read_index.clone().catch_up());
         let (heartbeat, election) = self.config.timing();
         self.background(
             node,
@@ -183,8 +183,12 @@ impl Running {
             node,
             remember::remember_members(inner.raft.clone(), network, self.local.clone()),
         );
-        self.clients
-            .set(api::client_port(node.clone(), overview, faults.is_some()));
+        let service = api::client_port(node.clone(), overview, faults.is_some());
+        self.admission.start(node.clone(), service.clone());
+        self.background(
+            node,
+            opening::open(node.clone(), client_urls, self.clients.clone(), service),
+        );
         self.background(node, service_manager::inform(node.clone()));
         tracing::info!(
             cluster_id = format!("{cluster_id:x}"),

@@ -1,15 +1,12 @@
 //! Routes the requests of a port to the gRPC service that is called most often, or to a router for everything else.
 //!
 //! The gRPC service is called directly, because a router boxes and clones every request, which costs more than most
-//! reads. A node answers requests even before it is up: probes learn what it is waiting for, and clients get an
-//! error that is safe to retry. Calls of gRPC clients wait a little first, because those do not retry writes, and spread
-//! them over all nodes: a restart would fail some of them.
+//! reads. A node answers requests even before it is up, so the service of a port is set later.
 
 use std::{
     convert::Infallible,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
-    time::Duration,
 };
 
 use axum::{
@@ -24,10 +21,8 @@ use futures::{
     FutureExt, TryFutureExt,
     future::{BoxFuture, Either, MapOk, Ready, ready},
 };
-use tokio::sync::SetOnce;
 use tower::Service;
 
-use super::is_grpc;
 use crate::api::is_probe;
 
 /// A gRPC service at its path, and a router for all other paths.
@@ -67,10 +62,8 @@ where
 
 /// A port whose service is set later.
 pub struct Port<S> {
-    service: Arc<SetOnce<S>>,
+    service: Arc<OnceLock<S>>,
     before: Router,
-    /// How long a gRPC call waits for the service.
-    patience: Duration,
 }
 
 impl<S> Clone for Port<S> {
@@ -78,18 +71,16 @@ impl<S> Clone for Port<S> {
         Port {
             service: self.service.clone(),
             before: self.before.clone(),
-            patience: self.patience,
         }
     }
 }
 
 impl<S> Port<S> {
-    /// A port on which `before` answers until the service is set. gRPC calls wait for the service first, for this long.
-    pub fn new(before: Router, patience: Duration) -> Port<S> {
+    /// A port on which `before` answers until the service is set.
+    pub fn new(before: Router) -> Port<S> {
         Port {
-            service: Arc::new(SetOnce::new()),
+            service: Arc::default(),
             before,
-            patience,
         }
     }
 
@@ -120,19 +111,7 @@ where
     fn call(&mut self, request: Request<R>) -> Self::Future {
         match self.service.get() {
             Some(service) => Either::Left(service.clone().call(request)),
-            None if self.patience.is_zero() || !is_grpc(request.headers()) => {
-                Either::Right(self.before.call(request).boxed())
-            }
-            None => {
-                let mut port = self.clone();
-                Either::Right(Box::pin(async move {
-                    let up = tokio::time::timeout(port.patience, port.service.wait()).await;
-                    match up.ok().cloned() {
-                        Some(mut service) => service.call(request).await,
-                        None => port.before.call(request).await,
-                    }
-                }))
-            }
+            None => Either::Right(self.before.call(request).boxed()),
         }
     }
 }
@@ -160,37 +139,5 @@ where
         let text =
             "this port (--listen-metrics-urls) only has /metrics, /health, /livez, /readyz and /version\n";
         Either::Right(ready(Ok((StatusCode::NOT_FOUND, text).into_response())))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use axum::{http::header::CONTENT_TYPE, routing::get};
-    use http_body_util::BodyExt;
-    use tokio::time::Instant;
-    use tower::ServiceExt;
-
-    use super::*;
-
-    const PATIENCE: Duration = Duration::from_secs(2);
-
-    async fn answer(port: &Port<Router>, content_type: &str) -> Bytes {
-        let request = Request::builder().uri("/").header(CONTENT_TYPE, content_type);
-        let response = port.clone().oneshot(request.body(Body::empty()).unwrap()).await;
-        response.unwrap().into_body().collect().await.unwrap().to_bytes()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn grpc_calls_wait_for_a_starting_node() {
-        let says = |text: &'static str| Router::new().route("/", get(move || async move { text }));
-        let port = Port::new(says("starting"), PATIENCE);
-        let began = Instant::now();
-        assert_eq!(answer(&port, "application/json").await, "starting");
-        assert_eq!(began.elapsed(), Duration::ZERO);
-        assert_eq!(answer(&port, "application/grpc").await, "starting");
-        assert_eq!(began.elapsed(), PATIENCE);
-        let (waited, ()) = tokio::join!(answer(&port, "application/grpc"), async { port.set(says("up")) });
-        assert_eq!(waited, "up");
-        assert_eq!(began.elapsed(), PATIENCE);
     }
 }

@@ -80,8 +80,6 @@ impl Server {
             ..Default::default()
         };
         server.kv().put(put).await.unwrap();
-        // A founder announces its client URLs once it is running, which adds another entry to the log.
-        until("client URLs", || !server.node.members()[0].client_urls.is_empty()).await;
         server
     }
 
@@ -103,8 +101,12 @@ impl Server {
         let (one, other) = tokio::join!(launch(0), launch(1));
         until("a leader", || one.leads() || other.leads()).await;
         let (leader, follower) = if one.leads() { (one, other) } else { (other, one) };
-        // A node only serves serializable reads without a quorum if it has had one since its start.
-        leader.node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
+        // A node only serves serializable reads without a quorum if it has been ready since its start.
+        let deadline = Instant::now() + DEADLINE;
+        while leader.get("/readyz").await.status != 200 {
+            assert!(Instant::now() < deadline, "the leader does not become ready");
+            tokio::time::sleep(common::POLL).await;
+        }
         follower.stop().await;
         until("no leader", || leader.node.status().leader.is_none()).await;
         leader

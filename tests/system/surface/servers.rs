@@ -79,17 +79,7 @@ impl Node {
         );
         let words = words.replace("{dir}", dir.path().to_str().unwrap());
         let server = Server::start(dir.path(), client, &words).await;
-        let node = Node { server, peer, dir };
-        eventually("the client URLs", WITHIN, || node.has_published_urls()).await;
-        node
-    }
-
-    /// A node publishes its client URLs through the log, which can be just after it has become ready.
-    async fn has_published_urls(&self) -> Result<(), String> {
-        let list = self.server.http.post(self.server.url("/v3/cluster/member/list"));
-        let list = success(list.json(&json!({})).send().await)?;
-        let list = list.text().await.map_err(|error| error.to_string())?;
-        list.contains(&self.server.address).then_some(()).ok_or(list)
+        Node { server, peer, dir }
     }
 
     pub(super) fn dir(&self) -> &Path {

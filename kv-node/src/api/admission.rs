@@ -1,0 +1,200 @@
+//! Keeps clients away from a node until it has caught up, so that they use the other members.
+//!
+//! etcd accepts no connections until then. A node does, because it answers probes and tells its state. So it turns away
+//! single calls, before they are executed, in the way that makes each kind of client try another member.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{Router, extract::Request, response::Response};
+use http::{
+    HeaderMap,
+    header::{CONTENT_TYPE, USER_AGENT},
+};
+use kv_proto::Method;
+use tokio::{
+    sync::{SetOnce, watch},
+    time::{Instant, timeout},
+};
+use tower::ServiceExt;
+
+use super::{
+    ClientPort, gateway,
+    starting::{self, Client, Obstacle},
+};
+use crate::node::Node;
+
+/// How long a call waits if its client would try again. A client with further endpoints loses no more than this. etcd's Go
+/// client gives up after 100 attempts, 25 ms apart: with a single endpoint, this makes them last longer than a request may take.
+const BRIEF_WAIT: Duration = Duration::from_millis(50);
+/// How long other gRPC calls wait until Raft runs. A restarted node needs less, unless its store is large.
+const START_WAIT: Duration = Duration::from_secs(2);
+
+/// Answers on the client port until the node serves clients. Clones share the state.
+#[derive(Clone)]
+pub(crate) struct Admission {
+    starting: Router,
+    started: Arc<SetOnce<(Node, ClientPort)>>,
+}
+
+/// What a request needs from the node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// Only that it runs: the request is about this node, and another one could not answer it.
+    Node,
+    /// The list of members. Without a leader, the stored one is better than none: it is needed to repair the cluster.
+    Members,
+    /// The current state of the cluster.
+    Data,
+}
+
+impl Need {
+    fn of(path: &str) -> Need {
+        match method_of(path) {
+            Some(
+                Method::Status
+                | Method::Defragment
+                | Method::Hash
+                | Method::HashKV
+                | Method::Snapshot
+                | Method::MoveLeader,
+            ) => Need::Node,
+            Some(Method::MemberList) => Need::Members,
+            Some(_) => Need::Data,
+            None if path == "/v1/kv" || path.starts_with("/v1/kv/") => Need::Data,
+            None => Need::Node,
+        }
+    }
+
+    fn is_met_by(self, node: &Node) -> bool {
+        match self {
+            Need::Node => true,
+            Need::Members => node.unled().is_some() && node.is_listed(),
+            Need::Data => false,
+        }
+    }
+}
+
+/// The method that a path of gRPC or of the JSON gateway calls.
+fn method_of(path: &str) -> Option<Method> {
+    if !gateway::is_path(path) {
+        return Method::of_path(path);
+    }
+    let (_, rest) = path[1..].split_once('/')?;
+    let mut methods = Method::ALL.iter().copied();
+    methods.find(|method| method.gateway_paths().contains(&rest))
+}
+
+fn client_of(headers: &HeaderMap) -> Client {
+    let content_type = headers.get(CONTENT_TYPE);
+    if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+        Client::Http
+    } else if headers.contains_key("client-api-version") {
+        Client::EtcdGo
+    } else if headers.contains_key(USER_AGENT) {
+        Client::Grpc
+    } else {
+        // The libraries for gRPC name themselves. No release of ours does.
+        Client::Quorate
+    }
+}
+
+impl Admission {
+    /// `progress` describes what the node is waiting for.
+    pub(crate) fn new(progress: watch::Receiver<String>) -> Admission {
+        Admission {
+            starting: starting::router(progress),
+            started: Arc::default(),
+        }
+    }
+
+    /// From now on, `port` answers the requests that do not need a node that has caught up. Can only be called once.
+    pub(crate) fn start(&self, node: Node, port: ClientPort) {
+        assert!(self.started.set((node, port)).is_ok(), "a node starts once");
+    }
+
+    /// The service.
+    pub(crate) fn router(&self) -> Router {
+        let admission = self.clone();
+        Router::new().fallback(move |request| admission.clone().answer(request))
+    }
+
+    async fn answer(self, request: Request) -> Response {
+        let (client, need) = (client_of(request.headers()), Need::of(request.uri().path()));
+        let has_choice = need != Need::Node && matches!(client, Client::EtcdGo | Client::Quorate);
+        let start_wait = match client {
+            Client::Http => Duration::ZERO,
+            _ if has_choice => BRIEF_WAIT,
+            _ => START_WAIT,
+        };
+        let Ok((node, port)) = timeout(start_wait, self.started.wait()).await else {
+            if client != Client::Http || need != Need::Node || gateway::is_path(request.uri().path()) {
+                return starting::refusal(client, request.uri().path(), Obstacle::Starting);
+            }
+            let Ok(response) = self.starting.oneshot(request).await;
+            return response;
+        };
+        let wait = match has_choice {
+            true => BRIEF_WAIT,
+            false => node.limits().request_timeout,
+        };
+        let is_admitted =
+            need.is_met_by(node) || node.serves_by(Instant::now() + wait).await || need.is_met_by(node);
+        if !is_admitted {
+            let obstacle = node.unled().map_or(Obstacle::Behind, |_| Obstacle::NoLeader);
+            return starting::refusal(client, request.uri().path(), obstacle);
+        }
+        let Ok(response) = port.clone().oneshot(request).await;
+        response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+
+    use super::*;
+
+    #[test]
+    fn only_requests_about_this_node_need_no_data() {
+        for (path, expected) in [
+            ("/etcdserverpb.KV/Put", Need::Data),
+            ("/etcdserverpb.Maintenance/Alarm", Need::Data),
+            ("/v3lockpb.Lock/Lock", Need::Data),
+            ("/v3beta/kv/lease/revoke", Need::Data),
+            ("/v1/kv/a", Need::Data),
+            ("/etcdserverpb.Cluster/MemberList", Need::Members),
+            ("/v3/cluster/member/list", Need::Members),
+            ("/etcdserverpb.Maintenance/Snapshot", Need::Node),
+            ("/v3/maintenance/status", Need::Node),
+            ("/grpc.health.v1.Health/Check", Need::Node),
+            ("/v1/cluster", Need::Node),
+            ("/metrics", Need::Node),
+        ] {
+            assert_eq!(Need::of(path), expected, "{path}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_wait_for_a_start_unless_their_client_tries_again() {
+        let admission = Admission::new(watch::channel(String::new()).1);
+        let (grpc, agent) = (("content-type", "application/grpc"), ("user-agent", "grpc"));
+        let go = [grpc, agent, ("client-api-version", "3.5")];
+        for (path, headers, expected) in [
+            ("/livez", &[agent][..], Duration::ZERO),
+            ("/v3/kv/put", &[agent], Duration::ZERO),
+            (Method::Put.path(), &[grpc], BRIEF_WAIT),
+            (Method::Put.path(), &go, BRIEF_WAIT),
+            (Method::Status.path(), &go, START_WAIT),
+            (Method::Put.path(), &[grpc, agent], START_WAIT),
+        ] {
+            let request = Request::builder().uri(path);
+            let request = headers
+                .iter()
+                .fold(request, |request, (name, value)| request.header(*name, *value));
+            let began = Instant::now();
+            let request = request.body(Body::empty()).unwrap();
+            admission.clone().answer(request).await;
+            assert_eq!(began.elapsed(), expected, "{path} {headers:?}");
+        }
+    }
+}
