@@ -90,10 +90,15 @@ impl Space {
         }
     }
 
-    fn look(&self, dir: &Path, free_bytes: std::io::Result<u64>) {
+    /// Compares the size of the store with the quota now, instead of at the next periodic check.
+    pub(crate) fn measure_store(&self) {
         let used_bytes = self.store.size().map_or(0, |size| size.used_bytes);
         self.quota_used
             .store(used_bytes >= self.quota_bytes, Ordering::Relaxed);
+    }
+
+    fn look(&self, dir: &Path, free_bytes: std::io::Result<u64>) {
+        self.measure_store();
         let free = match free_bytes {
             Ok(free) => free,
             Err(error) => return tracing::warn!(%error, dir = %dir.display(), "cannot read the free space"),

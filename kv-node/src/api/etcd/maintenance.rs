@@ -124,6 +124,8 @@ impl MaintenanceService {
         elsewhere(move || store.defragment())
             .await
             .map_err(|error| ApiError::Store(error.to_string()))??;
+        // Scripts disarm the alarm NOSPACE next, and then write at once.
+        self.0.node().inner.space.measure_store();
         // Report a failed sweep only after the remaining space has been returned.
         swept?;
         Ok(pb::DefragmentResponse {
