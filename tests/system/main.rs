@@ -23,6 +23,7 @@ mod limits;
 mod live;
 mod migrate;
 mod observe;
+mod procedures;
 mod registration;
 mod restarts;
 mod rights;

@@ -1,0 +1,116 @@
+//! Checks that what operators do has the same outcome with Quorate as with etcd.
+//!
+//! Each script in this directory follows a guide of etcd, or does what a tool does that installs it. It runs twice: with
+//! the real `etcd` and `etcdutl`, and with `quorate` under these names. The script states the outcome that both must
+//! reach: which machines serve, with which members, URLs and keys. So two equal failures do not pass. Intended
+//! differences are marked with `either` or `is_etcd`; `lib.sh` has these and the other functions.
+
+use std::{os::unix::fs::symlink, time::Duration};
+
+use quorate_needs::Need;
+use quorate_oracle as oracle;
+use tempfile::TempDir;
+
+use crate::harness::{Process, free_ports};
+
+/// The directory of the scripts.
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/procedures");
+const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+/// `lib.sh` has five machines with three ports each.
+const PORTS: u16 = 15;
+/// Timeout for a whole procedure. Its steps have shorter ones, which say what they waited for.
+const DONE_WITHIN: Duration = Duration::from_secs(480);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum System {
+    Etcd,
+    Quorate,
+}
+
+/// A procedure that runs on one system. Dropping it ends all its processes.
+struct Run {
+    script: Process,
+    // The last field, because fields are dropped in order.
+    _dir: TempDir,
+}
+
+impl Run {
+    fn start(procedure: &str, system: System) -> Run {
+        let dir = tempfile::tempdir().unwrap();
+        let links = dir.path().join("bin");
+        std::fs::create_dir(&links).unwrap();
+        if system == System::Quorate {
+            for program in ["etcd", "etcdutl"] {
+                symlink(QUORATE, links.join(program)).unwrap();
+            }
+        }
+        let name = format!("{system:?}").to_lowercase();
+        let path = std::env::var("PATH").unwrap();
+        let args = vec![
+            format!("--chdir={}", dir.path().display()),
+            format!("PATH={}:{}:{path}", links.display(), oracle::dir().display()),
+            format!("SYSTEM={name}"),
+            format!("QUORATE={QUORATE}"),
+            format!("FIRST_PORT={}", free_ports(PORTS)),
+            "bash".to_owned(),
+            format!("{SCRIPTS}/{procedure}.sh"),
+        ];
+        let script = Process::start_program("env".as_ref(), &name, dir.path(), args);
+        Run { script, _dir: dir }
+    }
+
+    /// Waits for the end, and returns the output if the procedure has failed.
+    async fn failure(mut self) -> Option<String> {
+        let status = self.script.wait_for_exit(DONE_WITHIN).await;
+        (!status.success()).then(|| format!("=== with {} ===\n{}", self.script.name, self.script.log()))
+    }
+}
+
+fn has_curl() -> bool {
+    let need = Need {
+        what: "curl",
+        cure: "install it",
+    };
+    let version = std::process::Command::new("curl").arg("--version").output();
+    need.is_met(version.is_ok())
+}
+
+async fn same_outcome(procedure: &str) {
+    if !oracle::is_here() || !has_curl() {
+        return;
+    }
+    let runs = [System::Etcd, System::Quorate].map(|system| Run::start(procedure, system));
+    let mut failures = Vec::new();
+    for run in runs {
+        failures.extend(run.failure().await);
+    }
+    assert!(failures.is_empty(), "{procedure}.sh\n{}", failures.join("\n"));
+}
+
+/// Makes a test for each script.
+macro_rules! procedures {
+    ($($procedure:ident,)*) => {$(
+        #[tokio::test]
+        async fn $procedure() {
+            same_outcome(stringify!($procedure)).await;
+        }
+    )*};
+}
+
+procedures! {
+    authentication,
+    kubeadm,
+    learner,
+    maintenance,
+    milvus,
+    move_member,
+    move_to_tls,
+    openshift,
+    quota,
+    replace,
+    resize,
+    restart,
+    restore,
+    rotate_ca,
+    update_urls,
+}
