@@ -54,7 +54,10 @@ pub(super) fn identify(
     check_name(&identity, config)?;
     if identity.last_start != own {
         identity.last_start = own;
-        dir.save(&identity)?;
+        // A full disk must not keep a member from starting. The next change of the identity stores this as well.
+        if let Err(error) = dir.save(&identity) {
+            tracing::warn!(%error, "cannot record the name and addresses of this node");
+        }
     }
     Ok(identity)
 }
