@@ -131,6 +131,11 @@ async fn check(node: &Node, client: &ControlClient) {
         } = node.identity();
         let mut others = node.members();
         others.retain(|member| member.id != own);
+        for member in &mut others {
+            member
+                .peer_urls
+                .extend(node.membership().former_peer_urls(member.id));
+        }
         let members = 1 + others.len();
         let revision = node.store().revision();
         let Some(hash) = hash(node.store(), revision).await else {

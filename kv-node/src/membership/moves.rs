@@ -43,6 +43,11 @@ impl Membership {
         }
     }
 
+    /// Where a member may still run, although it is listed elsewhere.
+    pub(crate) fn former_peer_urls(&self, id: u64) -> Vec<String> {
+        self.member(id).unwrap_or_default().former_peer_urls
+    }
+
     async fn follow(&self, id: u64, member: &Member, network: &Network) {
         for url in member.peer_urls.iter().chain(&member.former_peer_urls) {
             let hello = self.client.hello(url).await;
