@@ -95,21 +95,43 @@ async fn messages_are_chunks(address: &str, system: &System) {
     }
 }
 
+/// gRPC's core sends the list of addresses as `:authority`. The others are those of etcd's Go client 3.5.0 and of etcdctl 3.4.
+const AUTHORITIES: &str = r##"
+import grpc
+for address in sys.argv[1:]:
+    for authority in [None, f"#initially=[http://{address}]", f"http://{address}"]:
+        options = [("grpc.default_authority", authority)] if authority else []
+        with grpc.insecure_channel(f"ipv4:{address},{address}", options) as channel:
+            # The second call refers to the authority of the first.
+            for _ in range(2):
+                assert channel.unary_unary("/etcdserverpb.KV/Range")(b"\x0a\x01k", timeout=30)
+"##;
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_written_for_etcd() {
     let Some(library) = library() else { return };
     let mut system = System::start(3).await;
     let node = system.node_urls()[0].replace("http://", "");
-    for address in [system.kv_address(), node] {
-        messages_are_chunks(&address, &system).await;
+    let addresses = [system.kv_address(), node];
+    for address in &addresses {
+        messages_are_chunks(address, &system).await;
     }
+    let dir = tempfile::tempdir().unwrap();
+    let python = |name, code: &str| {
+        let code = format!("import sys; sys.path.insert(0, {library:?})\n{code}");
+        let args = [&["-u".to_owned(), "-c".to_owned(), code][..], &addresses].concat();
+        Process::start_program(Path::new("python3"), name, dir.path(), args)
+    };
+    let mut calls = python("authorities", AUTHORITIES);
+    assert!(
+        calls.wait_for_exit(PRINTED_WITHIN).await.success(),
+        "{}",
+        calls.log()
+    );
+
     let code = between("```python\n", "```");
     assert!(code.contains(DEMO));
-    let code = code.replace(DEMO, &system.kv_address());
-    let code = format!("import sys; sys.path.insert(0, {library:?})\n{code}");
-    let dir = tempfile::tempdir().unwrap();
-    let args = ["-u", "-c", code.as_str()].map(str::to_owned).to_vec();
-    let program = Process::start_program(Path::new("python3"), "colors", dir.path(), args);
+    let program = python("colors", &code.replace(DEMO, &system.kv_address()));
     prints(&program, "swapped: True").await;
     prints(&program, "color: green").await;
 

@@ -34,6 +34,16 @@ pub(crate) enum Answer {
     Given { body: AnyBody, _underway: Underway },
 }
 
+impl Answer {
+    /// The response of the service to a request in progress.
+    pub(crate) fn given(response: Response<AnyBody>, underway: Underway) -> Response<Answer> {
+        response.map(|body| Answer::Given {
+            body,
+            _underway: underway,
+        })
+    }
+}
+
 /// The response to a client that already has too many requests in progress.
 pub(crate) fn too_many_requests(headers: &HeaderMap) -> Response<Answer> {
     let is_grpc = headers

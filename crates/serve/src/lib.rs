@@ -13,6 +13,7 @@
 //! requests matter. A client is identified by its address ([`client_of`]).
 
 mod answer;
+mod authority;
 mod clients;
 mod descriptors;
 mod linger;
@@ -21,8 +22,16 @@ mod outbox;
 mod room;
 mod sending;
 mod sniff;
+mod upgrade;
 
-use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    io,
+    net::SocketAddr,
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
@@ -44,8 +53,9 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use answer::{Answer, TOO_MANY_CONNECTIONS, too_many_requests};
-use clients::Connection;
+use authority::{AnyAuthority, PAYLOAD_BYTES_MAX};
 pub use clients::{Clients, client_of};
+use clients::{Connection, Underway};
 pub use descriptors::raise_open_files;
 use linger::{lend, linger};
 pub use listener::{Listener, LocalListener, notice_disappearance};
@@ -53,7 +63,9 @@ use outbox::Outbox;
 pub use room::{Place, Room};
 use sending::Streams;
 pub use sending::ends_with;
-use sniff::sniff;
+use sniff::{Sniffed, sniff};
+use upgrade::Pending;
+pub use upgrade::Upgrade;
 
 /// Maximum size of the head of an HTTP/1.1 request.
 const HTTP1_HEAD_BYTES_MAX: usize = 64 << 10;
@@ -283,37 +295,53 @@ impl Port {
         let Some(stream) = self.stop.run_until_cancelled(sniff(stream)).await.transpose()? else {
             return Ok(());
         };
-        if stream.is_http2 {
-            connection.spoke();
+        match stream.is_http2 {
+            true => self.speak_http2(stream, connection, service).await,
+            false => self.speak_http1(stream, connection, service).await,
         }
-        let is_http2 = stream.is_http2;
-        let (stream, returned) = lend(stream);
-        let responding = connection.clone();
-        let service = service_fn(move |request: Request<Incoming>| {
-            let answer = match connection.begin() {
-                Some(underway) => Ok((service(request), underway)),
-                None => Err(too_many_requests(request.headers())),
-            };
-            async move {
-                Ok::<_, Infallible>(match answer {
-                    Ok((answer, underway)) => answer.await.map(|body| Answer::Given {
-                        body,
-                        _underway: underway,
-                    }),
-                    Err(refusal) => refusal,
-                })
-            }
+    }
+
+    async fn speak_http1(
+        &self,
+        stream: Sniffed<AnyStream>,
+        connection: Arc<Connection>,
+        service: Service,
+    ) -> Result<(), BoxError> {
+        let upgrade = Pending::default();
+        let pending = upgrade.clone();
+        let service = service_fn(move |request| {
+            let pending = pending.clone();
+            respond(&connection, &service, request, move |response, underway| {
+                pending.answer(response, underway)
+            })
         });
-        if !is_http2 {
-            return self
-                .until_stopped(self.http1().serve_connection(TokioIo::new(stream), service))
-                .await;
+        let mut http = self.http1().serve_connection(TokioIo::new(stream), service);
+        self.until_stopped(Pin::new(&mut http)).await?;
+        let http1::Parts { io, read_buf, .. } = http.into_parts();
+        let (stream, returned) = lend(io.into_inner());
+        // A client must wait for the response before it speaks another protocol.
+        if read_buf.is_empty() && upgrade.speak(Box::new(stream)).await {
+            linger(returned).await;
         }
-        let outbox = Outbox::new(stream, responding);
+        Ok(())
+    }
+
+    async fn speak_http2(
+        &self,
+        stream: Sniffed<AnyStream>,
+        connection: Arc<Connection>,
+        service: Service,
+    ) -> Result<(), BoxError> {
+        connection.spoke();
+        let (stream, returned) = lend(stream);
+        let outbox = Outbox::new(AnyAuthority::new(stream), connection.clone());
         let turn = outbox.turn();
-        let connection = self.http2().serve_connection(TokioIo::new(outbox), service);
-        let mut connection = pin!(self.until_stopped(connection));
-        let ended = std::future::poll_fn(|context| turn.poll_between(connection.as_mut(), context)).await;
+        let service = service_fn(move |request| respond(&connection, &service, request, Answer::given));
+        let ended = {
+            let http = pin!(self.http2().serve_connection(TokioIo::new(outbox), service));
+            let mut http = pin!(self.until_stopped(http));
+            std::future::poll_fn(|context| turn.poll_between(http.as_mut(), context)).await
+        };
         if self.stop.is_cancelled() {
             linger(returned).await;
         }
@@ -322,9 +350,8 @@ impl Port {
 
     async fn until_stopped(
         &self,
-        connection: impl GracefulConnection<Error = hyper::Error>,
+        mut connection: Pin<&mut impl GracefulConnection<Error = hyper::Error>>,
     ) -> Result<(), BoxError> {
-        let mut connection = pin!(connection);
         tokio::select! {
             biased;
             result = connection.as_mut() => return Ok(result?),
@@ -342,6 +369,7 @@ impl Port {
             .max_concurrent_streams(STREAMS_MAX)
             .max_pending_accept_reset_streams(RESETS_MAX)
             .max_local_error_reset_streams(RESETS_MAX)
+            .max_frame_size(PAYLOAD_BYTES_MAX)
             .max_header_list_size(HTTP2_HEAD_BYTES_MAX)
             .initial_stream_window_size(self.window_bytes)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
@@ -356,6 +384,25 @@ impl Port {
             .max_headers(HTTP1_HEADERS_MAX)
             .max_buf_size(HTTP1_HEAD_BYTES_MAX);
         builder
+    }
+}
+
+/// Calls the service, unless the client has too many requests in progress. `finish` prepares the response for hyper.
+fn respond<F: FnOnce(Response<AnyBody>, Underway) -> Response<Answer>>(
+    connection: &Arc<Connection>,
+    service: &Service,
+    request: Request<Incoming>,
+    finish: F,
+) -> impl Future<Output = Result<Response<Answer>, Infallible>> + use<F> {
+    let answer = match connection.begin() {
+        Some(underway) => Ok((service(request), underway)),
+        None => Err(too_many_requests(request.headers())),
+    };
+    async move {
+        Ok(match answer {
+            Ok((answer, underway)) => finish(answer.await, underway),
+            Err(refusal) => refusal,
+        })
     }
 }
 

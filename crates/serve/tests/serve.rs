@@ -11,7 +11,7 @@ use h2::{Reason, client::SendRequest};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
-use kv_serve::{Clients, Port, Security, Sender, Timing};
+use kv_serve::{Clients, Port, Security, Sender, Timing, Upgrade};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -28,7 +28,7 @@ const WINDOW_BYTES: u32 = 64 << 10;
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// `/echo` returns the size of the request, `/hold` never ends and reads nothing, `/metadata` returns the
-/// length of the header `x-long`.
+/// length of the header `x-long`, `/upgrade` switches to a protocol that sends everything back.
 async fn answer(request: Request<Incoming>) -> Response<Body> {
     let text = match request.uri().path() {
         "/hold" => {
@@ -37,6 +37,14 @@ async fn answer(request: Request<Incoming>) -> Response<Body> {
                 std::future::pending().await
             }));
             return Response::new(endless.boxed_unsync());
+        }
+        "/upgrade" => {
+            let echo = Upgrade::new(|stream| {
+                let (mut from, mut to) = tokio::io::split(stream);
+                async move { drop(tokio::io::copy(&mut from, &mut to).await) }.boxed()
+            });
+            let response = Response::builder().status(101).extension(echo);
+            return response.body(Body::default()).unwrap();
         }
         "/metadata" => request.headers()["x-long"].len(),
         _ => request
@@ -250,4 +258,22 @@ async fn a_client_with_too_many_requests_gets_an_error() {
     held.clear();
     while ask(&send, request("/echo")).await.unwrap() != "0" {}
     assert!(clients.requests_refused() >= 1);
+}
+
+#[tokio::test]
+async fn an_upgraded_connection_counts_as_a_request_in_progress() {
+    const UPGRADE: &[u8] = b"GET /upgrade HTTP/1.1\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n";
+    for (clients, refusal) in [
+        (Clients::new(1, 100), "HTTP/1.1 503"),
+        (Clients::new(100, 2), "HTTP/1.1 429"),
+    ] {
+        let address = start(&clients).await;
+        let mut upgraded = TcpStream::connect(address).await.unwrap();
+        assert!(says(&mut upgraded, UPGRADE).await.starts_with("HTTP/1.1 101"));
+        assert_eq!(says(&mut upgraded, b"hello").await, "hello");
+        let mut other = TcpStream::connect(address).await.unwrap();
+        let answer = says(&mut other, GET).await;
+        assert!(answer.starts_with(refusal), "{answer}");
+        assert_eq!(says(&mut upgraded, b"still there").await, "still there");
+    }
 }
