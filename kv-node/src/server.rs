@@ -4,13 +4,15 @@
 //! | --- | --- |
 //! | `arriving` | incomplete requests |
 //! | `unread` | responses that clients have not read yet |
-//! | `memory` | how much memory both may use |
+//! | `websocket` | calls over WebSockets |
+//! | `memory` | how much memory they may use |
 //! | `switch` | routes requests, even before the node is up |
 
 mod arriving;
 mod memory;
 pub(crate) mod switch;
 mod unread;
+mod websocket;
 
 use std::{
     convert::Infallible,
@@ -21,7 +23,7 @@ use std::{
 };
 
 use axum::response::Response;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, header::CONTENT_TYPE};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header::CONTENT_TYPE};
 use hyper::body::Incoming;
 use kv_serve::{Clients, Listener, LocalListener, Place, Port, Room, Sender, Timing, client_of};
 use kv_tls::ServerTls;
@@ -35,6 +37,7 @@ use crate::{metrics::Traffic, peer::network::member_of, urls::Listen};
 pub(crate) use arriving::Arriving;
 pub use kv_serve::Security;
 use unread::Unread;
+pub(crate) use websocket::SocketCall;
 
 /// Connections the kernel holds until they are accepted.
 const BACKLOG: u32 = 1024;
@@ -61,7 +64,7 @@ const REQUESTS_MAX: usize = crate::watch::FEEDS_MAX / 2;
 const WINDOW_BYTES: u32 = 64 << 10;
 
 /// Messages up to this size do not count towards the memory limit. Each request has at most one.
-const SMALL_BYTES: usize = 32 << 10;
+pub(crate) const SMALL_BYTES: usize = 32 << 10;
 /// Data that has not moved for this long can be dropped to make room.
 const PATIENCE: Duration = Duration::from_secs(1);
 
@@ -246,7 +249,7 @@ pub async fn serve<S>(
             let parent = Context::of(request.headers());
             let span = parent.map(|parent| Span::start(request.uri().path(), Some(parent)));
             async move {
-                let response = match place_for_head(request.headers(), client, &memory) {
+                let mut response = match place_for_head(request.headers(), client, &memory) {
                     Ok(_place) => {
                         let Ok(response) = service
                             .call(Arriving::request(request, is_grpc, client, &memory, traffic))
@@ -257,6 +260,9 @@ pub async fn serve<S>(
                 };
                 if let Some(mut span) = span {
                     span.answered(response.status());
+                }
+                if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                    websocket::take_over(&mut response, client, &memory);
                 }
                 Unread::answer(response, is_grpc, client, memory, traffic, version)
             }

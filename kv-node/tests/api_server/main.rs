@@ -21,3 +21,4 @@ mod rest;
 mod standby;
 mod watch;
 mod watch_cluster;
+mod websocket;

@@ -22,6 +22,7 @@ use super::{
 use crate::{api::large_responses::ResponseBytes, auth::Source};
 
 /// What identifies the sender of a request.
+#[derive(Clone)]
 pub(super) struct Caller {
     pub(super) metadata: MetadataMap,
     pub(super) certificate: Option<PeerCertificate>,

@@ -81,6 +81,8 @@ pub(super) fn write(message: &DynamicMessage, text: &mut Vec<u8>) -> Result<(), 
 #[derive(Default)]
 pub(super) struct Splitter {
     pending: Vec<u8>,
+    /// How much of it has been returned. Removing each object at once would take quadratic time if a large part has many.
+    returned: usize,
     looked_at: usize,
     depth: usize,
     in_string: bool,
@@ -95,7 +97,7 @@ impl Splitter {
 
     /// Number of bytes that have not been returned yet.
     pub(super) fn pending_bytes(&self) -> usize {
-        self.pending.len()
+        self.pending.len() - self.returned
     }
 
     /// The next object, or text that cannot be the beginning of one, for which [`read`] returns an error.
@@ -103,17 +105,20 @@ impl Splitter {
         while let Some(&byte) = self.pending.get(self.looked_at) {
             self.looked_at += 1;
             if self.ends(byte) {
-                let rest = self.pending.split_off(self.looked_at);
-                self.looked_at = 0;
-                return Some(std::mem::replace(&mut self.pending, rest));
+                let start = std::mem::replace(&mut self.returned, self.looked_at);
+                return Some(self.pending[start..self.looked_at].to_vec());
             }
+        }
+        if self.returned > 0 {
+            self.pending = self.pending[self.returned..].to_vec();
+            self.looked_at -= std::mem::take(&mut self.returned);
         }
         None
     }
 
     /// The rest at the end of the stream; `None` if it is empty or white space.
-    pub(super) fn rest(self) -> Option<Vec<u8>> {
-        Some(self.pending).filter(|rest| !rest.trim_ascii().is_empty())
+    pub(super) fn rest(mut self) -> Option<Vec<u8>> {
+        Some(self.pending.split_off(self.returned)).filter(|rest| !rest.trim_ascii().is_empty())
     }
 
     fn ends(&mut self, byte: u8) -> bool {

@@ -13,11 +13,13 @@
 //! | stream of responses | a line `{"result": …}` for each; an error after the first one is a last line `{"error": {"grpc_code", "http_code", "message", "http_status"}}` |
 //! | `Authorization` | becomes the metadata `token`; `Grpc-Metadata-NAME` becomes `NAME` |
 //! | client certificate | authenticates the client as it does with gRPC |
+//! | WebSocket | at the same paths: the client's messages are the requests, and each response or error is a message |
 
 mod answer;
 mod call;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzz;
+mod handshake;
 mod json;
 mod requests;
 mod routes;
@@ -25,19 +27,24 @@ mod routes;
 use std::sync::Arc;
 
 use axum::{Router, body::Body, extract::State, response::Response, routing::any};
+use futures::FutureExt;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
 use prost_reflect::MethodDescriptor;
 use tonic::{Status, metadata::MetadataMap};
 
 use self::{
     call::{Caller, Services},
+    requests::{Limits, Requests, Trouble},
     routes::ROUTES,
 };
 use super::{
     body::{self, BodyError},
     calls::Api,
 };
-use crate::auth::Source;
+use crate::{
+    auth::Source,
+    server::{SMALL_BYTES, SocketCall},
+};
 
 /// The prefixes of all paths in the table.
 const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
@@ -85,30 +92,93 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request<Body>) -> R
     let Some(method) = method else {
         return answer::no_such_path(path);
     };
-    if request.method() != Method::POST {
+    let response = if handshake::is_asked(request.headers()) {
+        gateway.open_socket(method, &request)
+    } else if request.method() == Method::POST {
+        gateway.answer_post(method, request).await
+    } else {
         return answer::method_not_allowed(request.method());
+    };
+    response.unwrap_or_else(|status| answer::failure(&status))
+}
+
+fn caller(request: &Request<Body>) -> Caller {
+    Caller {
+        metadata: metadata(request.headers()),
+        certificate: request.extensions().get().cloned(),
+        source: Source::of(request.headers(), request.extensions()),
     }
-    gateway
-        .answer(method, request)
-        .await
-        .unwrap_or_else(|status| answer::failure(&status))
 }
 
 impl Gateway {
-    async fn answer(&self, method: &MethodDescriptor, request: Request<Body>) -> Result<Response, Status> {
-        let (head, body) = request.into_parts();
-        let source = Source::of(&head.headers, &head.extensions);
-        let caller = Caller {
-            metadata: metadata(&head.headers),
-            certificate: head.extensions.get().cloned(),
-            source,
-        };
-        let (requests, trouble) = if method.is_client_streaming() {
-            requests::stream(body, method.input(), self.json_bytes_max)
+    async fn answer_post(
+        &self,
+        method: &MethodDescriptor,
+        request: Request<Body>,
+    ) -> Result<Response, Status> {
+        let (caller, body) = (caller(&request), request.into_body());
+        let requests = if method.is_client_streaming() {
+            let limits = Limits {
+                json_bytes: self.json_bytes_max,
+                incomplete_bytes: self.json_bytes_max,
+            };
+            requests::stream(body, method.input(), limits)
         } else {
             let body = body::whole(body, self.json_bytes_max, self.api.deadline()).await;
             requests::one(json::read(method.input(), &body.map_err(unread)?)?)
         };
+        self.answer(method, caller, requests).await
+    }
+
+    /// Accepts a WebSocket. As in etcd, the call is the same as with POST, whatever `?method=` says.
+    fn open_socket(
+        self: Arc<Self>,
+        method: &'static MethodDescriptor,
+        request: &Request<Body>,
+    ) -> Result<Response, Status> {
+        let mut response = handshake::accept(request)?;
+        let mut caller = caller(request);
+        if let Some(token) = handshake::token(request.headers()) {
+            caller.metadata.as_mut().insert(TOKEN, token);
+        }
+        response.extensions_mut().insert(SocketCall {
+            message_bytes_max: self.json_bytes_max,
+            answer: Arc::new(move |body| {
+                let response = self.clone().answer_socket(method, caller.clone(), body);
+                response
+                    .map(|response| response.unwrap_or_else(|status| answer::failure(&status)))
+                    .boxed()
+            }),
+        });
+        Ok(response)
+    }
+
+    async fn answer_socket(
+        self: Arc<Self>,
+        method: &'static MethodDescriptor,
+        caller: Caller,
+        body: Body,
+    ) -> Result<Response, Status> {
+        let limits = Limits {
+            json_bytes: self.json_bytes_max,
+            // The memory limit for clients counts only the message that is arriving.
+            incomplete_bytes: SMALL_BYTES,
+        };
+        let requests = if method.is_client_streaming() {
+            requests::stream(body, method.input(), limits)
+        } else {
+            requests::one(requests::first(body, method.input(), limits).await?)
+        };
+        self.answer(method, caller, requests).await
+    }
+
+    async fn answer(
+        &self,
+        method: &MethodDescriptor,
+        caller: Caller,
+        (requests, trouble): (Requests, Trouble),
+    ) -> Result<Response, Status> {
+        let source = caller.source;
         let answers = self.services.call(method, caller, requests, trouble).await?;
         if method.is_server_streaming() {
             answer::stream(answers).await

@@ -26,8 +26,27 @@ pub(super) fn one(message: DynamicMessage) -> (Requests, Trouble) {
     )
 }
 
-/// For a body that is parsed while it arrives. Each message can have up to `json_bytes_max` bytes.
-pub(super) fn stream(body: Body, desc: MessageDescriptor, json_bytes_max: usize) -> (Requests, Trouble) {
+/// Size limits for a body that is parsed while it arrives.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// For a message.
+    pub(super) json_bytes: usize,
+    /// For the part of a message that waits for the next piece of the body.
+    pub(super) incomplete_bytes: usize,
+}
+
+/// The first message of a body that need not end after it.
+pub(super) async fn first(
+    body: Body,
+    desc: MessageDescriptor,
+    limits: Limits,
+) -> Result<DynamicMessage, Status> {
+    let message = BodyReader::new(body, desc, limits).next().await?;
+    message.ok_or_else(|| Status::cancelled("the request body is incomplete"))
+}
+
+/// For a body that is parsed while it arrives.
+pub(super) fn stream(body: Body, desc: MessageDescriptor, limits: Limits) -> (Requests, Trouble) {
     let (report, reported) = oneshot::channel();
     let trouble = async move {
         match reported.await {
@@ -35,12 +54,7 @@ pub(super) fn stream(body: Body, desc: MessageDescriptor, json_bytes_max: usize)
             Err(_) => std::future::pending().await,
         }
     };
-    let source = BodyReader {
-        body: body.into_data_stream(),
-        splitter: Splitter::default(),
-        desc,
-        json_bytes_max,
-    };
+    let source = BodyReader::new(body, desc, limits);
     (source.messages(report).boxed(), trouble.boxed())
 }
 
@@ -48,10 +62,19 @@ struct BodyReader {
     body: BodyDataStream,
     splitter: Splitter,
     desc: MessageDescriptor,
-    json_bytes_max: usize,
+    limits: Limits,
 }
 
 impl BodyReader {
+    fn new(body: Body, desc: MessageDescriptor, limits: Limits) -> BodyReader {
+        BodyReader {
+            body: body.into_data_stream(),
+            splitter: Splitter::default(),
+            desc,
+            limits,
+        }
+    }
+
     fn messages(self, report: oneshot::Sender<Status>) -> impl Stream<Item = DynamicMessage> {
         stream::unfold(Some((self, report)), |state| async {
             let (mut source, report) = state?;
@@ -71,6 +94,9 @@ impl BodyReader {
             if let Some(text) = self.splitter.next() {
                 return json::read(self.desc.clone(), &text).map(Some);
             }
+            if self.splitter.pending_bytes() > self.limits.incomplete_bytes {
+                return Err(too_large());
+            }
             match self.body.next().await {
                 Some(Ok(bytes)) => self.splitter.push(&bytes),
                 Some(Err(_)) => return Err(Status::cancelled("the request body is incomplete")),
@@ -79,7 +105,7 @@ impl BodyReader {
                     return rest.map(|text| json::read(self.desc.clone(), &text)).transpose();
                 }
             }
-            if self.splitter.pending_bytes() > self.json_bytes_max {
+            if self.splitter.pending_bytes() > self.limits.json_bytes {
                 return Err(too_large());
             }
         }

@@ -1,0 +1,275 @@
+//! Carries a call over a WebSocket: the client's messages are the body of the request, and each piece of the body of the response
+//! is a text message. Messages count towards the memory limit for clients, like those of other requests.
+
+use std::{
+    convert::Infallible,
+    future::poll_fn,
+    io,
+    net::IpAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use axum::{body::Body, response::Response};
+use bytes::Bytes;
+use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt, future::BoxFuture};
+use kv_serve::{Place, Room, Upgrade, ends_with};
+use kv_tls::AnyStream;
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
+    sync::mpsc,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_tungstenite::{
+    WebSocketStream,
+    tungstenite::{
+        Error, Message,
+        protocol::{
+            CloseFrame, Role, WebSocketConfig,
+            frame::{
+                Frame,
+                coding::{CloseCode, Data, OpCode},
+            },
+        },
+    },
+};
+
+use super::SMALL_BYTES;
+
+/// How much is read at a time. Every socket has a buffer of this size.
+const READ_BYTES: usize = 4 << 10;
+/// Size of the head of a client's ping or pong.
+const CONTROL_HEAD_BYTES: usize = 6;
+/// How long a client may take to accept the message that closes the socket.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// An extension of the response that accepts a WebSocket: the call to carry.
+#[derive(Clone)]
+pub(crate) struct SocketCall {
+    /// Size limit for a client's message.
+    pub message_bytes_max: usize,
+    /// Makes the call with this body. Only the body of the response is sent.
+    pub answer: Arc<dyn Fn(Body) -> BoxFuture<'static, Response> + Send + Sync>,
+}
+
+/// If the response accepts a WebSocket, has the port serve it afterwards.
+pub(super) fn take_over(response: &mut Response, client: IpAddr, memory: &Room) {
+    if let Some(call) = response.extensions_mut().remove::<SocketCall>() {
+        let memory = memory.clone();
+        let upgrade = Upgrade::new(move |stream| serve(stream, call.clone(), client, memory.clone()).boxed());
+        response.extensions_mut().insert(upgrade);
+    }
+}
+
+async fn serve(stream: AnyStream, call: SocketCall, client: IpAddr, memory: Room) {
+    let received = Mutex::new(Received::default());
+    let mut stream = Counted {
+        stream,
+        received: &received,
+        client,
+        memory: &memory,
+    };
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BYTES)
+        .write_buffer_size(0)
+        .max_write_buffer_size(2 * SMALL_BYTES)
+        .max_frame_size(Some(call.message_bytes_max))
+        .max_message_size(Some(call.message_bytes_max));
+    let socket = WebSocketStream::from_raw_socket(&mut stream, Role::Server, Some(config)).await;
+    let (mut sink, source) = socket.split();
+    let (messages, body) = mpsc::channel(1);
+    let body = Body::from_stream(ReceiverStream::new(body).map(Ok::<_, Infallible>));
+    let respond = async { send((call.answer)(body).await.into_body(), &mut sink, client, &memory).await };
+    let code = tokio::select! {
+        biased;
+        code = respond => code,
+        code = receive(source, messages, &received) => code,
+        // Last, because receiving may take the place.
+        () = poll_fn(|context| received.lock().poll_lost(context)) => CloseCode::Again,
+    };
+    let reason = "".into();
+    let close = async move {
+        // Errors mean that the client has closed the socket first.
+        let _ = sink.send(Message::Close(Some(CloseFrame { code, reason }))).await;
+        let _ = sink.flush().await;
+    };
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, close).await;
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, stream.shutdown()).await;
+}
+
+/// Passes the client's messages on until it closes the socket, which cancels the call. Returns why the socket ends.
+async fn receive(
+    mut source: impl Stream<Item = Result<Message, Error>> + Unpin,
+    messages: mpsc::Sender<Bytes>,
+    received: &Mutex<Received>,
+) -> CloseCode {
+    loop {
+        match source.next().await {
+            Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => {
+                received.lock().incomplete = 0;
+                // A call with a single request reads no further ones.
+                let _ = messages.send(message.into_data()).await;
+            }
+            Some(Ok(Message::Close(_))) | None => return CloseCode::Normal,
+            // The library answers pings. They can come in the middle of a message.
+            Some(Ok(control)) => {
+                let incomplete = &mut received.lock().incomplete;
+                *incomplete = incomplete.saturating_sub(CONTROL_HEAD_BYTES + control.len());
+            }
+            Some(Err(Error::Capacity(_))) => return CloseCode::Size,
+            Some(Err(Error::Io(_))) => return CloseCode::Again,
+            Some(Err(_)) => return CloseCode::Protocol,
+        }
+    }
+}
+
+/// Sends the response. Returns why the socket ends.
+async fn send(
+    body: Body,
+    sink: &mut (impl Sink<Message> + Unpin),
+    client: IpAddr,
+    memory: &Room,
+) -> CloseCode {
+    let mut lines = body.into_data_stream();
+    while let Some(Ok(mut rest)) = lines.next().await {
+        rest.truncate(rest.trim_ascii_end().len());
+        let place = match (rest.len() > SMALL_BYTES).then(|| memory.place(client, rest.len())) {
+            Some(None) => return CloseCode::Again,
+            place => place.flatten().inspect(ends_with),
+        };
+        // In fragments, because the library copies a frame into a buffer that never shrinks.
+        let mut kind = Data::Text;
+        while !rest.is_empty() {
+            let piece = rest.split_to(rest.len().min(SMALL_BYTES));
+            let frame = Frame::message(piece, OpCode::Data(kind), rest.is_empty());
+            if sink.send(Message::Frame(frame)).await.is_err() {
+                return CloseCode::Error;
+            }
+            place.iter().for_each(Place::moved);
+            kind = Data::Continue;
+        }
+    }
+    CloseCode::Normal
+}
+
+/// The memory for a client's messages. The library keeps its buffer, so the largest message so far counts.
+#[derive(Default)]
+struct Received {
+    /// Bytes that have arrived since the last complete message.
+    incomplete: usize,
+    /// The place and its size.
+    place: Option<(Place, usize)>,
+}
+
+impl Received {
+    /// Counts bytes that have arrived. False if there is no memory for them.
+    fn add(&mut self, bytes: usize, client: IpAddr, memory: &Room) -> bool {
+        self.incomplete += bytes;
+        match &mut self.place {
+            Some((place, size)) => {
+                let more = self.incomplete.saturating_sub(*size);
+                *size += more;
+                place.grow(more)
+            }
+            None if self.incomplete <= SMALL_BYTES => true,
+            None => {
+                let place = memory.place(client, self.incomplete);
+                self.place = place.map(|place| (place, self.incomplete));
+                self.place.is_some()
+            }
+        }
+    }
+
+    fn poll_lost(&self, context: &mut Context<'_>) -> Poll<()> {
+        let place = self.place.as_ref();
+        place.map_or(Poll::Pending, |(place, _)| place.poll_lost(context))
+    }
+}
+
+/// A stream that counts what arrives, because the library does not show incomplete messages.
+struct Counted<'a> {
+    stream: AnyStream,
+    received: &'a Mutex<Received>,
+    client: IpAddr,
+    memory: &'a Room,
+}
+
+impl AsyncRead for Counted<'_> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        let bytes = buffer.filled().len() - before;
+        Poll::Ready(match self.received.lock().add(bytes, self.client, self.memory) {
+            true => Ok(()),
+            false => Err(io::ErrorKind::OutOfMemory.into()),
+        })
+    }
+}
+
+impl AsyncWrite for Counted<'_> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, data)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    #[tokio::test]
+    async fn an_incomplete_message_takes_memory_until_others_need_it() {
+        let memory = Room::new(1 << 20, Duration::ZERO);
+        let call = SocketCall {
+            message_bytes_max: 1 << 20,
+            answer: Arc::new(|_| std::future::pending().boxed()),
+        };
+        let (mut client, server) = tokio::io::duplex(READ_BYTES);
+        tokio::spawn(serve(Box::new(server), call, CLIENT, memory.clone()));
+        // The head of a masked frame with 1 MiB, and half of that.
+        client.write_all(b"\x82\xff\0\0\0\0\0\x10\0\0mask").await.unwrap();
+        client.write_all(&vec![0; 1 << 19]).await.unwrap();
+        assert!(memory.taken() >= (1 << 19) - READ_BYTES);
+
+        let mut client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
+        let mut others = Vec::new();
+        let closed = loop {
+            // Each of them holds less than the socket.
+            let other = memory.place(Ipv4Addr::new(127, 0, 1, others.len() as u8).into(), 1 << 16);
+            others.push(other.inspect(Place::moves));
+            tokio::task::yield_now().await;
+            if let Some(message) = client.next().now_or_never() {
+                break message.unwrap().unwrap();
+            }
+        };
+        assert!(matches!(
+            closed,
+            Message::Close(Some(CloseFrame {
+                code: CloseCode::Again,
+                ..
+            }))
+        ));
+    }
+}
