@@ -1,5 +1,11 @@
 //! Tells systemd that the node is up (`Type=notify`) and still works (`WatchdogSec=`). Does nothing elsewhere.
 
+use std::{
+    ffi::OsStr,
+    io,
+    os::unix::net::{SocketAddr, UnixDatagram},
+};
+
 use sd_notify::NotifyState;
 
 use crate::node::Node;
@@ -27,7 +33,22 @@ pub(super) fn wait() {
 }
 
 fn notify(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else {
+        return;
+    };
+    // `sd_notify::notify` knows only sockets with a path.
+    let send = |address| UnixDatagram::unbound()?.send_to_addr(format!("{state}\n").as_bytes(), &address);
+    if let Err(error) = address(&socket).and_then(send) {
         tracing::warn!(%error, "cannot notify the service manager");
     }
+}
+
+/// The socket with this path or, after `@`, with this abstract name.
+fn address(socket: &OsStr) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {
+        use std::os::linux::net::SocketAddrExt;
+        return SocketAddr::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(socket)
 }
