@@ -171,7 +171,11 @@ impl Roster {
             if !is_second && started < quorum(voting + 1) {
                 return Err(Refusal::NotEnoughStarted);
             }
-            if self.peers.values().any(|peer| peer.is_voting() && !peer.answers) {
+            let answering = self
+                .peers
+                .values()
+                .filter(|peer| peer.is_voting() && peer.answers);
+            if !is_second && answering.count() < quorum(voting + 1) {
                 return Err(Refusal::Unhealthy);
             }
         }
@@ -322,7 +326,9 @@ mod tests {
             ("v", voter.clone(), Ok(())),
             ("vp", voter.clone(), Err(NotEnoughStarted)),
             ("vvp", voter.clone(), Err(NotEnoughStarted)),
-            ("vvvp", voter.clone(), Err(Unhealthy)),
+            ("vvvp", voter.clone(), Ok(())),
+            ("vvvvd", voter.clone(), Ok(())),
+            ("vvvdd", voter.clone(), Err(Unhealthy)),
             ("vvd", voter.clone(), Err(Unhealthy)),
             ("vvd", learner.clone(), Ok(())),
             ("vvvj", voter.clone(), Ok(())),

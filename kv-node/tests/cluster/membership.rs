@@ -88,8 +88,6 @@ async fn a_member_is_added_takes_its_id_over_and_the_leader_is_removed() {
     // It has no vote yet, so the quorum has not changed and nothing waits for it.
     assert_eq!(follower.node.voters(), 3);
     let again = follower.add(&machines[3], false).await.unwrap_err();
-    assert_eq!(again, ChangeError::Refused(Refusal::Unhealthy));
-    let again = follower.add(&machines[3], true).await.unwrap_err();
     assert_eq!(again, ChangeError::Refused(Refusal::PeerUrlsExist));
 
     nodes.push(start(machines[3].config("n3", existing(&machines))).await);
