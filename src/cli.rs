@@ -101,8 +101,8 @@ fn is_called(arguments: &[OsString], name: &str) -> bool {
 
 /// A parsed command line.
 pub(crate) enum Invocation {
-    /// One of our own commands.
-    Own(Box<OwnCommand>),
+    /// One of our own commands, and warnings about its command line, for the log.
+    Own(Box<OwnCommand>, Vec<String>),
     /// One of the client's commands.
     Client(Box<kv_cli::Args>),
 }
@@ -112,7 +112,9 @@ pub(crate) fn parse() -> Invocation {
     let arguments = arguments();
     let is_client = is_called(&arguments, CLIENT);
     if !is_client && is_own(arguments.get(1)) {
-        return Invocation::Own(Box::new(parse_own(&arguments)));
+        let mut warnings = Vec::new();
+        let command = parse_own(&arguments, &mut warnings);
+        return Invocation::Own(Box::new(command), warnings);
     }
     let parsed = kv_cli::command(if is_client { CLIENT } else { PROGRAM })
         .try_get_matches_from(&arguments)
@@ -140,7 +142,7 @@ fn is_own(word: Option<&OsString>) -> bool {
 }
 
 /// Rewrites the command line of a node to the form that clap expects.
-fn node_arguments(arguments: &[OsString]) -> anyhow::Result<Vec<OsString>> {
+fn node_arguments(arguments: &[OsString], warnings: &mut Vec<String>) -> anyhow::Result<Vec<OsString>> {
     let (before, of_node) = arguments.split_at(2);
     if of_node
         .iter()
@@ -152,21 +154,23 @@ fn node_arguments(arguments: &[OsString]) -> anyhow::Result<Vec<OsString>> {
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let unknown = like_etcd::unknown(&command(), names);
     if !unknown.is_empty() {
-        errln!(
+        warnings.push(format!(
             "these variables are not settings of etcd, and have no effect: {}",
             unknown.join(", ")
-        );
+        ));
     }
     // As in etcd, an empty variable counts as missing.
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let read = |path: &Path| std::fs::read_to_string(path);
-    let of_node = like_etcd::rewrite(&command(), of_node.to_vec(), variable, read)?;
+    let of_node = like_etcd::translate(&command(), of_node.to_vec(), variable, read, &mut |warning| {
+        warnings.push(warning)
+    })?;
     Ok([before, &of_node].concat())
 }
 
-fn parse_own(arguments: &[OsString]) -> OwnCommand {
+fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
     let arguments = match arguments.get(1).is_some_and(|command| command == NODE) {
-        true => match node_arguments(arguments) {
+        true => match node_arguments(arguments, warnings) {
             Ok(arguments) => arguments,
             Err(error) => {
                 usage::report(&command(), &Usage(error).into());
@@ -178,7 +182,11 @@ fn parse_own(arguments: &[OsString]) -> OwnCommand {
     // Parses with all commands, so that the help contains the client's. Only ours can get here.
     let matches = match whole().try_get_matches_from(arguments) {
         Ok(matches) => matches,
-        Err(error) => usage::exit(&command(), &error),
+        Err(error) => {
+            // They may explain why a flag is missing.
+            warnings.iter().for_each(|warning| errln!("{warning}"));
+            usage::exit(&command(), &error)
+        }
     };
     match <Own as clap::FromArgMatches>::from_arg_matches(&matches) {
         Ok(own) => own.command,

@@ -10,11 +10,13 @@ mod cli;
 mod demo;
 mod health;
 mod http_get;
+mod logging;
 mod usage;
 
 use std::process::ExitCode;
 
 use anyhow::Context;
+use kv_node::cli::LogArgs;
 use kv_process::{lifeline, log, output::closed};
 
 use tracing_subscriber::filter::LevelFilter;
@@ -25,7 +27,7 @@ use usage::Usage;
 fn main() -> ExitCode {
     let invocation = cli::parse();
     let threads = match &invocation {
-        Invocation::Own(command) => worker_threads(command),
+        Invocation::Own(command, _) => worker_threads(command),
         Invocation::Client(_) => None,
     };
     kv_process::run(threads, execute(invocation))
@@ -54,11 +56,11 @@ async fn execute(invocation: Invocation) -> anyhow::Result<ExitCode> {
             log(kv_process::log_filter_of_env(LevelFilter::ERROR));
             Ok(kv_cli::run(*args).await)
         }
-        Invocation::Own(command) => Box::pin(run(*command)).await,
+        Invocation::Own(command, warnings) => Box::pin(run(*command, warnings)).await,
     }
 }
 
-async fn run(command: OwnCommand) -> anyhow::Result<ExitCode> {
+async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitCode> {
     // Caught first, so that no signal is lost. `recover` asks for confirmation, and there Ctrl-C has to end it.
     let caught = match command {
         OwnCommand::Recover(_) => None,
@@ -74,18 +76,21 @@ async fn run(command: OwnCommand) -> anyhow::Result<ExitCode> {
         OwnCommand::Demo(args) => return demo::run(args, or_unread(shutdown)).await,
         OwnCommand::Node(args) => {
             let filter = args.log_filter().parse().context("--log-level");
-            log(filter.map_err(Usage)?);
+            logging::start(filter.map_err(Usage)?, &args.log);
+            if !warnings.is_empty() {
+                tracing::warn!("{}", warnings.join(". "));
+            }
             quorate_trace::export_from_env("quorate-node")?;
             kv_node::run(args, shutdown).await?;
         }
         OwnCommand::Recover(args) => kv_node::recover::run(&args)?,
         OwnCommand::Balancer(Server { args, log_level }) => {
-            log(log_level);
+            logging::start(log_level, &LogArgs::default());
             quorate_trace::export_from_env("quorate-balancer")?;
             loadbalancer::run(args, Box::pin(shutdown)).await?;
         }
         OwnCommand::Web(Server { args, log_level }) => {
-            log(log_level);
+            logging::start(log_level, &LogArgs::default());
             quorate_trace::export_from_env("quorate-web")?;
             webapp::cli::run(args, Box::pin(shutdown)).await?;
         }

@@ -29,7 +29,10 @@ pub(crate) fn exit(command: &Command, error: &clap::Error) -> ! {
 /// Prints why a server stopped, and returns the exit code.
 pub(crate) fn report(command: &Command, error: &anyhow::Error) -> ExitCode {
     let text = with_causes(error.as_ref());
-    write_stderr(&format!("error: {text}\n{}", origins(command, &text)));
+    let report = format!("{text}\n{}", origins(command, &text));
+    if !crate::logging::log_failure(report.trim_end()) {
+        write_stderr(&format!("error: {report}"));
+    }
     if error.is::<Usage>() || error.downcast_ref().is_some_and(RunError::is_usage) {
         ExitCode::from(EXIT_CODE)
     } else {

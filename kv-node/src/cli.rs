@@ -4,6 +4,7 @@
 mod error;
 mod etcd_flags;
 pub mod like_etcd;
+mod log_flags;
 mod remembered;
 
 use std::{
@@ -32,6 +33,7 @@ use crate::{
 };
 pub use error::ConfigError;
 use error::ELECTION_HEARTBEATS_MIN;
+pub use log_flags::LogArgs;
 
 /// Default of `--quota-backend-bytes`.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
@@ -179,7 +181,7 @@ pub struct Args {
     #[arg(long, env = "QUORATE_LEAVE_ON_TERMINATE")]
     pub leave_on_terminate: bool,
     /// Maximum number of learners that clients may add; those that join through --join do not count
-    #[arg(long, env = "QUORATE_MAX_LEARNERS", value_name = "N", default_value = "1", value_parser = clap::value_parser!(u16).range(0..=64))]
+    #[arg(long, alias = "experimental-max-learners", env = "QUORATE_MAX_LEARNERS", value_name = "N", default_value = "1", value_parser = clap::value_parser!(u16).range(0..=64))]
     pub max_learners: u16,
     /// Maximum number of bytes in use in the store; 0 for 2 GiB, -1 for no limit
     #[arg(
@@ -299,6 +301,9 @@ pub struct Args {
     /// Log level: debug, info, warn or error, or levels for individual modules, such as kv_node=debug,info
     #[arg(long, env = "QUORATE_LOG_LEVEL", value_name = "LEVEL", default_value = "info")]
     pub log_level: String,
+    /// The form of the log, and where it goes.
+    #[command(flatten)]
+    pub log: LogArgs,
     /// Let `quorate demo` inject faults; only with loopback addresses
     #[arg(long, hide = true)]
     pub demo: bool,
@@ -800,7 +805,7 @@ mod tests {
                 "cannot be combined with --join or --initial-cluster",
             ),
             ("--wal-dir w", "mount a disk"),
-            ("--enable-v2=true", "there is no v2 API"),
+            ("--proxy=on", "there is no v2 API"),
             ("--pre-vote=maybe", "--pre-vote"),
         ] {
             let error = config(line).unwrap_err().to_string();

@@ -4,6 +4,7 @@ mod own;
 
 use std::path::{Path, PathBuf};
 
+use kv_process::words::with_causes;
 use kv_tls::{
     Allowed, CipherSuite, ClientFiles, ClientTls, Flags, Protocols, RevocationFile, ServerFiles, ServerName,
     ServerTls, TlsError, Version, cipher_suite,
@@ -113,6 +114,12 @@ pub(crate) struct TlsArgs {
     /// Private key of the certificate
     #[arg(long, env = "QUORATE_PEER_KEY_FILE", value_name = "FILE")]
     pub peer_key_file: Option<PathBuf>,
+    /// Certificate to present when connecting to other members [default: --peer-cert-file]
+    #[arg(long, env = "QUORATE_PEER_CLIENT_CERT_FILE", value_name = "FILE")]
+    pub peer_client_cert_file: Option<PathBuf>,
+    /// Private key of the certificate
+    #[arg(long, env = "QUORATE_PEER_CLIENT_KEY_FILE", value_name = "FILE")]
+    pub peer_client_key_file: Option<PathBuf>,
     /// Create a self-signed certificate in --data-dir (fixtures/peer) if none is given. This only encrypts connections:
     /// members do not verify each other's identity
     #[arg(
@@ -212,18 +219,20 @@ impl TlsArgs {
         fits(peer, peers.is_some(), "--listen-peer-urls", PEER_FLAGS)?;
         let dials = peers.is_some() || urls::any_https(peer_urls);
         Ok(Tls {
-            dial: dials.then(|| ClientFiles {
-                ca: self.peer_trusted_ca_file.clone(),
-                // As in etcd, this also restricts the members that the node connects to.
-                allowed: peers
-                    .as_ref()
-                    .map(|peers| peers.allowed.clone())
-                    .unwrap_or_default(),
-                cert: self.peer_cert_file.clone(),
-                key: self.peer_key_file.clone(),
-                // As in etcd: no CA vouches for the certificates that members create.
-                insecure_skip_verify: makes_peer,
-                flags: PEER_FLAGS,
+            dial: dials.then(|| {
+                self.with_peer_client(ClientFiles {
+                    ca: self.peer_trusted_ca_file.clone(),
+                    // As in etcd, this also restricts the members that the node connects to.
+                    allowed: peers
+                        .as_ref()
+                        .map(|peers| peers.allowed.clone())
+                        .unwrap_or_default(),
+                    cert: self.peer_cert_file.clone(),
+                    key: self.peer_key_file.clone(),
+                    // As in etcd: no CA vouches for the certificates that members create.
+                    insecure_skip_verify: makes_peer,
+                    flags: PEER_FLAGS,
+                })
             }),
             own: Own {
                 client: clients.take_if(|_| makes_client),
@@ -234,6 +243,34 @@ impl TlsArgs {
             client: clients,
             peer: peers,
         })
+    }
+
+    /// Replaces the certificate for connections to members with the one that is given only for them. If that cannot be used, the node
+    /// still starts, as it did in releases that ignored these flags.
+    fn with_peer_client(&self, usual: ClientFiles) -> ClientFiles {
+        if self.peer_client_cert_file.is_none() && self.peer_client_key_file.is_none() {
+            return usual;
+        }
+        let files = ClientFiles {
+            cert: self.peer_client_cert_file.clone(),
+            key: self.peer_client_key_file.clone(),
+            flags: Flags {
+                cert: "--peer-client-cert-file",
+                key: "--peer-client-key-file",
+                ..PEER_FLAGS
+            },
+            ..usual.clone()
+        };
+        match ClientTls::load(files.clone()) {
+            Ok(_) => files,
+            Err(error) => {
+                tracing::warn!(
+                    "connecting to members with --peer-cert-file: {}",
+                    with_causes(&error)
+                );
+                usual
+            }
+        }
     }
 
     /// The files for connections from clients, and whether the node creates them itself.

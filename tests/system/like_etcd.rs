@@ -1,5 +1,7 @@
 //! What starts etcd starts a node, with nothing changed but the program.
 
+mod logs;
+
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::os::unix::{
@@ -40,8 +42,15 @@ async fn answers(url: &str, expected: u16) {
     .await;
 }
 
-/// Flags that only later releases of etcd have.
-const LATER: [&str; 3] = ["max-learners", "tls-max-version", "tls-min-version"];
+/// Flags that only the help of later releases of etcd lists.
+const LATER: [&str; 6] = [
+    "log-format",
+    "max-learners",
+    "peer-client-cert-file",
+    "peer-client-key-file",
+    "tls-max-version",
+    "tls-min-version",
+];
 
 /// A configuration file of etcd replaces its flags, but none of ours.
 #[test]
@@ -126,6 +135,29 @@ async fn a_unit_with_variables_and_a_notification() {
     );
     answers(&format!("{client}/readyz"), 200).await;
     assert!(dir.path().join("data/wal").exists());
+    assert!(node.terminate(WITHIN).await.success());
+}
+
+/// Container runtimes pass the socket on under an abstract name.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_notification_reaches_an_abstract_socket() {
+    use std::os::{linux::net::SocketAddrExt, unix::net::SocketAddr};
+
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let name = format!("quorate-test-{port}");
+    let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    manager.set_read_timeout(Some(WITHIN)).unwrap();
+    let script = format!(
+        "NOTIFY_SOCKET=@{name} exec {} node --data-dir data --listen-client-urls http://127.0.0.1:{port} \
+         --listen-peer-urls http://127.0.0.1:{}",
+        env!("CARGO_BIN_EXE_quorate"),
+        port + 1
+    );
+    let mut node = shell("node", dir.path(), &script);
+    let mut buffer = [0; 100];
+    let length = manager.recv(&mut buffer).unwrap();
+    assert_eq!(&buffer[..length], b"READY=1\n");
     assert!(node.terminate(WITHIN).await.success());
 }
 

@@ -129,6 +129,28 @@ async fn one_command_makes_all_certificates_and_clients_are_no_members() {
     );
 }
 
+/// Some CAs issue certificates either for servers or for clients.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_can_have_another_certificate_as_clients() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let certificates = "new() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=$1 \
+            -keyout $1-key.pem -out $1.pem \"${@:2}\"; }
+        new ca
+        for use in server client; do
+            new $use -CA ca.pem -CAkey ca-key.pem -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=${use}Auth \
+                -addext subjectAltName=IP:127.0.0.1
+        done";
+    sh(dir, certificates).unwrap();
+    let flags = "--cert-file server.pem --key-file server-key.pem --peer-trusted-ca-file ca.pem --peer-client-cert-auth \
+        --peer-cert-file server.pem --peer-key-file server-key.pem \
+        --peer-client-cert-file client.pem --peer-client-key-file client-key.pem";
+    let port = free_ports(4);
+    let mut members = [0, 1].map(|at| member(dir, &node(), port, at, 2, flags));
+    let put = format!("quorate put k v --endpoints https://127.0.0.1:{port} --cacert ca.pem");
+    succeeds(dir, &put, &mut members).await;
+}
+
 /// `openssl req -x509` creates a self-signed CA certificate. All parts accept it, as with etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_self_signed_certificate_will_do_for_everybody() {

@@ -7,7 +7,6 @@
 //!   password is changed, the user is deleted, or authentication is disabled.
 //! - Plain passwords are never written to the log or to disk.
 
-mod failures;
 mod jwt;
 mod options;
 mod password_queue;
@@ -28,7 +27,6 @@ pub(crate) use simple::Uses;
 pub(crate) use source::Source;
 
 use crate::wall_clock::UnixClock;
-use failures::FailureLog;
 
 /// The user that a token was issued to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +86,9 @@ impl Tokens {
     }
 }
 
+/// Characters of a user name that are logged. Failed logins can contain any text.
+const LOGGED_NAME_CHARS_MAX: usize = 64;
+
 /// Why a login failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {
@@ -109,7 +110,6 @@ pub(crate) struct Authenticator {
     passwords: Passwords,
     /// Held while the hash of a user from etcd is replaced.
     pub(crate) rehashing: Arc<tokio::sync::Mutex<()>>,
-    failures: Arc<FailureLog>,
     certificates: bool,
     now: UnixClock,
 }
@@ -124,7 +124,6 @@ impl Authenticator {
             tokens: options.open()?,
             passwords: Passwords::new(options.bcrypt_cost),
             rehashing: Arc::default(),
-            failures: Arc::default(),
             certificates: options.client_certificates,
             now,
         })
@@ -172,7 +171,8 @@ impl Authenticator {
         });
         let secret = secret.ok_or(AuthError::NotEnabled)?;
         if !self.passwords.verify(from, &name, password, hashed).await? {
-            self.failures.failed(&name, from);
+            let user: String = name.chars().take(LOGGED_NAME_CHARS_MAX).collect();
+            tracing::warn!(?user, %from, "login failed");
             return Err(AuthError::Failed.into());
         }
         // This revision was read before the check: if the password has been changed since, the token is invalid.

@@ -56,15 +56,21 @@ const KEEPALIVE: Unsupported = Unsupported::NoEffect("idle connections are probe
 const DISCOVERY: Unsupported = Unsupported::Refused("use --join NAME and --bootstrap-expect N instead");
 const V2: Unsupported = Unsupported::Refused("there is no v2 API");
 const V2_PROXY: Unsupported = Unsupported::NoEffect("there is no v2 proxy");
-const TO_STDERR: Unsupported = Unsupported::NoEffect("a node logs to standard error");
-const TRACING: Unsupported =
-    Unsupported::NoEffect("traces are exported if OTEL_EXPORTER_OTLP_ENDPOINT is set");
+const TRACING: Unsupported = Unsupported::NoEffect(
+    "to export traces, set OTEL_EXPORTER_OTLP_ENDPOINT to the HTTP port of the collector",
+);
 const DURATIONS: Unsupported = Unsupported::NoEffect("/metrics shows durations");
 const HASHES: Unsupported = Unsupported::NoEffect("--corrupt-check-time compares the data of all members");
 const PEER_CONNECTIONS: Unsupported =
     Unsupported::NoEffect("members notice broken connections by their heartbeats");
 const CLIENT_FILES: Unsupported =
-    Unsupported::NoEffect("connections to other members use --peer-cert-file and --peer-key-file");
+    Unsupported::NoEffect("the JSON gateway needs no certificate, because it makes no connections");
+const CHECKPOINTS: Unsupported = Unsupported::NoEffect(
+    "a new leader restarts all leases with their full TTL, so a lease does not expire while leaders change more often than that",
+);
+const ANY_ADDRESS: Unsupported = Unsupported::NoEffect(
+    "a member's certificate is accepted from any address; --peer-cert-allowed-hostname restricts the certificates",
+);
 const ONLY_DISCOVERY: Unsupported = Unsupported::NoEffect("there is no discovery service");
 const WHOLE_LOG: Unsupported =
     Unsupported::NoEffect("the log keeps what a slow member needs, if there is space");
@@ -100,7 +106,7 @@ const FLAGS: &[Flag] = &[
     switch(
         "socket-reuse-port",
         OFF,
-        Unsupported::Refused("nodes cannot share a port"),
+        Unsupported::NoEffect("a node does not start while another process listens on its port"),
     ),
     switch(
         "socket-reuse-address",
@@ -113,14 +119,21 @@ const FLAGS: &[Flag] = &[
     switch(
         "strict-reconfig-check",
         ON,
-        Unsupported::NoEffect("changes that would break the quorum are always rejected"),
+        Unsupported::NoEffect(
+            "changes that would break the quorum are still rejected: start each new member before adding the next, and remove dead members first",
+        ),
     ),
     switch(
         "pre-vote",
         ON,
         Unsupported::Refused("elections always begin with a pre-vote"),
     ),
-    switch("enable-v2", OFF, V2),
+    // Many set-ups enable it without using it.
+    switch(
+        "enable-v2",
+        OFF,
+        Unsupported::NoEffect("there is no v2 API, so requests to /v2/ fail: let clients use v3"),
+    ),
     flag(
         "v2-deprecation",
         &[],
@@ -131,10 +144,6 @@ const FLAGS: &[Flag] = &[
         OFF,
         Unsupported::NoEffect("there is no profiling endpoint"),
     ),
-    flag("logger", &["zap"], TO_STDERR),
-    flag("log-outputs", &["default", "stderr"], TO_STDERR),
-    switch("enable-log-rotation", OFF, TO_STDERR),
-    flag("log-rotation-config-json", &[], TO_STDERR),
     switch("experimental-enable-distributed-tracing", OFF, TRACING),
     flag("experimental-distributed-tracing-address", &[], TRACING),
     flag("experimental-distributed-tracing-service-name", &[], TRACING),
@@ -146,17 +155,9 @@ const FLAGS: &[Flag] = &[
     flag("proxy-write-timeout", &[], V2_PROXY),
     flag("proxy-read-timeout", &[], V2_PROXY),
     flag("experimental-enable-v2v3", &[""], V2),
-    switch(
-        "experimental-enable-lease-checkpoint",
-        ON,
-        Unsupported::NoEffect("a new leader restarts all leases with their full TTL"),
-    ),
+    switch("experimental-enable-lease-checkpoint", OFF, CHECKPOINTS),
     flag("experimental-compaction-batch-limit", &[], ENGINE),
-    switch(
-        "experimental-peer-skip-client-san-verification",
-        ON,
-        Unsupported::NoEffect("this is always enabled"),
-    ),
+    switch("experimental-peer-skip-client-san-verification", ON, ANY_ADDRESS),
     flag("experimental-warning-apply-duration", &[], DURATIONS),
     flag("experimental-warning-unary-request-duration", &[], DURATIONS),
     flag("warning-apply-duration", &[], DURATIONS),
@@ -181,14 +182,15 @@ const FLAGS: &[Flag] = &[
     flag(
         "feature-gates",
         &[""],
-        Unsupported::NoEffect("these features are always enabled, or not needed"),
+        Unsupported::NoEffect(
+            "use --initial-corrupt-check and --corrupt-check-time for checks of the data; there are no lease checkpoints, so a new leader restarts all leases with their full TTL",
+        ),
     ),
     flag(
         "max-concurrent-streams",
         &[],
         Unsupported::NoEffect("clients share the available streams"),
     ),
-    flag("log-format", &["json"], TO_STDERR),
     flag(
         "downgrade-check-time",
         &[],
@@ -204,21 +206,13 @@ const FLAGS: &[Flag] = &[
         &[],
         Unsupported::NoEffect("clients get an error at once until the node is ready"),
     ),
-    switch(
-        "experimental-enable-lease-checkpoint-persist",
-        ON,
-        Unsupported::NoEffect("a new leader restarts all leases with their full TTL"),
-    ),
+    switch("experimental-enable-lease-checkpoint-persist", OFF, CHECKPOINTS),
     switch(
         "experimental-stop-grpc-service-on-defrag",
         OFF,
         Unsupported::NoEffect("a defragmentation does not block other requests"),
     ),
-    switch(
-        "peer-skip-client-san-verification",
-        ON,
-        Unsupported::NoEffect("this is always enabled"),
-    ),
+    switch("peer-skip-client-san-verification", ON, ANY_ADDRESS),
     flag(
         "experimental-downgrade-check-time",
         &[],
@@ -227,15 +221,17 @@ const FLAGS: &[Flag] = &[
     switch(
         "enable-grpc-gateway",
         ON,
-        Unsupported::NoEffect("the JSON gateway is always enabled"),
+        Unsupported::NoEffect("clients can still use the JSON gateway, with the same authentication as gRPC"),
     ),
-    switch("disable-log-sampling", ON, TO_STDERR),
+    switch(
+        "disable-log-sampling",
+        OFF,
+        Unsupported::NoEffect("a warning that repeats more than 20 times a minute is only counted"),
+    ),
     flag("raft-read-timeout", &[], PEER_CONNECTIONS),
     flag("raft-write-timeout", &[], PEER_CONNECTIONS),
     flag("client-cert-file", &[""], CLIENT_FILES),
     flag("client-key-file", &[""], CLIENT_FILES),
-    flag("peer-client-cert-file", &[""], CLIENT_FILES),
-    flag("peer-client-key-file", &[""], CLIENT_FILES),
     flag("discovery-dial-timeout", &[], ONLY_DISCOVERY),
     flag("discovery-request-timeout", &[], ONLY_DISCOVERY),
     flag("discovery-keepalive-time", &[], ONLY_DISCOVERY),
@@ -272,23 +268,29 @@ const FLAGS: &[Flag] = &[
 pub(crate) struct EtcdFlags(Vec<(&'static str, String)>);
 
 impl EtcdFlags {
-    /// Logs a warning for each flag that has no effect.
+    /// Logs a warning that names each flag without effect.
     ///
     /// # Errors
     /// When a flag is not supported; the message names it and says why.
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
+        let mut warnings = Vec::new();
         for (name, value) in &self.0 {
             let flag = FLAGS.iter().find(|flag| flag.name == *name);
             let Some(flag) = flag.filter(|flag| !flag.fine.contains(&value.as_str())) else {
                 continue;
             };
             match flag.otherwise {
-                Unsupported::NoEffect(why) => tracing::warn!("--{name} {value} has no effect: {why}"),
+                // Without the value, which can be a password.
+                Unsupported::NoEffect(why) => warnings.push(format!("--{name} has no effect: {why}")),
                 Unsupported::Refused(why) => {
                     let value = value.clone();
                     return Err(ConfigError::Unsupported { name, value, why });
                 }
             }
+        }
+        if !warnings.is_empty() {
+            // In one line, because the log limits how often a warning repeats.
+            tracing::warn!("{}", warnings.join(". "));
         }
         Ok(())
     }

@@ -78,8 +78,7 @@ pub fn version() -> String {
     )
 }
 
-/// Rewrites the arguments of a node, without the name of the program. As in etcd, the last one of a repeated flag counts,
-/// an empty value is none, and a configuration file replaces all flags and variables that etcd has.
+/// Like [`translate`], and prints the warnings to standard error.
 ///
 /// # Errors
 /// When the configuration file cannot be read.
@@ -89,6 +88,23 @@ pub fn rewrite(
     variable: impl Fn(&str) -> Option<String>,
     read: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<Vec<OsString>, ConfigFileError> {
+    translate(node, arguments, variable, read, &mut |warning| {
+        kv_process::errln!("{warning}")
+    })
+}
+
+/// Rewrites the arguments of a node, without the name of the program. As in etcd, the last one of a repeated flag counts,
+/// an empty value is none, and a configuration file replaces all flags and variables that etcd has. `warn` is told what has no effect.
+///
+/// # Errors
+/// When the configuration file cannot be read.
+pub fn translate(
+    node: &Command,
+    arguments: impl IntoIterator<Item = OsString>,
+    variable: impl Fn(&str) -> Option<String>,
+    read: impl Fn(&Path) -> io::Result<String>,
+    warn: &mut dyn FnMut(String),
+) -> Result<Vec<OsString>, ConfigFileError> {
     let mut words = words(node, arguments);
     let given = |words: &[Word], name: &str| words.iter().rposition(|word| word.is(name));
     let file = match given(&words, CONFIG_FILE).map(|at| words.remove(at)) {
@@ -97,13 +113,13 @@ pub fn rewrite(
     };
     if let Some(file) = file.filter(|file| !file.is_empty()) {
         let text = read(Path::new(&file)).map_err(FileProblem::from);
-        let in_file = text.and_then(|text| settings(node, &text));
+        let in_file = text.and_then(|text| settings(node, &text, warn));
         let in_file = in_file.map_err(|problem| ConfigFileError { file, problem })?;
         words.retain(|word| match word {
             Word::Flag(name, _) if !OWN.contains(&name.as_str()) => {
-                kv_process::errln!(
+                warn(format!(
                     "--{name} has no effect together with --config-file, as in etcd: set it in the file"
-                );
+                ));
                 false
             }
             _ => true,
@@ -213,7 +229,7 @@ fn words(node: &Command, arguments: impl IntoIterator<Item = OsString>) -> Vec<W
 }
 
 /// The flags that a configuration file stands for. As in etcd, it may contain settings that do not exist.
-fn settings(node: &Command, file: &str) -> Result<Vec<Word>, FileProblem> {
+fn settings(node: &Command, file: &str, warn: &mut dyn FnMut(String)) -> Result<Vec<Word>, FileProblem> {
     let documents = Yaml::load_from_str(file)?;
     let Some(Yaml::Mapping(settings)) = documents.first() else {
         return Err(FileProblem::NoSettings);
@@ -226,7 +242,7 @@ fn settings(node: &Command, file: &str) -> Result<Vec<Word>, FileProblem> {
             (Some((_, prefix)), Yaml::Mapping(settings)) => {
                 for (key, value) in settings {
                     let key = scalar(key).unwrap_or_default();
-                    let word = setting(node, prefix, &key, value);
+                    let word = setting(node, prefix, &key, value, warn);
                     // It may restrict who can connect.
                     let is_lost = word.is_none() && text(value).is_some_and(|value| !value.is_empty());
                     if is_lost {
@@ -235,19 +251,27 @@ fn settings(node: &Command, file: &str) -> Result<Vec<Word>, FileProblem> {
                     words.extend(word);
                 }
             }
-            _ => words.extend(setting(node, "", &key, value)),
+            _ => words.extend(setting(node, "", &key, value, warn)),
         }
     }
     Ok(words)
 }
 
-fn setting(node: &Command, prefix: &str, key: &str, value: &Yaml<'_>) -> Option<Word> {
+fn setting(
+    node: &Command,
+    prefix: &str,
+    key: &str,
+    value: &Yaml<'_>,
+    warn: &mut dyn FnMut(String),
+) -> Option<Word> {
     // Some of them have the prefix already, such as client-cert-auth in both sections.
     let name = format!("{prefix}{key}");
     let renamed = RENAMED.iter().find(|(old, _)| *old == name);
     let name = renamed.map_or(name, |(_, new)| (*new).to_owned());
     let Some(arg) = find(node, &name) else {
-        kv_process::errln!("--config-file: {name} is not a known setting, and has no effect");
+        warn(format!(
+            "--config-file: {name} is not a known setting, and has no effect"
+        ));
         return None;
     };
     let (name, mut value) = (arg.get_long()?.to_owned(), text(value)?);

@@ -1,0 +1,107 @@
+//! Log lines as JSON objects with etcd's fields: `level`, `ts`, `caller` and `msg`, followed by those of the event.
+
+use std::{
+    fmt::{self, Debug},
+    time::SystemTime,
+};
+
+use chrono::{DateTime, SecondsFormat, Utc};
+use serde_json::Value;
+use tracing::{
+    Event, Level, Subscriber,
+    field::{Field, Visit},
+};
+use tracing_subscriber::{
+    fmt::{FmtContext, FormatEvent, FormatFields, format::Writer},
+    registry::LookupSpan,
+};
+
+pub(super) struct Json;
+
+impl<S, N> FormatEvent<S, N> for Json
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(&self, _: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        let site = event.metadata();
+        let mut fields = Fields {
+            message: "".into(),
+            file: site.file().into(),
+            line: site.line().into(),
+            others: Vec::new(),
+        };
+        event.record(&mut fields);
+        let level = match *site.level() {
+            Level::ERROR => "error",
+            Level::WARN => "warn",
+            Level::INFO => "info",
+            _ => "debug",
+        };
+        let ts = DateTime::<Utc>::from(SystemTime::now()).to_rfc3339_opts(SecondsFormat::Micros, true);
+        let (caller, msg) = (Value::from(fields.caller()), &fields.message);
+        write!(
+            out,
+            r#"{{"level":"{level}","ts":"{ts}","caller":{caller},"msg":{msg}"#
+        )?;
+        for (name, value) in &fields.others {
+            write!(out, ",{}:{value}", Value::from(*name))?;
+        }
+        writeln!(out, "}}")
+    }
+}
+
+/// The fields of an event.
+struct Fields {
+    message: Value,
+    file: Value,
+    line: Value,
+    others: Vec<(&'static str, Value)>,
+}
+
+impl Fields {
+    fn add(&mut self, field: &Field, value: impl Into<Value>) {
+        let value = value.into();
+        match field.name() {
+            "message" => self.message = value,
+            // Events of libraries that use the crate `log` have their origin in fields.
+            "log.file" => self.file = value,
+            "log.line" => self.line = value,
+            "log.target" | "log.module_path" => {}
+            name => self.others.push((name, value)),
+        }
+    }
+
+    /// As in etcd: the file with its directory, and the line.
+    fn caller(&self) -> String {
+        let path = self.file.as_str().unwrap_or_default();
+        let start = path.rmatch_indices('/').nth(1).map_or(0, |(slash, _)| slash + 1);
+        format!("{}:{}", &path[start..], self.line)
+    }
+}
+
+impl Visit for Fields {
+    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
+        self.add(field, format!("{value:?}"));
+    }
+
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.add(field, value);
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.add(field, value);
+    }
+
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.add(field, value);
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.add(field, value);
+    }
+
+    fn record_f64(&mut self, field: &Field, value: f64) {
+        self.add(field, value);
+    }
+}

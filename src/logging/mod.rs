@@ -1,0 +1,126 @@
+//! The log of a server: its form, where it goes, and a limit on repeated warnings.
+
+mod file;
+mod json;
+mod limit;
+
+use std::{
+    io::{self, IsTerminal, Write},
+    path::Path,
+    sync::{Arc, OnceLock},
+};
+
+use kv_node::cli::LogArgs;
+use tracing::Level;
+use tracing_subscriber::{Layer, filter::Targets, fmt, layer::SubscriberExt, util::SubscriberInitExt};
+
+use file::{LogFile, Rotation};
+
+/// Set once the log has started.
+static LOG: OnceLock<Arc<Log>> = OnceLock::new();
+
+struct Log {
+    is_json: bool,
+    to_stderr: bool,
+    to_stdout: bool,
+    files: Vec<LogFile>,
+}
+
+/// Starts the log. A flag that cannot be followed causes a warning, and the default applies.
+pub(crate) fn start(filter: Targets, flags: &LogArgs) {
+    let mut warnings = Vec::new();
+    let log = LOG.get_or_init(|| Arc::new(Log::open(flags, &mut warnings)));
+    // A failed write would be reported to standard error, with a panic if that fails, too.
+    let lines = fmt::layer().with_writer(log.clone()).log_internal_errors(false);
+    let lines = match log.is_json {
+        true => lines.event_format(json::Json).boxed(),
+        false => lines.with_ansi(log.is_terminal()).boxed(),
+    };
+    let limit = limit::Limit::default();
+    tracing_subscriber::registry()
+        .with(lines)
+        .with(limit)
+        .with(filter)
+        .init();
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+}
+
+/// Logs why the server ends, unless the log is just text on standard error. Returns whether standard error now has the reason.
+pub(crate) fn log_failure(reason: &str) -> bool {
+    let is_plain = |log: &Log| !log.is_json && log.to_stderr && !log.to_stdout && log.files.is_empty();
+    let Some(log) = LOG.get().filter(|log| !is_plain(log)) else {
+        return false;
+    };
+    tracing::error!("{reason}");
+    log.to_stderr && tracing::enabled!(Level::ERROR)
+}
+
+impl Log {
+    fn open(flags: &LogArgs, warnings: &mut Vec<String>) -> Log {
+        let is_json = match flags.log_format.as_deref() {
+            Some("json") => true,
+            Some("console") => false,
+            Some(other) => {
+                warnings.push(format!("--log-format {other} has no effect: use json or console"));
+                false
+            }
+            None => flags.logger.as_deref() == Some("zap"),
+        };
+        let config = flags.log_rotation_config_json.as_deref().unwrap_or("{}");
+        let rotation = flags
+            .enable_log_rotation
+            .then(|| Rotation::parse(config, warnings));
+        let mut log = Log {
+            is_json,
+            to_stderr: false,
+            to_stdout: false,
+            files: Vec::new(),
+        };
+        for output in &flags.log_outputs {
+            match output.trim() {
+                // systemd passes standard error on to the journal.
+                "" | "default" | "stderr" | "systemd/journal" => log.to_stderr = true,
+                "stdout" => log.to_stdout = true,
+                path => match LogFile::open(Path::new(path), rotation) {
+                    Ok(file) => log.files.push(file),
+                    Err(error) => {
+                        warnings.push(format!(
+                            "--log-outputs {path}: logging to standard error instead: {error}"
+                        ));
+                        log.to_stderr = true;
+                    }
+                },
+            }
+        }
+        log.to_stderr |= flags.log_outputs.is_empty();
+        log
+    }
+
+    fn is_terminal(&self) -> bool {
+        self.files.is_empty()
+            && (!self.to_stderr || io::stderr().is_terminal())
+            && (!self.to_stdout || io::stdout().is_terminal())
+    }
+}
+
+impl Write for &Log {
+    /// Writes a line. An output that fails, for example because the disk is full, loses it.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        if self.to_stderr {
+            let _ = io::stderr().write_all(line);
+        }
+        if self.to_stdout {
+            let _ = io::stdout().write_all(line);
+        }
+        for file in &self.files {
+            let _ = file.append(line);
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,130 @@
+//! The form of a server's log, where it goes, and its limit.
+
+use std::{fs, path::Path, time::Duration};
+
+use serde_json::Value;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+
+use crate::harness::{Process, eventually, free_ports};
+
+const WITHIN: Duration = Duration::from_secs(60);
+
+/// Starts a node that serves clients over TLS on this port, and members on the next.
+fn node(dir: &Path, port: u16, flags: &str) -> Process {
+    let script = format!(
+        "cd {} && ETCD_ON_K8S=yes exec {} node --data-dir data --auto-tls --listen-client-urls https://127.0.0.1:{port} \
+         --listen-peer-urls http://127.0.0.1:{} {flags}",
+        dir.display(),
+        env!("CARGO_BIN_EXE_quorate"),
+        port + 1
+    );
+    Process::start_program(Path::new("/bin/sh"), "node", dir, vec!["-c".to_owned(), script])
+}
+
+/// Speaks HTTP to a port that expects TLS, until it closes the connection.
+async fn fail_a_handshake(port: u16) {
+    let connect = || async {
+        TcpStream::connect(("127.0.0.1", port))
+            .await
+            .map_err(|error| error.to_string())
+    };
+    let mut stream = eventually("the port", WITHIN, connect).await;
+    stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+    // It may be reset.
+    let _ = stream.read_to_end(&mut Vec::new()).await;
+}
+
+/// Checks that every line is an object with etcd's fields.
+fn objects(log: &str) -> Vec<Value> {
+    let ts = regex::Regex::new(r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z$").unwrap();
+    let caller = regex::Regex::new(r"^\w+/\w+\.rs:\d+$").unwrap();
+    let object = |line: &str| {
+        let object: Value = serde_json::from_str(line).expect(line);
+        let text = |field| object[field].as_str().expect(line);
+        assert!(
+            ["info", "warn", "error"].contains(&text("level")) && !text("msg").is_empty(),
+            "{line}"
+        );
+        assert!(
+            ts.is_match(text("ts")) && caller.is_match(text("caller")),
+            "{line}"
+        );
+        object
+    };
+    log.lines().map(object).collect()
+}
+
+#[tokio::test]
+async fn json_lines_go_to_all_outputs() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let flags = "--log-format json --log-outputs stdout,etcd.log --discovery-password secret";
+    let mut node = node(dir.path(), port, flags);
+    fail_a_handshake(port).await;
+    assert!(node.terminate(WITHIN).await.success());
+    let sorted = |log: &str| {
+        let mut lines: Vec<String> = log.lines().map(str::to_owned).collect();
+        lines.sort();
+        lines
+    };
+    let log = node.log();
+    assert_eq!(
+        sorted(&log),
+        sorted(&fs::read_to_string(dir.path().join("etcd.log")).unwrap())
+    );
+    assert!(
+        log.contains("ETCD_ON_K8S") && log.contains("--discovery-password has no effect"),
+        "{log}"
+    );
+    assert!(!log.contains("secret"), "{log}");
+    let lines = objects(&log);
+    let failed = lines
+        .iter()
+        .find(|line| line["msg"] == "TLS handshake failed")
+        .expect(&log);
+    assert_eq!(failed["level"], "warn");
+    assert!(failed["client"].as_str().unwrap().starts_with("127.0.0.1:"));
+}
+
+#[tokio::test]
+async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let mut node = node(
+        dir.path(),
+        port,
+        "--logger zap --log-outputs missing/etcd.log --wal-dir wal",
+    );
+    assert_eq!(node.wait_for_exit(WITHIN).await.code(), Some(2));
+    let lines = objects(&node.log());
+    let (first, last) = (&lines[0], lines.last().unwrap());
+    assert!(
+        first["msg"]
+            .as_str()
+            .unwrap()
+            .starts_with("--log-outputs missing/etcd.log"),
+        "{first}"
+    );
+    assert!(
+        last["level"] == "error" && last["msg"].as_str().unwrap().contains("--wal-dir"),
+        "{last}"
+    );
+}
+
+#[tokio::test]
+async fn strangers_cannot_flood_the_log() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let mut node = node(dir.path(), port, "");
+    for _ in 0..100 {
+        fail_a_handshake(port).await;
+    }
+    assert!(node.terminate(WITHIN).await.success());
+    let log = node.log();
+    let (before, _) = log
+        .split_once("for the rest of this minute it is only counted")
+        .expect(&log);
+    assert_eq!(before.matches("TLS handshake failed").count(), 20, "{log}");
+    // A second minute may have begun on a busy machine.
+    assert!(log.matches("TLS handshake failed").count() <= 40, "{log}");
+}
