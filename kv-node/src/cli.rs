@@ -515,11 +515,21 @@ impl Args {
             });
         }
         let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for pair in &self.initial_cluster {
+        // Templates leave a comma after the last member.
+        for pair in self.initial_cluster.iter().filter(|pair| !pair.is_empty()) {
             let Some((name, url)) = pair.split_once('=').filter(|(name, _)| !name.is_empty()) else {
                 return Err(ConfigError::InitialCluster(pair.clone()));
             };
             let url = urls::normal(url, "--initial-cluster")?;
+            if members
+                .iter()
+                .any(|(other, urls)| other != name && urls.contains(&url))
+            {
+                // etcd exits. But the other members can be a quorum, and earlier releases started.
+                tracing::warn!(
+                    "--initial-cluster has duplicate url {url}: only one of these members can run"
+                );
+            }
             members.entry(name.to_owned()).or_default().push(url);
         }
         if members.is_empty() {
@@ -613,7 +623,7 @@ mod tests {
             "--name n1 --data-dir d --listen-client-urls http://127.0.0.1:12379 \
              --advertise-client-urls http://127.0.0.1:12379 --listen-peer-urls http://127.0.0.1:12380 \
              --initial-advertise-peer-urls http://127.0.0.1:12380 --initial-cluster-token t \
-             --initial-cluster n1=http://127.0.0.1:12380,n2=http://127.0.0.1:22380 --initial-cluster-state new",
+             --initial-cluster n1=http://127.0.0.1:12380,n2=http://127.0.0.1:22380, --initial-cluster-state new",
         )
         .unwrap();
         assert_eq!(
