@@ -119,7 +119,7 @@ impl Membership {
             _ => self.roster(),
         };
         if let Err(refusal) = roster.check(&change, new_id) {
-            tracing::info!(?change, %refusal, "membership change rejected");
+            tracing::warn!(?change, %refusal, "membership change rejected");
             return ChangeAnswer::Refused(refusal);
         }
         let own = *self.raft.node_id();
