@@ -5,11 +5,11 @@
 //! | `arriving` | incomplete requests |
 //! | `unread` | responses that clients have not read yet |
 //! | `websocket` | calls over WebSockets |
-//! | `memory` | how much memory they may use |
+//! | `memory` | how much memory they may use, and memory that is reserved for a response |
 //! | `switch` | routes requests, even before the node is up |
 
 mod arriving;
-mod memory;
+pub(crate) mod memory;
 pub(crate) mod switch;
 mod unread;
 mod websocket;

@@ -1,5 +1,7 @@
 //! Misbehaving clients lose their own calls, but do not affect ordinary clients.
 
+mod large_reads;
+
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -4,18 +4,23 @@ use std::{sync::Arc, time::Duration};
 
 use kv_core::{Caller, Command, Range, RangeResult, Response, StandbyError, Txn};
 use kv_proto::etcdserverpb::ResponseHeader;
-use kv_store::SweepStep;
+use kv_store::{RangePieces, SweepStep};
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::{
     errors::{ApiError, UpkeepError},
-    large_responses::Turns,
+    large_responses::{
+        Turns,
+        admission::{Admission, Claim},
+        returned,
+    },
 };
 use crate::{
     api::metrics::Metrics,
     blocking::{elsewhere, may_wait},
     node::Node,
     raft::operations::Operations,
+    server::memory,
 };
 
 /// The node as seen by the services. Clones share it.
@@ -30,7 +35,11 @@ struct ApiInner {
     core_limits: kv_core::Limits,
     scans: Semaphore,
     turns: Turns,
+    admission: Admission,
 }
+
+/// Decides whether a read may go on, once it knows how many bytes it will take.
+type Admit<'a> = &'a mut dyn FnMut(usize) -> Result<(), ApiError>;
 
 /// Ranges of keys that are read at the same time. Each can block a thread, and the number of threads is limited.
 const SCANS_MAX: usize = 16;
@@ -68,8 +77,10 @@ impl Consistency {
 impl Api {
     pub(super) fn new(node: Node) -> Api {
         let identity = node.identity();
+        let metrics = Metrics::new(&node);
         Api(Arc::new(ApiInner {
-            metrics: Metrics::new(&node),
+            admission: Admission::new(memory::for_reads(), metrics.waiting_for_memory.clone()),
+            metrics,
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
             core_limits: kv_core::Limits {
@@ -155,27 +166,97 @@ impl Api {
         may_wait(read)
     }
 
-    /// Reads a validated range, with the caller's permissions. Returns the current revision and the result.
+    /// Runs a read once there is memory for it. A read that has to wait keeps nothing meanwhile, and is planned again, so
+    /// compactions cannot overtake it.
+    async fn admitted<T>(
+        &self,
+        claim: &mut Claim,
+        is_scan: bool,
+        read: impl Fn(Admit<'_>) -> Result<T, ApiError>,
+    ) -> Result<T, ApiError> {
+        let admission = &self.0.admission;
+        loop {
+            let mut attempt = || read(&mut |bytes| admission.admit(claim, bytes));
+            let result = if is_scan {
+                self.scan(attempt).await
+            } else {
+                attempt()
+            };
+            if !matches!(result, Err(ApiError::NoMemory)) {
+                return result;
+            }
+            // Boxed, so that reads that do not wait have small futures.
+            Box::pin(admission.wait(claim)).await?;
+        }
+    }
+
+    /// Like [`Api::range_for`], for a result that no client receives.
     pub(super) async fn range_by(
         &self,
         caller: &Caller,
         range: &Range,
     ) -> Result<(i64, RangeResult), ApiError> {
-        let read = || self.0.node.store().range_by(caller, range);
+        self.range_for(&mut Claim::exempt(), caller, range).await
+    }
+
+    /// Reads a validated range, with the caller's permissions. Returns the current revision and the result.
+    pub(super) async fn range_for(
+        &self,
+        claim: &mut Claim,
+        caller: &Caller,
+        range: &Range,
+    ) -> Result<(i64, RangeResult), ApiError> {
+        let store = self.0.node.store();
         Operations::get().ranged();
         // All keys of a range are counted, even with a limit.
-        let read = if range.range_end.is_empty() {
-            read()
-        } else {
-            self.scan(read).await
-        }?;
+        let is_scan = !range.range_end.is_empty();
+        let read = self
+            .admitted(claim, is_scan, |admit| store.range_if(caller, range, admit))
+            .await?;
         Ok((read.header_revision, read.result))
     }
 
+    /// Plans a validated range that is fetched in pieces, with the caller's permissions.
+    pub(super) async fn range_pieces_for(
+        &self,
+        claim: &mut Claim,
+        caller: &Caller,
+        range: &Range,
+    ) -> Result<RangePieces, ApiError> {
+        let plan = |admit: Admit<'_>| {
+            let pieces = self.0.node.store().range_pieces_by(caller, range)?;
+            admit(pieces.memory_bytes())?;
+            Ok(pieces)
+        };
+        self.admitted(claim, true, plan).await
+    }
+
     /// Runs a validated read-only transaction, with the caller's permissions.
-    pub(super) async fn read_txn_by(&self, caller: &Caller, txn: &Txn) -> Result<(i64, Response), ApiError> {
-        let outcome = self.scan(|| self.0.node.store().read_txn_by(caller, txn)).await?;
+    pub(super) async fn read_txn_for(
+        &self,
+        claim: &mut Claim,
+        caller: &Caller,
+        txn: &Txn,
+    ) -> Result<(i64, Response), ApiError> {
+        let store = self.0.node.store();
+        let outcome = self
+            .admitted(claim, true, |admit| store.read_txn_if(caller, txn, admit))
+            .await?;
         Ok((outcome.revision, outcome.result?))
+    }
+
+    /// Waits until there is memory for the keys that a validated command would return now.
+    pub(super) async fn reserve_for(
+        &self,
+        claim: &mut Claim,
+        caller: &Caller,
+        command: &Command,
+    ) -> Result<(), ApiError> {
+        let store = self.0.node.store();
+        self.admitted(claim, true, |admit| {
+            admit(returned::memory_bytes(store, caller, command))
+        })
+        .await
     }
 
     /// Proposes a validated command on behalf of the caller. Returns the revision after it, and the response.

@@ -47,6 +47,9 @@ pub enum ApiError {
     /// This node's store could not be read.
     #[error("store: {0}")]
     Store(String),
+    /// There is no memory for the response, so the request was not executed.
+    #[error("no memory for the response")]
+    NoMemory,
     /// Compactions interrupted a long read, several times in a row.
     #[error("the read was interrupted by compactions")]
     Overtaken,
@@ -194,6 +197,7 @@ impl ApiError {
                 "store_failed",
                 "quorate: the store of this node cannot be read, see its log",
             ),
+            ApiError::NoMemory => TOO_MANY_REQUESTS,
             ApiError::Overtaken => row(
                 Code::Unavailable,
                 Http::SERVICE_UNAVAILABLE,
@@ -549,6 +553,7 @@ mod tests {
             ApiError::RequestTooLarge,
             ApiError::UnknownCompare,
             ApiError::Store("disk".into()),
+            ApiError::NoMemory,
             ApiError::Overtaken,
             ApiError::CatchingUp,
             ApiError::WrongAnswer,

@@ -1,7 +1,11 @@
-//! Fairness between clients that request large JSON responses.
+//! Fairness between clients that request large responses.
 //!
 //! Encoding megabytes of JSON occupies a core for tens of milliseconds. Each client gets one turn at a time, so a
-//! client that requests many large responses only delays itself.
+//! client that requests many large responses only delays itself. Clients also take turns when they wait for memory: see
+//! [`admission`], and [`returned`] for writes.
+
+pub(super) mod admission;
+pub(super) mod returned;
 
 use std::{collections::HashMap, hash::Hash, sync::Arc};
 
@@ -35,8 +39,12 @@ pub(super) struct Turn {
 impl Turns {
     /// Allows one turn at a time per worker thread, which leaves half of the cores to everything else.
     pub(super) fn new() -> Turns {
+        Turns::at_a_time(worker_threads())
+    }
+
+    fn at_a_time(turns: usize) -> Turns {
         Turns {
-            all: Arc::new(Semaphore::new(worker_threads())),
+            all: Arc::new(Semaphore::new(turns)),
             by_peer: Queues::default(),
             by_client: Queues::default(),
         }
@@ -115,10 +123,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_waits_for_itself_and_once_for_others() {
-        let turns = Arc::new(Turns {
-            all: Arc::new(Semaphore::new(1)),
-            ..Turns::new()
-        });
+        let turns = Turns::at_a_time(1);
         let first = turns.take(source(1, None)).await;
         let mut greedy: Vec<_> = (0..100).map(|_| Box::pin(turns.take(source(1, None)))).collect();
         // Claiming to be many clients gains nothing.

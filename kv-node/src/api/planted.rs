@@ -7,6 +7,7 @@ use kv_core::{Caller, Range, RangeResult, Response, Txn};
 use super::{
     calls::{Api, Consistency},
     errors::ApiError,
+    large_responses::admission::Claim,
     session::Session,
 };
 
@@ -33,7 +34,9 @@ pub(super) async fn compared(session: &Session, txn: Txn) -> Result<Txn, ApiErro
         compare: txn.compare.clone(),
         ..Txn::default()
     };
-    let (_, response) = session.read_txn(compares, Consistency::Serializable).await?;
+    let (_, response) = session
+        .read_txn(&mut Claim::exempt(), compares, Consistency::Serializable)
+        .await?;
     let holds = matches!(response, Response::Txn { succeeded: true, .. });
     Ok(Txn {
         compare: if holds { Vec::new() } else { txn.compare },

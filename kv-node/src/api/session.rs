@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use super::{
     calls::{Api, Consistency},
     errors::ApiError,
+    large_responses::{admission::Claim, returned},
 };
 use crate::{auth::Source, instruments::Meter};
 
@@ -180,9 +181,19 @@ impl Session {
         self.allow(Request::Admin).await
     }
 
-    /// Reads keys. Returns the current revision and the result.
+    /// Like [`Session::range_for`], for a service that looks at a few keys itself.
     pub(super) async fn range(
         &self,
+        range: &Range,
+        consistency: Consistency,
+    ) -> Result<(i64, RangeResult), ApiError> {
+        self.range_for(&mut Claim::exempt(), range, consistency).await
+    }
+
+    /// Reads keys, once there is memory for the response. Returns the current revision and the result.
+    pub(super) async fn range_for(
+        &self,
+        claim: &mut Claim,
         range: &Range,
         consistency: Consistency,
     ) -> Result<(i64, RangeResult), ApiError> {
@@ -191,7 +202,7 @@ impl Session {
         self.wait_until_readable(consistency).await?;
         let caller = self.caller().await?;
         planted!("range-torn" => return super::planted::torn(&self.api, &caller, range).await);
-        let read = self.api.range_by(&caller, range).await;
+        let read = self.api.range_for(claim, &caller, range).await;
         measured.end(&read);
         read
     }
@@ -199,18 +210,16 @@ impl Session {
     /// Starts a read whose result is fetched in pieces.
     pub(super) async fn range_pieces(
         &self,
+        claim: &mut Claim,
         range: &Range,
         consistency: Consistency,
     ) -> Result<RangePieces, ApiError> {
         let measured = Measured::read(self);
         self.wait_until_readable(consistency).await?;
         let caller = self.caller().await?;
-        let decided = self
-            .api
-            .scan(|| self.node().store().range_pieces_by(&caller, range))
-            .await;
+        let decided = self.api.range_pieces_for(claim, &caller, range).await;
         measured.end(&decided);
-        Ok(decided?)
+        decided
     }
 
     /// The current revision and the IDs of all leases, ordered by expiry as in etcd. The caller must be allowed to
@@ -247,6 +256,7 @@ impl Session {
     /// Runs a read-only transaction. It does not go through the log.
     pub(super) async fn read_txn(
         &self,
+        claim: &mut Claim,
         txn: Txn,
         consistency: Consistency,
     ) -> Result<(i64, Response), ApiError> {
@@ -254,9 +264,19 @@ impl Session {
         let measured = Measured::read(self);
         self.wait_until_readable(consistency).await?;
         let caller = self.caller().await?;
-        let read = self.api.read_txn_by(&caller, &txn).await;
+        let read = self.api.read_txn_for(claim, &caller, &txn).await;
         measured.end(&read);
         read
+    }
+
+    /// Waits until there is memory for the response to a command, if that can contain many keys.
+    pub(super) async fn reserve(&self, claim: &mut Claim, command: &Command) -> Result<(), ApiError> {
+        if !returned::may_be_many(command) {
+            return Ok(());
+        }
+        command.validate(self.core_limits())?;
+        let caller = self.caller().await?;
+        self.api.reserve_for(claim, &caller, command).await
     }
 
     /// Proposes a command. Returns the revision after it, and the response.

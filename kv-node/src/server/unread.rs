@@ -1,7 +1,8 @@
 //! The body of an outgoing response.
 //!
 //! Large messages are sent in pieces, so that unread data is buffered only here and not again in the connection. It
-//! counts towards the memory limit for clients. If other clients need that memory, the response is aborted.
+//! counts towards the memory limit for clients, unless the response comes with a [`Reservation`]. If the client stalls
+//! while others need that memory, the response is aborted.
 //!
 //! Over HTTP/1.1, each message of a stream is sent whole, as one chunk: some clients of etcd's JSON gateway, such as
 //! OpenStack's etcd3gw, expect each chunk of a watch to be a complete message.
@@ -19,7 +20,7 @@ use http_body::{Frame, SizeHint};
 use kv_serve::{Place, Room, ends_with};
 use tonic::Status;
 
-use super::{SMALL_BYTES, no_room};
+use super::{SMALL_BYTES, memory::Reservation, no_room};
 use crate::metrics::Traffic;
 
 /// The error of a gRPC call whose response does not fit into the memory for clients.
@@ -37,6 +38,8 @@ pub(super) struct Unread {
     /// The unsent rest of the last message, and the memory reserved for it.
     rest: Bytes,
     place: Option<Place>,
+    /// Memory for each message in turn, instead of `place`.
+    reservation: Option<Reservation>,
     is_refused: bool,
     traffic: Option<&'static Traffic>,
 }
@@ -44,7 +47,7 @@ pub(super) struct Unread {
 impl Unread {
     /// Wraps the body of a response.
     pub(super) fn answer(
-        response: Response<Body>,
+        mut response: Response<Body>,
         is_grpc: bool,
         client: IpAddr,
         memory: Room,
@@ -58,6 +61,7 @@ impl Unread {
             _ if has_length => SMALL_BYTES,
             _ => usize::MAX,
         };
+        let reservation = Reservation::take_over(response.extensions_mut());
         response.map(|body| Unread {
             body,
             client,
@@ -66,6 +70,7 @@ impl Unread {
             piece_bytes,
             rest: Bytes::new(),
             place: None,
+            reservation,
             is_refused: false,
             traffic,
         })
@@ -76,10 +81,35 @@ impl Unread {
             self.place = None;
             return None;
         }
-        if let Some(place) = &self.place {
+        let reserved = self.reservation.as_ref().map(Reservation::place);
+        if let Some(place) = self.place.as_ref().or(reserved) {
             place.moved();
         }
         Some(self.rest.split_to(self.piece_bytes.min(self.rest.len())))
+    }
+
+    /// The next frame of the service. The time that the service takes is no stall of the client.
+    fn poll_body(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let body = Pin::new(&mut self.body);
+        let Some(reservation) = &self.reservation else {
+            return http_body::Body::poll_frame(body, context);
+        };
+        reservation.place().moves();
+        let frame = ready!(http_body::Body::poll_frame(body, context));
+        if let Some(Ok(frame)) = &frame {
+            reservation.resize(frame.data_ref().map_or(0, Bytes::len));
+        }
+        reservation.place().moved();
+        Poll::Ready(frame)
+    }
+
+    /// Accounts for a large message; false if there is no memory for it.
+    fn has_room_for(&mut self, bytes: usize) -> bool {
+        if self.reservation.is_some() {
+            return true;
+        }
+        self.place = self.memory.place(self.client, bytes);
+        self.place.as_ref().inspect(|place| ends_with(place)).is_some()
     }
 
     /// Ends the response, because there is no memory for the next message. The request may have been executed, so this must not be the
@@ -110,7 +140,7 @@ impl http_body::Body for Unread {
         if let Some(piece) = this.next_piece() {
             return Poll::Ready(Some(Ok(Frame::data(piece))));
         }
-        let frame = match ready!(Pin::new(&mut this.body).poll_frame(context)) {
+        let frame = match ready!(this.poll_body(context)) {
             Some(Ok(frame)) => frame,
             end => return Poll::Ready(end.map(|frame| frame.map_err(Into::into))),
         };
@@ -122,15 +152,11 @@ impl http_body::Body for Unread {
             Ok(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
             Err(frame) => return Poll::Ready(Some(Ok(frame))),
         };
-        match this.memory.place(this.client, data.len()) {
-            None => Poll::Ready(Some(this.refuse())),
-            Some(place) => {
-                ends_with(&place);
-                this.place = Some(place);
-                this.rest = data;
-                Poll::Ready(this.next_piece().map(|piece| Ok(Frame::data(piece))))
-            }
+        if !this.has_room_for(data.len()) {
+            return Poll::Ready(Some(this.refuse()));
         }
+        this.rest = data;
+        Poll::Ready(this.next_piece().map(|piece| Ok(Frame::data(piece))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -37,7 +37,7 @@ use tokio_tungstenite::{
     },
 };
 
-use super::SMALL_BYTES;
+use super::{SMALL_BYTES, memory::Reservation};
 
 /// How much is read at a time. Every socket has a buffer of this size.
 const READ_BYTES: usize = 4 << 10;
@@ -82,7 +82,7 @@ async fn serve(stream: AnyStream, call: SocketCall, client: IpAddr, memory: Room
     let (mut sink, source) = socket.split();
     let (messages, body) = mpsc::channel(1);
     let body = Body::from_stream(ReceiverStream::new(body).map(Ok::<_, Infallible>));
-    let respond = async { send((call.answer)(body).await.into_body(), &mut sink, client, &memory).await };
+    let respond = async { send((call.answer)(body).await, &mut sink, client, &memory).await };
     let code = tokio::select! {
         biased;
         code = respond => code,
@@ -128,18 +128,25 @@ async fn receive(
 
 /// Sends the response. Returns why the socket ends.
 async fn send(
-    body: Body,
+    mut response: Response,
     sink: &mut (impl Sink<Message> + Unpin),
     client: IpAddr,
     memory: &Room,
 ) -> CloseCode {
-    let mut lines = body.into_data_stream();
+    // Only responses with a single message have one.
+    let reservation = Reservation::take_over(response.extensions_mut());
+    let mut lines = response.into_body().into_data_stream();
     while let Some(Ok(mut rest)) = lines.next().await {
         rest.truncate(rest.trim_ascii_end().len());
-        let place = match (rest.len() > SMALL_BYTES).then(|| memory.place(client, rest.len())) {
+        if let Some(reservation) = &reservation {
+            reservation.resize(rest.len());
+        }
+        let needs_place = rest.len() > SMALL_BYTES && reservation.is_none();
+        let own = match needs_place.then(|| memory.place(client, rest.len())) {
             Some(None) => return CloseCode::Again,
             place => place.flatten().inspect(ends_with),
         };
+        let place = own.as_ref().or(reservation.as_ref().map(Reservation::place));
         // In fragments, because the library copies a frame into a buffer that never shrinks.
         let mut kind = Data::Text;
         while !rest.is_empty() {
@@ -148,7 +155,7 @@ async fn send(
             if sink.send(Message::Frame(frame)).await.is_err() {
                 return CloseCode::Error;
             }
-            place.iter().for_each(Place::moved);
+            place.into_iter().for_each(Place::moved);
             kind = Data::Continue;
         }
     }

@@ -14,7 +14,10 @@ use crate::{
     api::{
         calls::{Api, Consistency},
         errors::ApiError,
-        large_responses::ResponseBytes,
+        large_responses::{
+            ResponseBytes,
+            admission::{Claim, Encoding},
+        },
         session::Session,
     },
     auth::Source,
@@ -27,10 +30,13 @@ impl KvService {
     async fn range(
         &self,
         session: &Session,
+        claim: &mut Claim,
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, ApiError> {
         let consistency = Consistency::of(request.serializable);
-        let (revision, result) = session.range(&convert::range(request)?, consistency).await?;
+        let (revision, result) = session
+            .range_for(claim, &convert::range(request)?, consistency)
+            .await?;
         Ok(convert::range_response(self.0.header(revision), result))
     }
 
@@ -38,10 +44,11 @@ impl KvService {
     async fn range_stream(
         &self,
         session: Session,
+        claim: &mut Claim,
         request: pb::RangeRequest,
     ) -> Result<<KvService as Kv>::RangeStreamStream, ApiError> {
         let consistency = Consistency::of(request.serializable);
-        let pieces = range_stream::pieces(session, convert::range(request)?, consistency).await?;
+        let pieces = range_stream::pieces(session, claim, convert::range(request)?, consistency).await?;
         Ok(pieces.boxed())
     }
 
@@ -54,25 +61,34 @@ impl KvService {
     async fn delete_range(
         &self,
         session: &Session,
+        claim: &mut Claim,
         request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, ApiError> {
         self.0.check_size(request.encoded_len())?;
         let command = Command::DeleteRange(convert::delete_range(request));
+        session.reserve(claim, &command).await?;
         let (revision, response) = session.propose(command).await?;
         convert::delete_range_response(self.0.header(revision), response)
     }
 
-    async fn txn(&self, session: &Session, request: pb::TxnRequest) -> Result<pb::TxnResponse, ApiError> {
+    async fn txn(
+        &self,
+        session: &Session,
+        claim: &mut Claim,
+        request: pb::TxnRequest,
+    ) -> Result<pb::TxnResponse, ApiError> {
         let size = request.encoded_len();
         let consistency = Consistency::of(convert::is_serializable(&request));
         let txn = convert::txn(request)?;
         // As in etcd, the size limit only applies to transactions that go through the log.
         let (revision, response) = if txn.is_read_only() {
-            session.read_txn(txn, consistency).await?
+            session.read_txn(claim, txn, consistency).await?
         } else {
             self.0.check_size(size)?;
             planted!("txn-compares-early" => let txn = crate::api::planted::compared(session, txn).await?);
-            session.propose(Command::Txn(txn)).await?
+            let command = Command::Txn(txn);
+            session.reserve(claim, &command).await?;
+            session.propose(command).await?
         };
         convert::txn_response(self.0.header(revision), response)
     }
@@ -97,17 +113,28 @@ impl KvService {
     }
 }
 
-/// Whether the request is from the JSON gateway, which adds the source of its client.
-fn is_translated<T>(request: &Request<T>) -> bool {
-    request.extensions().get::<Source>().is_some()
+/// The claim of a request to memory for its response.
+fn claim<T>(session: &Session, request: &Request<T>) -> Claim {
+    // The JSON gateway adds the source of its client.
+    let encoding = match request.extensions().get::<Source>() {
+        Some(_) => Encoding::Json,
+        None => Encoding::Binary,
+    };
+    Claim::new(
+        session.source(),
+        request.metadata().as_ref(),
+        request.extensions(),
+        encoding,
+    )
 }
 
-/// Adds the size of the response, for the JSON gateway.
-fn sized<T: Message>(mut response: Response<T>, is_translated: bool) -> Response<T> {
-    if is_translated {
+/// Adds the memory that is reserved for the response, and its size for the JSON gateway.
+fn sized<T: Message>(mut response: Response<T>, claim: Claim) -> Response<T> {
+    if claim.encoding() == Encoding::Json {
         let bytes = ResponseBytes(response.get_ref().encoded_len());
         response.extensions_mut().insert(bytes);
     }
+    claim.pass_on(response.extensions_mut());
     response
 }
 
@@ -115,9 +142,10 @@ fn sized<T: Message>(mut response: Response<T>, is_translated: bool) -> Response
 impl Kv for KvService {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         let call = self.0.metrics().call(Method::Range);
-        let (session, is_translated) = (self.0.session(&request), is_translated(&request));
-        let response = call.end(self.range(&session, request.into_inner()).await)?;
-        Ok(sized(response, is_translated))
+        let session = self.0.session(&request);
+        let mut claim = claim(&session, &request);
+        let response = call.end(self.range(&session, &mut claim, request.into_inner()).await)?;
+        Ok(sized(response, claim))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
@@ -132,14 +160,20 @@ impl Kv for KvService {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let call = self.0.metrics().call(Method::DeleteRange);
         let session = self.0.session(&request);
-        call.end(self.delete_range(&session, request.into_inner()).await)
+        let mut claim = claim(&session, &request);
+        let response = call.end(
+            self.delete_range(&session, &mut claim, request.into_inner())
+                .await,
+        )?;
+        Ok(sized(response, claim))
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         let call = self.0.metrics().call(Method::Txn);
-        let (session, is_translated) = (self.0.session(&request), is_translated(&request));
-        let response = call.end(self.txn(&session, request.into_inner()).await)?;
-        Ok(sized(response, is_translated))
+        let session = self.0.session(&request);
+        let mut claim = claim(&session, &request);
+        let response = call.end(self.txn(&session, &mut claim, request.into_inner()).await)?;
+        Ok(sized(response, claim))
     }
 
     async fn compact(
@@ -159,6 +193,9 @@ impl Kv for KvService {
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let call = self.0.metrics().call(Method::RangeStream);
         let session = self.0.session(&request);
-        call.end(self.range_stream(session, request.into_inner()).await)
+        let mut claim = claim(&session, &request);
+        let mut response = call.end(self.range_stream(session, &mut claim, request.into_inner()).await)?;
+        claim.pass_on(response.extensions_mut());
+        Ok(response)
     }
 }

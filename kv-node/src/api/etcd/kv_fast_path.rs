@@ -23,9 +23,12 @@ use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::Service;
 
 use super::{KV_PATH, behind_tonic, kv::KvService};
+use crate::blocking::may_wait;
 
 /// Length of the prefix of a gRPC message: a flag for compression, and the length of the message.
 const PREFIX_BYTES: usize = 5;
+/// Larger responses are encoded on a thread that serves no other request.
+const LARGE_BYTES: usize = 4 << 20;
 /// The header of requests that may be compressed.
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
@@ -100,16 +103,22 @@ async fn answer<'a, In: Message + Default, Out: Message>(
 ) -> Result<Response<UnaryBody>, Status> {
     let (metadata, extensions, message) = request.into_parts();
     let request = tonic::Request::from_parts(metadata, extensions, decode(message)?);
-    let message = method(request).await?.into_inner();
+    let (_, message, extensions) = method(request).await?.into_parts();
     let length = message.encoded_len();
     let prefix =
         u32::try_from(length).map_err(|_| Status::resource_exhausted("the response exceeds 4 GiB"))?;
     let mut encoded = BytesMut::with_capacity(PREFIX_BYTES + length);
     encoded.put_u8(0);
     encoded.put_u32(prefix);
-    message.encode_raw(&mut encoded);
+    let mut encode = || message.encode_raw(&mut encoded);
+    if length > LARGE_BYTES {
+        may_wait(encode)
+    } else {
+        encode()
+    }
     let mut response = Response::new(UnaryBody::Message(encoded.freeze()));
     response.headers_mut().insert(CONTENT_TYPE, GRPC);
+    *response.extensions_mut() = extensions;
     Ok(response)
 }
 

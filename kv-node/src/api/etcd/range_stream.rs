@@ -14,6 +14,7 @@ use super::convert;
 use crate::api::{
     calls::{Api, Consistency},
     errors::ApiError,
+    large_responses::admission::Claim,
     session::Session,
 };
 
@@ -23,9 +24,10 @@ const PIECE_BYTES: usize = 512 << 10;
 /// The pieces of a range.
 pub(super) async fn pieces(
     session: Session,
+    claim: &mut Claim,
     range: Range,
     consistency: Consistency,
-) -> Result<impl Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send + 'static, ApiError> {
+) -> Result<impl Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send + use<>, ApiError> {
     range.validate()?;
     // Any other order is only known after reading everything.
     let by_key = range.sort_target == SortTarget::Key && range.sort_order != SortOrder::Descend;
@@ -37,7 +39,9 @@ pub(super) async fn pieces(
         sort_target: SortTarget::Key,
         ..range
     };
-    let decided = session.range_pieces(&range, consistency).await?;
+    // A piece ends with the value that fills it.
+    claim.hold_at_most(PIECE_BYTES + session.node().limits().max_request_bytes);
+    let decided = session.range_pieces(claim, &range, consistency).await?;
     let api = Api::clone(&session);
     Ok(futures::stream::unfold(Some(decided), move |left| {
         let api = api.clone();

@@ -71,7 +71,7 @@ pub(super) async fn one(mut answers: Answers, api: &Api, source: Source) -> Resu
     let message = message.ok_or_else(|| Status::internal("quorate: the service returned no response"))?;
     let mut text = Vec::new();
     json::write(&message, &mut text)?;
-    Ok(([(header::CONTENT_TYPE, JSON)], text).into_response())
+    Ok(([(header::CONTENT_TYPE, JSON)], answers.reservation, text).into_response())
 }
 
 /// The response of a method that returns a stream. As in etcd, it begins with the first message, so that a call

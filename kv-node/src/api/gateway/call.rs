@@ -1,6 +1,8 @@
 //! Calls a service in this process, as a gRPC client would.
 
-use axum::Router;
+use std::sync::Arc;
+
+use axum::{Extension, Router};
 use bytes::Buf;
 use futures::future::{self, Either};
 use http::{Extensions, uri::PathAndQuery};
@@ -19,7 +21,7 @@ use super::{
     json::translate,
     requests::{Requests, Trouble},
 };
-use crate::{api::large_responses::ResponseBytes, auth::Source};
+use crate::{api::large_responses::ResponseBytes, auth::Source, server::memory::Reservation};
 
 /// What identifies the sender of a request.
 #[derive(Clone)]
@@ -60,10 +62,12 @@ impl Services {
         let call = std::pin::pin!(grpc.streaming(request, path, Dynamic(method.output())));
         match future::select(call, trouble).await {
             Either::Left((answers, trouble)) => {
-                let answers = answers?;
+                let mut answers = answers?;
+                let reservation = answers.extensions_mut().remove().map(Extension);
                 let bytes = answers.extensions().get();
                 Ok(Answers {
                     bytes: bytes.map_or(0, |ResponseBytes(bytes)| *bytes),
+                    reservation,
                     messages: answers.into_inner(),
                     trouble,
                 })
@@ -76,6 +80,8 @@ impl Services {
 /// The responses to a call.
 pub(super) struct Answers {
     bytes: usize,
+    /// The memory that the service has reserved for a single response. It must be passed on to the port.
+    pub(super) reservation: Option<Extension<Arc<Reservation>>>,
     messages: Streaming<DynamicMessage>,
     trouble: Trouble,
 }

@@ -9,7 +9,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kv_proto::Method;
-use metrics::{Counter, counter, gauge};
+use metrics::{Counter, Gauge, counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
 mod gauges;
@@ -22,6 +22,8 @@ use gauges::Gauges;
 use methods::{Call, Methods};
 pub(super) use methods::{StreamCall, code_name, counted};
 
+const WAITING_FOR_MEMORY: &str = "quorate_requests_waiting_for_memory";
+
 /// One node's metrics.
 pub(super) struct Metrics {
     handle: PrometheusHandle,
@@ -30,6 +32,8 @@ pub(super) struct Metrics {
     gauges: Gauges,
     /// Proposals that failed or whose outcome is unknown.
     pub(super) proposals_failed: Counter,
+    /// Requests that wait until there is memory for their responses.
+    pub(super) waiting_for_memory: Gauge,
     /// Responses of `/health` that report a healthy node.
     pub(super) health_success: Counter,
     /// Responses of `/health` that report an unhealthy node.
@@ -45,6 +49,10 @@ impl Metrics {
         let handle = recorder.handle();
         metrics::with_local_recorder(&recorder, || {
             gauges::describe();
+            describe_gauge!(
+                WAITING_FOR_MEMORY,
+                "Requests that wait until there is memory for their responses."
+            );
             let id = format!("{:x}", node.identity().member_id);
             gauge!("etcd_server_id", "server_id" => id).set(1.0);
             gauge!("etcd_server_version", "server_version" => ETCD_VERSION).set(1.0);
@@ -59,6 +67,7 @@ impl Metrics {
                     .map(|class| counter!("quorate_rest_requests_total", "code" => class)),
                 gauges: Gauges::new(),
                 proposals_failed: counter!("etcd_server_proposals_failed_total"),
+                waiting_for_memory: gauge!(WAITING_FOR_MEMORY),
                 health_success: counter!("etcd_server_health_success"),
                 health_failures: counter!("etcd_server_health_failures"),
             }

@@ -11,7 +11,13 @@ use serde::Serialize;
 
 use super::{cursor::Cursor, level, query::Query, single::REVISION, text::Item};
 use crate::{
-    api::{calls::Consistency, errors::ApiError, problem::Problem, session::Session},
+    api::{
+        calls::Consistency,
+        errors::ApiError,
+        large_responses::admission::{Claim, Encoding},
+        problem::Problem,
+        session::Session,
+    },
     blocking::may_wait,
 };
 
@@ -56,10 +62,15 @@ pub(super) async fn get(api: &Session, head: &Parts) -> Result<Response, Problem
     if let Some(delimiter) = &query.delimiter {
         return level::get(api, from, delimiter, &query, consistency).await;
     }
-    let found = page(api, &from, &query, consistency).await?;
+    let mut claim = Claim::new(api.source(), &head.headers, &head.extensions, Encoding::Json);
+    // A page ends with the piece that fills it, and that with a whole value.
+    claim.hold_at_most(PAGE_BYTES_MAX + PIECE_BYTES + api.node().limits().max_request_bytes);
+    let found = page(api, &mut claim, &from, &query, consistency).await?;
     let turn = api.turns().take_for(api.source(), found.bytes).await;
     let write = || found.into_response(from, query.keys_only);
-    Ok(if turn.is_some() { may_wait(write) } else { write() })
+    let mut response = if turn.is_some() { may_wait(write) } else { write() };
+    claim.pass_on(response.extensions_mut());
+    Ok(response)
 }
 
 /// Where the page begins. Revision 0 is the current one.
@@ -97,6 +108,7 @@ pub(super) fn place(query: &Query) -> Result<Cursor, Problem> {
 /// Reads a page.
 async fn page(
     api: &Session,
+    claim: &mut Claim,
     from: &Cursor,
     query: &Query,
     consistency: Consistency,
@@ -110,7 +122,7 @@ async fn page(
         ..Range::default()
     };
     range.validate().map_err(ApiError::from)?;
-    let mut pieces = api.range_pieces(&range, consistency).await?;
+    let mut pieces = api.range_pieces(claim, &range, consistency).await?;
     let mut found = PageContents {
         revision: pieces.header_revision(),
         ..PageContents::default()

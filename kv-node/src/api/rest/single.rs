@@ -15,7 +15,13 @@ use super::{
     query::Query,
     text::Item,
 };
-use crate::api::{body, errors::ApiError, problem::Problem, session::Session};
+use crate::api::{
+    body,
+    errors::ApiError,
+    large_responses::admission::{Claim, Encoding},
+    problem::Problem,
+    session::Session,
+};
 
 /// The store's current revision.
 pub(super) const REVISION: HeaderName = HeaderName::from_static("quorate-revision");
@@ -32,7 +38,10 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
         revision: query.rev.unwrap_or(0),
         ..Range::default()
     };
-    let (revision, found) = api.range(&range, query.consistency(&head.headers)?).await?;
+    let mut claim = Claim::new(api.source(), &head.headers, &head.extensions, Encoding::Binary);
+    let (revision, found) = api
+        .range_for(&mut claim, &range, query.consistency(&head.headers)?)
+        .await?;
     let Some(kv) = found.kvs.into_iter().next() else {
         return Err(key_not_found(revision));
     };
@@ -49,7 +58,9 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
         header::X_CONTENT_TYPE_OPTIONS,
         HeaderValue::from_static("nosniff"),
     );
-    Ok((headers, Body::from(kv.value)).into_response())
+    let mut response = (headers, Body::from(kv.value)).into_response();
+    claim.pass_on(response.extensions_mut());
+    Ok(response)
 }
 
 /// Writes a key.

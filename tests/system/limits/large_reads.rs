@@ -1,0 +1,299 @@
+//! Large reads wait until there is memory for their responses.
+
+use std::{path::Path, time::Duration};
+
+use bytes::Bytes;
+use futures::future::{join_all, select_all};
+use h2::{Reason, RecvStream, client::SendRequest};
+use http::Method;
+use kv_client::{Client, Config};
+use kv_proto::etcdserverpb::{
+    DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request as Op,
+};
+use tokio::{net::TcpStream, time::timeout};
+
+use super::{RANGE, is_served, put};
+use crate::harness::{Attacker, Process, eventually, framed, free_ports};
+
+const TXN: &str = "/etcdserverpb.KV/Txn";
+const WAITING: &str = "quorate_requests_waiting_for_memory";
+/// Two responses with one value fill the lane for those, and two with all values that for lists.
+const MEMORY: &str = "QUORATE_READ_MEMORY_BYTES=2000000";
+const VALUE_BYTES: usize = 800_000;
+const VALUES: usize = 3;
+const LIST_BYTES: usize = VALUES * VALUE_BYTES;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A node with little memory for reads.
+struct Node {
+    address: String,
+    client: Client,
+    _process: Process,
+    _dir: tempfile::TempDir,
+}
+
+impl Node {
+    async fn start(memory: &str) -> Node {
+        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
+        let address = format!("127.0.0.1:{port}");
+        let args = vec![
+            memory.to_owned(),
+            env!("CARGO_BIN_EXE_quorate").to_owned(),
+            "node".to_owned(),
+            format!("--data-dir={}", dir.path().join("data").display()),
+            format!("--listen-client-urls=http://{address}"),
+            format!("--listen-peer-urls=http://127.0.0.1:{}", port + 1),
+            "--request-timeout=60000".to_owned(),
+        ];
+        let process = Process::start_program(Path::new("env"), "node", dir.path(), args);
+        let mut config = Config::new([format!("http://{address}")]);
+        config.request_timeout = PATIENCE;
+        let client = Client::new(config).unwrap();
+        eventually("a node", PATIENCE, || async {
+            let written = client.put(put("first", 1)).await;
+            written.map_err(|error| error.to_string())
+        })
+        .await;
+        let node = Node {
+            address,
+            client,
+            _process: process,
+            _dir: dir,
+        };
+        node.fill().await;
+        node
+    }
+
+    async fn fill(&self) {
+        for number in 0..VALUES {
+            let value = put(&format!("big/{number}"), VALUE_BYTES);
+            self.client.put(value).await.unwrap();
+        }
+    }
+
+    /// A connection that accepts this many bytes of each response before they are read.
+    async fn connect(&self, window_bytes: u32) -> SendRequest<Bytes> {
+        let stream = TcpStream::connect(&self.address).await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        let mut builder = h2::client::Builder::new();
+        builder
+            .initial_window_size(window_bytes)
+            .initial_connection_window_size(1 << 30);
+        let (send, connection) = builder.handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+        send
+    }
+
+    /// The sum of the metrics whose lines contain this text.
+    async fn metric(&self, text: &str) -> f64 {
+        let http = reqwest::Client::builder().no_proxy().build().unwrap();
+        let page = http.get(format!("http://{}/metrics", self.address)).send();
+        let page = page.await.unwrap().text().await.unwrap();
+        let lines = page
+            .lines()
+            .filter(|line| line.contains(text) && !line.starts_with('#'));
+        let values = lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap());
+        values.reduce(|sum, value| sum + value).unwrap()
+    }
+
+    async fn until_waiting(&self, what: &str, holds: impl Fn(f64) -> bool) {
+        eventually(what, PATIENCE, || async {
+            let waiting = self.metric(WAITING).await;
+            holds(waiting).then_some(()).ok_or(format!("{waiting} wait"))
+        })
+        .await;
+    }
+}
+
+/// A request with a large response.
+struct Read {
+    path: &'static str,
+    headers: Vec<(&'static str, &'static str)>,
+    body: Bytes,
+    /// The size of the values in the response.
+    bytes: usize,
+}
+
+impl Read {
+    fn grpc(path: &'static str, message: &impl prost::Message) -> Read {
+        Read {
+            headers: vec![("content-type", "application/grpc"), ("te", "trailers")],
+            body: framed(message),
+            ..Read::http(path, "")
+        }
+    }
+
+    fn http(path: &'static str, body: &'static str) -> Read {
+        Read {
+            path,
+            headers: Vec::new(),
+            body: body.into(),
+            bytes: LIST_BYTES,
+        }
+    }
+
+    /// Sends the request, and waits for the headers of the response.
+    async fn begin(&self, connection: &SendRequest<Bytes>) -> RecvStream {
+        let method = if self.body.is_empty() {
+            Method::GET
+        } else {
+            Method::POST
+        };
+        let mut request = http::Request::builder()
+            .method(method)
+            .uri(format!("http://127.0.0.1{}", self.path));
+        for (name, value) in &self.headers {
+            request = request.header(*name, *value);
+        }
+        let mut connection = connection.clone().ready().await.unwrap();
+        let (response, mut upload) = connection.send_request(request.body(()).unwrap(), false).unwrap();
+        upload.send_data(self.body.clone(), true).unwrap();
+        let response = timeout(PATIENCE, response).await.expect(self.path).unwrap();
+        let has_failed = response.status() != 200 || response.headers().contains_key("grpc-status");
+        assert!(!has_failed, "{}: {response:?}", self.path);
+        response.into_body()
+    }
+
+    /// Sends the request on a new connection, and checks that all values arrive.
+    async fn succeeds(&self, node: &Node) {
+        let (mut body, mut bytes) = (self.begin(&node.connect(1 << 30).await).await, 0);
+        while let Some(data) = body.data().await {
+            bytes += data.expect(self.path).len();
+        }
+        assert!(bytes >= self.bytes, "{}: {bytes} bytes", self.path);
+        if let Some(trailers) = body.trailers().await.unwrap() {
+            assert_eq!(trailers["grpc-status"], "0", "{}", self.path);
+        }
+    }
+}
+
+fn list() -> RangeRequest {
+    RangeRequest {
+        key: "big/".into(),
+        range_end: "big0".into(),
+        ..Default::default()
+    }
+}
+
+fn txn(ops: Vec<Op>) -> TxnRequest {
+    TxnRequest {
+        success: ops
+            .into_iter()
+            .map(|op| RequestOp { request: Some(op) })
+            .collect(),
+        ..Default::default()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lists_that_exceed_the_memory_together_all_succeed_at_the_first_attempt() {
+    let node = Node::start("QUORATE_READ_MEMORY_BYTES=16000000").await;
+    let read = Read::grpc(RANGE, &list());
+    join_all((0..30).map(|_| read.succeeds(&node))).await;
+    let handled = node.metric(r#"grpc_code="OK",grpc_method="Range","#).await;
+    assert_eq!((handled, node.metric(WAITING).await), (30.0, 0.0));
+}
+
+/// Two responses that are not read take all memory. So the third request only gets its response once one of them is aborted.
+async fn takes_the_place_of_an_unread_one(read: Read, window_bytes: u32) {
+    let node = Node::start(MEMORY).await;
+    let careless = node.connect(window_bytes).await;
+    let mut unread = Vec::new();
+    for _ in 0..2 {
+        unread.push(read.begin(&careless).await);
+        if read.path.ends_with("DeleteRange") {
+            node.fill().await;
+        }
+    }
+    read.succeeds(&node).await;
+    let ends = unread.into_iter().map(|body| Box::pin(reset_of(body)));
+    let (reason, ..) = timeout(PATIENCE, select_all(ends)).await.expect(read.path);
+    assert_eq!(reason, Some(Reason::CANCEL), "{}", read.path);
+}
+
+/// Waits until a response is aborted, without letting more of it through.
+async fn reset_of(mut body: RecvStream) -> Option<Reason> {
+    loop {
+        if let Err(error) = body.data().await? {
+            return error.reason();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_kind_of_large_read_waits_for_memory_and_gives_way_when_unread() {
+    let delete = DeleteRangeRequest {
+        key: list().key,
+        range_end: list().range_end,
+        prev_kv: true,
+    };
+    let mut through_tonic = Read::grpc(RANGE, &list());
+    through_tonic.headers.push(("grpc-encoding", "identity"));
+    let reads = [
+        (Read::grpc(RANGE, &list()), 1000),
+        // A response of which not even the first byte is accepted.
+        (through_tonic, 0),
+        (Read::grpc("/etcdserverpb.KV/RangeStream", &list()), 1000),
+        (Read::grpc(TXN, &txn(vec![Op::RequestRange(list())])), 1000),
+        (
+            Read::grpc(
+                TXN,
+                &txn(vec![Op::RequestPut(put("other", 1)), Op::RequestRange(list())]),
+            ),
+            1000,
+        ),
+        (Read::grpc("/etcdserverpb.KV/DeleteRange", &delete), 1000),
+        (
+            Read::http("/v3/kv/range", r#"{"key":"YmlnLw==","range_end":"YmlnMA=="}"#),
+            1000,
+        ),
+        (Read::http("/v1/kv/?prefix=big/", ""), 1000),
+        (
+            Read {
+                bytes: VALUE_BYTES,
+                ..Read::http("/v1/kv/big/1", "")
+            },
+            1000,
+        ),
+    ];
+    join_all(reads.map(|(read, window_bytes)| takes_the_place_of_an_unread_one(read, window_bytes))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_never_reads_its_lists_stops_no_other() {
+    let node = Node::start(MEMORY).await;
+    let mut careless = Attacker::connect(&node.address).await;
+    let mut unread = Vec::new();
+    // At two in two seconds, they would take longer than any request waits.
+    for _ in 0..500 {
+        let mut call = careless.call(RANGE, framed(&list()), &[]).await;
+        call.end();
+        unread.push(call);
+    }
+    node.until_waiting("lists wait", |waiting| waiting > 400.0).await;
+    is_served(&node.client, "while lists wait").await;
+    let one = RangeRequest {
+        key: "big/1".into(),
+        ..Default::default()
+    };
+    assert_eq!(
+        node.client.range(one).await.unwrap().kvs[0].value.len(),
+        VALUE_BYTES
+    );
+    Read::grpc(RANGE, &list()).succeeds(&node).await;
+
+    let mut hurried = careless
+        .call(RANGE, framed(&list()), &[("grpc-timeout", "50m")])
+        .await;
+    hurried.end();
+    assert_eq!(hurried.answer().await.0, "8 etcdserver:%20too%20many%20requests");
+    assert!(
+        node.metric(WAITING).await > 0.0,
+        "the others did not have to wait for all of them"
+    );
+    for call in unread {
+        call.cancel();
+    }
+    node.until_waiting("cancelled calls leave", |waiting| waiting == 0.0)
+        .await;
+}
