@@ -21,6 +21,18 @@ groups:
             Too few members can reach each other. Start those that are down, or repair the network between them. If they will
             never come back, see "Recovering from a lost quorum" in docs/operations.md.
 
+      # Heartbeats keep a leader in office even if the disks of the other voters are full or stuck.
+      - alert: QuorateWritesBlocked
+        expr: >-
+          max by (cluster) (quorate_autopilot_failure_tolerance{job="quorate"}) < 0
+          unless on (cluster) cluster:quorate_has_leader:max == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The cluster has a leader, but too few voters store its entries, so it accepts no writes.
+          description: >-
+            `quorate status` shows which members are stalled or unreachable. Check whether their disks are full or stuck.
+
       # Leaves time for a reboot, and for autopilot to replace the member. Smaller clusters never tolerate a failure.
       - alert: QuorateNoFailureTolerance
         expr: >-
@@ -31,8 +43,8 @@ groups:
         annotations:
           summary: If one more member fails, the cluster accepts no writes.
           description: >-
-            `quorate cluster autopilot` shows which members do not respond. Start them again, or see "Replacing a dead machine" in
-            docs/operations.md.
+            `quorate cluster autopilot` shows which members are unreachable or stalled. Start them again, check their disks, or see
+            "Replacing a dead machine" in docs/operations.md.
 
       - alert: QuorateMemberDown
         expr: up{job="quorate"} == 0
@@ -60,8 +72,19 @@ groups:
         annotations:
           summary: A member runs, but does not follow the leader.
           description: >-
-            `quorate cluster autopilot` shows which one. If it is unreachable, check the network between it and the leader. If it does
-            not catch up, check whether its disk is full or slow.
+            `quorate cluster autopilot` shows which one. If it is unreachable, check the network between it and the leader. If it is
+            stalled or does not catch up, check whether its disk is full, stuck or slow.
+
+      # The leader does not notice this, because the member's log keeps up.
+      - alert: QuorateStoreStalled
+        expr: >-
+          etcd_server_proposals_committed_total{job="quorate"} > etcd_server_proposals_applied_total{job="quorate"}
+          and changes(etcd_server_proposals_applied_total{job="quorate"}[2m]) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The member {{ $labels.instance }} no longer applies entries, so its clients' requests fail.
+          description: Check whether the disk of its store is full or stuck. Its log has the details.
 
       - alert: QuorateHeartbeatsLost
         expr: >-

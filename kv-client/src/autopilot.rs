@@ -60,9 +60,9 @@ pub struct AutopilotMember {
     pub zone: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
-    /// `healthy`, `catching_up`, `silent`, `unstarted`, or `no_quorum` for a leader that too few voters respond to.
+    /// `healthy`, `catching_up`, `stalled`, `silent`, `unstarted`, or `no_quorum` for a leader that too few voters respond to.
     pub health: String,
-    /// How long it has been responding, or silent, as far as this leader knows.
+    /// How long it has been responding, silent or stalled, as far as this leader knows.
     pub for_ms: u64,
     /// The change that follows if nothing else happens.
     pub next: Option<Next>,

@@ -19,6 +19,7 @@ const ROLES = { leader: "leader", voter: "follower", learner: "learner" };
 const HEALTH = {
   healthy: "",
   catching_up: "catching up",
+  stalled: "stalled",
   silent: "unreachable",
   unstarted: "never started",
   no_leader: "no leader",
@@ -88,7 +89,7 @@ function headline({ summary, detail }, app, report) {
   say(summary, report.summary);
   // Without a report from the leader, nobody knows what can be lost.
   const isAtRisk = report.problems.length > 0 || (!report.failure_tolerance && report.voters > 1);
-  const worst = report.leader === null ? "bad" : isAtRisk ? "warn" : "good";
+  const worst = report.leader === null || report.failure_tolerance < 0 ? "bad" : isAtRisk ? "warn" : "good";
   put(summary, "class", worst);
   const leader = report.leader === null ? "" : `${nameOf(report, report.leader)} leads in term ${report.term} · `;
   say(detail, `${leader}as seen by ${nameOf(report, report.reported_by)}, ${ago(app.age())}`);
@@ -182,7 +183,7 @@ function picture(svg, app, report) {
   keep(dots, members, (member) => member.id, dot, (element, member) => {
     const { x, y } = at.get(member.id);
     put(element, "transform", `translate(${x} ${y})`);
-    put(element, "class", `dot ${member.role}${isOut(member) ? " out" : ""}${member.health === "no_leader" ? " lost" : ""}`);
+    put(element, "class", `dot ${member.role}${isOut(member) ? " out" : ""}${["no_leader", "stalled"].includes(member.health) ? " lost" : ""}`);
     say(element.children[1], member.name || "new");
     say(element.children[2], word(member));
   });
@@ -303,6 +304,7 @@ function remarks(member, report, age, fault) {
     const since = member.silent_for_ms ? ` for ${silence(member)}` : "";
     notes.push(member.id === report.reported_by ? `The leader has not heard from it${since}.` : `Unreachable${since}.`);
   }
+  if (member.health === "stalled") notes.push("It responds, but stores no entries.");
   if (member.node && age > OLD_MS) notes.push(`Figures from ${ago(age)}.`);
   if (member.next && !member.next.startsWith("stays")) notes.push(`It ${member.next}.`);
   if (member.voted_for_leader !== null && member.role !== "leader") {

@@ -25,7 +25,7 @@ function settings(name, { member, members }) {
 }
 
 /** Whether a member leads or follows at the moment, if that is known. Its role says whether it has a vote. */
-const state = ({ role, health }) => (role === "leader" ? "leader" : ["healthy", "catching_up"].includes(health) ? "follower" : "–");
+const state = ({ role, health }) => (role === "leader" ? "leader" : ["healthy", "catching_up", "stalled"].includes(health) ? "follower" : "–");
 
 export function open(root, app) {
   const rows = h("tbody", {});
@@ -77,7 +77,7 @@ export function open(root, app) {
     cells.forEach((value, at) => say(row.children[at], value));
     row.children[cells.length - 1].hidden = planned.hidden;
     // What the buttons depend on. Otherwise they stay, so that they do not disappear under the pointer.
-    const canLead = member.role === "voter" && !["silent", "unstarted"].includes(member.health);
+    const canLead = member.role === "voter" && !["silent", "stalled", "unstarted"].includes(member.health);
     const signature = [name, member.role, canLead, ...member.peer_urls].join(" ");
     const actions = row.lastChild;
     if (actions.dataset.signature === signature) return;

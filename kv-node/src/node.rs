@@ -22,7 +22,7 @@ use crate::{
         types::Raft,
     },
     read_index::ReadIndex,
-    status::{Check, MemberInfo, Status, alarm_text},
+    status::{Applying, Check, MemberInfo, Status, alarm_text},
     watch::Hub,
     write::propose::Proposer,
 };
@@ -70,6 +70,7 @@ pub(crate) struct NodeInner {
     pub(crate) membership: Membership,
     pub(crate) instruments: Instruments,
     pub(crate) started: Instant,
+    pub(crate) applying: Applying,
     pub(crate) background: TaskTracker,
     pub(crate) stop: CancellationToken,
     /// Why the cluster rejected this node, if it did.
@@ -79,9 +80,6 @@ pub(crate) struct NodeInner {
 /// Error message of a removed member.
 pub(crate) const REMOVED: &str = "this member was removed from its cluster, and its data directory cannot be used again: \
     to bring the machine back, empty the directory and let it join as a new member";
-
-/// A node with more committed entries than this left to apply is not ready.
-const READY_BEHIND_MAX: u64 = 5000;
 
 /// Pause before looking for a leader again, unless the leader changes earlier.
 const LEADER_PAUSE: Duration = Duration::from_millis(20);
@@ -389,7 +387,6 @@ impl Node {
     /// The conditions for being ready.
     pub fn checks(&self) -> Vec<Check> {
         let status = self.status();
-        let behind = status.committed_index.saturating_sub(status.applied_index);
         let metrics = self.inner.raft.metrics();
         let running = metrics
             .borrow_watched()
@@ -405,10 +402,7 @@ impl Node {
         vec![
             check("running", running),
             check("leader", self.unled().map(str::to_owned)),
-            check(
-                "caught_up",
-                (behind > READY_BEHIND_MAX).then(|| format!("{behind} entries behind")),
-            ),
+            check("caught_up", self.inner.applying.failure(&status)),
             check("log", log.failed.or(stalled)),
             check(
                 "standby",

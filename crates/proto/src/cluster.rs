@@ -21,7 +21,7 @@ pub struct Cluster {
     pub term: u64,
     /// The number of voters.
     pub voters: usize,
-    /// How many more voters can fail without losing the quorum; `None` without a leader.
+    /// How many more voters can fail without losing the quorum; `None` without a leader, negative if too many are stalled.
     pub failure_tolerance: Option<i64>,
     /// The state in a sentence.
     pub summary: String,
@@ -97,7 +97,7 @@ pub struct Member {
     pub zone: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
-    /// `healthy`, `catching_up`, `silent`, `unstarted`, or `no_leader` if it responds, but knows no leader.
+    /// `healthy`, `catching_up`, `stalled` if it stores nothing, `silent`, `unstarted`, or `no_leader` if it responds, but knows no leader.
     pub health: String,
     /// For how many milliseconds it has been silent, as far as is known.
     pub silent_for_ms: Option<u64>,

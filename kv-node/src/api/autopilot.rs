@@ -34,7 +34,7 @@ async fn report(api: &Api) -> Response {
     let deadline = api.deadline().min(api.node().elected_by());
     let report = api.node().membership().ask_for_report(deadline).await;
     match report {
-        Ok(report) => Json(report).into_response(),
+        Ok(report) => Json(report.with_stalls()).into_response(),
         Err(NoReport::NoLeader) => Problem::from(ApiError::from(ChangeError::NoLeader)).into_response(),
         Err(error @ NoReport::Unavailable(_)) => {
             Problem::new(StatusCode::BAD_GATEWAY, "leader_does_not_tell", error.to_string()).into_response()

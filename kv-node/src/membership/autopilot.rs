@@ -3,9 +3,10 @@
 //! Rules, which the property tests enforce:
 //!
 //! - There is at most one change at a time, and no voter is removed while the quorum is in doubt: every other voter
-//!   must respond, or must have been silent long enough to be removed as well. The voters that respond must form a
-//!   quorum before and after the change.
-//! - A voter that responds keeps its vote.
+//!   must work, or must have failed long enough ago to be removed as well. A member has failed if it is silent, or
+//!   stalled: it responds, but stores nothing. The voters that work must form a quorum before and after the change.
+//! - A voter that works keeps its vote. A stalled one only loses it to a learner that replaces it, and a stalled learner
+//!   stays: it may be installing a snapshot, or waiting for disk space.
 //! - A dead voter is replaced by a learner that has caught up, in a single step. If there is none, the voter is
 //!   removed, unless fewer than `min_voters` would remain. The number of voters that may fail never decreases.
 //! - A member that lost its data and returned with a new ID replaces its former self after a few seconds.
@@ -73,7 +74,7 @@ pub(crate) enum Action {
     },
 }
 
-/// Why a silent member is not removed.
+/// Why a member that has failed is not removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kept {
@@ -81,11 +82,14 @@ pub(crate) enum Kept {
     #[error("no learner has caught up, and fewer than --min-voters would be left")]
     TooFewVoters,
     /// Other voters do not respond either, but may still return.
-    #[error("the quorum is at risk: some of the other voters do not respond")]
+    #[error("the quorum is at risk: some of the other voters do not respond, or are stalled")]
     QuorumInDoubt,
     /// A client added it, and it has no vote, so removing it is up to the client.
     #[error("a client added it as a learner, or has not started it yet")]
     AddedByClient,
+    /// It is stalled, and there is no learner to replace it, or it has no vote.
+    #[error("it still responds, and no learner replaces it")]
+    Responds,
     /// Silent members are never removed.
     #[error("--reap-after is 0")]
     ReapingIsOff,
@@ -100,7 +104,7 @@ impl Roster {
             return Some(Action::Promote { ids });
         }
         let mut due: Vec<u64> = self.peers.keys().copied().filter(|id| self.is_due(*id)).collect();
-        due.sort_by_key(|id| std::cmp::Reverse(self.peers[id].silent_for()));
+        due.sort_by_key(|id| std::cmp::Reverse(self.peers[id].failed_for()));
         if let Some(action) = due.into_iter().find_map(|id| self.fate(id).ok()) {
             return Some(action);
         }
@@ -108,10 +112,10 @@ impl Roster {
         (!ids.is_empty()).then_some(Action::Promote { ids })
     }
 
-    /// Whether a member has been silent for long enough to be removed.
+    /// Whether a member has been silent or stalled for long enough to be removed.
     pub(crate) fn is_due(&self, id: u64) -> bool {
         let peer = &self.peers[&id];
-        peer.member.is_started() && self.due_after(id).is_some_and(|after| peer.silent_for() >= after)
+        peer.member.is_started() && self.due_after(id).is_some_and(|after| peer.failed_for() >= after)
     }
 
     /// How long a member must be silent before it is removed; `None` if silent members are never removed.
@@ -134,14 +138,17 @@ impl Roster {
         if !peer.member.is_started() || (!peer.votes && peer.member.role != MemberRole::Joined) {
             return Err(Kept::AddedByClient);
         }
+        if peer.answers && !(peer.votes && self.replacement(id).is_some()) {
+            return Err(Kept::Responds);
+        }
         if !peer.votes {
             return Ok(Action::Remove { id });
         }
         let waited_for = |(other, peer): (&u64, &Peer)| {
-            let is_absent = || peer.silent_for() >= self.due_after(*other).unwrap_or(ABSENCE);
-            *other != id && peer.votes && !peer.answers && !is_absent()
+            let is_absent = || peer.failed_for() >= self.due_after(*other).unwrap_or(ABSENCE);
+            *other != id && peer.votes && !peer.works() && !is_absent()
         };
-        if self.peers.iter().any(waited_for) || !self.has_quorum(|_| true) {
+        if self.peers.iter().any(waited_for) || self.failure_tolerance() < 0 {
             return Err(Kept::QuorumInDoubt);
         }
         self.without(id).map_err(|refusal| match refusal {
@@ -153,7 +160,7 @@ impl Roster {
     /// The change by which a member can leave.
     ///
     /// # Errors
-    /// If it is not a member, if too few voters would remain, or if too few of them respond.
+    /// If it is not a member, if too few voters would remain, or if too few of them work.
     pub(crate) fn leave(&self, id: u64) -> Result<Action, Refusal> {
         let peer = self.peers.get(&id).ok_or(Refusal::NotFound)?;
         if !peer.votes {
@@ -180,9 +187,9 @@ impl Roster {
             None if others < self.policy.min_voters.max(1) => return Err(Refusal::TooFewVoters),
             None => (Action::Remove { id }, None),
         };
-        let answering = self.voters().filter(|(other, peer)| *other != id && peer.answers);
+        let working = self.voters().filter(|(other, peer)| *other != id && peer.works());
         let joining = usize::from(by.is_some());
-        if answering.count() + joining < quorum(others + joining) {
+        if working.count() + joining < quorum(others + joining) {
             return Err(Refusal::Unhealthy);
         }
         Ok(action)
@@ -193,20 +200,15 @@ impl Roster {
         peers.filter(|(_, peer)| peer.votes)
     }
 
-    /// Whether a quorum responds, among the voters for which `counts` returns `true`.
-    fn has_quorum(&self, counts: impl Fn(u64) -> bool) -> bool {
-        let voters: Vec<&Peer> = self
-            .voters()
-            .filter(|(id, _)| counts(*id))
-            .map(|(_, peer)| peer)
-            .collect();
-        voters.iter().filter(|peer| peer.answers).count() >= quorum(voters.len())
+    /// Whether a quorum responds. That keeps the leader in office, even if nothing can be committed.
+    pub(crate) fn quorum_responds(&self) -> bool {
+        self.voters().filter(|(_, peer)| peer.answers).count() >= quorum(self.voters().count())
     }
 
     /// How many more voters may fail before the quorum is lost; negative if it is already lost.
     pub(crate) fn failure_tolerance(&self) -> i64 {
-        let answering = self.voters().filter(|(_, peer)| peer.answers).count();
-        answering as i64 - quorum(self.voters().count()) as i64
+        let working = self.voters().filter(|(_, peer)| peer.works()).count();
+        working as i64 - quorum(self.voters().count()) as i64
     }
 
     /// Learners with this role that have caught up and respond. A dead one must not become a voter.

@@ -1,14 +1,14 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::raft::types::Member;
+use crate::{membership::rules::Change, raft::types::Member};
 
 const LONG: Duration = Duration::from_secs(600);
 
 /// Each word is a member, `kind[zone]`: `v` a voter, `V` a voter that a client added, `l` a learner that joined
 /// through `--join` and has caught up, `b` one that is behind, `w` a learner that will become a voter, `s` one
 /// that stays a learner, `p` a member that was never started. Suffixes: `!` silent for the whole of
-/// `--reap-after`, `?` silent for a few seconds, `=N` has the address of member N.
+/// `--reap-after`, `?` silent for a few seconds, `#` and `~` stalled for as long, `=N` has the address of member N.
 fn roster(words: &str) -> Roster {
     let peer = |(id, word): (usize, &str)| {
         let kind = word.chars().next().unwrap();
@@ -16,6 +16,11 @@ fn roster(words: &str) -> Roster {
         let silent_for = match word.chars().last() {
             Some('!') => Some(LONG),
             Some('?') => Some(Duration::from_secs(6)),
+            _ => None,
+        };
+        let stalled_for = match word.chars().last() {
+            Some('#') => Some(LONG),
+            Some('~') => Some(Duration::from_secs(6)),
             _ => None,
         };
         let id = id as u64;
@@ -31,14 +36,15 @@ fn roster(words: &str) -> Roster {
                 's' => MemberRole::Learner,
                 _ => MemberRole::Joined,
             },
-            zone: word[1..].trim_end_matches(['!', '?']).to_owned(),
+            zone: word[1..].trim_end_matches(['!', '?', '#', '~']).to_owned(),
             ..Member::default()
         };
         let peer = Peer {
             member,
             votes: matches!(kind, 'v' | 'V'),
             answers: silent_for.is_none() && kind != 'p',
-            is_in_sync: kind != 'b',
+            is_in_sync: kind != 'b' && stalled_for.is_none(),
+            stalled_for: stalled_for.filter(|_| kind != 'p'),
             same_for: silent_for.unwrap_or_default(),
         };
         (id, peer)
@@ -91,6 +97,15 @@ fn decisions() {
         ("v v v v! v?", None),
         ("v v? v! l", None),
         ("v v v! v! v! l", None),
+        // A stalled voter is replaced like a dead one, but never just removed, and puts the quorum in doubt as well.
+        ("v v v~ l", None),
+        ("v v v# l", replace(2, 3)),
+        ("v v v v#", None),
+        ("v v v v! v~", None),
+        ("v v v v! v#", remove(3)),
+        ("v v# v! l", None),
+        ("v v v! l~", None),
+        ("v v v l#", None),
         // Dead learners.
         ("v v v l!", remove(3)),
         ("v v v s!", None),
@@ -126,6 +141,7 @@ fn why_a_member_stays() {
     for (members, id, expected) in [
         ("v v v!", 2, Kept::TooFewVoters),
         ("v v? v! l", 2, Kept::QuorumInDoubt),
+        ("v v v v#", 3, Kept::Responds),
         ("v v v p", 3, Kept::AddedByClient),
         ("v v v s!", 3, Kept::AddedByClient),
     ] {
@@ -148,6 +164,7 @@ fn a_leaving_voter_is_replaced_or_leaves_enough_voters() {
         ("v v v l", 3, Ok(Action::Remove { id: 3 })),
         ("v v v v", 0, Ok(Action::Remove { id: 0 })),
         ("v v v? v?", 0, Err(Refusal::Unhealthy)),
+        ("v v v~ v~", 0, Err(Refusal::Unhealthy)),
         ("v v v", 7, Err(Refusal::NotFound)),
     ] {
         assert_eq!(roster(members).leave(id), expected, "{members}");
@@ -164,6 +181,15 @@ fn a_voter_removed_by_a_client_is_replaced_if_possible() {
     ] {
         assert_eq!(roster(members).removal(id), expected, "{members}");
     }
+}
+
+#[test]
+fn a_stalled_voter_does_not_count() {
+    for (members, tolerance) in [("v v v", 1), ("v v v~", 0), ("v v~ v?", -1), ("v v v l~", 1)] {
+        assert_eq!(roster(members).failure_tolerance(), tolerance, "{members}");
+    }
+    let remove = |id| roster("v v v~").check(&Change::Remove { id }, 9);
+    assert_eq!((remove(1), remove(2)), (Err(Refusal::Unhealthy), Ok(())));
 }
 
 /// Applies a decision to the members.
@@ -186,7 +212,7 @@ fn any_roster() -> impl Strategy<Value = Roster> {
     let word = (
         "[vvvvVlllbwsp]",
         "[abc]?",
-        "[!?]?",
+        "[!?!?#~]?",
         prop::option::weighted(0.2, 0u8..8),
     )
         .prop_map(|(kind, zone, silent, double)| {
@@ -213,7 +239,8 @@ proptest! {
             let votes = |roster: &Roster| roster.voters().map(|(id, _)| id).collect::<BTreeSet<u64>>();
             let (old, new) = (votes(&before), votes(&roster));
             for id in old.difference(&new) {
-                prop_assert!(!before.peers[id].answers, "{id} answers: {action:?}");
+                prop_assert!(!before.peers[id].works(), "{id} works: {action:?}");
+                prop_assert!(!before.peers[id].answers || new.len() == old.len(), "{id} answers: {action:?}");
                 prop_assert!(before.is_due(*id), "{id} is not due: {action:?}");
             }
             for id in new.difference(&old) {
@@ -230,7 +257,7 @@ proptest! {
             prop_assert!(new.len() >= old.len() || new.len() >= before.policy.min_voters, "{action:?}");
             prop_assert!(roster.failure_tolerance() >= before.failure_tolerance(), "{action:?}");
             let is_in_doubt = before.failure_tolerance() < 0
-                || before.voters().any(|(id, peer)| !peer.answers && !before.is_due(id));
+                || before.voters().any(|(id, peer)| !peer.works() && !before.is_due(id));
             prop_assert!(!is_in_doubt || new == old, "the quorum was in doubt: {action:?}");
             prop_assert!(old.difference(&new).count() <= 1 && new.difference(&old).count() <= 1);
         }

@@ -1,9 +1,11 @@
-//! How long each member has been responding, or silent, as the leader sees it.
+//! How long each member has been responding, or silent, and whether it makes progress, as the leader sees it.
 //!
 //! Time only counts while this node leads, within one term, and a quorum responds. So stopping the whole cluster makes
 //! no member look dead, and a new leader, or one that was paused, starts from zero.
 
 use std::{collections::BTreeMap, time::Duration};
+
+use super::progress::{Progress, Replication};
 
 /// If two checks are further apart, this node was paused.
 const LOOK_MAX: Duration = Duration::from_secs(5);
@@ -20,19 +22,20 @@ pub(super) struct Health {
 struct Seen {
     answers: bool,
     since: Duration,
+    progress: Progress,
 }
 
 impl Health {
-    /// Records which members respond at `now`, the time of a monotonic clock. `term` is the term in which this
+    /// Records which members respond, and what they have, at `now`, the time of a monotonic clock. `term` is the term in which this
     /// node leads, or `None` if it does not lead or no quorum responds.
     pub(super) fn record(
         &mut self,
         now: Duration,
         term: Option<u64>,
-        answers: impl IntoIterator<Item = (u64, bool)>,
+        answers: impl IntoIterator<Item = (u64, bool, Replication)>,
     ) {
-        let paused = now.saturating_sub(self.looked_at) > LOOK_MAX;
-        if term.is_none() || term != self.term || paused {
+        let passed = now.saturating_sub(self.looked_at);
+        if term.is_none() || term != self.term || passed > LOOK_MAX {
             self.members.clear();
         }
         (self.term, self.looked_at) = (term, now);
@@ -40,13 +43,28 @@ impl Health {
             return;
         }
         let before = std::mem::take(&mut self.members);
-        for (id, answers) in answers {
-            let since = match before.get(&id) {
-                Some(seen) if seen.answers == answers => seen.since,
-                _ => now,
+        for (id, answers, replication) in answers {
+            let mut seen = before.get(&id).copied().unwrap_or(Seen {
+                answers,
+                since: now,
+                progress: Progress::new(now, replication),
+            });
+            if seen.answers != answers {
+                (seen.answers, seen.since) = (answers, now);
+            }
+            let responded_for = if answers {
+                passed.min(now - seen.since)
+            } else {
+                Duration::ZERO
             };
-            self.members.insert(id, Seen { answers, since });
+            seen.progress.record(now, responded_for, replication);
+            self.members.insert(id, seen);
         }
+    }
+
+    /// The progress of a member. `None` if this node does not lead, or does not know the member.
+    pub(super) fn progress(&self, id: u64) -> Option<&Progress> {
+        self.members.get(&id).map(|seen| &seen.progress)
     }
 
     /// Whether a member responded at the last check, and for how long this has been so at `now`. `None` if this
@@ -63,16 +81,20 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
+    fn member(id: u64, answers: bool) -> (u64, bool, Replication) {
+        (id, answers, Replication::default())
+    }
+
     #[test]
     fn counts_while_one_leader_leads() {
         let mut health = Health::default();
         for second in 1..=10 {
-            health.record(SECOND * second, Some(7), [(1, true), (2, second < 4)]);
+            health.record(SECOND * second, Some(7), [member(1, true), member(2, second < 4)]);
         }
         assert_eq!(health.of(1, SECOND * 10), Some((true, SECOND * 9)));
         assert_eq!(health.of(2, SECOND * 10), Some((false, SECOND * 6)));
         assert_eq!(health.of(3, SECOND * 10), None);
-        health.record(SECOND * 11, Some(7), [(1, true), (2, true)]);
+        health.record(SECOND * 11, Some(7), [member(1, true), member(2, true)]);
         assert_eq!(health.of(2, SECOND * 11), Some((true, Duration::ZERO)));
     }
 
@@ -81,10 +103,10 @@ mod tests {
         for (second, term) in [(4, Some(8)), (4, None), (40, Some(7))] {
             let mut health = Health::default();
             for second in 1..=3 {
-                health.record(SECOND * second, Some(7), [(1, false)]);
+                health.record(SECOND * second, Some(7), [member(1, false)]);
             }
             assert_eq!(health.of(1, SECOND * 3), Some((false, SECOND * 2)));
-            health.record(SECOND * second, term, [(1, false)]);
+            health.record(SECOND * second, term, [member(1, false)]);
             let expected = term.map(|_| (false, Duration::ZERO));
             assert_eq!(health.of(1, SECOND * second), expected, "{second} {term:?}");
         }

@@ -9,7 +9,7 @@
 //! | `rules` | which changes are allowed (no I/O) |
 //! | `changes` | changes requested by clients, on any node |
 //! | `autopilot` | changes that the leader makes automatically (no I/O) |
-//! | `health` | how long members have been silent |
+//! | `health`, `progress` | how long members have been silent, and whether their logs keep up |
 //! | `pilot` | carries out the decisions of `autopilot` |
 //! | `report`, `reporting` | a report on the members and autopilot's decisions for operators |
 //! | `announce` | registers this node with the cluster, and detects when it was removed |
@@ -22,6 +22,7 @@ pub(crate) mod changes;
 mod health;
 mod moves;
 mod pilot;
+mod progress;
 pub(crate) mod remember;
 pub(crate) mod report;
 mod reporting;
@@ -60,7 +61,7 @@ use rules::{Change, Peer, Roster};
 
 pub(crate) use announce::{Announced, Refused};
 
-/// A learner whose log is at most this many entries behind the leader's has caught up.
+/// A member whose log is more than this many entries behind the leader's has not caught up, however recent they are.
 const CAUGHT_UP_ENTRIES: u64 = 1000;
 /// The shortest [`Membership::answered_within`].
 const ANSWERED_WITHIN_MIN: Duration = Duration::from_millis(600);
@@ -307,7 +308,7 @@ impl Membership {
     /// is unknown which members are silent: this node may be the one that is cut off. This node must be the leader.
     pub(crate) fn responds(&self) -> BTreeMap<u64, bool> {
         let roster = self.roster();
-        let has_quorum = roster.failure_tolerance() >= 0;
+        let has_quorum = roster.quorum_responds();
         let started = roster
             .peers
             .into_iter()
@@ -329,18 +330,25 @@ impl Membership {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or(0);
-        let behind = |id: &u64| matched(&metrics, *id).map_or(u64::MAX, |index| last.saturating_sub(index));
+        let election = self.leadership.election();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let (health, now, within) = (self.health.lock(), self.started.elapsed(), self.answered_within());
         let peer = |(id, member): (&u64, &Member)| {
             let answers = answers(&metrics, *id, within);
             let same_for = health.of(*id, now).filter(|(before, _)| *before == answers);
+            let (is_own, progress) = (*id == metrics.id, health.progress(*id));
+            let keeps_up = matched(&metrics, *id).is_some_and(|matched| {
+                let is_recent = progress.is_none_or(|seen| seen.keeps_up(now, Some(matched), election));
+                matched >= last || (last - matched <= CAUGHT_UP_ENTRIES && is_recent)
+            });
+            let stalled_for = progress.and_then(|progress| progress.stalled_for(election));
             let peer = Peer {
                 member: member.clone(),
                 votes: voters.contains(id),
                 answers,
-                is_in_sync: *id == metrics.id || behind(id) <= CAUGHT_UP_ENTRIES,
+                is_in_sync: is_own || keeps_up,
+                stalled_for: stalled_for.filter(|_| answers && !is_own && !keeps_up),
                 same_for: same_for.map_or(Duration::ZERO, |(_, same_for)| same_for),
             };
             (*id, peer)

@@ -7,11 +7,12 @@ use std::{
 
 use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
 
-use super::{Membership, Undone, autopilot::Action};
+use super::{Membership, Undone, autopilot::Action, progress::Replication};
 use crate::{
     metrics,
     raft::{
         leader::Leader,
+        snapshot_transfer::transfers::Transfers,
         types::{Member, Raft},
     },
 };
@@ -72,10 +73,12 @@ impl Action {
 
 impl Membership {
     /// Makes automatic membership changes while this node leads.
-    pub(crate) async fn pilot(self) {
+    pub(crate) async fn pilot(self, transfers: Transfers) {
+        let mut chunks = 0;
         loop {
             tokio::time::sleep(LOOK_INTERVAL).await;
-            self.look();
+            let before = std::mem::replace(&mut chunks, transfers.made());
+            self.look(chunks > before);
             let is_due = self.is_joint() || self.roster().decide().is_some();
             if is_due && self.leadership.current() == Leader::Here {
                 self.act().await;
@@ -83,16 +86,23 @@ impl Membership {
         }
     }
 
-    /// Records which members respond.
-    fn look(&self) {
+    /// Records which members respond, and how far their logs reach. `sends_snapshot` is whether a transfer has made progress
+    /// since the last call.
+    fn look(&self, sends_snapshot: bool) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leads = self.leadership.alive(&metrics) == Some(metrics.id);
         let term = self.leadership.own_term().filter(|_| leads);
         let (members, within) = (metrics.membership_config.membership(), self.answered_within());
-        let answers = members
-            .nodes()
-            .map(|(id, _)| (*id, super::answers(&metrics, *id, within)));
+        let answers = members.nodes().map(|(id, _)| {
+            let matched = super::matched(&metrics, *id);
+            let replication = Replication {
+                matched,
+                last: metrics.last_log_index,
+                receives_snapshot: sends_snapshot && matched < metrics.purged.map(|purged| purged.index),
+            };
+            (*id, super::answers(&metrics, *id, within), replication)
+        });
         self.health.lock().record(self.started.elapsed(), term, answers);
     }
 

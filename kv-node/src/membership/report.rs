@@ -29,6 +29,18 @@ pub struct Report {
     pub decisions: Vec<DecisionReport>,
 }
 
+impl Report {
+    /// The report for clients, in which the health of a member says whether it is stalled.
+    pub(crate) fn with_stalls(mut self) -> Report {
+        for member in &mut self.members {
+            if std::mem::take(&mut member.is_stalled) {
+                member.health = MemberHealth::Stalled;
+            }
+        }
+        self
+    }
+}
+
 /// A member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberReport {
@@ -42,7 +54,11 @@ pub struct MemberReport {
     pub role: Role,
     /// Its health.
     pub health: MemberHealth,
-    /// For how many milliseconds it has been responding or silent, as seen by this leader.
+    /// Whether it is stalled. Releases without [`MemberHealth::Stalled`] could not read that, so between nodes its health is
+    /// `catching_up`: see [`Report::with_stalls`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stalled: bool,
+    /// For how many milliseconds it has been responding, silent or stalled, as seen by this leader.
     pub for_ms: u64,
     /// What happens to it next if nothing changes.
     pub next: Option<Next>,
@@ -68,6 +84,8 @@ pub enum MemberHealth {
     Healthy,
     /// It responds, but has not caught up yet.
     CatchingUp,
+    /// It responds, but stores nothing, so it does not count towards the quorum.
+    Stalled,
     /// It does not respond.
     Silent,
     /// A client added it, but it has never been started.

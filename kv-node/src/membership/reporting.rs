@@ -39,7 +39,8 @@ impl Roster {
     fn next(&self, id: u64) -> Option<Next> {
         let peer = &self.peers[&id];
         match Self::state(peer) {
-            MemberHealth::Silent => Some(self.next_of_silent(id)),
+            MemberHealth::Silent => Some(self.next_of_failed(id)),
+            _ if peer.stalled_for.is_some() => Some(self.next_of_failed(id)),
             MemberHealth::CatchingUp if !peer.votes && peer.member.role != MemberRole::Learner => {
                 Some(Next {
                     action: "promote".to_owned(),
@@ -57,12 +58,12 @@ impl Roster {
                 }),
                 _ => None,
             },
-            MemberHealth::CatchingUp | MemberHealth::Unstarted | MemberHealth::NoQuorum => None,
+            _ => None,
         }
     }
 
-    /// What autopilot will decide if the member remains silent.
-    fn next_of_silent(&self, id: u64) -> Next {
+    /// What autopilot will decide if the member remains silent or stalled.
+    fn next_of_failed(&self, id: u64) -> Next {
         let keep = |kept: Kept| Next {
             action: "keep".to_owned(),
             in_ms: None,
@@ -72,11 +73,10 @@ impl Roster {
         let Some(due_after) = self.due_after(id) else {
             return keep(Kept::ReapingIsOff);
         };
-        let silent_for = self.peers[&id].silent_for();
         let mut then = self.clone();
-        let wait = due_after.saturating_sub(silent_for);
-        for peer in then.peers.values_mut().filter(|peer| !peer.answers) {
-            peer.same_for += wait;
+        let wait = due_after.saturating_sub(self.peers[&id].failed_for());
+        for peer in then.peers.values_mut().filter(|peer| !peer.works()) {
+            *peer.stalled_for.as_mut().unwrap_or(&mut peer.same_for) += wait;
         }
         let by = match then.fate(id) {
             Ok(Action::Replace { by, .. }) => Some(format!("{by:x}")),
@@ -152,11 +152,12 @@ impl Membership {
                 peer if peer.votes => Role::Voter,
                 _ => Role::Learner,
             },
-            health: match roster.failure_tolerance() {
-                ..0 if *id == own => MemberHealth::NoQuorum,
-                _ => Roster::state(peer),
+            health: match *id == own && !roster.quorum_responds() {
+                true => MemberHealth::NoQuorum,
+                false => Roster::state(peer),
             },
-            for_ms: millis(peer.same_for),
+            is_stalled: peer.stalled_for.is_some(),
+            for_ms: millis(peer.stalled_for.unwrap_or(peer.same_for)),
             next: roster.next(*id),
         };
         Report {

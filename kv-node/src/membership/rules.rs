@@ -104,6 +104,8 @@ pub(crate) struct Peer {
     pub answers: bool,
     /// Whether its log has (nearly) caught up with the leader's.
     pub is_in_sync: bool,
+    /// For how long it has stored nothing, if it responds, lacks entries, and that has lasted too long.
+    pub stalled_for: Option<Duration>,
     /// For how long it has been responding or silent, as seen by this leader.
     pub same_for: Duration,
 }
@@ -112,6 +114,16 @@ impl Peer {
     /// Whether clients see it as a voter: it has a vote, or gets one as soon as it has caught up.
     pub(crate) fn is_voting(&self) -> bool {
         self.votes || self.member.role == MemberRole::Voter
+    }
+
+    /// Whether it helps to commit entries, or will once it has caught up.
+    pub(crate) fn works(&self) -> bool {
+        self.answers && self.stalled_for.is_none()
+    }
+
+    /// For how long it has been silent or stalled; zero if it works.
+    pub(crate) fn failed_for(&self) -> Duration {
+        self.stalled_for.unwrap_or_else(|| self.silent_for())
     }
 
     /// For how long it has been silent; zero if it responds.
@@ -199,14 +211,14 @@ impl Roster {
         if started < quorum(voting) {
             return Err(Refusal::NotEnoughStarted);
         }
-        // Removing a voter that is down does not reduce the number of responsive voters.
-        if !peer.votes || !peer.answers {
+        // Removing a voter that is down or stalled does not reduce the number of working voters.
+        if !peer.votes || !peer.works() {
             return Ok(());
         }
         let others = self.peers.iter().filter(|(other, _)| **other != id);
         let voters: Vec<&Peer> = others.map(|(_, peer)| peer).filter(|peer| peer.votes).collect();
-        let answering = voters.iter().filter(|peer| peer.answers).count();
-        if answering < quorum(voters.len()) {
+        let working = voters.iter().filter(|peer| peer.works()).count();
+        if working < quorum(voters.len()) {
             return Err(Refusal::Unhealthy);
         }
         Ok(())

@@ -102,7 +102,7 @@ pub(super) fn merge(gathered: &Gathered) -> Cluster {
     let spare = problems::responding(&cluster).saturating_sub(cluster.voters / 2 + 1);
     cluster.failure_tolerance = report.map(|report| report.failure_tolerance.min(spare as i64));
     cluster.summary = problems::summary(&cluster);
-    cluster.problems = problems::find(&cluster);
+    cluster.problems = problems::find(&cluster, report.map_or(&[], |report| &report.members));
     cluster
 }
 
@@ -112,9 +112,13 @@ fn report(gathered: &Gathered) -> Option<&Report> {
         .members
         .iter()
         .filter_map(|known| known.fresh()?.report.as_ref());
-    let leading = reports
-        .chain(&gathered.report)
-        .filter(|report| report.failure_tolerance >= 0);
+    // If the tolerance is only negative because members are stalled, there still is a leader.
+    let has_quorum = |report: &&Report| {
+        let has = |is_wanted: fn(&MemberReport) -> bool| report.members.iter().any(is_wanted);
+        report.failure_tolerance >= 0
+            || has(|member| member.is_stalled) && !has(|member| member.health == MemberHealth::NoQuorum)
+    };
+    let leading = reports.chain(&gathered.report).filter(has_quorum);
     leading.max_by_key(|report| report.term)
 }
 
@@ -211,7 +215,8 @@ fn silence(known: &Known, seen: Option<&MemberReport>, outage_ms: Option<u64>) -
 fn health(known: &Known, seen: Option<&MemberReport>, leader: Option<&str>) -> &'static str {
     match seen.map(|seen| seen.health) {
         Some(MemberHealth::Healthy | MemberHealth::NoQuorum) => "healthy",
-        Some(MemberHealth::CatchingUp) => "catching_up",
+        Some(MemberHealth::CatchingUp) if seen.is_some_and(|seen| !seen.is_stalled) => "catching_up",
+        Some(MemberHealth::CatchingUp | MemberHealth::Stalled) => "stalled",
         Some(MemberHealth::Silent) => "silent",
         Some(MemberHealth::Unstarted) => "unstarted",
         None if known.name.is_empty() => "unstarted",

@@ -45,6 +45,7 @@ fn seen(id: u64, role: Role, health: MemberHealth) -> MemberReport {
         zone: String::new(),
         role,
         health,
+        is_stalled: false,
         for_ms: 34_000,
         next: None,
     }
@@ -102,6 +103,37 @@ fn the_leader_says_how_the_members_are() {
     let texts: Vec<&str> = merged.problems.iter().map(|problem| &*problem.text).collect();
     assert_eq!(texts, ["n3 has not responded for 60 s"]);
     assert_eq!(merged.problems[0].unreachable, ["3"]);
+}
+
+#[test]
+fn a_stalled_member_is_a_problem_but_leaves_the_leader_in_office() {
+    for (stalled, summary, severity) in [
+        (
+            &[2][..],
+            "2 of 3 voters make progress: cannot lose another node",
+            "warning",
+        ),
+        (
+            &[0, 2],
+            "1 of 3 voters makes progress: nothing can be written",
+            "error",
+        ),
+    ] {
+        let mut gathered = cluster();
+        gathered.members[2].age = Duration::ZERO;
+        let leader = gathered.members[1].latest.as_mut().unwrap();
+        let report = leader.report.as_mut().unwrap();
+        report.failure_tolerance = 1 - stalled.len() as i64;
+        for &at in stalled {
+            (report.members[at].health, report.members[at].is_stalled) = (MemberHealth::CatchingUp, true);
+        }
+        let merged = merge(&gathered);
+        assert_eq!((merged.leader.as_deref(), &*merged.summary), (Some("2"), summary));
+        assert_eq!(merged.members[2].health, "stalled");
+        let problem = merged.problems.last().unwrap();
+        let text = "n3 responds, but has stored none of the entries that it lacks for 34 s";
+        assert_eq!((&*problem.severity, &*problem.text), (severity, text));
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use kv_process::words::{count, list};
 use kv_proto::cluster::{Alarm, Cluster, Member, Node, Problem, duration};
 
-use crate::maintenance::quota::FREE_BYTES_MIN;
+use crate::{maintenance::quota::FREE_BYTES_MIN, membership::report::MemberReport};
 
 /// A member that is silent for less time may just be starting.
 const SILENT_MS_MIN: u64 = 5_000;
@@ -20,8 +20,18 @@ pub(super) fn summary(cluster: &Cluster) -> String {
     if cluster.voters == 1 {
         return "1 voter: without it, nothing works".to_owned();
     }
-    let responding = responding(cluster);
-    let is_whole = responding >= cluster.voters;
+    let is_stalled = |member: &&Member| member.role == "voter" && member.health == "stalled";
+    let stalled = cluster.members.iter().filter(is_stalled).count();
+    let working = responding(cluster) - stalled;
+    let verb = match (stalled, working) {
+        (0, _) => "respond",
+        (_, 1) => "makes progress",
+        _ => "make progress",
+    };
+    if tolerance < 0 {
+        return format!("{working} of {voters} {verb}: nothing can be written");
+    }
+    let is_whole = working >= cluster.voters;
     // The loss of a learner stops nothing.
     let has_learners = cluster.members.iter().any(|member| member.role == "learner");
     let node = if has_learners { "voter" } else { "node" };
@@ -35,7 +45,7 @@ pub(super) fn summary(cluster: &Cluster) -> String {
     let once = once.map_or(String::new(), |names| format!(" once {names} caught up"));
     match is_whole {
         true => format!("{voters}: {lost}{once}"),
-        false => format!("{responding} of {voters} respond: {lost}{once}"),
+        false => format!("{working} of {voters} {verb}: {lost}{once}"),
     }
 }
 
@@ -75,8 +85,8 @@ fn reached(cluster: &Cluster) -> String {
     )
 }
 
-/// Everything that needs attention, the most urgent first.
-pub(super) fn find(cluster: &Cluster) -> Vec<Problem> {
+/// Everything that needs attention, the most urgent first. `seen` are the members as the leader sees them.
+pub(super) fn find(cluster: &Cluster, seen: &[MemberReport]) -> Vec<Problem> {
     let mut problems = Vec::new();
     if cluster.leader.is_none() {
         problems.push(no_leader(cluster));
@@ -88,6 +98,7 @@ pub(super) fn find(cluster: &Cluster) -> Vec<Problem> {
             .iter()
             .flat_map(|member| of_member(cluster, member)),
     );
+    problems.extend(seen.iter().filter_map(|seen| of_stalled(cluster, seen)));
     let nodes = cluster.members.iter().filter_map(|member| member.node.as_ref());
     if nodes
         .flat_map(|node| &node.failing)
@@ -164,11 +175,7 @@ fn of_member(cluster: &Cluster, member: &Member) -> Vec<Problem> {
         && member.health == "silent"
         && cluster.failure_tolerance.is_some()
     {
-        let plan = member
-            .next
-            .as_ref()
-            .filter(|next| next.starts_with("will"))
-            .map_or(String::new(), |next| format!("; it {next}"));
+        let plan = plan(member);
         let at_least = if member.silent_for_at_least {
             "at least "
         } else {
@@ -212,9 +219,36 @@ fn of_member(cluster: &Cluster, member: &Member) -> Vec<Problem> {
     problems
 }
 
+/// `; it will be replaced by n4 in 9 min`, or nothing.
+fn plan(member: &Member) -> String {
+    let next = member.next.as_ref().filter(|next| next.starts_with("will"));
+    next.map_or(String::new(), |next| format!("; it {next}"))
+}
+
+fn of_stalled(cluster: &Cluster, seen: &MemberReport) -> Option<Problem> {
+    let is_wanted = |member: &&Member| member.id == seen.id && member.health == "stalled";
+    let member = cluster.members.iter().find(is_wanted)?;
+    let is_blocked = cluster.failure_tolerance.is_some_and(|tolerance| tolerance < 0);
+    Some(problem(
+        if is_blocked { "error" } else { "warning" },
+        format!(
+            "{} responds, but has stored none of the entries that it lacks for {}{}",
+            member.name,
+            duration(seen.for_ms),
+            plan(member)
+        ),
+        "Its disk may be full or stuck: see its log. Only if its data is lost or was rolled back, remove it:",
+        Some(format!("quorate member remove {}", member.id)),
+    ))
+}
+
 /// What to do about a failing check of a member.
 fn unready(check: &str, why: &str) -> (&'static str, Option<&'static str>) {
     match check {
+        "caught_up" if why.contains("applied") => (
+            "The disk of its store may be full or stuck. Its log messages say more.",
+            None,
+        ),
         "caught_up" => (
             "It catches up automatically. To see how far it is:",
             Some("quorate top"),

@@ -122,6 +122,7 @@ impl Running {
                 membership,
                 instruments,
                 started: Instant::now(),
+                applying: Default::default(),
                 background: TaskTracker::new(),
                 stop: self.stop.clone(),
                 refused: watch::Sender::new(None),

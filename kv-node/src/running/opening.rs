@@ -28,6 +28,9 @@ pub(super) async fn open(node: Node, client_urls: Vec<String>, port: Port<Client
 fn is_published(raft: &Raft, client_urls: &[String]) -> bool {
     let metrics = raft.server_metrics();
     let metrics = metrics.borrow_watched();
-    let own = metrics.committed_membership_config.membership().get_node(raft.node_id());
+    let own = metrics
+        .committed_membership_config
+        .membership()
+        .get_node(raft.node_id());
     own.is_some_and(|own| own.is_started() && own.client_urls == client_urls)
 }

@@ -128,7 +128,7 @@ impl Running {
             node,
             elections::run(inner.raft.clone(), inner.heard.clone(), heartbeat, election),
         );
-        self.background(node, membership.pilot());
+        self.background(node, membership.pilot(network.transfers().clone()));
         let dir = self.config.data_dir.clone();
         self.background(node, inner.space.clone().watch(dir, free_bytes));
         self.background(node, alarms::run(node.clone()));

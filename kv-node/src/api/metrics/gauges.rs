@@ -171,7 +171,7 @@ pub(super) fn describe() {
     );
     describe_gauge!(
         "quorate_autopilot_failure_tolerance",
-        "On the leader, the number of voters that can fail without losing the quorum; NaN on other nodes."
+        "On the leader, the number of voters that can fail without losing the quorum, not counting stalled ones; NaN on other nodes."
     );
     describe_gauge!(
         "quorate_alarms",

@@ -81,7 +81,7 @@ impl Transfers {
     }
 
     /// Number of chunks that the running transfers have read.
-    fn made(&self) -> u64 {
+    pub(crate) fn made(&self) -> u64 {
         self.0.borrow().running.iter().map(|view| view.made()).sum()
     }
 
