@@ -30,6 +30,8 @@ mod moves;
 mod own_writes;
 #[path = "cluster/partition.rs"]
 mod partition;
+#[path = "cluster/progress.rs"]
+mod progress;
 #[path = "cluster/recover.rs"]
 mod recover;
 #[path = "cluster/switches.rs"]

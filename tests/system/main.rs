@@ -28,6 +28,7 @@ mod registration;
 mod restarts;
 mod rights;
 mod routes;
+mod starting;
 mod surface;
 mod tls;
 mod upgrade;
