@@ -29,6 +29,7 @@ use crate::{
     metrics,
     peer::network::Network,
     raft::{
+        closing::unless_closed,
         leader::{Leader, Leadership},
         types::Raft,
     },
@@ -200,7 +201,8 @@ fn round_timeout(leadership: &Leadership) -> Duration {
 
 async fn confirm(raft: &Raft) -> Result<u64, ReadBarrierError> {
     planted!("read-without-quorum" => return Ok(crate::planted::unconfirmed(raft)));
-    match raft.get_read_log_id(ReadPolicy::ReadIndex).await {
+    let confirmed = unless_closed(raft, raft.get_read_log_id(ReadPolicy::ReadIndex)).await;
+    match confirmed.ok_or(ReadBarrierError::Stopped)? {
         Ok((read, _)) => Ok(read.log_id().index),
         Err(RaftError::APIError(
             LinearizableReadError::ForwardToLeader(_) | LinearizableReadError::QuorumNotEnough(_),

@@ -185,8 +185,7 @@ pub struct Running {
     /// Stops the client ports, and signals that the node is stopping.
     stop: CancellationToken,
     client_servers: TaskTracker,
-    /// Stops the peer ports and the background tasks. Cancelled after Raft has stopped, because the peer ports
-    /// carry its streams.
+    /// Stops the peer ports. Cancelled after Raft has stopped.
     stop_peers: CancellationToken,
     peer_servers: TaskTracker,
 }

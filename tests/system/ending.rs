@@ -1,4 +1,4 @@
-//! When programs end: commands whose output is closed, and nodes that cannot continue. Servers keep running if they
+//! When programs end: commands whose output is closed, and nodes that are stopped or cannot continue. Servers keep running if they
 //! cannot write their log.
 
 use std::fs::File;
@@ -8,8 +8,9 @@ use std::time::Duration;
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
+use tokio::task::JoinSet;
 
-use crate::harness::{System, eventually, free_ports};
+use crate::harness::{Load, Process, System, eventually, free_ports};
 
 /// A command must end within this time after its output is closed.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
@@ -155,4 +156,44 @@ async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
         "{}",
         node.log_tail()
     );
+}
+
+/// Reads through a node until the task is aborted. Reads fail while the node is down.
+async fn keep_reading(url: String) {
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    loop {
+        let _ = http.get(format!("{url}/v1/kv/a")).send().await;
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_stop_under_load_log_no_error() {
+    let mut system = System::start(3).await;
+    let mut readers = JoinSet::new();
+    for url in system.node_urls() {
+        readers.spawn(keep_reading(url));
+    }
+    let load = Load::start(&system.kv_address(), 4);
+    let stop = async |node: &mut Process| {
+        let logged_before = node.log().len();
+        assert!(node.terminate(WITHIN).await.success(), "{}", node.log_tail());
+        let logged = &node.log()[logged_before..];
+        assert!(
+            logged.contains("stopped") && !logged.contains("ERROR"),
+            "{logged}"
+        );
+    };
+    for after_leader in [0, 1, 0, 2] {
+        let at = (system.leader().await + after_leader) % 3;
+        stop(&mut system.nodes[at]).await;
+        system.nodes[at].start_again();
+        system.ready().await;
+    }
+    load.stop().await;
+    // The leader is the last one. It has nobody to hand over to, and reads wait for a quorum.
+    let leader = system.leader().await;
+    for after_leader in [1, 2, 0] {
+        stop(&mut system.nodes[(leader + after_leader) % 3]).await;
+    }
 }

@@ -49,6 +49,7 @@ use tokio::{
 use crate::{
     peer::control::{ChangeAnswer, ControlClient, MemberAnswer, MemberRequest, Members, Speaks},
     raft::{
+        closing::unless_closed,
         leader::{Leader, Leadership},
         types::{LogId, Member, Raft, TypeConfig},
     },
@@ -130,7 +131,8 @@ impl Membership {
     async fn begin(&self) -> Option<ChangePermit> {
         let permit = self.one_at_a_time.clone().lock_owned().await;
         // A leader that does not know that it was replaced may have an old membership.
-        self.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
+        let confirmed = self.raft.get_read_log_id(ReadPolicy::ReadIndex);
+        unless_closed(&self.raft, confirmed).await?.ok()?;
         self.committed().await?;
         if self.is_joint() {
             tracing::info!("finishing a membership change");
@@ -254,7 +256,8 @@ impl Membership {
 
     async fn change(&self, change: ChangeMembers<u64, Member>) -> Result<(), Undone> {
         use ChangeMembershipError as Refused;
-        match self.raft.change_membership(change, false).await {
+        let changed = unless_closed(&self.raft, self.raft.change_membership(change, false)).await;
+        match changed.ok_or_else(|| Undone::Unknown("this node is stopping".to_owned()))? {
             Ok(done) => {
                 self.sees(&done.log_id).await;
                 Ok(())

@@ -61,7 +61,7 @@ pub struct PeerService {
     pub(crate) instruments: Instruments,
     /// Ends the latest stream of entries from each member, by its ID.
     pub(crate) appending: Mutex<BTreeMap<u64, CancellationToken>>,
-    /// Ends the streams, which would otherwise stay open.
+    /// Ends the streams and all calls into Raft, just before it is shut down.
     pub(crate) stop: CancellationToken,
 }
 
@@ -84,13 +84,25 @@ impl PeerService {
     /// A leader cannot end a stream that it has given up while the flow-control window of that stream is full. With a full
     /// disk, this node would keep the contents of one more window in memory every minute.
     fn replace_append(&self, leader: Option<u64>) -> CancellationToken {
-        let over = CancellationToken::new();
+        let over = self.stop.child_token();
         if let Some(leader) = leader
             && let Some(previous) = self.appending.lock().insert(leader, over.clone())
         {
             previous.cancel();
         }
         over
+    }
+
+    /// Makes a call into Raft, unless it is being shut down.
+    async fn call<T>(
+        &self,
+        call: impl Future<Output = Result<T, impl std::fmt::Display>>,
+    ) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            () = self.stop.cancelled() => Err(stopped("shutting down")),
+            result = call => result.map_err(stopped),
+        }
     }
 
     /// Answers each heartbeat of a stream.
@@ -237,7 +249,7 @@ impl Peer for PeerService {
             // The leader may have given up.
             let _ = alive.send(());
         });
-        asked.await.map_err(stopped)?;
+        self.call(asked).await?;
         responds.await.map_err(stopped)?;
         let over = self.replace_append(member_of(request.metadata().as_ref()));
         let (leader, space) = (Sender::new(&self.heard), self.space.clone());
@@ -270,15 +282,13 @@ impl Peer for PeerService {
         let answers = answers
             .chain(end.filter_map(std::future::ready))
             .take_until(over.cancelled_owned());
-        Ok(Response::new(Box::pin(
-            answers.take_until(self.stop.clone().cancelled_owned()),
-        )))
+        Ok(Response::new(Box::pin(answers)))
     }
 
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
         let election = request.vote.leader_id;
-        let answer = self.raft.vote(request).await.map_err(stopped)?;
+        let answer = self.call(self.raft.vote(request)).await?;
         self.instruments.voted(LastVote {
             term: election.term,
             candidate: election.voted_for,
@@ -288,22 +298,15 @@ impl Peer for PeerService {
     }
 
     async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let answer = self
-            .raft
-            .pre_vote(decode(&request.get_ref().payload)?)
-            .await
-            .map_err(stopped)?;
+        let request = decode(&request.get_ref().payload)?;
+        let answer = self.call(self.raft.pre_vote(request)).await?;
         Ok(Response::new(encode(&answer)?))
     }
 
     async fn transfer_leader(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let transfer: TransferLeaderRequest<TypeConfig> = decode(&request.get_ref().payload)?;
         self.heard.transferred(transfer.from_leader().leader_id.term);
-        let answer = self
-            .raft
-            .handle_transfer_leader(transfer)
-            .await
-            .map_err(stopped)?;
+        let answer = self.call(self.raft.handle_transfer_leader(transfer)).await?;
         Ok(Response::new(encode(&answer)?))
     }
 
@@ -313,8 +316,9 @@ impl Peer for PeerService {
         // If the connection breaks, the call is cancelled, but this task continues and keeps the received part.
         let received = tokio::spawn(async move {
             tokio::select! {
-                answer = receive_snapshot(raft, store, arrival, request.into_inner(), stop.clone()) => answer,
+                biased;
                 () = stop.cancelled() => Err(stopped("shutting down")),
+                answer = receive_snapshot(raft, store, arrival, request.into_inner(), stop.clone()) => answer,
             }
         });
         let answer = received

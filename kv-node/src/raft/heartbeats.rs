@@ -15,7 +15,10 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
-use super::types::{Raft, TypeConfig, Vote};
+use super::{
+    closing::unless_closed,
+    types::{Raft, TypeConfig, Vote},
+};
 use crate::{
     format,
     peer::{
@@ -141,7 +144,7 @@ impl Answerer {
             let raft = self.raft.clone();
             tokio::spawn(async move {
                 // The response is already known, but openraft must still learn who leads and what is committed.
-                let _ = raft.append_entries(request).await;
+                unless_closed(&raft, raft.append_entries(request)).await;
                 drop(place);
             });
         }

@@ -1,5 +1,6 @@
 //! Consensus with openraft: elections, the log, the state machine and snapshots.
 
+pub(crate) mod closing;
 pub(crate) mod elections;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;

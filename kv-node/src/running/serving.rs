@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::Router;
 use futures::future::BoxFuture;
 use kv_process::panics::contained;
-use tokio_util::sync::CancellationToken;
 
 use super::{Running, opening, service_manager};
 use crate::{
@@ -22,7 +21,10 @@ use crate::{
         network::Network,
         service::PeerService,
     },
-    raft::{elections, handover, heartbeats::Answerer, leader_changes, snapshot_transfer::receive::Arrivals},
+    raft::{
+        closing, elections, handover, heartbeats::Answerer, leader_changes,
+        snapshot_transfer::receive::Arrivals, types::Raft,
+    },
     server::switch::Front,
     wall_clock::UnixClock,
 };
@@ -69,7 +71,7 @@ impl Running {
             arrivals: Arrivals::default(),
             instruments: inner.instruments.clone(),
             appending: Default::default(),
-            stop: self.stop_peers.clone(),
+            stop: closing::token(&inner.raft),
         };
         let calls = self.control.add_to(Calls::when_up());
         let calls = corruption::add_to(calls, cluster_id, inner.store.clone());
@@ -201,11 +203,11 @@ impl Running {
 
     fn background(&self, node: &Node, task: impl Future<Output = ()> + Send + 'static) {
         // Boxed first, so that tokio's code for a task is compiled once and not for each caller.
-        let task = until_cancelled(Box::pin(task), self.stop_peers.clone());
+        let task = until_closed(Box::pin(task), node.inner.raft.clone());
         node.inner.background.spawn(task);
     }
 }
 
-async fn until_cancelled(task: BoxFuture<'static, ()>, stop: CancellationToken) {
-    tokio::select! { () = task => {}, () = stop.cancelled() => {} }
+async fn until_closed(task: BoxFuture<'static, ()>, raft: Raft) {
+    closing::unless_closed(&raft, task).await;
 }

@@ -13,7 +13,7 @@ use crate::{
         rules::{Change, Refusal},
     },
     node::Node,
-    raft::handover,
+    raft::{closing, handover},
 };
 
 /// Timeout for stopping Raft, and then for closing the log and the store.
@@ -72,6 +72,8 @@ impl Running {
                 "stopping before all proposals of other nodes are answered: their outcome is unknown"
             );
         }
+        // The peer ports stay open for a moment, to deliver those outcomes.
+        closing::token(&node.inner.raft).cancel();
         // Raft may be waiting for a full disk; closing the log then unblocks it. A separate task, which is never
         // cancelled, awaits the shutdown: openraft panics if others await it after the first future has been
         // dropped.
@@ -110,6 +112,7 @@ impl Running {
         self.stop.cancel();
         self.stop_peers.cancel();
         if let Some(node) = node {
+            closing::token(&node.inner.raft).cancel();
             // If the log has failed, this returns an error, but Raft stops nevertheless.
             let _ = node.inner.raft.shutdown().await;
         }

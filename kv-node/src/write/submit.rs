@@ -17,7 +17,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use super::propose::PENDING_MAX;
 use crate::{
     batch::gather,
-    raft::types::{Applied, Proposal, Raft, TypeConfig},
+    raft::{
+        closing,
+        types::{Applied, Proposal, Raft, TypeConfig},
+    },
 };
 
 /// Maximum number of proposals in one batch.
@@ -80,13 +83,10 @@ impl Submitter {
     /// See [`SubmitError`].
     pub(crate) async fn submit_in_term(&self, proposal: Proposal, term: u64) -> Result<Applied, SubmitError> {
         let (responder, result) = ProgressResponder::complete_only();
-        let written = self
-            .raft
-            .write(proposal)
-            .with_leader(term)
-            .responder(responder)
-            .await;
-        written.map_err(|_| SubmitError::Stopped)?;
+        let write = self.raft.write(proposal).with_leader(term).responder(responder);
+        let Some(Ok(())) = closing::unless_closed(&self.raft, write.into_future()).await else {
+            return Err(SubmitError::Stopped);
+        };
         match result.await {
             Ok(Ok(response)) => Ok(response.data),
             Ok(Err(error)) => Err(refusal(&error)),
@@ -116,7 +116,7 @@ async fn submit(raft: Raft, batch: Vec<SubmitRequest>, permit: OwnedSemaphorePer
         .into_iter()
         .map(|waiting| (waiting.proposal, waiting.answer))
         .unzip();
-    let Ok(results) = raft.client_write_many(proposals).await else {
+    let Some(Ok(results)) = closing::unless_closed(&raft, raft.client_write_many(proposals)).await else {
         for answer in answers {
             // The caller may have timed out.
             let _ = answer.send(Err(SubmitError::Stopped));
