@@ -270,3 +270,39 @@ async fn each_failure_raises_its_alerts_and_every_panel_has_data() {
         .alerts_settle(&[down(first), down(second), "QuorateNoLeader ".to_owned()])
         .await;
 }
+
+/// Disks that stay stuck for minutes, as recorded series. The leader n1 has stalled followers, and n2 applies nothing.
+const STALLS: &str = r#"
+rule_files: [rules.yml]
+tests:
+  - interval: 30s
+    input_series:
+      - {series: 'etcd_server_has_leader{job="quorate", instance="n1"}', values: 1x20}
+      - {series: 'quorate_autopilot_failure_tolerance{job="quorate", instance="n1"}', values: -1x20}
+      - {series: 'etcd_server_proposals_committed_total{job="quorate", instance="n1"}', values: 8+1x20}
+      - {series: 'etcd_server_proposals_applied_total{job="quorate", instance="n1"}', values: 7+1x20}
+      - {series: 'etcd_server_proposals_committed_total{job="quorate", instance="n2"}', values: 8x20}
+      - {series: 'etcd_server_proposals_applied_total{job="quorate", instance="n2"}', values: 7x20}
+      - {series: 'etcd_server_proposals_committed_total{job="quorate", instance="n3"}', values: 8x20}
+      - {series: 'etcd_server_proposals_applied_total{job="quorate", instance="n3"}', values: 8x20}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="QuorateWritesBlocked"}', value: 1}
+          - {labels: '{alertname="QuorateStoreStalled", instance="n2"}', value: 1}
+"#;
+
+#[test]
+fn members_that_make_no_progress_raise_alerts() {
+    if !is_installed() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("rules.yml"), file("rules.yml")).unwrap();
+    std::fs::write(dir.path().join("stalls.yml"), STALLS).unwrap();
+    let mut promtool = Command::new("promtool");
+    let tested = promtool.args(["test", "rules", "stalls.yml"]).current_dir(&dir);
+    let tested = tested.output().unwrap();
+    assert!(tested.status.success(), "{tested:?}");
+}

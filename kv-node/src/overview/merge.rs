@@ -186,7 +186,9 @@ fn member(
         round_trip_us: from_leader.and_then(|answer| answer.round_trips_us.get(&known.id).copied()),
         lag: from_leader
             .zip(known.fresh())
-            .map(|(leader, own)| last(leader).saturating_sub(last(own))),
+            .map(|(leader, own)| last(leader).saturating_sub(last(own)))
+            // A stalled member may have all entries, but only in memory.
+            .filter(|lag| *lag > 0 || health != "stalled"),
         age_ms: known.latest.as_ref().map(|_| millis(known.age)),
         node: known.latest.as_ref().map(|answer| answer.node.clone()),
         load: known

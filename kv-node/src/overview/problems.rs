@@ -232,7 +232,7 @@ fn of_stalled(cluster: &Cluster, seen: &MemberReport) -> Option<Problem> {
     Some(problem(
         if is_blocked { "error" } else { "warning" },
         format!(
-            "{} responds, but has stored none of the entries that it lacks for {}{}",
+            "{} responds, but has not written new entries to its disk for {}{}",
             member.name,
             duration(seen.for_ms),
             plan(member)
