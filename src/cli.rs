@@ -116,10 +116,7 @@ pub(crate) fn parse() -> Invocation {
         let command = parse_own(&arguments, &mut warnings);
         return Invocation::Own(Box::new(command), warnings);
     }
-    let parsed = kv_cli::command(if is_client { CLIENT } else { PROGRAM })
-        .try_get_matches_from(&arguments)
-        .and_then(|matches| <kv_cli::Args as clap::FromArgMatches>::from_arg_matches(&matches));
-    match parsed {
+    match kv_cli::parse(if is_client { CLIENT } else { PROGRAM }, &arguments) {
         Ok(args) => Invocation::Client(Box::new(args)),
         // Unknown words are compared with all commands, so that the hint names the most similar one.
         Err(error) if error.kind() == clap::error::ErrorKind::InvalidSubcommand && !is_client => {
