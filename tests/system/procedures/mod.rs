@@ -98,19 +98,25 @@ macro_rules! procedures {
 }
 
 procedures! {
+    apisix,
     authentication,
     kubeadm,
+    kubernetes_restore,
+    kubespray,
     learner,
     maintenance,
     milvus,
     move_member,
     move_to_tls,
     openshift,
+    package,
     quota,
     replace,
     resize,
     restart,
     restore,
+    rke2,
     rotate_ca,
+    static_list,
     update_urls,
 }
