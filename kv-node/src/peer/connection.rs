@@ -29,6 +29,7 @@ use super::{
 use crate::{
     format::{self, Record},
     raft::{
+        guards,
         heartbeats::Lane,
         log_store::Extent,
         snapshot_transfer::{pace::Pace, transfers::Transfers},
@@ -222,7 +223,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
             let frames = flow
                 .clone()
                 .requests(requests, self.network.extent().subscribe())
-                .map(|request| format::encode(&request))
+                .map(|request| format::encode(&guards::own_commit(request)))
                 .scan((), |(), frame| {
                     let frame =
                         frame.inspect_err(|error| tracing::error!(%error, "cannot encode AppendEntries"));

@@ -30,6 +30,7 @@ use crate::{
     instruments::{Instruments, LastVote},
     maintenance::quota::Space,
     raft::{
+        guards,
         heartbeats::{self, Answerer},
         leader::LeaderContact,
         snapshot_transfer::{
@@ -166,7 +167,7 @@ impl Sender {
                 return Some(Err(status));
             }
         };
-        let request = decode::<AppendEntriesRequest<TypeConfig>>(&frame.payload);
+        let request = decode::<AppendEntriesRequest<TypeConfig>>(&frame.payload).map(guards::own_commit);
         if let Ok(request) = &request {
             let term = request.vote.leader_id.term;
             self.heard.note(term);
@@ -179,7 +180,7 @@ impl Sender {
 async fn receive_snapshot(
     raft: Raft,
     store: Store,
-    arrival: Arrival,
+    mut arrival: Arrival,
     mut frames: Streaming<Frame>,
     stop: CancellationToken,
 ) -> Result<Frame, Status> {
@@ -194,11 +195,8 @@ async fn receive_snapshot(
         meta,
         snapshot: SnapshotData::Received(Box::new(prepared)),
     };
-    let answer = raft
-        .install_full_snapshot(vote, snapshot)
-        .await
-        .map_err(stopped)?;
-    encode(&answer)
+    let answer = guards::install_durably(&raft, vote, snapshot, arrival).await;
+    encode(&answer.map_err(stopped)?)
 }
 
 fn check(request: Request<()>, cluster_id: u64, node_id: u64) -> Result<Request<()>, Status> {
@@ -298,7 +296,7 @@ impl Peer for PeerService {
     }
 
     async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let request = decode(&request.get_ref().payload)?;
+        let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
         let answer = self.call(self.raft.pre_vote(request)).await?;
         Ok(Response::new(encode(&answer)?))
     }

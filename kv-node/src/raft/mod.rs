@@ -4,6 +4,7 @@ pub(crate) mod closing;
 pub(crate) mod elections;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
+pub(crate) mod guards;
 pub(crate) mod handover;
 pub(crate) mod heartbeats;
 pub(crate) mod leader;

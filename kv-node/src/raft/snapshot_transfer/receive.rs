@@ -45,7 +45,7 @@ impl Arrivals {
     }
 }
 
-/// The exclusive right to receive a snapshot.
+/// The exclusive right to receive and install a snapshot.
 pub(crate) struct Arrival(OwnedMutexGuard<Option<Parked>>);
 
 impl Arrival {
@@ -60,7 +60,7 @@ impl Arrival {
     /// # Errors
     /// See [`receive`].
     pub(crate) async fn receive(
-        mut self,
+        &mut self,
         store: &Store,
         header: SnapshotHeader,
         mut frames: impl Stream<Item = Result<Frame, Status>> + Unpin,
@@ -89,7 +89,7 @@ impl Arrival {
         }
     }
 
-    fn park(mut self, install: Install, stop: CancellationToken) {
+    fn park(&mut self, install: Install, stop: CancellationToken) {
         let until = tokio::time::Instant::now() + KEPT_FOR;
         *self.0 = Some(Parked { install, until });
         let place = Arc::downgrade(OwnedMutexGuard::mutex(&self.0));
