@@ -30,7 +30,7 @@ use crate::{
     instruments::{Instruments, LastVote},
     maintenance::quota::Space,
     raft::{
-        guards,
+        elections, guards,
         heartbeats::{self, Answerer},
         leader::LeaderContact,
         snapshot_transfer::{
@@ -286,7 +286,10 @@ impl Peer for PeerService {
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
         let election = request.vote.leader_id;
-        let answer = self.call(self.raft.vote(request)).await?;
+        let answer = match elections::rejection(&self.raft, &self.heard, &request) {
+            Some(rejection) => rejection,
+            None => self.call(self.raft.vote(request)).await?,
+        };
         self.instruments.voted(LastVote {
             term: election.term,
             candidate: election.voted_for,
@@ -297,7 +300,10 @@ impl Peer for PeerService {
 
     async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
-        let answer = self.call(self.raft.pre_vote(request)).await?;
+        let answer = match elections::rejection(&self.raft, &self.heard, &request) {
+            Some(rejection) => rejection,
+            None => self.call(self.raft.pre_vote(request)).await?,
+        };
         Ok(Response::new(encode(&answer)?))
     }
 

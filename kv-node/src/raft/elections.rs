@@ -12,14 +12,17 @@
 //!   after a growing pause, because votes take time on slow disks.
 //!
 //! The rest is up to openraft. Each election begins with a pre-vote, which voters reject while they hear from the
-//! leader.
+//! leader (see also [`rejection`]).
 //!
 //! Heartbeats are also sent from here, because openraft discards a response that arrives after the next heartbeat.
 
 use std::time::Duration;
 
 use openraft::{
-    ServerState, async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics, raft::TransferLeaderRequest,
+    ServerState,
+    async_runtime::watch::WatchReceiver,
+    metrics::RaftServerMetrics,
+    raft::{TransferLeaderRequest, VoteRequest, VoteResponse},
 };
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -194,10 +197,32 @@ pub(crate) async fn run(raft: Raft, heard: LeaderContact, heartbeat: Duration, e
     }
 }
 
-/// Returns `None` if this node has no vote.
+/// Rejects a request for a vote or pre-vote while this node hears from its leader. Returns `None` to let openraft decide.
+///
+/// openraft has the same rule, but [`ElectionAction::GiveUp`] turns it off for the rest of the term, even if the leader is
+/// back a moment later. The next node that loses its connection could then depose a leader that works.
+pub(crate) fn rejection(
+    raft: &Raft,
+    heard: &LeaderContact,
+    request: &VoteRequest<TypeConfig>,
+) -> Option<VoteResponse<TypeConfig>> {
+    planted!("given-up-leader-stays-lost" => return None);
+    let vote = raft.server_metrics().borrow_watched().vote;
+    let election = Duration::from_millis(raft.config().election_timeout_max);
+    let is_led = vote.committed && heard.is_alive(vote.leader_id.term, election);
+    // The last entry is left out: it would only delay the candidate's timer in openraft, which is off.
+    (is_led && !request.leadership_transfer).then(|| VoteResponse::new(vote, None, false))
+}
+
+/// Returns `None` if this node must not campaign.
 fn view(metrics: &RaftServerMetrics<TypeConfig>, signs: Signs) -> Option<View> {
     let membership = metrics.membership_config.membership();
-    if metrics.state == ServerState::Learner {
+    // A voter whose removal is not committed may be the only node that has this entry. Its log is then longer than those
+    // of the others, so it votes for none of them, and only it can be elected to finish the change.
+    let mut committed = metrics.committed_membership_config.membership().voter_ids();
+    let was_voter = committed.any(|id| id == metrics.id);
+    planted!("leaving-voter-never-campaigns" => let was_voter = false);
+    if metrics.state == ServerState::Learner && !was_voter {
         return None;
     }
     let leader = metrics.current_leader;

@@ -92,6 +92,16 @@ impl LeaderContact {
         hearing.transferred = hearing.transferred.max(term);
     }
 
+    /// Whether the leader of a term is connected, has shown a sign of life `within` this time, and is not transferring its
+    /// leadership.
+    pub(crate) fn is_alive(&self, term: u64, within: Duration) -> bool {
+        let hearing = self.0.lock();
+        hearing.signs.term == term
+            && hearing.signs.is_connected
+            && hearing.transferred != term
+            && hearing.last.elapsed() < within
+    }
+
     /// The time since the last sign of life.
     pub(crate) fn ago(&self) -> Duration {
         self.0.lock().last.elapsed()
