@@ -90,7 +90,7 @@ pub mod internals {
             identity::{DataDir, StoredIdentity},
             storage::{StorageError, open_store},
         },
-        format::decode,
+        format::{decode, entry::is_membership},
         membership::report::{MemberHealth, Report, Role},
         peer::{
             control::{ControlClient, MemberAnswer, MemberRequest, Speaks},

@@ -63,6 +63,23 @@ impl SimDir {
         SimDir::default()
     }
 
+    /// An independent copy, with everything that has been written so far.
+    pub fn fork(&self) -> SimDir {
+        let (world, copy) = (self.world.lock(), SimDir::new());
+        let contents = |files: &EngineContents| EngineContents {
+            visible: Arc::default(),
+            durable: files.durable.clone(),
+            unsynced: files.unsynced.clone(),
+        };
+        let generations = world.generations.iter();
+        copy.world.lock().current = world.current;
+        copy.world.lock().generations = generations
+            .map(|(number, files)| (*number, contents(files)))
+            .collect();
+        copy.crash(usize::MAX);
+        copy
+    }
+
     /// Simulates a power cut. Of the batches written since the last sync, the first `kept` remain. Open handles on the
     /// directory become invalid.
     pub fn crash(&self, kept: usize) {

@@ -46,6 +46,11 @@ pub(crate) fn to_wal(entry: &Entry) -> io::Result<kv_wal::Entry> {
     })
 }
 
+/// Whether an entry of the log on disk changes the membership.
+pub fn is_membership(entry: &kv_wal::Entry) -> bool {
+    entry.payload.first() == Some(&kind::MEMBERSHIP)
+}
+
 fn tagged(kind: u8, body: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + body.len());
     bytes.put_u8(kind);

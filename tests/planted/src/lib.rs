@@ -19,7 +19,7 @@ pub struct Mistake {
 }
 
 /// All mistakes.
-pub const MISTAKES: [Mistake; 23] = [
+pub const MISTAKES: [Mistake; 25] = [
     mistake(
         "ack-before-sync",
         "the log reports a batch as durable before it is synced",
@@ -134,6 +134,16 @@ pub const MISTAKES: [Mistake; 23] = [
         "openraft-times-elections",
         "openraft times the elections, with the timeouts that Quorate used to have",
         "Quorate before revision 362324a",
+    ),
+    mistake(
+        "leaving-voter-never-campaigns",
+        "a voter stops campaigning as soon as its removal is in its log",
+        "Quorate at revision 6e312c1",
+    ),
+    mistake(
+        "given-up-leader-stays-lost",
+        "a follower that has lost its leader once votes for others although the leader is back",
+        "Quorate at revision 6e312c1",
     ),
 ];
 

@@ -21,7 +21,7 @@ use kv_wal::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, oneshot},
+    sync::{Mutex as AsyncMutex, Notify, oneshot},
     task::JoinHandle,
     time::{Instant, sleep},
 };
@@ -44,6 +44,9 @@ const STORE_PACE: Duration = Duration::from_millis(20);
 /// Pause before the log retries after its disk was full.
 const FULL_RETRY: Duration = Duration::from_millis(250);
 
+/// All machines of a run, by their numbers.
+pub(crate) type Machines = Arc<AsyncMutex<Vec<Machine>>>;
+
 /// A machine.
 pub(crate) struct Machine {
     /// Its number.
@@ -64,6 +67,13 @@ pub(crate) struct Machine {
     is_stopping: Arc<AtomicBool>,
     /// The node was removed from the cluster and does not start again.
     pub is_removed: bool,
+}
+
+/// A copy of everything that a machine has written.
+pub(crate) struct Disks {
+    log: SimDisk,
+    store: SimDir,
+    identity: StoredIdentity,
 }
 
 /// The speed of a disk.
@@ -308,6 +318,23 @@ impl Machine {
         }))
     }
 
+    /// Copies the disks at one instant, as the snapshot of a volume does.
+    pub(crate) fn copy_disks(&self) -> Disks {
+        let log = self.log.fork();
+        log.crash(Crash::KeepAll);
+        Disks {
+            log,
+            store: self.store.fork(),
+            identity: Arc::new(Mutex::new(self.identity.lock().clone())),
+        }
+    }
+
+    /// Replaces the disks while no process runs. The log is not to blame for what it lacks then.
+    pub(crate) fn restore_disks(&mut self, disks: Disks) {
+        (self.log, self.store, self.identity) = (disks.log, disks.store, disks.identity);
+        self.promise = Arc::default();
+    }
+
     /// Makes syncs take up to `by_ms` longer than normal; 0 ends this.
     pub(crate) fn slow_disk(&self, by_ms: u64) {
         let sync_ms_max = self.cluster.sync_ms_max + by_ms;
@@ -399,7 +426,8 @@ impl Life {
         let node = match started {
             Ok(node) => node,
             Err(error) => {
-                verdict.violated(format!("node {host} does not start: {}", with_causes(&error)));
+                verdict.node_failed(host, &format!("it does not start: {}", with_causes(&error)));
+                net.detach(process, true);
                 return running.abandon(None).await;
             }
         };

@@ -15,10 +15,12 @@
 //! A [`plan::Plan`] contains everything that is chosen in advance, [`run::Run`] executes it, and [`shrink`] removes
 //! faults from a plan that fails.
 
+mod aimed;
 mod check;
 mod cli;
 mod clients;
 mod entropy;
+mod hand;
 mod host;
 mod invariants;
 mod net;
@@ -35,5 +37,6 @@ mod verdict;
 mod watchers;
 mod wire;
 
+pub use aimed::AIMED_EVERY;
 pub use cli::Args;
 pub use run::Outcome;

@@ -230,6 +230,15 @@ impl Net {
         }
     }
 
+    /// Breaks the connections between two hosts.
+    pub(crate) fn reset_between(&self, one: Host, other: Host) {
+        for connection in self.connections() {
+            if [(one, other), (other, one)].contains(&(connection.from.host, connection.to.host)) {
+                connection.broken.cancel();
+            }
+        }
+    }
+
     /// Cuts links, each in one direction. Each cut needs its own [`Net::heal`].
     pub(crate) fn cut(self: &Arc<Net>, links: &[(Host, Host)]) {
         {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{net::Weather, random::Random};
+use crate::{aimed, net::Weather, random::Random};
 
 /// Everything that is chosen before a run begins.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -151,6 +151,42 @@ pub(crate) enum Fault {
         /// The node.
         node: usize,
     },
+    /// The connections between the leader and one follower break, and the leader cannot reach it.
+    Outage {
+        /// Which of the followers.
+        follower: usize,
+        /// Whether the follower cannot reach the leader either.
+        both_ways: bool,
+        /// Duration in milliseconds.
+        for_ms: u64,
+    },
+    /// During a change of the membership, the leader is killed each time that it has appended a step.
+    CrashedChange {
+        /// The change.
+        change: Box<Fault>,
+        /// What happens at each step.
+        blows: Vec<Blow>,
+    },
+    /// The disks of a node are copied. Later the node is killed, and starts from the copy.
+    RollBack {
+        /// The node.
+        node: usize,
+        /// The age of the copy when the node is killed, in milliseconds.
+        by_ms: u64,
+        /// Downtime in milliseconds.
+        for_ms: u64,
+        /// Whether it cannot reach the others while it starts.
+        is_cut_off: bool,
+    },
+}
+
+/// The crash of a leader that has stored an entry, and has no response to it yet.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Blow {
+    /// Whether the entry reaches the followers.
+    pub is_sent: bool,
+    /// Downtime in milliseconds.
+    pub for_ms: u64,
 }
 
 impl Plan {
@@ -163,6 +199,11 @@ impl Plan {
 
     /// The plan of a seed.
     pub(crate) fn of(seed: u64, duration_s: u64) -> Plan {
+        aimed::aim(Plan::random(seed, duration_s))
+    }
+
+    /// A plan with faults of any kind at any time.
+    fn random(seed: u64, duration_s: u64) -> Plan {
         let mut random = Random::of(seed, "plan");
         let cluster = ClusterSettings::draw(&mut random);
         let load = Load {
@@ -228,7 +269,7 @@ impl Plan {
             },
             faults,
             keeps_leader: true,
-            ..Plan::of(seed, duration_s)
+            ..Plan::random(seed, duration_s)
         }
     }
 }
@@ -399,7 +440,10 @@ impl Fault {
             | Fault::Restart { for_ms, .. }
             | Fault::Freeze { for_ms, .. }
             | Fault::SlowDisk { for_ms, .. }
-            | Fault::Weather { for_ms, .. } => *for_ms,
+            | Fault::Weather { for_ms, .. }
+            | Fault::Outage { for_ms, .. } => *for_ms,
+            Fault::CrashedChange { blows, .. } => blows.iter().map(|blow| blow.for_ms).sum(),
+            Fault::RollBack { by_ms, for_ms, .. } => by_ms + for_ms,
             Fault::Reset { .. } | Fault::Transfer { .. } | Fault::Join { .. } | Fault::Remove { .. } => 0,
         })
     }

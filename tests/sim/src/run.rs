@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_node::Change;
 use parking_lot::Mutex;
 use quorate_checkers::history::{self, Keys, Record, Request};
 use tokio::{
@@ -14,7 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     clients::{Client, History},
-    host::{Ending, Machine},
+    hand::Hand,
+    host::{Machine, Machines},
     invariants::Invariants,
     net::{Host, Net},
     plan::{Fault, JOINERS_MAX, Plan},
@@ -23,7 +23,6 @@ use crate::{
     trace::Trace,
     verdict::Verdict,
     watchers::{Seen, Watcher},
-    wire::is_write,
 };
 
 /// Every node must serve reads within this time of the start, and of the last fault.
@@ -33,8 +32,6 @@ const TENANTS: u32 = 100;
 const WATCHERS: u32 = 200;
 const COMPACTOR: u32 = 800;
 const READER: u32 = 900;
-/// A power cut that follows a write waits for one no longer than this.
-const NEXT_WRITE: Duration = Duration::from_secs(2);
 /// Each watch must receive the last write within this time.
 const LAST_EVENT: Duration = Duration::from_secs(60);
 
@@ -70,8 +67,6 @@ impl Outcome {
         }
     }
 }
-
-type Machines = Arc<AsyncMutex<Vec<Machine>>>;
 
 /// Executes a plan.
 pub(crate) struct Run {
@@ -312,145 +307,5 @@ fn read_all() -> Request {
         keys: Keys::Prefix("r/".to_owned()),
         serializable: false,
         revision: None,
-    }
-}
-
-/// Causes the faults.
-struct Hand {
-    founders: usize,
-    seed: u64,
-    trace: Arc<Trace>,
-    verdict: Arc<Verdict>,
-    net: Arc<Net>,
-    cluster: Machines,
-    history: History,
-    serving: Arc<Mutex<Vec<Host>>>,
-}
-
-impl Hand {
-    async fn strike(&self, fault: Fault) {
-        self.trace.say(format_args!("fault: {fault:?}"));
-        let lasting = fault.duration();
-        match fault {
-            Fault::Cut { links, .. } => {
-                self.net.cut(&links);
-                sleep(lasting).await;
-                self.net.heal(&links);
-            }
-            Fault::Kill { node, .. } => self.crash(&[node], Ending::Process, lasting).await,
-            Fault::PowerCut {
-                nodes,
-                chance,
-                after_write,
-                ..
-            } => {
-                if after_write {
-                    self.next_write().await;
-                }
-                self.crash(&nodes, Ending::Power(chance), lasting).await;
-            }
-            Fault::Restart { node, .. } => {
-                let stopped = self.cluster.lock().await[node].stop();
-                if let Some(stopped) = stopped {
-                    // A panic in the task is detected elsewhere.
-                    let _ = stopped.await;
-                    sleep(lasting).await;
-                    self.cluster.lock().await[node].start(self.founders);
-                }
-            }
-            Fault::Freeze { node, .. } => {
-                self.net.freeze(node);
-                self.cluster.lock().await[node].freeze_disk();
-                sleep(lasting).await;
-                self.cluster.lock().await[node].thaw_disk();
-                self.net.thaw(node);
-            }
-            Fault::SlowDisk { node, by_ms, .. } => {
-                self.cluster.lock().await[node].slow_disk(by_ms);
-                sleep(lasting).await;
-                self.cluster.lock().await[node].slow_disk(0);
-            }
-            Fault::Weather { weather, .. } => {
-                let storm = self.net.storm(weather);
-                sleep(lasting).await;
-                self.net.calm(storm);
-            }
-            Fault::Reset { node } => self.net.reset(node),
-            Fault::Transfer { to } => self.transfer(to).await,
-            Fault::Join { node } => {
-                self.cluster.lock().await[node].start(self.founders);
-                self.serving.lock().push(node);
-            }
-            Fault::Remove { node } => self.remove(node).await,
-        }
-    }
-
-    /// Waits until a client has received the response to a write, but not for long, because there may be none.
-    async fn next_write(&self) {
-        let give_up = Instant::now() + NEXT_WRITE;
-        let mut seen = self.history.lock().len();
-        while Instant::now() < give_up {
-            sleep(Duration::from_millis(1)).await;
-            let history = self.history.lock();
-            let mut new = history[seen..].iter();
-            if new.any(|record| is_write(&record.request) && record.answer().is_some()) {
-                return;
-            }
-            seen = history.len();
-        }
-    }
-
-    async fn crash(&self, nodes: &[Host], ending: Ending, lasting: Duration) {
-        for &node in nodes {
-            self.cluster.lock().await[node].crash(ending);
-        }
-        sleep(lasting).await;
-        for &node in nodes {
-            // A node that has not joined yet is not started.
-            if self.serving.lock().contains(&node) {
-                self.cluster.lock().await[node].start(self.founders);
-            }
-        }
-    }
-
-    async fn transfer(&self, to: Host) {
-        let (leader, to) = {
-            let cluster = self.cluster.lock().await;
-            let nodes = || cluster.iter().filter_map(Machine::node);
-            let leader = nodes().find(|node| node.leader() == Some(node.identity().member_id));
-            let to = cluster[to].node().map(|node| node.identity().member_id);
-            (leader, to)
-        };
-        if let (Some(leader), Some(to)) = (leader, to)
-            && leader.identity().member_id != to
-        {
-            leader
-                .transfer_leader(to, Instant::now() + Duration::from_secs(2))
-                .await;
-        }
-    }
-
-    async fn remove(&self, node: Host) {
-        let mut random = Random::of(self.seed, &format!("remove {node}"));
-        let (asked, id) = {
-            let cluster = self.cluster.lock().await;
-            let nodes: Vec<_> = cluster.iter().filter_map(Machine::node).collect();
-            let id = cluster[node].node().map(|node| node.identity().member_id);
-            (
-                nodes
-                    .get(random.below(nodes.len().max(1) as u64) as usize)
-                    .cloned(),
-                id,
-            )
-        };
-        if let (Some(asked), Some(id)) = (asked, id) {
-            self.verdict.may_be_removed(node);
-            let deadline = Instant::now() + Duration::from_secs(10);
-            let changed = asked.change_members(Change::Remove { id }, deadline).await;
-            self.trace.say(format_args!(
-                "removal of node {node}: {:?}",
-                changed.map(|changed| changed.id)
-            ));
-        }
     }
 }

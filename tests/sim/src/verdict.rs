@@ -11,6 +11,7 @@ pub(crate) struct Verdict {
     trace: Arc<Trace>,
     violations: Mutex<Vec<String>>,
     may_be_removed: Mutex<Vec<Host>>,
+    may_be_rolled_back: Mutex<Vec<Host>>,
     removed: Mutex<Vec<Host>>,
 }
 
@@ -21,6 +22,7 @@ impl Verdict {
             trace,
             violations: Mutex::default(),
             may_be_removed: Mutex::default(),
+            may_be_rolled_back: Mutex::default(),
             removed: Mutex::default(),
         })
     }
@@ -36,7 +38,12 @@ impl Verdict {
         self.may_be_removed.lock().push(host);
     }
 
-    /// Whether a node has reported that it was removed.
+    /// From now on, it is not a violation if the node reports that its disk is an older copy.
+    pub(crate) fn may_be_rolled_back(&self, host: Host) {
+        self.may_be_rolled_back.lock().push(host);
+    }
+
+    /// Whether a node has stopped for good, with a reason that the faults justify.
     pub(crate) fn was_removed(&self, host: Host) -> bool {
         self.removed.lock().contains(&host)
     }
@@ -44,9 +51,10 @@ impl Verdict {
     /// A node has failed.
     pub(crate) fn node_failed(&self, host: Host, why: &str) {
         let is_removal = why.contains("was removed") && self.may_be_removed.lock().contains(&host);
-        if is_removal {
+        let is_rollback = why.contains("older copy") && self.may_be_rolled_back.lock().contains(&host);
+        if is_removal || is_rollback {
             self.removed.lock().push(host);
-            self.trace.say(format_args!("node {host} was removed"));
+            self.trace.say(format_args!("node {host} stops for good: {why}"));
         } else {
             self.violated(format!("node {host} cannot continue: {why}"));
         }

@@ -7,7 +7,7 @@
 use std::process::Command;
 
 use quorate_planted::{MISTAKES, ON_A_BUSY_MACHINE};
-use quorate_sim::Outcome;
+use quorate_sim::{AIMED_EVERY, Outcome};
 
 /// Seconds of simulated time with faults.
 const SECONDS: &str = "60";
@@ -15,8 +15,16 @@ const SECONDS: &str = "60";
 /// Maximum number of seeds to try, if the first one no longer finds the mistake.
 const SEEDS_MAX: u64 = 30;
 
+/// Mistakes that need a plan with aimed faults.
+const AIMED: [&str; 3] = [
+    "leaving-voter-never-campaigns",
+    "given-up-leader-stays-lost",
+    "older-disk-goes-on",
+];
+
 fn finds(mistake: &str, first: u64, by: &str) {
-    let seed = (first..first + SEEDS_MAX).find(|seed| {
+    let step = if AIMED.contains(&mistake) { AIMED_EVERY } else { 1 };
+    let seed = (0..SEEDS_MAX).map(|run| first + run * step).find(|seed| {
         let violations = run(*seed, mistake).violations;
         violations.iter().any(|violation| violation.contains(by))
     });
@@ -81,4 +89,7 @@ found! {
     txn_compares_early 0 "transactions are strictly serializable";
     write_not_applied_here 14 "reads see all writes acknowledged by the same node";
     openraft_times_elections 0 "although no leader has failed";
+    leaving_voter_never_campaigns 7 "does not respond";
+    given_up_leader_stays_lost 6 "although no leader has failed";
+    older_disk_goes_on 88 "has forgotten a vote";
 }
