@@ -6,7 +6,8 @@ figures() {
     grep -oE "$1"
 }
 
-run etcdctl check datascale --load=s --auto-compact --auto-defrag | figures '^Start .*|Approximate system memory used'
+# The defragmentation can take longer than the default timeout on a busy machine.
+run etcdctl --command-timeout=2m check datascale --load=s --auto-compact --auto-defrag | figures '^Start .*|Approximate system memory used'
 # This takes a minute: QUORATE_CHECK_PERF=1 cargo test --workspace --test system check
 if [ -n "${QUORATE_CHECK_PERF:-}" ]; then
     run etcdctl check perf --load=s --auto-compact --auto-defrag | figures 'Throughput|Slowest request|Stddev|Compacted|Defragmented'
