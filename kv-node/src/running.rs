@@ -7,6 +7,7 @@
 //! | `consensus` | starts Raft |
 //! | `error` | why a node does not start, or cannot continue |
 //! | `opening` | when the node begins to serve clients |
+//! | `rolled_back` | keeps a member with an older copy of its disk out |
 //! | `serving` | the APIs and background tasks |
 //! | `stopping` | leaving the cluster and stopping |
 
@@ -28,6 +29,7 @@ mod beginning;
 mod consensus;
 mod error;
 mod opening;
+mod rolled_back;
 mod service_manager;
 mod serving;
 mod stopping;
@@ -120,7 +122,7 @@ const ROOM_RETRY: Duration = Duration::from_secs(1);
 /// Why a node stopped without an error.
 enum Ended {
     Asked,
-    /// The store only has to be reopened.
+    /// The store only has to be reopened, or the next start decides what becomes of the member.
     ToStartAgain(String),
 }
 
@@ -132,8 +134,14 @@ async fn run_once(
 ) -> Result<Ended, RunError> {
     let mut running = Box::pin(Running::open_ports(config, own)).await?;
     let node = tokio::select! {
-        node = running.start(env) => match node {
+        node = running.start(env.clone()) => match node {
             Ok(node) => node,
+            Err(error @ RunError::RolledBack(_)) => {
+                let rejoins = running.give_up_membership(&env).await;
+                running.close().await;
+                let why = "the data directory is an older copy, so this node joins as a new member";
+                return if rejoins? { Ok(Ended::ToStartAgain(why.to_owned())) } else { Err(error) };
+            }
             Err(error) => {
                 running.close().await;
                 return Err(error);
@@ -156,12 +164,14 @@ async fn run_once(
         running.leave(&node).await;
     }
     let trouble = node.store().trouble();
+    let is_rolled_back = running.local.lock().identity().rolled_back;
     running.stop(&node).await;
     // Dropping the last reference closes the store. This can hang as well, so the deadline still applies.
     drop(node);
     drop(deadline);
     match (failure, trouble) {
         (None, _) => Ok(Ended::Asked),
+        (Some(_), _) if is_rolled_back => Ok(Ended::ToStartAgain("it is an older copy".to_owned())),
         (Some(_), Some(fault @ StoreFault::Engine(EngineError::SpaceRanOut(_)))) => {
             Ok(Ended::ToStartAgain(fault.to_string()))
         }
@@ -362,6 +372,7 @@ impl Running {
         let store = elsewhere(move || (env.store)(&dir.join("store"), cluster_id)).await??;
         self.restore(&wal, &store, &start).await?;
         storage::reconcile(&wal, &store, &identity, &network, &self.progress).await?;
+        self.check_promises(&client, &wal, &store).await?;
         let ids = Ids {
             cluster_id,
             member_id: identity.node_id,

@@ -34,6 +34,8 @@ mod partition;
 mod progress;
 #[path = "cluster/recover.rs"]
 mod recover;
+#[path = "cluster/rolled_back.rs"]
+mod rolled_back;
 #[path = "cluster/switches.rs"]
 mod switches;
 #[path = "cluster/upkeep.rs"]

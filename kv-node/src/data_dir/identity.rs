@@ -58,6 +58,9 @@ pub struct Identity {
     /// Whether it has asked to leave and has not learned the outcome yet. Earlier releases do not have this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
+    /// Whether the directory has turned out to be an older copy. Earlier releases do not have this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rolled_back: bool,
     /// Whether it has left its cluster. The directory can then be emptied for a new member.
     #[serde(default)]
     pub left: bool,
@@ -91,6 +94,7 @@ impl Identity {
             restored: None,
             removed: false,
             leaving: false,
+            rolled_back: false,
             left: false,
             joining: false,
             cluster_id: None,

@@ -14,8 +14,8 @@ use openraft::{
     errors::{NetworkError, RPCError, Timeout, Unreachable},
     network::{Backoff, NetBackoff, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
-        AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-        VoteResponse,
+        AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use tokio::{sync::watch, time::Instant};
@@ -32,6 +32,7 @@ use crate::{
         guards,
         heartbeats::Lane,
         log_store::Extent,
+        promises::{Promise, Promises},
         snapshot_transfer::{pace::Pace, transfers::Transfers},
         types::{Member, TypeConfig},
     },
@@ -164,6 +165,26 @@ pub(crate) fn decode_answer(answer: Result<Frame, Status>) -> AppendAnswer {
     }
 }
 
+/// Records what a follower confirms to the leader of `term`. If it lacks an entry that it has confirmed before, it counts as
+/// unreachable: openraft would neither send that entry again, nor stop counting on it.
+#[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
+fn hold_to_promise(promises: &Promises, target: u64, term: u64, answer: AppendAnswer) -> AppendAnswer {
+    planted!("older-disk-goes-on" => return answer);
+    match &answer {
+        // Without an entry, a heartbeat may be answered before the vote is stored.
+        Ok(Ok(Some(confirmed))) => {
+            let index = Some(confirmed.index);
+            promises.note(target, Promise { term, index });
+        }
+        Ok(Err(StreamAppendError::Conflict(lacks))) if promises.is_broken(target, term, lacks.index) => {
+            let lost = Status::unavailable("the peer has lost entries that it had confirmed");
+            return Err(rpc_error(&lost));
+        }
+        Ok(_) | Err(_) => {}
+    }
+    answer
+}
+
 impl Connection {
     async fn heartbeat<'s, S>(
         &mut self,
@@ -178,10 +199,19 @@ impl Connection {
         let frame = Frame {
             payload: format::encode(&request).map_err(|e| network_error(&e))?,
         };
+        // It refers to the last entry that the follower has confirmed, also with a snapshot.
+        let (term, index) = (
+            request.vote.leader_id.term,
+            request.prev_log_id.map(|id| id.index),
+        );
+        if index.is_some() {
+            self.network.promises().note(self.target, Promise { term, index });
+        }
         let client = self.client()?;
         let lane = self.heartbeats.get_or_insert_default();
         let sent = Instant::now();
         let answer = lane.send(|| client, frame).await;
+        let answer = hold_to_promise(self.network.promises(), self.target, term, answer);
         self.network
             .beat(self.target, answer.is_ok().then(|| sent.elapsed()));
         Ok(Box::pin(futures::stream::once(std::future::ready(answer))))
@@ -214,6 +244,8 @@ impl NetStreamAppend<TypeConfig> for Connection {
             };
             let mut client = self.client()?;
             planted!("unanswered-append-counts" => return Ok(crate::planted::counted(client, first, input)));
+            let (promises, target) = (self.network.promises().clone(), self.target);
+            let term = first.vote.leader_id.term;
             let flow = Flow::default();
             let over = CancellationToken::new();
             let ended = over.clone().cancelled_owned();
@@ -234,7 +266,10 @@ impl NetStreamAppend<TypeConfig> for Connection {
             let frames = paced(self.network.clone(), self.target, Box::pin(frames)).take_until(ended);
             let answers = open_append(&mut client, frames).await?;
             let log = self.network.extent().subscribe();
-            let answers = unless_stuck(answers.map(decode_answer), flow.clone(), log, over);
+            #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
+            let answers =
+                answers.map(move |answer| hold_to_promise(&promises, target, term, decode_answer(answer)));
+            let answers = unless_stuck(answers, flow.clone(), log, over);
             Ok(Box::pin(flow.responses(Box::pin(answers))) as BoxStream<'s, _>)
         })
     }
@@ -299,6 +334,10 @@ impl NetVote<TypeConfig> for Connection {
         let send = async |mut client: Client, frame| client.vote(frame).await;
         let answer: Result<VoteResponse<_>, _> = self.call(RPCTypes::Vote, &request, &option, send).await;
         planted!("vote-request-is-grant" if answer.is_err() => return Ok(crate::planted::granted(&request)));
+        if answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
+            let promise = Promise::vote(request.vote.leader_id.term);
+            self.network.promises().note(self.target, promise);
+        }
         answer
     }
 

@@ -34,6 +34,7 @@ use crate::{
     metrics::{self, Traffic},
     raft::{
         log_store::Extent,
+        promises::Promises,
         snapshot_transfer::transfers::Transfers,
         types::{Member, TypeConfig},
     },
@@ -143,6 +144,7 @@ pub struct Network {
     /// Clients for forwarding, by node ID, with the address they were created for.
     forwarding: Arc<Mutex<BTreeMap<u64, (String, Client)>>>,
     transfers: Transfers,
+    promises: Promises,
     /// How long the latest heartbeat to each follower took, while this node leads.
     round_trips: Arc<Mutex<BTreeMap<u64, Duration>>>,
     /// How far this node's log reaches.
@@ -192,6 +194,7 @@ impl Network {
             known: Arc::default(),
             forwarding: Arc::default(),
             transfers: Transfers::default(),
+            promises: Promises::default(),
             round_trips: Arc::default(),
             extent: Arc::default(),
         }
@@ -212,6 +215,11 @@ impl Network {
     /// The snapshots being sent to other nodes.
     pub(crate) fn transfers(&self) -> &Transfers {
         &self.transfers
+    }
+
+    /// What other members have promised this node.
+    pub(crate) fn promises(&self) -> &Promises {
+        &self.promises
     }
 
     /// Records a heartbeat: its round trip, if it was answered.

@@ -33,6 +33,7 @@ use crate::{
         elections, guards,
         heartbeats::{self, Answerer},
         leader::LeaderContact,
+        promises::{Promise, Promises},
         snapshot_transfer::{
             receive::{Arrival, Arrivals},
             send,
@@ -56,6 +57,7 @@ pub struct PeerService {
     pub(crate) proposer: Proposer,
     pub(crate) read_index: ReadIndex,
     pub(crate) heard: LeaderContact,
+    pub(crate) promises: Promises,
     pub(crate) space: Space,
     pub(crate) heartbeats: Answerer,
     pub(crate) arrivals: Arrivals,
@@ -108,7 +110,7 @@ impl PeerService {
 
     /// Answers each heartbeat of a stream.
     fn answer_heartbeats(&self, frames: Streaming<Frame>) -> FrameStream {
-        let start = (frames, Sender::new(&self.heard), self.heartbeats.clone());
+        let start = (frames, Sender::new(self), self.heartbeats.clone());
         let answers = futures::stream::unfold(start, |(mut frames, mut leader, heartbeats)| async move {
             let answer = match leader.next(&mut frames).await? {
                 Ok(heartbeat) => heartbeats.answer(heartbeat).await,
@@ -137,14 +139,16 @@ impl PeerService {
 /// The leader that sends a stream of AppendEntries. Its requests are signs of life.
 struct Sender {
     heard: LeaderContact,
+    promises: Promises,
     /// The term of its last request.
     term: Option<u64>,
 }
 
 impl Sender {
-    fn new(heard: &LeaderContact) -> Sender {
+    fn new(service: &PeerService) -> Sender {
         Sender {
-            heard: heard.clone(),
+            heard: service.heard.clone(),
+            promises: service.promises.clone(),
             term: None,
         }
     }
@@ -171,7 +175,11 @@ impl Sender {
         if let Ok(request) = &request {
             let term = request.vote.leader_id.term;
             self.heard.note(term);
-            self.term = Some(term);
+            if self.term.replace(term) != Some(term) {
+                // It has voted for itself. Its entries are no promise: it sends them before it has stored them.
+                self.promises
+                    .note(request.vote.leader_id.voted_for, Promise::vote(term));
+            }
         }
         Some(request)
     }
@@ -250,7 +258,7 @@ impl Peer for PeerService {
         self.call(asked).await?;
         responds.await.map_err(stopped)?;
         let over = self.replace_append(member_of(request.metadata().as_ref()));
-        let (leader, space) = (Sender::new(&self.heard), self.space.clone());
+        let (leader, space) = (Sender::new(self), self.space.clone());
         // A broken stream or frame ends the input. Earlier requests are still answered, and then the leader
         // receives the error.
         let why = Arc::new(OnceLock::new());

@@ -9,10 +9,11 @@ use std::{collections::VecDeque, sync::Arc};
 
 use futures::{StreamExt, stream};
 use kv_proto::peer::Frame;
-use kv_wal::Wal;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use kv_wal::{Position, Wal};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
 use super::{
@@ -20,7 +21,7 @@ use super::{
     types::{Raft, TypeConfig, Vote},
 };
 use crate::{
-    format,
+    format::{self, entry::position},
     peer::{
         connection::{AppendAnswer, decode_answer, open_append, rpc_error},
         network::Client,
@@ -118,6 +119,7 @@ pub(crate) struct Answerer {
     raft: Raft,
     wal: Wal,
     worked_off: Arc<Semaphore>,
+    rolled_back: CancellationToken,
 }
 
 impl Answerer {
@@ -127,17 +129,34 @@ impl Answerer {
             raft,
             wal,
             worked_off: Arc::new(Semaphore::new(WORKED_OFF_MAX)),
+            rolled_back: CancellationToken::new(),
         }
     }
 
-    /// Answers a heartbeat. Returns `None` if Raft has stopped.
+    /// Resolves when a heartbeat has shown that this node has lost an entry. Heartbeats refer to the last entry that the
+    /// node has confirmed to their sender.
+    pub(crate) async fn rolled_back(&self) {
+        self.rolled_back.cancelled().await;
+    }
+
+    /// Answers a heartbeat. Returns `None` if Raft has stopped, or has to.
     pub(crate) async fn answer(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Option<StreamAppendResult<TypeConfig>> {
         if !self.knows(&request) {
             let answers = self.raft.stream_append(stream::iter([request]));
-            return std::pin::pin!(answers).next().await?.ok();
+            let answer = std::pin::pin!(answers).next().await?.ok()?;
+            planted!("older-disk-goes-on" => return Some(answer));
+            if let Err(StreamAppendError::Conflict(lost)) = answer {
+                tracing::error!(
+                    "the log lacks entry {}, which this member has confirmed",
+                    lost.index
+                );
+                self.rolled_back.cancel();
+                return None;
+            }
+            return Some(answer);
         }
         let matching = request.prev_log_id;
         if let Ok(place) = self.worked_off.clone().try_acquire_owned() {
@@ -151,7 +170,7 @@ impl Answerer {
         Some(Ok(matching))
     }
 
-    /// Whether this node's stored vote is for the sender, and its log reaches the entry that the heartbeat refers
+    /// Whether this node's stored vote is for the sender, and its log has the entry that the heartbeat refers
     /// to.
     ///
     /// A vote for another candidate is stored in the log before that candidate receives it. So as long as the
@@ -162,10 +181,13 @@ impl Answerer {
             .wal
             .vote()
             .and_then(|vote| format::decode::<Vote>(&vote).ok());
-        let last = self.wal.last().map(|last| last.index);
+        let is_logged = |prev: Position| match self.wal.position(prev.index) {
+            Some(logged) => logged == prev,
+            None => self.wal.purged().is_some_and(|purged| purged.index >= prev.index),
+        };
         request.entries.is_empty()
             && request.vote.is_committed()
             && vote.as_ref() == Some(&request.vote)
-            && request.prev_log_id.map(|prev| prev.index) <= last
+            && request.prev_log_id.as_ref().map(position).is_none_or(is_logged)
     }
 }

@@ -12,6 +12,7 @@ pub(crate) mod leader_changes;
 pub(crate) mod log_store;
 pub(crate) mod member;
 pub(crate) mod operations;
+pub(crate) mod promises;
 pub(crate) mod snapshot_transfer;
 pub(crate) mod state_machine;
 pub(crate) mod types;

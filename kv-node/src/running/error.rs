@@ -55,6 +55,14 @@ pub enum RunError {
     /// The member was removed from its cluster.
     #[error("{REMOVED}")]
     Removed,
+    /// The member with this ID has lost votes or entries that other members have seen.
+    #[error(
+        "the data directory is an older copy (a restored disk or virtual machine), or the end of its log is lost. This member \
+         may have forgotten votes and writes, so it must not go on: run `quorate member remove {0:x}`, empty the directory, \
+         and add the node as a new member. If the other members have no quorum, run `quorate recover` on the one with the \
+         newest data"
+    )]
+    RolledBack(u64),
     /// The log or the store cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),

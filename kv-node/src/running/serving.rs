@@ -6,7 +6,7 @@ use axum::Router;
 use futures::future::BoxFuture;
 use kv_process::panics::contained;
 
-use super::{Running, opening, service_manager};
+use super::{Running, opening, rolled_back, service_manager};
 use crate::{
     api,
     blocking::may_wait,
@@ -60,6 +60,8 @@ impl Running {
             cluster_id,
             member_id,
         } = inner.ids;
+        let heartbeats = Answerer::new(inner.raft.clone(), inner.wal.clone());
+        self.background(node, self.fail_if_rolled_back(node, heartbeats.clone()));
         let peer = PeerService {
             raft: inner.raft.clone(),
             store: inner.store.clone(),
@@ -67,7 +69,8 @@ impl Running {
             read_index: inner.read_index.clone(),
             heard: inner.heard.clone(),
             space: inner.space.clone(),
-            heartbeats: Answerer::new(inner.raft.clone(), inner.wal.clone()),
+            promises: network.promises().clone(),
+            heartbeats,
             arrivals: Arrivals::default(),
             instruments: inner.instruments.clone(),
             appending: Default::default(),
@@ -75,6 +78,7 @@ impl Running {
         };
         let calls = self.control.add_to(Calls::when_up());
         let calls = corruption::add_to(calls, cluster_id, inner.store.clone());
+        let calls = rolled_back::add_to(calls, cluster_id, network.promises());
         let calls = overview.add_to(calls);
         self.peers.set(Front {
             path: "/quorate.peer.v1.Peer/",

@@ -19,7 +19,7 @@ pub struct Mistake {
 }
 
 /// All mistakes.
-pub const MISTAKES: [Mistake; 25] = [
+pub const MISTAKES: [Mistake; 26] = [
     mistake(
         "ack-before-sync",
         "the log reports a batch as durable before it is synced",
@@ -143,6 +143,11 @@ pub const MISTAKES: [Mistake; 25] = [
     mistake(
         "given-up-leader-stays-lost",
         "a follower that has lost its leader once votes for others although the leader is back",
+        "Quorate at revision 6e312c1",
+    ),
+    mistake(
+        "older-disk-goes-on",
+        "a member that returns with an older copy of its disk takes part as before",
         "Quorate at revision 6e312c1",
     ),
 ];

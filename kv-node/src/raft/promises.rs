@@ -1,0 +1,86 @@
+//! What the other members have promised this node, to recognize one that returns with an older copy of its disk.
+//!
+//! Raft relies on every member keeping its vote and the entries that it has confirmed. A restored virtual machine or volume
+//! has lost some of them, and cannot tell by itself. So its peers remember, as long as they run, and it asks them when it starts.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+/// How far a member has got. It never decreases while the member's disk is intact: entries are only truncated for the
+/// leader of a later term, and the term is compared first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Promise {
+    /// The term of its vote. A member votes once in a term.
+    pub term: u64,
+    /// The index of the last entry that it has stored in that term.
+    pub index: Option<u64>,
+}
+
+impl Promise {
+    /// The promise of a member that has voted in a term.
+    pub(crate) fn vote(term: u64) -> Promise {
+        Promise { term, index: None }
+    }
+}
+
+impl fmt::Display for Promise {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.index {
+            Some(index) => write!(f, "entry {index} in term {}", self.term),
+            None => write!(f, "term {}", self.term),
+        }
+    }
+}
+
+/// The latest promise of each member. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Promises(Arc<Mutex<BTreeMap<u64, Promise>>>);
+
+impl Promises {
+    /// Records a promise, unless a later one is known.
+    pub(crate) fn note(&self, member: u64, promise: Promise) {
+        let mut promises = self.0.lock();
+        let known = promises.entry(member).or_default();
+        *known = promise.max(*known);
+    }
+
+    /// What a member has promised; nothing if it is unknown.
+    pub(crate) fn of(&self, member: u64) -> Promise {
+        self.0.lock().get(&member).copied().unwrap_or_default()
+    }
+
+    /// Whether a member that lacks the leader's entry at `index` had confirmed it to the leader of this term.
+    pub(crate) fn is_broken(&self, member: u64, term: u64, index: u64) -> bool {
+        let promise = self.of(member);
+        promise.term == term && promise.index >= Some(index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(term: u64, index: u64) -> Promise {
+        Promise {
+            term,
+            index: Some(index),
+        }
+    }
+
+    #[test]
+    fn a_later_term_may_truncate_what_an_earlier_one_has_confirmed() {
+        let promises = Promises::default();
+        for promise in [entry(2, 9), entry(2, 7), Promise::vote(2), entry(1, 30)] {
+            promises.note(5, promise);
+        }
+        assert_eq!(promises.of(5), entry(2, 9));
+        assert!(promises.is_broken(5, 2, 9));
+        assert!(
+            !promises.is_broken(5, 2, 10) && !promises.is_broken(5, 3, 9) && !promises.is_broken(6, 2, 9)
+        );
+        promises.note(5, Promise::vote(3));
+        assert!(entry(3, 4) > promises.of(5) && entry(2, 9) < promises.of(5));
+    }
+}
