@@ -23,6 +23,7 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
     time::Instant,
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     batch::gather,
@@ -72,6 +73,8 @@ pub(crate) struct ReadIndex {
     applied: watch::Receiver<Option<u64>>,
     /// Whether a barrier has succeeded since the node was started.
     is_current: Arc<AtomicBool>,
+    /// Cancelled once this node knows that it will receive no more entries.
+    removed: CancellationToken,
 }
 
 impl ReadIndex {
@@ -94,6 +97,7 @@ impl ReadIndex {
             queue,
             applied,
             is_current: Arc::default(),
+            removed: CancellationToken::new(),
         }
     }
 
@@ -160,11 +164,18 @@ impl ReadIndex {
             return Ok(());
         }
         let mut applied = self.applied.clone();
-        match tokio::time::timeout_at(deadline, applied.wait_for(|applied| *applied >= Some(index))).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ReadBarrierError::Stopped),
+        let reached = applied.wait_for(|applied| *applied >= Some(index));
+        match tokio::time::timeout_at(deadline, self.removed.run_until_cancelled(reached)).await {
+            Ok(Some(Ok(_))) => Ok(()),
+            Ok(Some(Err(_)) | None) => Err(ReadBarrierError::Stopped),
             Err(_) => Err(ReadBarrierError::TimedOut),
         }
+    }
+
+    /// Ends all waits for entries, now and later, because this node is no longer a member. The leader still answers
+    /// its calls, but with indexes that it never sends here.
+    pub(crate) fn note_removal(&self) {
+        self.removed.cancel();
     }
 
     /// Returns, for a follower, the index that a read arriving now must wait for. Shares the rounds of this node's

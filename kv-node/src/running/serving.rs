@@ -115,8 +115,10 @@ impl Running {
             network: network.clone(),
         };
         let (refused, local) = (inner.refused.clone(), self.local.clone());
+        let read_index = inner.read_index.clone();
         self.background(node, async move {
             let why = announced.keep().await;
+            read_index.note_removal();
             if why == Refused::Removed
                 && let Err(error) = may_wait(|| {
                     // If this node had asked to leave, and stopped before the response arrived, it has left.

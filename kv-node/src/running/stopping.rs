@@ -47,6 +47,7 @@ impl Running {
             return false;
         }
         tracing::info!("this node has left its cluster");
+        node.inner.read_index.note_removal();
         self.note(|identity| (identity.removed, identity.left) = (true, true));
         true
     }

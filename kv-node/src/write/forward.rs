@@ -26,7 +26,7 @@ use crate::{
         leader::{Leader, Leadership},
         types::Member,
     },
-    read_index::ReadIndex,
+    read_index::{ReadBarrierError, ReadIndex},
 };
 
 /// Maximum number of proposals in one call.
@@ -261,6 +261,7 @@ impl LeaderCaller {
         for (waiting, attempt) in done {
             waiting.reply(match applied {
                 Ok(()) => attempt,
+                Err(ReadBarrierError::Stopped) => Attempt::Failed(ProposeError::ConnectionLost),
                 Err(_) => Attempt::Failed(ProposeError::TimedOut),
             });
         }

@@ -52,3 +52,66 @@ async fn what_a_node_acknowledged_it_has_applied() {
         up.stop().await;
     }
 }
+
+/// The leader answers a former member with indexes that it never sends there. Its clients must not wait for those.
+async fn assert_gives_up(former: &Up, member: &Up) {
+    use kv_node::{ProposeError, ReadBarrierError};
+
+    member.put("later", "1").await;
+    let deadline = Instant::now() + DEADLINE;
+    let put = Command::Put(Put {
+        key: "late".into(),
+        ..Put::default()
+    });
+    let (read, write) = tokio::join!(
+        former.node.read_barrier(deadline),
+        former.node.propose(put, deadline)
+    );
+    // On a busy machine, it may have forgotten the leader by now.
+    assert!(
+        matches!(read, Err(ReadBarrierError::Stopped | ReadBarrierError::NoLeader)),
+        "{read:?}"
+    );
+    assert!(
+        matches!(write, Err(ProposeError::ConnectionLost | ProposeError::NoLeader)),
+        "{write:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_was_removed_or_has_left_does_not_wait_for_entries() {
+    let root = tempfile::tempdir().unwrap();
+    let machines: Vec<Machine> = (0..5)
+        .map(|i| Machine::new(root.path(), &format!("n{i}")))
+        .collect();
+    let mut nodes = static_cluster(&machines).await;
+    until("all have announced themselves", || {
+        let members = nodes[0].node.members();
+        members.iter().all(|member| !member.client_urls.is_empty())
+    })
+    .await;
+
+    let removed = nodes.pop().unwrap();
+    let removal = kv_node::Change::Remove {
+        id: removed.node.identity().member_id,
+    };
+    nodes[0]
+        .node
+        .change_members(removal, Instant::now() + DEADLINE)
+        .await
+        .unwrap();
+    let why = tokio::time::timeout(DEADLINE, removed.node.failed())
+        .await
+        .unwrap();
+    assert!(why.contains("was removed"), "{why}");
+    assert_gives_up(&removed, &nodes[0]).await;
+    removed.stop().await;
+
+    let leaver = nodes.pop().unwrap();
+    assert!(leaver.running.leave(&leaver.node).await);
+    assert_gives_up(&leaver, &nodes[0]).await;
+    leaver.stop().await;
+    for up in nodes {
+        up.stop().await;
+    }
+}
