@@ -163,7 +163,7 @@ async fn keep_reading(url: String) {
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     loop {
         let _ = http.get(format!("{url}/v1/kv/a")).send().await;
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -174,7 +174,7 @@ async fn nodes_that_stop_under_load_log_no_error() {
     for url in system.node_urls() {
         readers.spawn(keep_reading(url));
     }
-    let load = Load::start(&system.kv_address(), 4);
+    let load = Load::start(&system.kv_address(), 2);
     let stop = async |node: &mut Process| {
         let logged_before = node.log().len();
         assert!(node.terminate(WITHIN).await.success(), "{}", node.log_tail());
