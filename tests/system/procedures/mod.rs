@@ -108,6 +108,7 @@ procedures! {
     milvus,
     move_member,
     move_to_tls,
+    older_disk,
     openshift,
     package,
     quota,
