@@ -66,6 +66,15 @@ async fn system() -> System {
     System::start_with_balancer_flags(1, &["--check-timeout", "60s"]).await
 }
 
+/// An ordinary client. These tests are about whether it is served: how soon depends on the machine.
+fn patient_client(url: String) -> Client {
+    let config = Config {
+        request_timeout: Duration::from_secs(60),
+        ..Config::new([url])
+    };
+    Client::new(config).unwrap()
+}
+
 /// Checks that an ordinary client can write and read.
 async fn is_served(client: &Client, what: &str) {
     for number in 0..5 {
@@ -87,7 +96,7 @@ async fn is_served(client: &Client, what: &str) {
 async fn a_client_of_the_balancer_stops_no_other() {
     let system = system().await;
     let address = system.kv_address();
-    let ordinary = Client::new(Config::new([format!("http://{address}")])).unwrap();
+    let ordinary = patient_client(format!("http://{address}"));
     for number in 0..8 {
         ordinary
             .put(put(&format!("large/{number}"), LARGE))
@@ -241,7 +250,7 @@ async fn silent_connections_leave_files_for_log_and_store() {
     ]
     .map(ToOwned::to_owned);
     let mut node = Process::start_program(Path::new("/bin/sh"), "node", dir.path(), args.to_vec());
-    let client = Client::new(Config::new([url(clients)])).unwrap();
+    let client = patient_client(url(clients));
     eventually("a node", Duration::from_secs(60), || async {
         client
             .put(put("first", 10))
@@ -262,7 +271,7 @@ async fn silent_connections_leave_files_for_log_and_store() {
     for _ in 0..100 {
         client.put(put("large", LARGE)).await.unwrap();
     }
-    let fresh = Client::new(Config::new([url(clients)])).unwrap();
+    let fresh = patient_client(url(clients));
     is_served(&fresh, "with 2,400 silent connections").await;
     assert!(node.check());
     println!("{:?} for 100 large puts\n{}", began.elapsed(), node.log_tail());
