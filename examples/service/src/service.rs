@@ -10,10 +10,11 @@ use axum::extract::{DefaultBodyLimit, Request};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::{Router, routing::get};
-use kv_client::{Client, Config, Credentials, Instance};
+use kv_client::{Client, Config, Credentials, Documents, Instance, Mirror};
 use quorate_trace::{Context, Span};
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::level_filters::LevelFilter;
 
 use crate::BODY_BYTES_MAX;
@@ -101,6 +102,8 @@ pub struct Service {
     /// How long the balancer waits for a response.
     pub response_timeout: Duration,
     listen: SocketAddr,
+    /// The first reads of its mirrors.
+    loading: TaskTracker,
 }
 
 impl Service {
@@ -121,6 +124,7 @@ impl Service {
             stop: CancellationToken::new(),
             response_timeout: RESPONSE_TIMEOUT,
             listen: args.listen,
+            loading: TaskTracker::new(),
         };
         quorate_trace::export_from_env(name)?;
         let (stopping, stop) = (kv_process::lifeline::shutdown()?, service.stop.clone());
@@ -129,6 +133,18 @@ impl Service {
             stop.cancel();
         });
         Ok(service)
+    }
+
+    /// Keeps a copy of documents in memory. The service announces itself only after it has read them: a restarted instance would
+    /// otherwise get requests that it cannot answer yet.
+    pub fn mirror<T>(&self, documents: &Documents<T>) -> Mirror<T>
+    where
+        T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static,
+    {
+        let mirror = documents.mirror();
+        let mut first = mirror.clone();
+        self.loading.spawn(async move { first.changed().await });
+        mirror
     }
 
     /// Serves HTTP until the process is asked to stop, and then finishes requests in progress. The balancer passes requests
@@ -165,7 +181,10 @@ impl Service {
         // port is closed.
         let stop = self.stop.clone();
         let leaving = async move {
-            instance.announce(self.store, self.name, stop.cancelled()).await;
+            self.loading.close();
+            if stop.run_until_cancelled(self.loading.wait()).await.is_some() {
+                instance.announce(self.store, self.name, stop.cancelled()).await;
+            }
             tokio::time::sleep(LEAVE_PAUSE).await;
         };
         let served = axum::serve(listener, router).with_graceful_shutdown(leaving);

@@ -73,7 +73,7 @@ pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Re
     let web = Web::open(&service, &args);
     let admin = Admin {
         web: web.clone(),
-        goods: Goods::follow(&service.store),
+        goods: Goods::follow(&service),
     };
     let router = Router::new()
         .route("/admin", get(show).post(save))

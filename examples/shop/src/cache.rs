@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use example_service::Problem;
+use example_service::{Problem, Service};
 use http::StatusCode;
-use kv_client::{Client, Document, Mirror, Mirrored};
+use kv_client::{Document, Mirror, Mirrored};
 use serde::Deserialize;
 
 use crate::documents::{products, stock};
@@ -45,10 +45,10 @@ pub(crate) struct Goods {
 
 impl Goods {
     /// Starts to follow the goods.
-    pub(crate) fn follow(store: &Client) -> Goods {
+    pub(crate) fn follow(service: &Service) -> Goods {
         Goods {
-            products: products(store).mirror(),
-            stock: stock(store).mirror(),
+            products: service.mirror(&products(&service.store)),
+            stock: service.mirror(&stock(&service.store)),
         }
     }
 

@@ -40,7 +40,7 @@ struct Catalogue {
 /// Runs the service.
 pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let catalogue = Catalogue {
-        goods: Goods::follow(&service.store),
+        goods: Goods::follow(&service),
         products: products(&service.store),
         stock: stock(&service.store),
     };

@@ -66,7 +66,7 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let admin = CatalogueAdmin {
         products: products(&service.store),
         stock: stock(&service.store),
-        verifier: Verifier::follow(&service.store),
+        verifier: Verifier::follow(&service),
         store: service.store.clone(),
     };
     let router = Router::new()

@@ -97,11 +97,11 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
         store: store.clone(),
         products: products(store),
         stock: stock(store),
-        goods: Goods::follow(store),
+        goods: Goods::follow(&service),
         orders: orders(store),
         statuses: statuses(store),
         tasks: tasks(store),
-        verifier: Verifier::follow(store),
+        verifier: Verifier::follow(&service),
         contended: Arc::default(),
     };
     let router = Router::new()

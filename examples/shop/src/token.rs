@@ -10,7 +10,7 @@ use kv_client::{Client, Documents, Mirror};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use example_service::Problem;
+use example_service::{Problem, Service};
 
 /// How long an access token is valid. Afterwards, clients get a new one with their refresh token.
 const TTL_S: u64 = 15 * 60;
@@ -95,9 +95,9 @@ pub(crate) struct Verifier {
 
 impl Verifier {
     /// Starts to follow the public key.
-    pub(crate) fn follow(store: &Client) -> Verifier {
+    pub(crate) fn follow(service: &Service) -> Verifier {
         Verifier {
-            keys: public_keys(store).mirror(),
+            keys: service.mirror(&public_keys(&service.store)),
             known: Arc::default(),
         }
     }

@@ -95,7 +95,7 @@ impl Web {
         Web {
             host: service.host.as_str().into(),
             backend: Backend::new(args),
-            verifier: Verifier::follow(&service.store),
+            verifier: Verifier::follow(service),
         }
     }
 

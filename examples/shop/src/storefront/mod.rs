@@ -58,7 +58,7 @@ pub(crate) async fn run(mut service: Service, args: backend::Args) -> anyhow::Re
     let web = Web::open(&service, &args);
     let storefront = Storefront {
         web: web.clone(),
-        goods: Goods::follow(&service.store),
+        goods: Goods::follow(&service),
         stop: service.stop.clone(),
     };
     let pages = Router::new()
