@@ -204,7 +204,7 @@ const FLAGS: &[Flag] = &[
     flag(
         "experimental-wait-cluster-ready-timeout",
         &[],
-        Unsupported::NoEffect("clients get an error at once until the node is ready"),
+        Unsupported::NoEffect("calls are turned away until the node is ready"),
     ),
     switch("experimental-enable-lease-checkpoint-persist", OFF, CHECKPOINTS),
     switch(
