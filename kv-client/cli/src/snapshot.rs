@@ -312,6 +312,11 @@ fn size(bytes: u64) -> String {
 
 fn restore(args: &Restore) -> Outcome {
     let (file, founder) = (&args.file, args.member.founder()?);
+    if args.member.lack_list() {
+        errln!(
+            "Without --initial-cluster, the flags that describe members have no effect here. Give them to `quorate node`."
+        );
+    }
     let default_dir = || format!("{}.quorate", args.member.name()).into();
     let data_dir = &args.data_dir.clone().unwrap_or_else(default_dir);
     let database = file.join(ETCD_DATABASE);

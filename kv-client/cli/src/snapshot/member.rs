@@ -10,7 +10,6 @@ use crate::exit::{Exit, Failure};
 
 /// The name of a member without `--name`.
 const DEFAULT_NAME: &str = "default";
-const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// The member to create. As in etcdutl, no variable sets these flags: a node's `ETCD_…` variables describe the old cluster.
@@ -35,18 +34,22 @@ impl MemberFlags {
         self.name.as_deref().unwrap_or(DEFAULT_NAME)
     }
 
+    /// Whether flags are given that mean nothing without `--initial-cluster`. Earlier releases accepted that, so it is no error.
+    pub(super) fn lack_list(&self) -> bool {
+        let others = [
+            &self.name,
+            &self.initial_advertise_peer_urls,
+            &self.initial_cluster_token,
+        ];
+        self.initial_cluster.is_none() && others.into_iter().any(Option::is_some)
+    }
+
     /// The member, unless the flags leave it to those of the node.
     pub(super) fn founder(&self) -> Result<Option<Founder>, Failure> {
-        let flags = [
-            &self.name,
-            &self.initial_cluster,
-            &self.initial_advertise_peer_urls,
-        ];
-        if flags.into_iter().all(Option::is_none) {
+        let Some(list) = &self.initial_cluster else {
             return Ok(None);
-        }
-        let default_list = format!("{DEFAULT_NAME}={DEFAULT_PEER_URL}");
-        let members = members(self.initial_cluster.as_deref().unwrap_or(&default_list))?;
+        };
+        let members = members(list)?;
         let name = self.name();
         let listed = members.get(name).ok_or_else(|| {
             invalid(
@@ -54,10 +57,8 @@ impl MemberFlags {
                 "list this member in --initial-cluster, and give its name with --name",
             )
         })?;
-        let given = self
-            .initial_advertise_peer_urls
-            .as_deref()
-            .unwrap_or(DEFAULT_PEER_URL);
+        let given = self.initial_advertise_peer_urls.clone();
+        let given = given.unwrap_or_else(|| listed.join(","));
         let advertised = given
             .split(',')
             .map(|url| peer_url(url, "--initial-advertise-peer-urls"));
@@ -178,14 +179,24 @@ mod tests {
         assert_eq!(founder("--initial-cluster-token t"), Ok(None));
     }
 
+    #[test]
+    fn flags_that_earlier_releases_accepted_still_restore() {
+        assert_eq!(founder("--name m1"), Ok(None));
+        let listed = founder("--name m1 --initial-cluster m1=http://a:1").unwrap();
+        assert_eq!(listed.unwrap().members["m1"], ["http://a:1"]);
+    }
+
     /// etcdutl 3.5.30 rejects each of these with exit code 1.
     #[test]
     fn flags_that_do_not_fit_are_rejected() {
         for (line, expected) in [
-            ("--name m1", "couldn't find local name \"m1\""),
+            (
+                "--name m1 --initial-cluster m2=http://a:1",
+                "couldn't find local name \"m1\"",
+            ),
             ("--initial-cluster=", "couldn't find local name \"default\""),
             (
-                "--initial-cluster default=http://127.0.0.1:1",
+                "--initial-cluster default=http://127.0.0.1:1 --initial-advertise-peer-urls http://127.0.0.1:2",
                 "--initial-advertise-peer-urls is",
             ),
             (
