@@ -10,8 +10,10 @@ use std::{
     time::Duration,
 };
 
+use kv_core::AlarmKind;
 use kv_store::Store;
 use kv_wal::Wal;
+use tokio::time::Instant;
 
 /// With less free disk space than this, writes that grow the store are rejected. The rest is for the next segment
 /// of the log, and for the store to write what is already in the log.
@@ -20,6 +22,10 @@ pub(crate) const FREE_BYTES_MIN: u64 = 192 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// New proposals are rejected while more log bytes than this are waiting for the disk.
 const LOG_QUEUE_BYTES_MAX: usize = 64 << 20;
+
+/// How long a rejected write waits for the alarm at most, and how often it checks. The leader raises it within half a second.
+const ALARM_WITHIN: Duration = Duration::from_secs(2);
+const ALARM_PAUSE: Duration = Duration::from_millis(10);
 
 /// How often a follower checks whether the disk has caught up with its log.
 const LOG_BEHIND_PAUSE: Duration = Duration::from_millis(5);
@@ -57,6 +63,19 @@ impl Space {
         self.exhausted.load(Ordering::Relaxed)
             || self.quota_used.load(Ordering::Relaxed)
             || self.store.live_bytes() >= self.quota_bytes
+    }
+
+    /// Waits until the alarm NOSPACE is raised, if the quota is used up: as in etcd, a client whose write is rejected finds the
+    /// alarm. A full disk may have no room for the alarm's entry, so nothing waits for that.
+    pub(crate) async fn quota_alarm_is_raised(&self, deadline: Instant) {
+        let is_raised = || {
+            self.store
+                .with_state(|state| state.alarms().any(|alarm| alarm.kind == AlarmKind::NoSpace))
+        };
+        let give_up = deadline.min(Instant::now() + ALARM_WITHIN);
+        while self.is_exhausted() && !self.is_disk_low() && !is_raised() && Instant::now() < give_up {
+            tokio::time::sleep(ALARM_PAUSE).await;
+        }
     }
 
     /// Whether the disk is nearly full.

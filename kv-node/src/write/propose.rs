@@ -200,6 +200,7 @@ impl Proposer {
             return Attempt::Failed(ProposeError::TooLarge);
         }
         if command.grows() && self.space.is_exhausted() {
+            self.space.quota_alarm_is_raised(deadline).await;
             return Attempt::Failed(ProposeError::NoSpace);
         }
         // Bytes are limited as well, because a few large proposals fill the log's queue as much as many small
