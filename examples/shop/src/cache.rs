@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use example_service::{Problem, Service};
 use http::StatusCode;
-use kv_client::{Document, Mirror, Mirrored};
+use kv_client::{Client, Document, Mirror, Mirrored};
 use serde::Deserialize;
 
 use crate::documents::{products, stock};
@@ -49,6 +49,14 @@ impl Goods {
         Goods {
             products: service.mirror(&products(&service.store)),
             stock: service.mirror(&stock(&service.store)),
+        }
+    }
+
+    /// Like [`Goods::follow`], for a service that answers from the store meanwhile, and therefore need not wait for them.
+    pub(crate) fn follow_in_background(store: &Client) -> Goods {
+        Goods {
+            products: products(store).mirror(),
+            stock: stock(store).mirror(),
         }
     }
 

@@ -40,7 +40,7 @@ struct Catalogue {
 /// Runs the service.
 pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
     let catalogue = Catalogue {
-        goods: Goods::follow(&service),
+        goods: Goods::follow_in_background(&service.store),
         products: products(&service.store),
         stock: stock(&service.store),
     };
