@@ -37,7 +37,7 @@ mod stopping;
 use crate::{
     api,
     auth::Authenticator,
-    blocking::elsewhere,
+    blocking::{elsewhere, may_wait},
     bootstrap::Start,
     config::Config,
     data_dir::{identity::DataDir, last_start::LastStart, shared, storage},
@@ -139,11 +139,13 @@ async fn run_once(
             Err(error @ RunError::RolledBack(_)) => {
                 let rejoins = running.give_up_membership(&env).await;
                 running.close().await;
+                may_wait(|| running.local.lock().release());
                 let why = "the data directory is an older copy, so this node joins as a new member";
                 return if rejoins? { Ok(Ended::ToStartAgain(why.to_owned())) } else { Err(error) };
             }
             Err(error) => {
                 running.close().await;
+                may_wait(|| running.local.lock().release());
                 return Err(error);
             }
         },

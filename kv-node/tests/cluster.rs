@@ -570,6 +570,17 @@ async fn a_log_that_is_gone_is_not_replaced_by_an_empty_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_node_has_unlocked_its_data_directory() {
+    let root = tempfile::tempdir().unwrap();
+    let machines: Vec<Machine> = vec![Machine::new(root.path(), "n0")];
+    let up = static_cluster(&machines).await.remove(0);
+    // Stands for a call of a peer that has not ended yet.
+    let _outlives_the_node = up.running.peers();
+    up.stop().await;
+    kv_node::internals::DataDir::open(&machines[0].dir).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_data_directory_in_the_wrong_place_is_refused() {
     let root = tempfile::tempdir().unwrap();
     let machines: Vec<Machine> = (0..3)

@@ -177,8 +177,20 @@ pub type StoredIdentity = Arc<Mutex<Option<Identity>>>;
 pub struct DataDir(Backing);
 
 enum Backing {
-    Disk { path: PathBuf, _lock: File },
+    Disk {
+        path: PathBuf,
+        _lock: File,
+    },
     Memory(StoredIdentity),
+    /// Another node may have locked the directory since.
+    Released(PathBuf),
+}
+
+fn released(path: &Path) -> DirError {
+    DirError::Io {
+        path: path.to_owned(),
+        source: io::Error::other("the node has stopped"),
+    }
 }
 
 impl DataDir {
@@ -218,6 +230,13 @@ impl DataDir {
         }
     }
 
+    /// Unlocks the directory. It can be neither read nor changed through this value afterwards.
+    pub(crate) fn release(&mut self) {
+        if let Backing::Disk { path, .. } = &self.0 {
+            self.0 = Backing::Released(path.clone());
+        }
+    }
+
     /// Whether a directory contains the data of an etcd.
     pub(crate) fn is_of_etcd(path: &Path) -> bool {
         path.join(ETCD).exists()
@@ -251,6 +270,7 @@ impl DataDir {
         let path = match &self.0 {
             Backing::Disk { path, .. } => path.join(FILE),
             Backing::Memory(identity) => return Ok(identity.lock().clone()),
+            Backing::Released(path) => return Err(released(path)),
         };
         let text = match fs::read(&path) {
             Ok(text) => text,
@@ -296,6 +316,7 @@ impl DataDir {
     pub(crate) fn forget(&self) -> Result<(), DirError> {
         let path = match &self.0 {
             Backing::Disk { path, .. } => path,
+            Backing::Released(path) => return Err(released(path)),
             // Only the identity is in memory: the simulation keeps the log and the store.
             Backing::Memory(identity) => {
                 *identity.lock() = None;
@@ -319,6 +340,7 @@ impl DataDir {
     pub fn save(&self, identity: &Identity) -> Result<(), DirError> {
         let dir = match &self.0 {
             Backing::Disk { path, .. } => path,
+            Backing::Released(path) => return Err(released(path)),
             Backing::Memory(stored) => {
                 *stored.lock() = Some(identity.clone());
                 return Ok(());
@@ -381,6 +403,18 @@ mod tests {
         assert!(matches!(DataDir::open(dir.path()), Err(DirError::InUse(_))));
         drop(data);
         assert_eq!(DataDir::open(dir.path()).unwrap().load().unwrap(), Some(identity));
+    }
+
+    #[test]
+    fn once_released_it_leaves_the_directory_to_the_next_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut earlier = DataDir::open(dir.path()).unwrap();
+        earlier.release();
+        let next = DataDir::open(dir.path()).unwrap();
+        next.save(&Identity::new(2)).unwrap();
+        assert!(earlier.save(&Identity::new(1)).is_err());
+        assert!(earlier.clear().is_err());
+        assert_eq!(next.load().unwrap(), Some(Identity::new(2)));
     }
 
     #[test]

@@ -58,7 +58,7 @@ impl Running {
         }
     }
 
-    /// Transfers leadership, lets requests finish, then stops Raft and closes the log.
+    /// Transfers leadership, lets requests finish, then stops Raft, closes the log and unlocks the data directory.
     pub async fn stop(self, node: &Node) {
         handover::hand_over(&node.inner.raft).await;
         self.stop.cancel();
@@ -90,9 +90,11 @@ impl Running {
         node.inner.background.wait().await;
         let store = node.inner.store.clone();
         let wal = node.inner.wal.clone();
+        let local = self.local.clone();
         let closed = elsewhere(move || {
             let synced = store.sync();
             wal.close();
+            local.lock().release();
             synced
         });
         match tokio::time::timeout(STOP_TIMEOUT, closed).await {

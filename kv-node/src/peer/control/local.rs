@@ -64,6 +64,12 @@ impl Local {
         Ok(())
     }
 
+    /// Unlocks the data directory. Dropping would do that too late: a cancelled task can leave a thread behind that is
+    /// still saving the identity, and a call of a peer outlives its connection for a moment.
+    pub(crate) fn release(&mut self) {
+        self.dir.release();
+    }
+
     /// The response to a `hello` call.
     pub(crate) fn hello(&self) -> Hello {
         Hello {
