@@ -18,6 +18,7 @@ mod elections;
 mod ending;
 mod etcdctl;
 mod following;
+mod input;
 mod like_etcd;
 mod limits;
 mod live;

@@ -1,0 +1,149 @@
+//! Reads what people save or type: never more than a limit, and text in the encodings that their editors use.
+//!
+//! No error contains a part of the input, which may be a secret. Callers add the name of the file or flag.
+
+use std::{
+    fs::File,
+    io::{self, BufRead, ErrorKind, Read},
+    path::Path,
+};
+
+const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Reads a file, which may also be a pipe or a device.
+///
+/// # Errors
+/// [`ErrorKind::FileTooLarge`] as soon as more than `bytes_max` have been read, and those of the operating system.
+pub fn read(path: impl AsRef<Path>, bytes_max: usize) -> io::Result<Vec<u8>> {
+    read_from(File::open(path)?, bytes_max)
+}
+
+/// Like [`read`], for standard input or any other reader.
+///
+/// # Errors
+/// See [`read`].
+pub fn read_from(input: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    input
+        .take((bytes_max as u64).saturating_add(1))
+        .read_to_end(&mut bytes)?;
+    match bytes.len() > bytes_max {
+        true => Err(too_large("it is larger", bytes_max)),
+        false => Ok(bytes),
+    }
+}
+
+/// Reads a text file.
+///
+/// # Errors
+/// See [`read`] and [`decode`].
+pub fn read_text(path: impl AsRef<Path>, bytes_max: usize) -> io::Result<String> {
+    decode(&read(path, bytes_max)?)
+}
+
+/// Decodes UTF-8, or UTF-16 that begins with a byte order mark, as Windows PowerShell writes it. The mark is removed. Line ends
+/// stay as they are: [`str::lines`] knows both kinds.
+///
+/// # Errors
+/// [`ErrorKind::InvalidData`] for any other encoding.
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
+        _ => decode_utf8(bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes)),
+    }
+}
+
+fn decode_utf8(bytes: &[u8]) -> io::Result<String> {
+    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
+        let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
+        let why = format!("line {line} is not UTF-8: save the text as UTF-8");
+        io::Error::new(ErrorKind::InvalidData, why)
+    })
+}
+
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
+    let (pairs, rest) = bytes.as_chunks();
+    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
+    text.ok().filter(|_| rest.is_empty()).ok_or_else(|| {
+        let why = "it begins as UTF-16 but does not continue so: save the text as UTF-8";
+        io::Error::new(ErrorKind::InvalidData, why)
+    })
+}
+
+/// Reads the next line, and removes its LF or CRLF. `None` at the end of the input.
+///
+/// # Errors
+/// [`ErrorKind::FileTooLarge`] as soon as the line is longer than `bytes_max`, and those of the reader.
+pub fn read_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
+    let mut line = Vec::new();
+    let with_end = (bytes_max as u64).saturating_add(2);
+    if input.take(with_end).read_until(b'\n', &mut line)? == 0 {
+        return Ok(None);
+    }
+    if line.pop_if(|byte| *byte == b'\n').is_some() {
+        line.pop_if(|byte| *byte == b'\r');
+    }
+    match line.len() > bytes_max {
+        true => Err(too_large("a line is longer", bytes_max)),
+        false => Ok(Some(line)),
+    }
+}
+
+fn too_large(what: &str, bytes_max: usize) -> io::Error {
+    let limit = match bytes_max.trailing_zeros() {
+        20.. => format!("{} MiB", bytes_max >> 20),
+        10.. => format!("{} KiB", bytes_max >> 10),
+        _ => format!("{bytes_max} bytes"),
+    };
+    io::Error::new(
+        ErrorKind::FileTooLarge,
+        format!("{what} than the limit of {limit}"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn every_encoding_gives_the_same_text(text in "[a-z]\\PC*") {
+            let marked = format!("\u{feff}{text}");
+            let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [text.as_bytes(), marked.as_bytes(), &little, &big] {
+                prop_assert_eq!(&decode(bytes).unwrap(), &text);
+            }
+        }
+    }
+
+    #[test]
+    fn other_encodings_are_named_without_their_contents() {
+        let latin1 = decode(b"a\nsecr\xe9t").unwrap_err();
+        assert_eq!(latin1.to_string(), "line 2 is not UTF-8: save the text as UTF-8");
+        assert_eq!(
+            decode(b"\xff\xfea\0b").unwrap_err().kind(),
+            ErrorKind::InvalidData
+        );
+    }
+
+    #[test]
+    fn endless_input_is_refused_at_the_limit() {
+        assert_eq!(read_from(&[7; 1024][..], 1024).unwrap().len(), 1024);
+        let file = read_from(io::repeat(0), 1 << 20).unwrap_err();
+        assert_eq!(file.to_string(), "it is larger than the limit of 1 MiB");
+        let line = read_line(&mut io::BufReader::new(io::repeat(0)), 100).unwrap_err();
+        assert_eq!(line.to_string(), "a line is longer than the limit of 100 bytes");
+    }
+
+    #[test]
+    fn a_line_end_does_not_count_towards_the_limit() {
+        let mut input = &b"abc\r\n\nabc\nab\r"[..];
+        let lines: Vec<_> = std::iter::from_fn(|| read_line(&mut input, 3).unwrap()).collect();
+        assert_eq!(lines, [&b"abc"[..], b"", b"abc", b"ab\r"]);
+        assert!(read_line(&mut &b"abcd\n"[..], 3).is_err());
+    }
+}

@@ -1,0 +1,1 @@
+//! Backups that are compressed, cut off, or no backups at all.

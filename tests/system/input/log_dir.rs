@@ -1,0 +1,1 @@
+//! The log in a directory of its own (`--wal-dir`).

@@ -1,0 +1,1 @@
+//! Names in terminals, and in commands that people paste.

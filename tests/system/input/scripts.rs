@@ -1,0 +1,1 @@
+//! What `txn`, `repl` and `watch -i` read from standard input.
