@@ -6,9 +6,11 @@ mod etcd_flags;
 pub mod like_etcd;
 mod log_flags;
 mod remembered;
+mod request_limits;
 
 use std::{
     collections::BTreeMap,
+    ffi::OsString,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -20,7 +22,7 @@ use crate::{
     api::Browsers,
     auth::{AuthOptions, TokenKind},
     bootstrap::Bootstrap,
-    cli::etcd_flags::EtcdFlags,
+    cli::{etcd_flags::EtcdFlags, request_limits::TxnOps},
     config::{Config, CorruptionChecks, Limits},
     data_dir::{
         last_start::{Advertised, DEFAULT_LISTEN_PEER, LastStart},
@@ -56,6 +58,9 @@ pub struct Args {
     /// Directory for the data of this member [default: NAME.quorate]
     #[arg(long, env = "QUORATE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    /// Directory for the log, such as a disk of its own; the node uses the subdirectory quorate [default: in --data-dir]
+    #[arg(long, env = "QUORATE_WAL_DIR", value_name = "DIR")]
+    wal_dir: Option<OsString>,
     /// Share --data-dir with other nodes, such as containers with a common volume: each node uses its own
     /// subdirectory
     #[arg(
@@ -246,11 +251,14 @@ pub struct Args {
     /// for never
     #[arg(long, alias = "experimental-corrupt-check-time", env = "QUORATE_CORRUPT_CHECK_TIME", value_name = "DURATION", default_value = "1h", value_parser = duration_or_zero)]
     pub corrupt_check_time: Duration,
-    /// Maximum size of a request
-    #[arg(long, env = "QUORATE_MAX_REQUEST_BYTES", value_name = "BYTES", default_value = "1572864", value_parser = clap::value_parser!(u32).range(1024..=(32 << 20)))]
+    /// Maximum size of a request; more than 32 MiB is never accepted
+    #[arg(long, env = "QUORATE_MAX_REQUEST_BYTES", value_name = "BYTES", default_value = "1572864", value_parser = request_limits::request_bytes)]
     pub max_request_bytes: u32,
+    // Before `max_txn_ops`, which takes the value out of the matches.
+    #[command(flatten)]
+    txn_ops: TxnOps,
     /// Maximum number of operations in a transaction
-    #[arg(long, env = "QUORATE_MAX_TXN_OPS", value_name = "N", default_value = "128", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, env = "QUORATE_MAX_TXN_OPS", value_name = "N", default_value = "128", value_parser = request_limits::txn_ops)]
     pub max_txn_ops: u16,
     /// Time between heartbeats
     #[arg(long, env = "QUORATE_HEARTBEAT_INTERVAL", value_name = "MS", default_value = "100", value_parser = clap::value_parser!(u64).range(5..=10_000))]
@@ -341,12 +349,28 @@ impl Args {
     /// # Errors
     /// When they contradict each other or a URL is malformed; the message names the flag.
     pub fn config(self) -> Result<Config, ConfigError> {
+        if let Some(dir) = self.wal_dir() {
+            let why = "a `Config` does not contain it, so start the node with `kv_node::run`";
+            return Err(unsupported_wal_dir(&dir, why));
+        }
         Ok(self.resolve()?.0)
+    }
+
+    /// `--wal-dir`. As in etcd, an empty value is none.
+    pub(crate) fn wal_dir(&self) -> Option<PathBuf> {
+        self.wal_dir
+            .clone()
+            .filter(|dir| !dir.is_empty())
+            .map(PathBuf::from)
     }
 
     /// The configuration, and what the data directory is to remember of it.
     pub(crate) fn resolve(self) -> Result<(Config, LastStart), ConfigError> {
         self.etcd.check()?;
+        if let Some(dir) = self.wal_dir().filter(|_| self.shared_data_dir) {
+            let why = "with --shared-data-dir, any node must be able to continue as any member";
+            return Err(unsupported_wal_dir(&dir, why));
+        }
         if self.election_timeout < ELECTION_HEARTBEATS_MIN * self.heartbeat_interval {
             return Err(ConfigError::ElectionTimeout(
                 self.election_timeout,
@@ -447,8 +471,8 @@ impl Args {
             log_bytes_max: LOG_BYTES_MAX,
             watch_progress_interval: self.watch_progress_notify_interval,
             limits: Limits {
-                max_request_bytes: self.max_request_bytes as usize,
-                max_txn_ops: self.max_txn_ops.into(),
+                max_request_bytes: request_limits::request_bytes_in_effect(self.max_request_bytes),
+                max_txn_ops: self.txn_ops.in_effect(self.max_txn_ops),
                 request_timeout: Duration::from_millis(self.request_timeout),
             },
             auth,
@@ -542,6 +566,11 @@ impl Args {
             existing: self.initial_cluster_state == ClusterState::Existing,
         })
     }
+}
+
+fn unsupported_wal_dir(dir: &Path, why: &'static str) -> ConfigError {
+    let (name, value) = ("wal-dir", dir.display().to_string());
+    ConfigError::Unsupported { name, value, why }
 }
 
 /// A number in one of the forms that etcd accepts: `8589934592`, `8_589_934_592` or `0x200000000`.
@@ -639,6 +668,20 @@ mod tests {
             panic!("static")
         };
         assert_eq!((members.len(), token.as_str(), existing), (2, "t", false));
+    }
+
+    #[test]
+    fn limits_of_requests_may_be_as_large_as_in_etcd() {
+        for (bytes, ops, expected) in [
+            ("1024", "1", (1024, 1)),
+            ("33554432", "65535", (32 << 20, 65_535)),
+            ("104857600", "100000", (32 << 20, 100_000)),
+            ("10737418240", "99999999999999999999", (32 << 20, usize::MAX)),
+        ] {
+            let line = format!("--max-request-bytes {bytes} --max-txn-ops {ops}");
+            let limits = config(&line).unwrap().limits;
+            assert_eq!((limits.max_request_bytes, limits.max_txn_ops), expected);
+        }
     }
 
     #[test]
@@ -814,7 +857,7 @@ mod tests {
                 "--discovery-srv example.com --initial-cluster a=http://a:1",
                 "cannot be combined with --join or --initial-cluster",
             ),
-            ("--wal-dir w", "mount a disk"),
+            ("--wal-dir w", "kv_node::run"),
             ("--proxy=on", "there is no v2 API"),
             ("--pre-vote=maybe", "--pre-vote"),
         ] {

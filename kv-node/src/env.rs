@@ -45,7 +45,7 @@ impl Env {
                 storage::open_store_with(dir, caches.of_store(cluster_id))
             }),
             dial: Arc::new(network::dial),
-            free_bytes: Arc::new(quota::free_bytes),
+            free_bytes: Arc::new(quota::free_bytes_of_node),
             unix_time: system_clock(),
             monotonic: {
                 let started = std::time::Instant::now();

@@ -116,10 +116,12 @@ pub async fn run(args: cli::Args, shutdown: impl Future<Output = ()> + Send) -> 
         metrics::measure_calls();
     }
     let (is_demo, real) = (args.demo, Env::with_caches(args.memory_budget));
+    let wal_dir = args.wal_dir();
     let (config, own) = args.resolve()?;
     let env = match is_demo {
         true => faults::Faults::default().on(real),
         false => real,
     };
-    running::run_as(config, Some(own), env, shutdown).await
+    let own = Some(own);
+    running::run_as(config, running::FromFlags { own, wal_dir }, env, shutdown).await
 }

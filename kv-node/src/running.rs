@@ -12,6 +12,7 @@
 //! | `stopping` | leaving the cluster and stopping |
 
 use std::{
+    path::PathBuf,
     pin::Pin,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -40,7 +41,7 @@ use crate::{
     blocking::{elsewhere, may_wait},
     bootstrap::Start,
     config::Config,
-    data_dir::{identity::DataDir, last_start::LastStart, shared, storage},
+    data_dir::{identity::DataDir, last_start::LastStart, log_dir, shared, storage},
     env::Env,
     instruments::Instruments,
     lease::clock::ClusterClock,
@@ -72,13 +73,22 @@ pub async fn run(
     env: Env,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), RunError> {
-    run_as(config, None, env, shutdown).await
+    run_as(config, FromFlags::default(), env, shutdown).await
 }
 
-/// Like [`run`]. `own` is what the data directory is to remember of the flags, if the configuration comes from flags.
+/// What flags say besides a [`Config`], which cannot get new fields because programs construct it.
+#[derive(Clone, Default)]
+pub(crate) struct FromFlags {
+    /// What the data directory is to remember of them.
+    pub(crate) own: Option<LastStart>,
+    /// `--wal-dir`.
+    pub(crate) wal_dir: Option<PathBuf>,
+}
+
+/// Like [`run`], for a configuration that comes from flags.
 pub(crate) async fn run_as(
     config: Config,
-    own: Option<LastStart>,
+    flags: FromFlags,
     env: Env,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), RunError> {
@@ -87,7 +97,7 @@ pub(crate) async fn run_as(
     loop {
         match Box::pin(run_once(
             config.clone(),
-            own.clone(),
+            flags.clone(),
             env.clone(),
             shutdown.as_mut(),
         ))
@@ -128,11 +138,11 @@ enum Ended {
 
 async fn run_once(
     config: Config,
-    own: Option<LastStart>,
+    flags: FromFlags,
     env: Env,
     mut shutdown: Pin<&mut (impl Future<Output = ()> + Send)>,
 ) -> Result<Ended, RunError> {
-    let mut running = Box::pin(Running::open_ports(config, own)).await?;
+    let mut running = Box::pin(Running::open_ports(config, flags)).await?;
     let node = tokio::select! {
         node = running.start(env.clone()) => match node {
             Ok(node) => node,
@@ -209,10 +219,10 @@ impl Running {
     /// When the data directory cannot be used, or a port cannot be opened.
     pub async fn open(config: Config) -> Result<Running, RunError> {
         // This future contains the configuration several times.
-        Box::pin(Running::open_ports(config, None)).await
+        Box::pin(Running::open_ports(config, FromFlags::default())).await
     }
 
-    async fn open_ports(mut config: Config, own: Option<LastStart>) -> Result<Running, RunError> {
+    async fn open_ports(mut config: Config, flags: FromFlags) -> Result<Running, RunError> {
         // Invalid flags must be found before anything is written to disk.
         let mut tls = config.tls.load()?;
         for warning in config.tls.peer_port_warnings(&config.listen_peer)? {
@@ -221,7 +231,7 @@ impl Running {
         if !DataDir::is_used(&config.data_dir) {
             beginning::check_founding(&config).map_err(RunError::NotListed)?;
         }
-        let dir = match config.shares_data_dir {
+        let mut dir = match config.shares_data_dir {
             false => DataDir::open(&config.data_dir)?,
             true => {
                 let (path, dir) = shared::take(&config.data_dir)?;
@@ -230,13 +240,19 @@ impl Running {
                 dir
             }
         };
+        let has_log = dir.load()?.is_some_and(|identity| identity.log_created);
+        dir.hold(log_dir::place(
+            &config.data_dir,
+            flags.wal_dir.as_deref(),
+            has_log,
+        )?);
         config.tls.load_own(&mut tls, &config.data_dir)?;
         let backup = Backup::find(&config.data_dir)?;
         let backup = backup.map(|backup| backup.hash()).transpose()?;
         let peer_ports = listen_all(&config.listen_peer, &tls.peer, "--listen-peer-urls").await?;
         let client_ports = listen_all(&config.listen_client, &tls.client, "--listen-client-urls").await?;
         let metrics_ports = listen_all(&config.listen_metrics, &tls.client, "--listen-metrics-urls").await?;
-        let running = Running::with(config, own, dir, backup, tls.dial)?;
+        let running = Running::with(config, flags.own, dir, backup, tls.dial)?;
         let for_members = Bounds::for_members();
         let for_clients = Bounds::for_clients(kv_serve::raise_open_files());
         let for_probes = Bounds::for_probes();
@@ -354,7 +370,7 @@ impl Running {
         let identity = self.local.lock().identity().clone();
         let dir = self.config.data_dir.clone();
         let on_sync = metrics::wal_sync_observer();
-        let wal = storage::open_log(&env.log, &dir.join("wal"), &identity, on_sync)?;
+        let wal = storage::open_log(&env.log, &dir.join(log_dir::LOG), &identity, on_sync)?;
         self.local.lock().update(|identity| identity.log_created = true)?;
         let start = match first {
             Some(start) => start,

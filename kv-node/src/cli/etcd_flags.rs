@@ -77,11 +77,6 @@ const WHOLE_LOG: Unsupported =
 
 /// All flags of etcd 3.5 and 3.6 that are not in [`crate::cli::Args`].
 const FLAGS: &[Flag] = &[
-    flag(
-        "wal-dir",
-        &[""],
-        Unsupported::Refused("the log is in the wal subdirectory of --data-dir: mount a disk there"),
-    ),
     switch(
         "initial-election-tick-advance",
         ON,

@@ -179,7 +179,7 @@ pub struct DataDir(Backing);
 enum Backing {
     Disk {
         path: PathBuf,
-        _lock: File,
+        locks: Vec<File>,
     },
     Memory(StoredIdentity),
     /// Another node may have locked the directory since.
@@ -222,11 +222,18 @@ impl DataDir {
                 shut(path);
                 Ok(DataDir(Backing::Disk {
                     path: path.to_owned(),
-                    _lock: lock,
+                    locks: vec![lock],
                 }))
             }
             Err(TryLockError::WouldBlock) => Err(DirError::InUse(path.to_owned())),
             Err(TryLockError::Error(source)) => Err(failed(source)),
+        }
+    }
+
+    /// Keeps the lock of a log outside the directory for as long as its own.
+    pub(crate) fn hold(&mut self, lock: Option<File>) {
+        if let Backing::Disk { locks, .. } = &mut self.0 {
+            locks.extend(lock);
         }
     }
 

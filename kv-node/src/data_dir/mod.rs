@@ -2,5 +2,6 @@
 
 pub(crate) mod identity;
 pub(crate) mod last_start;
+pub(crate) mod log_dir;
 pub(crate) mod shared;
 pub(crate) mod storage;

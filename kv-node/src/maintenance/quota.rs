@@ -15,6 +15,8 @@ use kv_store::Store;
 use kv_wal::Wal;
 use tokio::time::Instant;
 
+use crate::data_dir::log_dir::LOG;
+
 /// With less free disk space than this, writes that grow the store are rejected. The rest is for the next segment
 /// of the log, and for the store to write what is already in the log.
 pub(crate) const FREE_BYTES_MIN: u64 = 192 << 20;
@@ -146,4 +148,16 @@ impl Space {
 pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
     let stat = rustix::fs::statvfs(dir)?;
     Ok(stat.f_bavail * stat.f_frsize)
+}
+
+/// The free disk space of a node: that of its store or its log, which may have a disk of its own, whichever is less.
+///
+/// # Errors
+/// When `statvfs` fails.
+pub(crate) fn free_bytes_of_node(data_dir: &Path) -> std::io::Result<u64> {
+    let (of_store, log) = (free_bytes(data_dir)?, data_dir.join(LOG));
+    match log.exists() {
+        true => Ok(of_store.min(free_bytes(&log)?)),
+        false => Ok(of_store),
+    }
 }

@@ -17,6 +17,7 @@ use openraft::EntryPayload;
 use crate::{
     data_dir::{
         identity::{DataDir, DirError, Identity},
+        log_dir::{self, LogDirError},
         storage::{self, OpenLog, StorageError},
     },
     format::{self, FormatError},
@@ -48,6 +49,8 @@ pub enum SurvivorError {
     NoMembership,
     #[error(transparent)]
     Dir(#[from] DirError),
+    #[error(transparent)]
+    LogDir(#[from] LogDirError),
     #[error(transparent)]
     Log(#[from] StorageError),
     #[error("the store cannot be used")]
@@ -107,10 +110,11 @@ impl Opened {
             return Err(SurvivorError::NoIdentity);
         }
         let _new_files = HandOver(path);
-        let dir = DataDir::open(path).map_err(|error| match error {
+        let mut dir = DataDir::open(path).map_err(|error| match error {
             DirError::InUse(_) => SurvivorError::InUse,
             error => error.into(),
         })?;
+        dir.hold(log_dir::lock(path)?);
         let identity = dir.load()?.ok_or(SurvivorError::NoIdentity)?;
         let cluster_id = identity.cluster_id.ok_or(SurvivorError::NoCluster)?;
         if identity.removed {

@@ -10,7 +10,7 @@ use crate::{
     auth::JwtError,
     bootstrap::BootstrapError,
     cli::ConfigError,
-    data_dir::{identity::DirError, storage::StorageError},
+    data_dir::{identity::DirError, log_dir::LogDirError, storage::StorageError},
     maintenance::backup::RestoreError,
     node::REMOVED,
     server::ListenError,
@@ -45,6 +45,9 @@ pub enum RunError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Dir(#[from] DirError),
+    /// The log is not where it should be.
+    #[error(transparent)]
+    LogDir(#[from] LogDirError),
     /// This identity file does not belong to the log beside it.
     #[error(
         "{} contains no cluster ID, but there is a log beside it: restore this file from a backup, or start the node with --join and an \

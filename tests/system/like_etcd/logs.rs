@@ -94,7 +94,7 @@ async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
     let mut node = node(
         dir.path(),
         port,
-        "--logger zap --log-outputs missing/etcd.log --wal-dir wal",
+        "--logger zap --log-outputs missing/etcd.log --unsafe-no-fsync",
     );
     assert_eq!(node.wait_for_exit(WITHIN).await.code(), Some(2));
     let lines = objects(&node.log());
@@ -107,7 +107,7 @@ async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
         "{first}"
     );
     assert!(
-        last["level"] == "error" && last["msg"].as_str().unwrap().contains("--wal-dir"),
+        last["level"] == "error" && last["msg"].as_str().unwrap().contains("--unsafe-no-fsync"),
         "{last}"
     );
 }

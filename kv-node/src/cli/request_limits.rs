@@ -1,0 +1,79 @@
+//! `--max-request-bytes` and `--max-txn-ops`. Set-ups of etcd give them any large number to mean "no limit", but the public
+//! fields for them are narrow.
+
+use std::num::{IntErrorKind, ParseIntError};
+
+use clap::{ArgMatches, Command, error::Error};
+
+use crate::format::MAX_ENTRY_BYTES;
+
+/// A smaller `--max-request-bytes` is probably meant in another unit.
+const REQUEST_BYTES_MIN: u64 = 1024;
+
+fn at_least(min: u64, text: &str) -> Result<u64, String> {
+    let number = text.parse().or_else(|error: ParseIntError| match error.kind() {
+        IntErrorKind::PosOverflow => Ok(u64::MAX),
+        _ => Err(error),
+    });
+    let number = number.ok().filter(|number| *number >= min);
+    number.ok_or_else(|| format!("expected a whole number of at least {min}"))
+}
+
+/// Parses `--max-request-bytes`.
+pub(super) fn request_bytes(text: &str) -> Result<u32, String> {
+    at_least(REQUEST_BYTES_MIN, text).map(|bytes| bytes.try_into().unwrap_or(u32::MAX))
+}
+
+/// The limit that follows from `--max-request-bytes`. A write is one entry of the log, and no release can read larger ones.
+pub(super) fn request_bytes_in_effect(given: u32) -> usize {
+    let given = given as usize;
+    if given > MAX_ENTRY_BYTES {
+        tracing::warn!(
+            "--max-request-bytes is more than a node supports: requests of more than {} MiB are rejected",
+            MAX_ENTRY_BYTES >> 20
+        );
+    }
+    given.min(MAX_ENTRY_BYTES)
+}
+
+/// Parses `--max-txn-ops`. [`TxnOps`] keeps what does not fit.
+pub(super) fn txn_ops(text: &str) -> Result<u16, String> {
+    at_least(1, text).map(|ops| ops.try_into().unwrap_or(u16::MAX))
+}
+
+/// `--max-txn-ops` as it was given. It adds no flag of its own.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TxnOps(usize);
+
+impl TxnOps {
+    /// The limit. `field` is the public field, which a program may have changed.
+    pub(super) fn in_effect(self, field: u16) -> usize {
+        match field {
+            u16::MAX => self.0.max(field.into()),
+            field => field.into(),
+        }
+    }
+}
+
+impl clap::Args for TxnOps {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+impl clap::FromArgMatches for TxnOps {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<TxnOps, Error> {
+        let given = matches.get_raw("max_txn_ops").into_iter().flatten().last();
+        let ops = given.and_then(|text| at_least(1, text.to_str()?).ok());
+        Ok(TxnOps(ops.map_or(0, |ops| ops.try_into().unwrap_or(usize::MAX))))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
+        *self = TxnOps::from_arg_matches(matches)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,180 @@
+//! Keeps the log outside the data directory (`--wal-dir`).
+//!
+//! `wal` in the data directory then is a symbolic link, so the data directory alone still leads to everything: for
+//! `recover`, for a start without the flag, and for earlier releases. The log gets a subdirectory, because it deletes
+//! files, and the directory that the operator names may hold others, such as the log of an etcd.
+
+use std::{
+    fs::{self, File, TryLockError},
+    io,
+    os::unix::fs::symlink,
+    path::{self, Path, PathBuf},
+};
+
+use kv_process::private;
+
+/// The log in a data directory, or the link to it.
+pub(crate) const LOG: &str = "wal";
+/// The log below `--wal-dir`.
+const SUBDIRECTORY: &str = "quorate";
+
+/// Why a node cannot tell which log is its own. Nothing has been changed.
+#[derive(Debug, thiserror::Error)]
+pub enum LogDirError {
+    /// The log is not where `--wal-dir` says.
+    #[error(
+        "--wal-dir: the log of this node is in {is}, not in {wanted}. Start without the flag, or move the first directory so that it becomes the second"
+    )]
+    Elsewhere {
+        /// Where the log is.
+        is: PathBuf,
+        /// Where the flag wants it.
+        wanted: PathBuf,
+    },
+    /// The log may have been copied, and only one copy is current.
+    #[error(
+        "--wal-dir: there are two logs, in {0} and in {1}. This node has used the first: move one of them away"
+    )]
+    Two(PathBuf, PathBuf),
+    /// There is a log, but the data directory has never had one.
+    #[error(
+        "--wal-dir: {0} contains a log, but the data directory is new. If the data directory has a disk of its own, mount \
+         that. If this is to be a new member, or a restored one, delete {0}"
+    )]
+    Foreign(PathBuf),
+    /// The link leads nowhere.
+    #[error(
+        "the log of this node is missing from {0}, and with it the votes and entries that it acknowledged. Mount its disk, or \
+         say where it is now with --wal-dir. If it is lost, remove the member, and let it join again with an empty data directory"
+    )]
+    Missing(PathBuf),
+    /// Another process holds the lock.
+    #[error("the log in {0} is in use by another process: every node needs a --wal-dir of its own")]
+    InUse(PathBuf),
+    /// A file operation failed.
+    #[error(
+        "{path} cannot be used for the log: it must be a directory on a writable disk and belong to this user (--wal-dir)"
+    )]
+    Io {
+        /// The path that cannot be used.
+        path: PathBuf,
+        /// Why.
+        source: io::Error,
+    },
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> LogDirError {
+    move |source| LogDirError::Io {
+        path: path.to_owned(),
+        source,
+    }
+}
+
+/// Makes `wal` in a locked data directory lead to the log below `wal_dir`, or checks that it leads somewhere. `has_log` says
+/// whether the node has created its log. Returns the lock of [`lock`].
+///
+/// # Errors
+/// See [`LogDirError`].
+pub(crate) fn place(
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
+    has_log: bool,
+) -> Result<Option<File>, LogDirError> {
+    let own = data_dir.join(LOG);
+    if let Some(wal_dir) = wal_dir {
+        let wal_dir = path::absolute(wal_dir).map_err(failed(wal_dir))?;
+        let wanted = wal_dir.join(SUBDIRECTORY);
+        // A directory inside `wal` is on the log's disk already.
+        let is_inside = wal_dir.ancestors().any(|dir| is_same(dir, &own));
+        if !is_inside && !is_same(&own, &wanted) {
+            return redirect(&own, &wanted, has_log).map(Some);
+        }
+    }
+    match fs::read_link(&own) {
+        Ok(target) if !own.exists() => Err(LogDirError::Missing(target)),
+        _ => lock(data_dir),
+    }
+}
+
+/// Locks a log outside its data directory. The lock of the data directory does not cover it, because a copy of that directory
+/// contains the same link.
+///
+/// # Errors
+/// If another process has the lock, or the log cannot be read.
+pub(crate) fn lock(data_dir: &Path) -> Result<Option<File>, LogDirError> {
+    let own = data_dir.join(LOG);
+    match own.canonicalize() {
+        Ok(target) if own.is_symlink() => lock_dir(&target).map(Some),
+        _ => Ok(None),
+    }
+}
+
+fn lock_dir(dir: &Path) -> Result<File, LogDirError> {
+    let lock = File::open(dir).map_err(failed(dir))?;
+    match lock.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(LogDirError::InUse(dir.to_owned())),
+        // NFS cannot lock directories. The lock of the data directory still keeps a second start of this node out.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(lock),
+    }
+}
+
+/// Replaces `own` by a link to `wanted`, if that abandons no log and adopts none by mistake. That a log belongs to this member
+/// is checked when it is opened.
+fn redirect(own: &Path, wanted: &Path, has_log: bool) -> Result<File, LogDirError> {
+    let is = fs::read_link(own).unwrap_or_else(|_| own.to_owned());
+    match (contains_log(own)?, contains_log(wanted)?, has_log) {
+        (true, true, _) => return Err(LogDirError::Two(is, wanted.to_owned())),
+        (true, false, _) => {
+            let wanted = wanted.to_owned();
+            return Err(LogDirError::Elsewhere { is, wanted });
+        }
+        (false, true, false) => {
+            lock_dir(wanted)?;
+            return Err(LogDirError::Foreign(wanted.to_owned()));
+        }
+        (false, false, true) => return Err(LogDirError::Missing(wanted.to_owned())),
+        (false, true, true) | (false, false, false) => {}
+    }
+    create_durably(wanted).map_err(failed(wanted))?;
+    let lock = lock_dir(wanted)?;
+    link(own, wanted).map_err(failed(own))?;
+    Ok(lock)
+}
+
+fn is_same(one: &Path, other: &Path) -> bool {
+    // Neither has to exist yet.
+    let resolved = |path: &Path| path.canonicalize().or_else(|_| path::absolute(path)).ok();
+    resolved(one).is_some_and(|one| Some(one) == resolved(other))
+}
+
+fn contains_log(dir: &Path) -> Result<bool, LogDirError> {
+    let mut entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        entries => entries.map_err(failed(dir))?.flatten(),
+    };
+    Ok(entries.any(|entry| {
+        entry
+            .path()
+            .extension()
+            .is_some_and(|extension| extension == "wal")
+    }))
+}
+
+/// A power cut must not take the directory away, or acknowledged entries are lost with it.
+fn create_durably(dir: &Path) -> io::Result<()> {
+    let new = dir.ancestors().take_while(|dir| !dir.exists()).count();
+    private::create_dir(dir)?;
+    let mut parents = dir.ancestors().skip(1).take(new);
+    parents.try_for_each(|parent| File::open(parent)?.sync_all())
+}
+
+/// After a crash in between, `own` is missing, and the next start comes here again.
+fn link(own: &Path, target: &Path) -> io::Result<()> {
+    if own.is_symlink() {
+        fs::remove_file(own)?;
+    } else if own.exists() {
+        fs::remove_dir(own)?;
+    }
+    symlink(target, own)?;
+    File::open(own.parent().unwrap_or(own))?.sync_all()
+}
