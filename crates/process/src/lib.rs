@@ -7,6 +7,9 @@
 //! | [`child`] | runs servers as child processes |
 //! | [`lifeline`] | when a server stops: on a signal, or when its parent has ended |
 //! | [`output`] | standard output and error, without a panic if they are closed or the disk is full |
+//! | [`numbers`] | reads numbers and IDs in the forms in which our programs print them |
+//! | [`plain`] | names and other foreign text, in a form that a terminal only shows |
+//! | [`shell`] | quotes words of commands that people paste |
 //! | [`ports`] | reserves ports for servers in tests |
 //! | [`stop`] | stop signals, and a deadline for stopping |
 //! | [`private`] | creates files that other users of the machine cannot read |
@@ -17,10 +20,13 @@
 pub mod child;
 pub mod duration;
 pub mod lifeline;
+pub mod numbers;
 pub mod output;
 pub mod panics;
+pub mod plain;
 pub mod ports;
 pub mod private;
+pub mod shell;
 pub mod stop;
 pub mod words;
 

@@ -1,0 +1,96 @@
+//! Numbers and IDs as people copy them from one of our programs to another.
+
+use std::borrow::Cow;
+
+/// What pages and documents put between groups of digits. A point is not among them: `1.433` may be a fraction.
+const SEPARATORS: [char; 6] = [',', '_', '\'', ' ', '\u{a0}', '\u{202f}'];
+
+/// A whole number without surrounding white space and without separators between its groups of three digits: `1,433` becomes `1433`.
+/// Any other text, such as `1,43`, keeps its separators, so parsing it fails.
+#[must_use]
+pub fn ungrouped(text: &str) -> Cow<'_, str> {
+    let text = text.trim();
+    let Some(separator) = text.chars().find(|c| SEPARATORS.contains(c)) else {
+        return text.into();
+    };
+    let is_grouped = text.split(separator).enumerate().all(|(at, group)| {
+        let has_length = match at {
+            0 => (1..=3).contains(&group.len()) && !group.starts_with('0'),
+            _ => group.len() == 3,
+        };
+        has_length && group.bytes().all(|byte| byte.is_ascii_digit())
+    });
+    match is_grouped {
+        true => text.replace(separator, "").into(),
+        false => text.into(),
+    }
+}
+
+/// The ID of a member or a lease. It is hexadecimal, as the command line and the console print it. A number that is too long for that
+/// is decimal, as in JSON; nearly all IDs are that long, because they are random.
+#[must_use]
+pub fn id(text: &str) -> Option<u64> {
+    let text = text.trim();
+    match text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
+        Some(digits) => u64::from_str_radix(digits, 16).ok(),
+        None => u64::from_str_radix(text, 16).or_else(|_| text.parse()).ok(),
+    }
+}
+
+/// The ID that somebody meant if they typed a short decimal number, which [`id`] has read as hexadecimal.
+#[must_use]
+pub fn id_if_decimal(read: u64) -> Option<u64> {
+    format!("{read:x}").parse().ok().filter(|meant| *meant != read)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_groups_of_three_are_joined() {
+        for text in [
+            "1433000",
+            " 1,433,000\r",
+            "1 433 000",
+            "1\u{202f}433\u{202f}000",
+            "1_433_000",
+            "1'433'000",
+        ] {
+            assert_eq!(ungrouped(text), "1433000");
+        }
+        for text in [
+            "1,43",
+            "1,4330",
+            "1433,000",
+            "0,433",
+            ",433",
+            "1,",
+            "1.433",
+            "1,433 000",
+            "a,bcd",
+            "",
+        ] {
+            assert_eq!(ungrouped(text), text);
+        }
+    }
+
+    #[test]
+    fn an_id_is_hexadecimal_if_it_can_be() {
+        for (text, expected) in [
+            ("8e9e05c52164694d", Some(0x8e9e_05c5_2164_694d)),
+            (" 0X8E9E05C52164694D\r", Some(0x8e9e_05c5_2164_694d)),
+            ("10276657743932975437", Some(0x8e9e_05c5_2164_694d)),
+            ("9999999999999999", Some(0x9999_9999_9999_9999)),
+            ("10000000000000000", Some(10_000_000_000_000_000)),
+            ("00000000000000000010", Some(16)),
+            ("0x10276657743932975437", None),
+            ("18446744073709551616", None),
+            ("n1", None),
+            ("", None),
+        ] {
+            assert_eq!(id(text), expected, "{text}");
+        }
+        assert_eq!([0x1234, 0x12a4, 7].map(id_if_decimal), [Some(1234), None, None]);
+    }
+}

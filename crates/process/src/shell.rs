@@ -1,0 +1,88 @@
+//! Words of commands that people paste into a shell. `kv-node/console/shell.js` does the same for the console.
+//!
+//! The crate `shlex` would leave control characters and bytes that are not UTF-8 in its quotes. Terminals act on the former, and
+//! neither survives being copied from a screen.
+
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
+
+use crate::plain::is_control;
+
+/// The text as one word of any POSIX shell. No word can contain the byte 0.
+#[must_use]
+pub fn word(text: impl AsRef<OsStr>) -> String {
+    let bytes = text.as_ref().as_bytes();
+    let is_bare = |byte: &u8| byte.is_ascii_alphanumeric() || b"_@%+=:,./-".contains(byte);
+    match std::str::from_utf8(bytes) {
+        // zsh expands a word that begins with `=`.
+        Ok(text) if bytes.iter().all(is_bare) && !text.is_empty() && !text.starts_with('=') => {
+            text.to_owned()
+        }
+        Ok(text) if !text.contains(is_hidden) => format!("'{}'", text.replace('\'', r"'\''")),
+        _ => printed(bytes),
+    }
+}
+
+/// Whether a character would not be copied from a screen as it is.
+#[must_use]
+pub fn is_hidden(c: char) -> bool {
+    is_control(c) || (c.is_whitespace() && c != ' ')
+}
+
+/// A word that `printf` produces, because dash does not know `$'…'`.
+fn printed(bytes: &[u8]) -> String {
+    // The shell drops newlines at the end of a command's output.
+    let newlines = bytes.iter().rev().take_while(|byte| **byte == b'\n').count();
+    let octal = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("\\{byte:03o}")).collect() };
+    let mut format = String::new();
+    for chunk in bytes[..bytes.len() - newlines].utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match is_hidden(c) || r#"'"\%!"#.contains(c) || (c == '-' && format.is_empty()) {
+                true => format += &octal(c.to_string().as_bytes()),
+                false => format.push(c),
+            }
+        }
+        format += &octal(chunk.invalid());
+    }
+    match newlines {
+        0 => format!("\"$(printf '{format}')\""),
+        _ => format!("\"$(printf '{format}')\"'{}'", "\n".repeat(newlines)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    #[test]
+    fn words_are_as_simple_as_possible() {
+        assert_eq!(word("/var/lib/n1"), "/var/lib/n1");
+        assert_eq!(word("Zoë's $HOME"), r"'Zoë'\''s $HOME'");
+        assert_eq!(word(OsStr::from_bytes(b"caf\xe9")), r#""$(printf 'caf\351')""#);
+    }
+
+    fn piece() -> impl Strategy<Value = Vec<u8>> {
+        let text = "[ -~]|[-'\"\\\\%\n$`!~=]|[é名\u{a0}\u{202e}]".prop_map(String::into_bytes);
+        prop_oneof![4 => text, 1 => (1..=255u8).prop_map(|byte| vec![byte])]
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 16, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_shell_reads_the_same_bytes(texts in prop::collection::vec(prop::collection::vec(piece(), 0..6), 1..40)) {
+            let texts: Vec<Vec<u8>> = texts.iter().map(|pieces| pieces.concat()).collect();
+            let words: Vec<String> = texts.iter().map(|text| word(OsStr::from_bytes(text))).collect();
+            let script = format!("printf '%s\\0' {}", words.join(" "));
+            prop_assert!(!script.contains(|c| is_control(c) && c != '\n'));
+            let expected: Vec<u8> = texts.iter().flat_map(|text| text.iter().copied().chain([0])).collect();
+            for shell in ["sh", "bash"] {
+                let output = Command::new(shell).args(["-c", &script]).output().unwrap();
+                prop_assert_eq!(&output.stdout, &expected, "{}: {}", shell, script);
+            }
+        }
+    }
+}
