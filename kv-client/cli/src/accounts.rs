@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use clap::{Subcommand, ValueEnum};
+use kv_process::plain::{Plain, plain};
 use kv_proto::authpb::permission::Type;
 use kv_proto::authpb::{Permission, UserAddOptions};
 use kv_proto::etcdserverpb::{
@@ -174,10 +175,10 @@ pub enum AuthCommand {
 type Header<'a> = Option<&'a ResponseHeader>;
 
 impl Session {
-    /// Prints a response that only confirms success.
+    /// Prints a response that only confirms success. `said` is one line, without its end.
     fn done(&self, header: Header<'_>, answer: &impl Message, said: String) -> Outcome {
         self.show(
-            Forms::new(|| json::bare(header), || said)
+            Forms::new(|| json::bare(header), || plain(said) + "\n")
                 .fields(|| Fields::of(header))
                 .protobuf(answer),
         )
@@ -195,7 +196,7 @@ impl Session {
                     .await
             }
             UserCommand::Delete { user } => {
-                let said = format!("User {user} deleted\n");
+                let said = format!("User {user} deleted");
                 let answer = self
                     .client
                     .user_delete(AuthUserDeleteRequest { name: user })
@@ -215,16 +216,16 @@ impl Session {
                     ..Default::default()
                 };
                 let answer = self.client.user_change_password(request).await?;
-                self.done(answer.header.as_ref(), &answer, "Password updated\n".to_owned())
+                self.done(answer.header.as_ref(), &answer, "Password updated".to_owned())
             }
             UserCommand::GrantRole { user, role } => {
-                let said = format!("Role {role} is granted to user {user}\n");
+                let said = format!("Role {role} is granted to user {user}");
                 let request = AuthUserGrantRoleRequest { user, role };
                 let answer = self.client.user_grant_role(request).await?;
                 self.done(answer.header.as_ref(), &answer, said)
             }
             UserCommand::RevokeRole { user, role } => {
-                let said = format!("Role {role} is revoked from user {user}\n");
+                let said = format!("Role {role} is revoked from user {user}");
                 let request = AuthUserRevokeRoleRequest { name: user, role };
                 let answer = self.client.user_revoke_role(request).await?;
                 self.done(answer.header.as_ref(), &answer, said)
@@ -248,7 +249,7 @@ impl Session {
                 (user, password)
             }
         };
-        let said = format!("User {name} created\n");
+        let said = format!("User {name} created");
         let request = AuthUserAddRequest {
             name,
             password,
@@ -268,7 +269,7 @@ impl Session {
                 Some(WriteOut::Json) => Ok(()),
                 _ => print(text),
             };
-            text(format!("User: {user}\n"))?;
+            text(format!("User: {}\n", Plain(user)))?;
             for role in answer.roles {
                 text("\n".to_owned())?;
                 self.role_get(role).await?;
@@ -281,13 +282,15 @@ impl Session {
                 ("roles", answer.roles.as_slice().into()),
             ])
         };
+        let user = plain(user);
+        let roles: Vec<String> = answer.roles.iter().map(plain).collect();
         let row = || {
             let mut table = table(["USER", "ROLES"]);
-            table.add_row([&user, &answer.roles.join("\n")]);
+            table.add_row([&user, &roles.join("\n")]);
             format!("{table}\n")
         };
         let lines = || {
-            let roles: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
+            let roles: String = roles.iter().map(|role| format!(" {role}")).collect();
             format!("User: {user}\nRoles:{roles}\n")
         };
         self.show(Forms::new(json, lines).table(row).protobuf(&answer))
@@ -296,12 +299,12 @@ impl Session {
     pub(super) async fn role(&self, command: &RoleCommand) -> Outcome {
         match command.clone() {
             RoleCommand::Add { role } => {
-                let said = format!("Role {role} created\n");
+                let said = format!("Role {role} created");
                 let answer = self.client.role_add(AuthRoleAddRequest { name: role }).await?;
                 self.done(answer.header.as_ref(), &answer, said)
             }
             RoleCommand::Delete { role } => {
-                let said = format!("Role {role} deleted\n");
+                let said = format!("Role {role} deleted");
                 let answer = self.client.role_delete(AuthRoleDeleteRequest { role }).await?;
                 self.done(answer.header.as_ref(), &answer, said)
             }
@@ -333,13 +336,13 @@ impl Session {
                     range_end,
                 };
                 let answer = self.client.role_grant_permission(&role, permission).await?;
-                self.done(answer.header.as_ref(), &answer, format!("Role {role} updated\n"))
+                self.done(answer.header.as_ref(), &answer, format!("Role {role} updated"))
             }
             RoleCommand::RevokePermission { role, keys } => {
                 let (key, range_end) = keys.bounds();
                 let which = if range_end.is_empty() { "key" } else { "range" };
                 let range = range_text(&key, &range_end);
-                let said = format!("Permission of {which} {range} is revoked from role {role}\n");
+                let said = format!("Permission of {which} {range} is revoked from role {role}");
                 let request = AuthRoleRevokePermissionRequest { role, key, range_end };
                 let answer = self.client.role_revoke_permission(request).await?;
                 self.done(answer.header.as_ref(), &answer, said)
@@ -369,7 +372,7 @@ impl Session {
             let mut table = table(["ROLE", "PERMISSION", "KEYS"]);
             for permission in &answer.perm {
                 let kind = permission.perm_type().as_str_name().to_lowercase();
-                table.add_row([role.clone(), kind, permitted(permission)]);
+                table.add_row([role.clone(), kind, permitted(permission)].map(plain));
             }
             format!("{table}\n")
         };
@@ -430,17 +433,17 @@ fn names<'a>(
     let rows = move || {
         let mut table = table([heading]);
         names.iter().for_each(|name| {
-            table.add_row([name]);
+            table.add_row([plain(name)]);
         });
         format!("{table}\n")
     };
-    let lines = || names.iter().map(|name| format!("{name}\n")).collect();
+    let lines = || names.iter().map(|name| plain(name) + "\n").collect();
     Forms::new(json, lines).table(rows)
 }
 
 fn new_password(user: &str, interactive: bool) -> Result<String, Failure> {
     if interactive {
-        password::ask_new(user)
+        password::ask_new(&plain(user))
     } else {
         password::read_line()
     }
@@ -448,7 +451,7 @@ fn new_password(user: &str, interactive: bool) -> Result<String, Failure> {
 
 /// The permissions of a role, with reading and writing listed separately, as in etcdctl.
 fn role_lines(role: &str, answer: &AuthRoleGetResponse) -> String {
-    let mut out = format!("Role {role}\n");
+    let mut out = format!("Role {}\n", Plain(role));
     for (heading, other) in [("KV Read:", Type::Write), ("KV Write:", Type::Read)] {
         out.push_str(heading);
         out.push('\n');
@@ -457,7 +460,7 @@ fn role_lines(role: &str, answer: &AuthRoleGetResponse) -> String {
             .iter()
             .filter(|permission| permission.perm_type() != other)
         {
-            out.push_str(&format!("\t{}\n", permitted(permission)));
+            out.push_str(&format!("\t{}\n", Plain(permitted(permission))));
         }
     }
     out

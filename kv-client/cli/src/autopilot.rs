@@ -11,6 +11,7 @@ use super::{
     output::{print, table},
 };
 use kv_client::{Autopilot, AutopilotDecision, AutopilotMember};
+use kv_process::plain::{self, Plain, plain};
 use kv_proto::cluster::{Next, duration, health};
 
 /// Commands about the cluster as a whole.
@@ -30,7 +31,7 @@ impl Session {
         let ClusterCommand::Autopilot = command;
         let report = self.client.autopilot().await?;
         match self.write_out.unwrap_or(WriteOut::Table) {
-            WriteOut::Json => print(format!("{}\n", report.json))?,
+            WriteOut::Json => print(plain::json(&report.json) + "\n")?,
             WriteOut::Simple | WriteOut::Fields | WriteOut::Protobuf => print(lines(&report))?,
             WriteOut::Table => print(whole(&report, SystemTime::now()))?,
         }
@@ -95,6 +96,7 @@ fn cells(report: &Autopilot, member: &AutopilotMember) -> [String; 7] {
             .as_ref()
             .map_or_else(String::new, |next| planned(report, next)),
     ]
+    .map(plain)
 }
 
 fn planned(report: &Autopilot, next: &Next) -> String {
@@ -121,7 +123,11 @@ fn decided(decision: &AutopilotDecision, now: SystemTime) -> String {
         .as_ref()
         .map(|error| format!(" (may have failed: {error})"))
         .unwrap_or_default();
-    format!("{} ago: {what}{failed}\n", duration(ago.as_millis() as u64))
+    format!(
+        "{} ago: {}\n",
+        duration(ago.as_millis() as u64),
+        Plain(what + &failed)
+    )
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 use futures::future::join_all;
+use kv_process::plain::{Plain, plain};
 use kv_proto::etcdserverpb::{AlarmRequest, RangeRequest};
 use tokio::time::Instant;
 use tonic::Code;
@@ -109,7 +110,7 @@ impl Session {
                 Err(NoResponse(error)) => (String::new(), error),
             };
             let health = answer.result.is_ok().to_string();
-            [answer.endpoint.clone(), health, took, error]
+            [answer.endpoint.clone(), health, took, error].map(plain)
         };
         let json = || {
             let form = |answer: &Answer<String>| {
@@ -133,8 +134,8 @@ impl Session {
         };
         let lines = || {
             let line = |answer: &Answer<String>| match answer.shown() {
-                Ok(took) => format!("{} is healthy: took = {took}\n", answer.endpoint),
-                Err(error) => format!("{} is unhealthy: {error}\n", answer.endpoint),
+                Ok(took) => format!("{} is healthy: took = {took}\n", Plain(&answer.endpoint)),
+                Err(error) => format!("{} is unhealthy: {error}\n", Plain(&answer.endpoint)),
             };
             answers.iter().map(line).collect()
         };
@@ -159,7 +160,7 @@ impl Session {
                 Ok(found) => found.hash.to_string(),
                 Err(NoResponse(error)) => error,
             };
-            [answer.endpoint.clone(), hash]
+            [answer.endpoint.clone(), hash].map(plain)
         };
         let json = || {
             let form = |answer: &Answer<kv_proto::etcdserverpb::HashKvResponse>| {

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use tonic::Code;
 
 use kv_client::Error;
+use kv_process::plain::plain;
 
 /// How a command ended. The numbers are part of the interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,11 +65,12 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
+    /// Both texts may quote a server or a name, so their control characters are escaped.
     pub(crate) fn new(exit: Exit, what: impl Into<String>, hint: impl Into<String>) -> Failure {
         Failure {
             exit,
-            what: what.into(),
-            hint: hint.into(),
+            what: plain(what.into()),
+            hint: plain(hint.into()),
         }
     }
 

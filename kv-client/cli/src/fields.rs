@@ -2,6 +2,7 @@
 
 use std::fmt::{Display, Write};
 
+use kv_process::plain::Plain;
 use kv_proto::authpb::Permission;
 use kv_proto::etcdserverpb::response_op::Response as Op;
 use kv_proto::etcdserverpb::{
@@ -33,7 +34,7 @@ impl Fields {
     /// A number or a word.
     pub(super) fn plain(mut self, name: &str, value: impl Display) -> Fields {
         // Writing to a string cannot fail.
-        let _ = writeln!(self.0, "\"{name}\" : {value}");
+        let _ = writeln!(self.0, "\"{name}\" : {}", Plain(value));
         self
     }
 

@@ -1,6 +1,7 @@
 //! The JSON format of responses, with the same fields as etcdctl, so that scripts can read either. Keys,
 //! values and other bytes are base64, IDs are decimal numbers, and most zero fields are omitted.
 
+use kv_process::plain;
 use kv_proto::etcdserverpb::response_op::Response as Op;
 use kv_proto::etcdserverpb::{
     DeleteRangeResponse, Member, PutResponse, RangeResponse, ResponseHeader, StatusResponse, TxnResponse,
@@ -126,9 +127,8 @@ pub(super) fn whole(fields: impl IntoIterator<Item = (&'static str, Json)>) -> J
 /// One line of JSON.
 pub(super) fn line(json: &Json) -> String {
     // Fails only if a map has keys that are not strings. There are no such maps here.
-    let mut line = serde_json::to_string(json).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
-    line.push('\n');
-    line
+    let line = serde_json::to_string(json).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
+    plain::json(&line) + "\n"
 }
 
 /// The fields of a header.

@@ -1,7 +1,7 @@
 //! `lease grant|revoke|timetolive|list|keep-alive`.
 
 use clap::Subcommand;
-use kv_process::output::closed;
+use kv_process::{numbers, output::closed};
 use kv_proto::etcdserverpb::{LeaseTimeToLiveResponse, ResponseHeader};
 
 use super::commands::{Outcome, Session};
@@ -84,18 +84,41 @@ fn not_found(id: i64) -> Failure {
 
 impl Session {
     pub(super) async fn lease(&self, command: LeaseCommand) -> Outcome {
-        match command {
-            LeaseCommand::Grant { ttl_s, id } => self.lease_grant(ttl_s, id).await,
-            LeaseCommand::Revoke { id } => {
-                let answer = self.client.lease_revoke(id).await?;
-                let json = || json::bare(answer.header.as_ref());
-                let forms = Forms::new(json, || format!("lease {} revoked\n", id16(id)));
-                self.show(forms.fields(|| Fields::of(answer.header.as_ref())))
-            }
-            LeaseCommand::TimeToLive { id, keys } => self.lease_time_to_live(id, keys).await,
-            LeaseCommand::List => self.lease_list().await,
-            LeaseCommand::KeepAlive { id, once } => self.lease_keep_alive(id, once).await,
+        let (id, outcome) = match command {
+            LeaseCommand::Grant { ttl_s, id } => return self.lease_grant(ttl_s, id).await,
+            LeaseCommand::List => return self.lease_list().await,
+            LeaseCommand::Revoke { id } => (id, self.lease_revoke(id).await),
+            LeaseCommand::TimeToLive { id, keys } => (id, self.lease_time_to_live(id, keys).await),
+            LeaseCommand::KeepAlive { id, once } => (id, self.lease_keep_alive(id, once).await),
+        };
+        self.with_lease_hint(id, outcome).await
+    }
+
+    /// If the lease was not found, but its digits as a decimal number are the ID of one, says so. It is never used in its place.
+    pub(super) async fn with_lease_hint<T>(
+        &self,
+        id: i64,
+        mut outcome: Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if let Err(failure) = &mut outcome
+            && (failure.exit == Exit::NotFound || failure.what.contains("lease not found"))
+            && let Some(meant) = numbers::id_if_decimal(id.cast_unsigned()).map(u64::cast_signed)
+            && let Ok(found) = self.client.lease_time_to_live(meant, false).await
+            && found.ttl >= 0
+        {
+            failure.hint = format!(
+                "IDs are hexadecimal here: the lease that is {meant} in JSON is {}",
+                id16(meant)
+            );
         }
+        outcome
+    }
+
+    async fn lease_revoke(&self, id: i64) -> Outcome {
+        let answer = self.client.lease_revoke(id).await?;
+        let json = || json::bare(answer.header.as_ref());
+        let forms = Forms::new(json, || format!("lease {} revoked\n", id16(id)));
+        self.show(forms.fields(|| Fields::of(answer.header.as_ref())))
     }
 
     async fn lease_grant(&self, ttl_s: i64, id: i64) -> Outcome {

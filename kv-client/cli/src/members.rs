@@ -1,7 +1,7 @@
 //! `member`, `move-leader`, `defrag` and `alarm`: membership and maintenance.
 
 use clap::Subcommand;
-use kv_process::errln;
+use kv_process::{errln, numbers, plain::Plain, shell};
 use kv_proto::etcdserverpb::alarm_request::AlarmAction;
 use kv_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, Member, MemberAddRequest, MemberListResponse,
@@ -29,6 +29,9 @@ not.";
 /// How many times an endpoint is asked for its member ID, to detect a load balancer. A balancer distributes
 /// requests in turn, but requests of other clients come in between.
 const IDENTITY_CHECKS: usize = 8;
+
+/// The characters that end a name in `ETCD_INITIAL_CLUSTER`.
+const NOT_IN_LISTS: [char; 2] = [',', '='];
 
 /// Commands about members.
 #[derive(Clone, Debug, Subcommand)]
@@ -78,14 +81,39 @@ pub enum AlarmCommand {
     Disarm,
 }
 
-/// Reads a member ID in hexadecimal, as it is printed.
+/// Reads a member ID in any form of [`numbers::id`].
 pub(super) fn parse_member(text: &str) -> Result<u64, String> {
-    u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16)
-        .map_err(|_| "expected a member ID in hexadecimal, such as 8e9e05c52164694d".to_owned())
+    numbers::id(text)
+        .ok_or_else(|| "expected a member ID in hexadecimal, such as 8e9e05c52164694d".to_owned())
 }
 
 impl Session {
     pub(super) async fn member(&self, command: &MemberCommand) -> Outcome {
+        let outcome = self.member_call(command).await;
+        match *command {
+            MemberCommand::List | MemberCommand::Add { .. } => outcome,
+            MemberCommand::Remove { id }
+            | MemberCommand::Update { id, .. }
+            | MemberCommand::Promote { id } => self.with_member_hint(id, outcome).await,
+        }
+    }
+
+    /// If there is no such member, but its digits as a decimal number are the ID of one, says so. It is never used in its place.
+    async fn with_member_hint<T>(&self, id: u64, mut outcome: Result<T, Failure>) -> Result<T, Failure> {
+        if let Err(failure) = &mut outcome
+            && failure.exit == Exit::Other
+            && let Some(meant) = numbers::id_if_decimal(id)
+            && let Ok(MemberListResponse { members, .. }) = self.client.member_list(false).await
+            && members.iter().all(|member| member.id != id)
+            && members.iter().any(|member| member.id == meant)
+        {
+            failure.hint =
+                format!("IDs are hexadecimal here: the member that is {meant} in JSON is {meant:x}");
+        }
+        outcome
+    }
+
+    async fn member_call(&self, command: &MemberCommand) -> Outcome {
         match command {
             MemberCommand::List => {
                 let answer = self.client.member_list(true).await?;
@@ -133,6 +161,14 @@ impl Session {
     }
 
     async fn member_add(&self, name: &str, peer_urls: &[String], is_learner: bool) -> Outcome {
+        // These formats do not contain the settings.
+        if name.contains(NOT_IN_LISTS) && !matches!(self.write_out, Some(WriteOut::Json | WriteOut::Protobuf))
+        {
+            return Err(Failure::usage(
+                format!("the name {name:?} cannot be written in ETCD_INITIAL_CLUSTER"),
+                "nothing was changed; choose a name without ',' and '='",
+            ));
+        }
         let request = MemberAddRequest {
             peer_ur_ls: peer_urls.to_vec(),
             is_learner,
@@ -158,7 +194,7 @@ impl Session {
     }
 
     pub(super) async fn move_leader(&self, id: u64) -> Outcome {
-        let (old, answer) = self.transfer(id).await?;
+        let (old, answer) = self.with_member_hint(id, self.transfer(id).await).await?;
         let json = || json::bare(answer.header.as_ref());
         let lines = || {
             format!(
@@ -218,9 +254,16 @@ impl Session {
         let mut failed = None;
         for endpoint in self.to_defragment(args).await? {
             match self.client.defragment(&endpoint).await {
-                Ok(_) => print(format!("Finished defragmenting etcd member[{endpoint}]\n"))?,
+                Ok(_) => print(format!(
+                    "Finished defragmenting etcd member[{}]\n",
+                    Plain(endpoint)
+                ))?,
                 Err(error) => {
-                    errln!("Failed to defragment etcd member[{endpoint}] ({error})");
+                    errln!(
+                        "Failed to defragment etcd member[{}] ({})",
+                        Plain(endpoint),
+                        Plain(&error)
+                    );
                     failed = Some(error);
                 }
             }
@@ -346,12 +389,27 @@ fn changed<'a>(
 fn start_flags(name: &str, added: &Member, members: &[Member]) -> String {
     let mut cluster = Vec::new();
     for member in members {
-        let name = if member.id == added.id { name } else { &member.name };
+        let name = match &member.name {
+            _ if member.id == added.id => name.to_owned(),
+            // The other members are recognized by their URLs.
+            name if name.contains(NOT_IN_LISTS) => text::hex(member.id),
+            name => name.clone(),
+        };
         cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{name}={url}")));
     }
-    format!(
-        "ETCD_NAME=\"{name}\"\nETCD_INITIAL_CLUSTER=\"{}\"\nETCD_INITIAL_ADVERTISE_PEER_URLS=\"{}\"\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
-        cluster.join(","),
-        added.peer_ur_ls.join(","),
-    )
+    [
+        variable("ETCD_NAME", name),
+        variable("ETCD_INITIAL_CLUSTER", &cluster.join(",")),
+        variable("ETCD_INITIAL_ADVERTISE_PEER_URLS", &added.peer_ur_ls.join(",")),
+        variable("ETCD_INITIAL_CLUSTER_STATE", "existing"),
+    ]
+    .concat()
+}
+
+/// A line that sets a variable: in double quotes as in etcdctl, unless a shell would change the value there.
+fn variable(name: &str, value: &str) -> String {
+    match value.contains(|c| shell::is_hidden(c) || "\"$`\\!".contains(c)) {
+        true => format!("{name}={}\n", shell::word(value)),
+        false => format!("{name}=\"{value}\"\n"),
+    }
 }

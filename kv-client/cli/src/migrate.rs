@@ -17,7 +17,7 @@ use kv_backup::BackupError;
 use kv_backup::etcd::{Database, Summary};
 use kv_client::{Client, Code, Config, Error, WatchItem};
 use kv_core::{AuthMetadata, Copied, MetadataEntry, Record, Revision, StandbyChange};
-use kv_process::{errln, private};
+use kv_process::{errln, plain::Plain, private};
 use kv_proto::{cluster::Standby, etcdserverpb::CompactionRequest};
 
 use self::source::{Source, record};
@@ -316,8 +316,8 @@ impl Migration {
                         }
                     }
                 }
-                WatchItem::Interrupted { reason } => errln!("Connection to etcd lost: {reason}"),
-                WatchItem::Resumed { endpoint, .. } => errln!("Following etcd again at {endpoint}"),
+                WatchItem::Interrupted { reason } => errln!("Connection to etcd lost: {}", Plain(reason)),
+                WatchItem::Resumed { endpoint, .. } => errln!("Following etcd again at {}", Plain(endpoint)),
                 _ => {}
             }
         }
@@ -435,8 +435,9 @@ impl Migration {
                 _ => {}
             }
             errln!(
-                "Waiting for the new cluster: {error}. Do not disarm etcd's alarms, unless you have stopped all nodes of the \
-                 new cluster and will never start them again."
+                "Waiting for the new cluster: {}. Do not disarm etcd's alarms, unless you have stopped all nodes of the \
+                 new cluster and will never start them again.",
+                Plain(error)
             );
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -489,7 +490,9 @@ impl Migration {
                         "restart its nodes one after another with a larger --quota-backend-bytes or disk, and run this again",
                     ));
                 }
-                Err(error) if can_be_repeated(&error) => errln!("Waiting for the new cluster: {error}"),
+                Err(error) if can_be_repeated(&error) => {
+                    errln!("Waiting for the new cluster: {}", Plain(error))
+                }
                 Err(error) => return Err(of_new_cluster(error)),
             }
             tokio::time::sleep(RETRY_PAUSE).await;

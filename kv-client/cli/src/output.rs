@@ -1,6 +1,7 @@
 //! Responses as lines and as tables.
 
 use comfy_table::{ContentArrangement, Table, presets};
+use kv_process::plain::{Plain, plain};
 use kv_proto::etcdserverpb::response_op::Response as Op;
 use kv_proto::etcdserverpb::{
     DeleteRangeResponse, Member, PutResponse, RangeResponse, ResponseOp, StatusResponse, TxnResponse,
@@ -130,7 +131,7 @@ fn op_answer(op: &ResponseOp, view: RangeView) -> String {
 
 /// Why an endpoint did not respond, as it is printed next to the endpoint's name.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
+#[error("{}", Plain(.0))]
 pub(super) struct NoResponse(pub(super) String);
 
 /// The response of one endpoint, or why there is none.
@@ -158,7 +159,7 @@ fn status_cells(endpoint: &str, answer: &Result<&StatusResponse, NoResponse>) ->
         Ok(answer) => answer,
         Err(error) => {
             let mut cells: [String; 10] = std::array::from_fn(|_| unknown());
-            cells[0] = endpoint.to_owned();
+            cells[0] = plain(endpoint);
             cells[9] = error.to_string();
             return cells;
         }
@@ -180,6 +181,7 @@ fn status_cells(endpoint: &str, answer: &Result<&StatusResponse, NoResponse>) ->
         answer.raft_applied_index.to_string(),
         errors.join("; "),
     ]
+    .map(plain)
 }
 
 /// A member that has never been started has no name yet.
@@ -198,6 +200,7 @@ fn member_cells(members: &[Member]) -> impl Iterator<Item = [String; 6]> {
             member.client_ur_ls.join(","),
             member.is_learner.to_string(),
         ]
+        .map(plain)
     })
 }
 

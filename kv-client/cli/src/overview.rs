@@ -1,6 +1,7 @@
 //! `status`: the whole cluster in one table, and what to do about its problems.
 
 use kv_client::Error;
+use kv_process::plain;
 use kv_proto::cluster::{Cluster, Member, Node, duration, health};
 use tonic::Code;
 
@@ -10,6 +11,7 @@ use super::{
     exit::{Exit, Failure},
     global::WriteOut,
     output::{print, table},
+    text::plain_report,
 };
 
 /// What to do if a user gets no response: the login may be the reason.
@@ -40,9 +42,9 @@ impl Session {
             }
         };
         match form {
-            WriteOut::Json => print(format!("{}\n", serde_json::json!(cluster)))?,
-            WriteOut::Simple => print(lines(&cluster))?,
-            WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => print(whole(&cluster))?,
+            WriteOut::Json => print(plain::json(&format!("{}\n", serde_json::json!(cluster))))?,
+            WriteOut::Simple => print(lines(&plain_report(&cluster)))?,
+            WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => print(whole(&plain_report(&cluster)))?,
         }
         match cluster.leader {
             Some(_) => Ok(Exit::Ok),

@@ -1,9 +1,12 @@
-//! Keys, values and sizes as readable text.
+//! Keys, values, reports and sizes as readable text.
 
 use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kv_process::plain::plain;
+use kv_proto::cluster::Cluster;
+use serde_json::Value;
 
 /// The prefix of base64 text.
 const MARK: &str = "base64:";
@@ -24,6 +27,21 @@ fn readable(bytes: &[u8], is_unfit: impl Fn(char) -> bool) -> Cow<'_, str> {
         Ok(text) if !text.contains(is_unfit) => Cow::Borrowed(text),
         _ => Cow::Owned(format!("{MARK}{}", base64(bytes))),
     }
+}
+
+/// A report whose texts are all [`plain`]. Most of them can contain the name of a member.
+pub(crate) fn plain_report(cluster: &Cluster) -> Cluster {
+    fn escape(value: &mut Value) {
+        match value {
+            Value::String(text) => *text = plain(&*text),
+            Value::Array(items) => items.iter_mut().for_each(escape),
+            Value::Object(fields) => fields.values_mut().for_each(escape),
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+    let mut report = serde_json::json!(cluster);
+    escape(&mut report);
+    serde_json::from_value(report).expect("the report was read from JSON")
 }
 
 /// Standard base64 with padding.

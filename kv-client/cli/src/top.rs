@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use kv_client::Error;
-use kv_process::errln;
+use kv_process::{errln, plain::plain};
 use kv_proto::cluster::{Cluster, Member, duration, health};
 use kv_proto::etcdserverpb::{AlarmRequest, MemberAddRequest, alarm_request::AlarmAction};
 use ratatui::backend::TestBackend;
@@ -27,6 +27,7 @@ use super::{
     output::print,
     overview::{bytes, current, headline, name},
     snapshot,
+    text::plain_report,
 };
 
 /// Interval of the updates.
@@ -104,7 +105,7 @@ impl Session {
             cluster = self.client.cluster().await?;
         }
         let mut screen = Screen {
-            cluster,
+            cluster: plain_report(&cluster),
             ..Screen::default()
         };
         let picture = picture(&mut screen, ONCE, SystemTime::now());
@@ -129,12 +130,12 @@ impl Session {
             }
             tokio::select! {
                 Some(report) = reports.recv() => match report {
-                    Ok(cluster) => (screen.cluster, screen.lost) = (cluster, None),
+                    Ok(cluster) => (screen.cluster, screen.lost) = (plain_report(&cluster), None),
                     // Behind a balancer, some nodes may run an older release.
                     Err(Error::Rejected { code, .. }) if code == Code::Unimplemented && !screen.is_empty() => {}
                     // Later, it may be temporary: a node may have too many requests. The last screen then stays.
                     Err(error @ Error::Rejected { .. }) if screen.is_empty() => return Err(error.into()),
-                    Err(error) => screen.lost = Some(error.to_string()),
+                    Err(error) => screen.lost = Some(plain(error)),
                 },
                 key = keys.recv() => match key.map(|key| screen.press(key)) {
                     None | Some(Pressed::Quit) => return Ok(Exit::Ok),
@@ -560,7 +561,12 @@ fn picture(screen: &mut Screen, (width, height): (u16, u16), now: SystemTime) ->
         .expect("a buffer never fails");
     let buffer = terminal.backend().buffer();
     let line = |cells: &[ratatui::buffer::Cell]| {
-        let text: String = cells.iter().map(ratatui::buffer::Cell::symbol).collect();
+        let (mut text, mut column) = (String::new(), 0);
+        while let Some(cell) = cells.get(column) {
+            text.push_str(cell.symbol());
+            // A wide character covers the next cell.
+            column += Span::raw(cell.symbol()).width().max(1);
+        }
         format!("{}\n", text.trim_end())
     };
     buffer.content().chunks(usize::from(width)).map(line).collect()
@@ -620,6 +626,14 @@ mod tests {
         for line in ["\nfail there.\n", "\n         is-very-long\n"] {
             assert!(picture.contains(line), "{line:?} in\n{picture}");
         }
+    }
+
+    #[test]
+    fn wide_characters_keep_the_columns() {
+        let mut screen = screen();
+        screen.cluster.members[0].name = "東京".to_owned();
+        let picture = picture(&mut screen, ONCE, UNIX_EPOCH);
+        assert!(picture.contains("\n東京     voter "), "{picture}");
     }
 
     #[test]

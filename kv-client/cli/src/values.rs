@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use kv_process::numbers;
 
 /// Keys and values are bytes: arguments are used unchanged, whether they are UTF-8 or not.
 pub(crate) fn bytes_parser() -> impl TypedValueParser<Value = Bytes> {
@@ -31,12 +32,12 @@ fn positive(duration: Duration) -> Result<Duration, String> {
     Ok(duration)
 }
 
-/// Reads a number that cannot be negative, such as a limit or a revision to read at.
+/// Reads a number that cannot be negative, such as a limit or a revision to read at. The console shows them as `1,433`.
 pub(crate) fn parse_not_negative(text: &str) -> Result<i64, String> {
-    match text.parse::<i64>() {
+    match numbers::ungrouped(text).parse::<i64>() {
         Ok(number) if number < 0 => Err("must not be negative".to_owned()),
         Ok(number) => Ok(number),
-        Err(_) => Err("expected a whole number".to_owned()),
+        Err(_) => Err("expected a whole number, such as 1433 or 1,433".to_owned()),
     }
 }
 
@@ -48,13 +49,14 @@ pub(crate) fn parse_positive(text: &str) -> Result<i64, String> {
     }
 }
 
-/// Reads a lease ID as etcdctl prints it: hexadecimal, optionally with `0x`.
+/// Reads a lease ID in any form of [`numbers::id`]. Clients can choose negative IDs, which we print as 16 digits, and etcdctl and JSON with
+/// a sign.
 pub(crate) fn parse_lease(text: &str) -> Result<i64, String> {
-    let digits = text.strip_prefix("0x").unwrap_or(text);
-    match i64::from_str_radix(digits, 16) {
-        Ok(lease) if lease >= 0 => Ok(lease),
-        _ => Err("expected a lease ID in hexadecimal, such as 694d77aa9e38260f".to_owned()),
-    }
+    let lease = match text.trim().strip_prefix('-') {
+        Some(digits) => numbers::id(digits).and_then(|id| 0_i64.checked_sub_unsigned(id)),
+        None => numbers::id(text).map(u64::cast_signed),
+    };
+    lease.ok_or_else(|| "expected a lease ID in hexadecimal, such as 694d77aa9e38260f".to_owned())
 }
 
 #[cfg(test)]
@@ -94,10 +96,11 @@ mod tests {
     fn numbers() {
         assert_eq!(parse_not_negative("0"), Ok(0));
         assert_eq!(parse_positive("1"), Ok(1));
+        assert_eq!(parse_positive("1,433"), Ok(1433));
         assert_eq!(parse_positive("9223372036854775807"), Ok(i64::MAX));
         for parse in [parse_not_negative, parse_positive] {
             assert_eq!(parse("-1"), Err("must not be negative".to_owned()));
-            for text in ["", "x", "1.5", "9223372036854775808"] {
+            for text in ["", "x", "1.5", "1.433", "1,5", "9223372036854775808"] {
                 assert!(parse(text).is_err(), "{text}");
             }
         }
@@ -108,7 +111,11 @@ mod tests {
     fn leases() {
         assert_eq!(parse_lease("694d77aa9e38260f"), Ok(0x694d_77aa_9e38_260f));
         assert_eq!(parse_lease("0xff"), Ok(255));
-        for text in ["", "xyz", "-1", "ffffffffffffffff"] {
+        assert_eq!(parse_lease("7587883297451550223"), Ok(7_587_883_297_451_550_223));
+        for text in ["fffffffffffffff0", "-000000000000010"] {
+            assert_eq!(parse_lease(text), Ok(-16), "{text}");
+        }
+        for text in ["", "xyz", "--1", "1ffffffffffffffff", "-ffffffffffffffff"] {
             assert!(parse_lease(text).is_err(), "{text}");
         }
     }
