@@ -22,7 +22,12 @@ use std::{
     time::SystemTime,
 };
 
-use kv_process::{outln, output::print, private};
+use kv_process::{
+    outln,
+    output::print,
+    plain::{Plain, plain},
+    private,
+};
 
 use rebuild::RebuildError;
 use survivor::{Survivor, SurvivorError};
@@ -112,7 +117,7 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
         "\nCreated member {name} ({id:x}) of the new cluster {cluster:x} in {dir}, at revision {revision}.\n\
          Start it there with the flags of {name}. Empty the data directories of all other nodes and let them join it\n\
          (--join). Members of the old cluster that return with their data are rejected.",
-        name = made.name,
+        name = Plain(&made.name),
         id = made.node_id,
         cluster = made.cluster_id,
         dir = into.display(),
@@ -151,7 +156,7 @@ fn describe(survivor: &Survivor) -> String {
     } = survivor;
     let names = |ids: &mut dyn Iterator<Item = &u64>| {
         let name = |id: &u64| match members.get(id) {
-            Some(member) if member.is_started() => member.name.clone(),
+            Some(member) if member.is_started() => plain(&member.name),
             _ => format!("{id:x}"),
         };
         let mut names: Vec<String> = ids.map(name).collect();
@@ -172,6 +177,7 @@ fn describe(survivor: &Survivor) -> String {
         "{path}\n  member {name} ({node_id:x}) of cluster {cluster_id:x}\n  term {term}; log up to entry {last_index} of term {last_term}, last written {ago} s ago\n  \
          applied up to entry {applied}, revision {revision}\n  voters: {voters}{learners}\n",
         path = path.display(),
+        name = Plain(name),
         last_index = last.index,
         last_term = last.term,
         voters = voters.join(" → "),
@@ -182,7 +188,7 @@ fn explain(best: &Survivor, loss: &Loss) -> String {
     let mut text = format!(
         "The best survivor is {} ({}).\n\
          Kept: every write in its log, up to entry {}.\n",
-        best.name,
+        Plain(&best.name),
         best.path.display(),
         best.last.index
     );

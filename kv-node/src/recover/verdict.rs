@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use kv_process::{numbers, plain::plain};
+
 use super::survivor::Survivor;
 
 /// The decision.
@@ -58,7 +60,7 @@ pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<
     let mut given = BTreeSet::new();
     for survivor in survivors {
         if !given.insert(survivor.node_id) {
-            return Err(Objection::Twice(survivor.name.clone()));
+            return Err(Objection::Twice(plain(&survivor.name)));
         }
     }
     let (best, chosen) = survivors
@@ -67,7 +69,7 @@ pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<
         .max_by_key(|(_, survivor)| (survivor.last, survivor.applied))
         .map_or((0, first), |(best, survivor)| (best, *survivor));
     let name = |id: &u64| match chosen.members.get(id) {
-        Some(member) if member.is_started() => member.name.clone(),
+        Some(member) if member.is_started() => plain(&member.name),
         _ => format!("{id:x}"),
     };
     let names = |ids: &BTreeSet<u64>| {
@@ -77,14 +79,15 @@ pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<
     };
     let voters: BTreeSet<u64> = chosen.configs.iter().flatten().copied().collect();
     let mut gone = BTreeSet::new();
-    for lost in lost {
-        let id = chosen
-            .members
-            .keys()
-            .find(|id| name(id) == *lost || format!("{id:x}") == *lost);
+    for lost in lost.iter().map(plain) {
+        let ids = || chosen.members.keys();
+        let named = |text: &str| ids().find(|id| name(id) == text);
+        let id = named(&lost)
+            .or_else(|| named(lost.trim()))
+            .or_else(|| ids().find(|id| numbers::id(&lost) == Some(**id)));
         match id {
-            None => return Err(Objection::Unknown(lost.clone(), names(&voters).join(", "))),
-            Some(id) if given.contains(id) => return Err(Objection::NotLost(lost.clone())),
+            None => return Err(Objection::Unknown(lost, names(&voters).join(", "))),
+            Some(id) if given.contains(id) => return Err(Objection::NotLost(lost)),
             Some(id) => drop(gone.insert(*id)),
         }
     }
@@ -212,6 +215,17 @@ mod tests {
         assert!(refused.contains("different clusters"), "{refused}");
         let refused = judged(&[one.clone(), one.clone()], &["n3"]).unwrap_err();
         assert!(refused.contains("given twice"), "{refused}");
+    }
+
+    #[test]
+    fn lost_members_are_named_as_they_are_printed() {
+        const ID: u64 = 0x8e9e_05c5_2164_694d;
+        let mut alone = [survivor(1, 3, 100, &[&[1, 2, ID]])];
+        alone[0].members.get_mut(&ID).unwrap().name = "a\x1b\n".to_owned();
+        for lost in ["a\x1b\n", r"a\x1b\n", "8e9e05c52164694d", "10276657743932975437"] {
+            let verdict = judged(&alone, &[lost, " n2"]).unwrap();
+            assert_eq!(verdict.loss.deciders, [r"a\x1b\n", "n2"], "{lost}");
+        }
     }
 
     #[test]

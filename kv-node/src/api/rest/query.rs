@@ -130,7 +130,7 @@ fn number<N>(name: &str, text: &str, min: N, max: N) -> Result<N, Problem>
 where
     N: std::str::FromStr + PartialOrd + std::fmt::Display + Copy,
 {
-    match text.parse::<N>() {
+    match kv_process::numbers::ungrouped(text).parse::<N>() {
         Ok(number) if number >= min && number <= max => Ok(number),
         _ => Err(bad(format!("{name} must be a whole number from {min} to {max}"))),
     }
@@ -173,6 +173,11 @@ mod tests {
         };
         assert_eq!(query.unwrap(), expected);
         assert_eq!(parse("&limit=1000&").unwrap().limit(), 1000);
+        assert_eq!(
+            parse("rev=1,433").unwrap().rev,
+            Some(1433),
+            "as the console shows it"
+        );
         assert_eq!(parse("").unwrap().limit(), LIMIT_DEFAULT);
     }
 
@@ -190,6 +195,7 @@ mod tests {
             "limit=0",
             "limit=1001",
             "limit=1.5",
+            "limit=1,5",
             "prefix=%",
             "prefix=%zz",
             "consistency=eventual",
