@@ -45,7 +45,7 @@ struct Shop {
     public: Browser,
     stats: Browser,
     _node: Process,
-    _balancer: Process,
+    balancer: Process,
 }
 
 impl Shop {
@@ -65,7 +65,7 @@ impl Shop {
                     "node --data-dir {data} --listen-client-urls http://{node} --listen-peer-urls http://{peer}"
                 ),
             ),
-            _balancer: start(
+            balancer: start(
                 "balancer",
                 format!(
                     "balancer --seed {node} --web-routes --max-in-flight-per-route {IN_FLIGHT_MAX} {listen}"
@@ -198,4 +198,35 @@ async fn one_client_cannot_use_up_the_limit_of_a_path() {
         .collect();
     assert_eq!(statuses, [200, 200, 200, 200, 503, 503, 503, 503]);
     assert_eq!(shop.public.page("/").await.unwrap(), (200, "home".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mistakes_in_announcements_are_explained() {
+    let dir = tempfile::tempdir().unwrap();
+    let shop = Shop::start(dir.path());
+    let url = serve("admin").await;
+    for (instance, fields) in [
+        ("a", r#""paths": "/admin""#),
+        ("b", r#""paths": "/admin""#),
+        ("c", r#""timeout": 5"#),
+        ("d", r#""path": "/admin", "host": "d""#),
+    ] {
+        let value = format!("\u{feff}{{\"address\": \"{url}\", {fields}}}\r\n");
+        shop.announce(&format!("services/admin/{instance}"), value).await;
+    }
+    shop.answers("/admin", 200, "admin").await;
+    let log = shop.balancer.log();
+    assert_eq!(
+        log.matches("of an announcement has no effect").count(),
+        1,
+        "{log}"
+    );
+    assert!(
+        log.contains(r#""paths" of an announcement has no effect: did you mean "path"?"#),
+        "{log}"
+    );
+    assert!(
+        log.contains("the field timeout must be a string with a unit"),
+        "{log}"
+    );
 }

@@ -5,6 +5,8 @@
 //! The list is read once and then watched from that revision. While the store does not respond, the last list
 //! remains in use.
 
+mod fields;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use kv_tls::address::{Address, AddressError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::fields::{Fields, FieldsError};
 use crate::routes::{InvalidPath, Path};
 use crate::seed::Seed;
 
@@ -48,29 +51,13 @@ pub(crate) struct Instance {
     pub since: i64,
 }
 
-/// The JSON of an announcement. Other fields are ignored.
-#[derive(serde::Deserialize)]
-struct Value {
-    address: Option<String>,
-    path: Option<Paths>,
-    timeout: Option<String>,
-}
-
-/// One path, or several.
-#[derive(serde::Deserialize)]
-#[serde(untagged)]
-enum Paths {
-    One(String),
-    Many(Vec<String>),
-}
-
 /// Why a key does not describe an instance.
 #[derive(Debug, thiserror::Error)]
 enum ParseError {
     #[error("the key does not have the form services/NAME/INSTANCE")]
     Key,
     #[error(transparent)]
-    Json(#[from] serde_json::Error),
+    Fields(#[from] FieldsError),
     #[error("the address is missing")]
     NoAddress,
     #[error("an address is allowed only below services/NAME/")]
@@ -186,21 +173,18 @@ fn parse(kv: &KeyValue) -> Result<Instance, ParseError> {
     if !is_name(service) {
         return Err(ParseError::Key);
     }
-    let Value {
+    let Fields {
         address,
-        path,
+        paths,
         timeout,
-    } = serde_json::from_slice(&kv.value)?;
+        unknown,
+    } = Fields::parse(&kv.value)?;
+    fields::warn_once(service, &unknown);
     let seed = match (is_instance, address) {
         (true, Some(address)) => Some(locate(&address)?),
         (true, None) => return Err(ParseError::NoAddress),
         (false, Some(_)) => return Err(ParseError::AddressOfReservation),
         (false, None) => None,
-    };
-    let paths = match path {
-        None => Vec::new(),
-        Some(Paths::One(path)) => vec![path],
-        Some(Paths::Many(paths)) => paths,
     };
     Ok(Instance {
         service: service.to_owned(),
