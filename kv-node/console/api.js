@@ -173,15 +173,22 @@ export const text = (bytes) => new TextDecoder().decode(bytes);
 
 /** A key as text. If it is not UTF-8, other bytes than ASCII are written as `\xff`, so that different keys look different. */
 export function nameOf(key) {
-  const name = text(key);
+  // Without its byte order mark, it would be the name of another key.
+  const name = new TextDecoder("utf-8", { ignoreBOM: true }).decode(key);
   if (!name.includes("\ufffd")) return name;
   const escaped = (byte) => (byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`);
   return Array.from(key, escaped).join("");
 }
 
-/** The end of the range of all keys with a prefix, as etcd defines it. */
+/** A name with its invisible characters written out, as in `a\u000a`, so that different names look different. */
+export const visible = (name) => name.replace(/[\p{Cc}\p{Bidi_Control}\u200b\ufeff]/gu, (char) => `\\u${char.charCodeAt(0).toString(16).padStart(4, "0")}`);
+
+/** The ID of a lease as the command line prints and reads it. Clients can choose negative ones. */
+export const leaseId = (decimal) => BigInt.asUintN(64, BigInt(decimal)).toString(16);
+
+/** The end of the range of all keys with a prefix, which is a text or bytes, as etcd defines it. */
 export function prefixEnd(prefix) {
-  const end = new TextEncoder().encode(prefix);
+  const end = typeof prefix === "string" ? new TextEncoder().encode(prefix) : prefix.slice();
   let last = end.length - 1;
   while (last >= 0 && end[last] === 0xff) last--;
   if (last < 0) return "AA==";

@@ -232,7 +232,7 @@ function show(title, text, fields, button) {
   const dialog = find("dialog");
   const inputs = fields.map(([name, label, { options, ...properties } = {}]) => {
     const field = options
-      ? h("select", { name, ...properties }, options.map((option) => h("option", {}, option)))
+      ? h("select", { name, ...properties }, options.map((option) => h("option", { value: option }, option)))
       : h(properties.rows ? "textarea" : "input", { name, autocomplete: "off", spellcheck: false, ...properties });
     return h("label", {}, label, field);
   });

@@ -1,5 +1,7 @@
 // Creates and updates elements. Text from the cluster is only ever set as text, never as HTML.
 
+import { withEndpoints, word } from "./shell.js";
+
 const SVG = "http://www.w3.org/2000/svg";
 
 function fill(element, properties, children) {
@@ -109,9 +111,7 @@ export const ago = (ms) => (ms < 1000 ? "just now" : `${span(ms)} ago`);
 
 /** Without `--endpoints`, commands go to this address. */
 const DEFAULT = /^(127\.0\.0\.1|localhost|\[::1\]):2379$/;
-/** `quorate`, in front of a command that sends requests to the cluster. */
-const CLIENT = /\bquorate (?!node|recover|migrate|snapshot (restore|status))/g;
-const here = (text) => (DEFAULT.test(location.host) ? text : text.replace(CLIENT, `quorate --endpoints ${location.origin} `));
+const here = (line) => (DEFAULT.test(location.host) ? line : withEndpoints(line));
 
 /** A command that does the same as a button, with a button that copies it. */
 export function command(line) {
@@ -137,16 +137,13 @@ export function setCommand(element, line) {
   if (selection.isCollapsed || !selection.containsNode(element.firstChild, true)) say(element.firstChild, here(line));
 }
 
-/** A button, and beside it the command that does the same, for pages with `endpoints()`. */
+/** A button, and beside it the command that does the same, if there is one, for pages with `endpoints()`. */
 export const action = (title, line, onclick, style = "quiet") =>
-  h("div", { class: "action" }, h("button", { type: "button", class: style, onclick }, title), h("code", {}, line));
+  h("div", { class: "action" }, h("button", { type: "button", class: style, onclick }, title), line && h("code", {}, line));
 
 /** What a shell needs so that the commands beside the buttons go to this cluster. */
 export const endpoints = () =>
-  DEFAULT.test(location.host) ? "" : h("p", { class: "soft" }, "For the commands on this page, first run ", command(`export ETCDCTL_ENDPOINTS=${location.origin}`));
-
-/** A word in a POSIX shell. */
-export const quoted = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", `'\\''`)}'`);
+  DEFAULT.test(location.host) ? "" : h("p", { class: "soft" }, "For the commands on this page, first run ", command(`export ETCDCTL_ENDPOINTS=${word(location.origin)}`));
 
 /** A title with text below it, for a page without data. */
 export const empty = (title, text) => h("div", { class: "empty" }, h("p", { class: "empty-title" }, title), h("p", {}, text));

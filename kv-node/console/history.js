@@ -1,6 +1,6 @@
 // Earlier revisions of a key, and keys that were deleted. Both are kept until they are compacted.
 
-import { decodeBytes, encodeBytes, etcd, nameOf, reason, Refused, request, stream, text } from "./api.js";
+import { decodeBytes, encodeBytes, etcd, nameOf, reason, Refused, request, stream, text, visible } from "./api.js";
 import { difference } from "./diff.js";
 import { h, number, put, say } from "./dom.js";
 
@@ -212,14 +212,14 @@ export function bin(range, folder, choose, signal) {
 
   function single({ key, name, revision }, folder) {
     const when = h("span", { class: "soft" }, ` deleted at revision ${number(revision)}`);
-    return h("button", { type: "button", onclick: () => choose(key) }, name.slice(folder.length) || "(empty name)", when);
+    return h("button", { type: "button", onclick: () => choose(key) }, visible(name.slice(folder.length)) || "(empty name)", when);
   }
 
   /** A subfolder, which is filled when it is opened. */
   function several(path, keys, folder) {
     const count = h("span", { class: "soft" }, ` ${number(keys.length)} deleted ${keys.length === 1 ? "key" : "keys"}`);
     const list = h("ul", { class: "tree" });
-    const details = h("details", { ontoggle: toggle, open: opened.has(path) }, h("summary", {}, path.slice(folder.length), count), list);
+    const details = h("details", { ontoggle: toggle, open: opened.has(path) }, h("summary", {}, visible(path.slice(folder.length)), count), list);
     function toggle() {
       details.open ? opened.add(path) : opened.delete(path);
       if (details.open && !list.firstChild) list.append(...rows(keys, path));

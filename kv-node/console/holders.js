@@ -1,6 +1,6 @@
 // Leases, and the locks and elections that are built on them.
 
-import { decodeBytes, encode, etcd, prefixEnd, reason, text } from "./api.js";
+import { decodeBytes, encode, etcd, leaseId, prefixEnd, reason, text } from "./api.js";
 import { command, empty, h, keep, put, say, span } from "./dom.js";
 import { ages, between, deleted } from "./history.js";
 
@@ -90,7 +90,7 @@ export function open(root, app) {
   }
 
   function create({ ID }) {
-    const id = hex(ID);
+    const id = leaseId(ID);
     const revoke = async () => {
       if (!(await app.unlock())) return;
       const text = ["This deletes its keys at once.", command(`quorate lease revoke ${id}`)];
@@ -125,7 +125,7 @@ export function open(root, app) {
     const { kvs = [], header } = await etcd("kv/range", { key: encode(prefix), range_end: prefixEnd(prefix), serializable: true, ...order });
     return kvs
       .filter((kv) => kv.lease && text(decodeBytes(kv.key)) === prefix + hex(kv.lease))
-      .map((kv) => ({ value: text(decodeBytes(kv.value)), id: hex(kv.lease), ends: ends.get(kv.lease), revision: Number(kv.create_revision), latest: Number(header.revision) }));
+      .map((kv) => ({ value: text(decodeBytes(kv.value)), id: leaseId(kv.lease), ends: ends.get(kv.lease), revision: Number(kv.create_revision), latest: Number(header.revision) }));
   }
 
   /** A client that unlocks and locks again with the same lease has the same key, but another revision. */

@@ -1,9 +1,10 @@
 // Keys as a tree, their values and revisions, and changes to them.
 
-import { decodeBytes, encode, encodeBytes, etcd, isTemporary, nameOf, prefixEnd, reason, Refused, request, stream, text } from "./api.js";
+import { decodeBytes, encode, encodeBytes, etcd, isTemporary, leaseId, nameOf, prefixEnd, reason, Refused, request, stream, text, visible } from "./api.js";
 import { difference } from "./diff.js";
-import { bytes, command, empty, h, keep, number, put, quoted, say, span } from "./dom.js";
+import { bytes, command, empty, h, keep, number, put, say, span } from "./dom.js";
 import { bin, history } from "./history.js";
+import { curl, curlEtcd, quorate } from "./shell.js";
 
 /** Number of keys and folders that are loaded at a time. */
 const PAGE = 200;
@@ -90,11 +91,11 @@ export function open(root, app, prefix) {
     // Another folder may have been opened in the meantime.
     if (own !== loading) return;
     const folders = page.prefixes.map((prefix) =>
-      row("folder", keyOf(prefix), (path) => h("a", { href: link(path), class: "folder" }, path.slice(folder.length))),
+      row("folder", keyOf(prefix), (path) => h("a", { href: link(path), class: "folder" }, visible(path.slice(folder.length)))),
     );
     const keys = page.items.map((item) => {
       const key = keyOf(item);
-      return row("key", key, (name) => h("button", { type: "button", class: "key", onclick: () => choose(key) }, name.slice(folder.length) || "(empty name)"));
+      return row("key", key, (name) => h("button", { type: "button", class: "key", onclick: () => choose(key) }, visible(name.slice(folder.length)) || "(empty name)"));
     });
     const found = [...folders, ...keys].sort((a, b) => (a.name < b.name ? -1 : 1));
     rows = isNext ? [...rows, ...found] : found;
@@ -178,7 +179,7 @@ export function open(root, app, prefix) {
   function note({ type, kv }) {
     const key = decodeBytes(kv.key);
     const what = type === "DELETE" ? "deleted " : "written ";
-    changes.prepend(h("li", {}, h("strong", {}, what), nameOf(key), h("span", { class: "soft" }, ` revision ${number(Number(kv.mod_revision))}, seen at ${new Date().toLocaleTimeString()}`)));
+    changes.prepend(h("li", {}, h("strong", {}, what), visible(nameOf(key)), h("span", { class: "soft" }, ` revision ${number(Number(kv.mod_revision))}, seen at ${new Date().toLocaleTimeString()}`)));
     if (changes.children.length > CHANGES_MAX) changes.lastChild.remove();
     if (selected && nameOf(selected) === nameOf(key)) again ??= setTimeout(() => ((again = null), show(selected)), REFRESH_MS);
   }
@@ -249,7 +250,7 @@ const latest = (key) => read(key).catch((error) => (error.status === 404 ? { rev
 let opened = null;
 
 async function details(root, key, app, changed) {
-  const name = nameOf(key);
+  const name = visible(nameOf(key));
   opened?.abort();
   opened = new AbortController();
   const { signal } = opened;
@@ -284,7 +285,9 @@ async function details(root, key, app, changed) {
     const old = text(current.value);
     // A text field would change these.
     if (old.includes("\r") || encode(old) !== encodeBytes(current.value)) {
-      return app.ask("This value cannot be edited here", ["It is not plain text. From a file:", command(`quorate put ${quoted(name)} < FILE`)], [], "Close");
+      // Like this page, the command keeps the lease.
+      const line = quorate("put", [key], current.lease && "--ignore-lease") ?? curl(pathOf(key), "-X PUT --data-binary @-");
+      return app.ask("This value cannot be edited here", ["It is not plain text. From a file:", command(`${line} < FILE`)], [], "Close");
     }
     let seen = current;
     const explained = () => (seen.revision ? `It is only written if the key is still at revision ${seen.revision}.` : "The key has been deleted. It is only written if it still does not exist.");
@@ -306,7 +309,8 @@ async function details(root, key, app, changed) {
 
   async function erase() {
     if (!(await app.unlock())) return;
-    const explained = ["It is only deleted if it is still at the revision that you see.", command(`quorate del ${quoted(name)}`)];
+    const line = quorate("del", [key]) ?? curlEtcd("kv/deleterange", { key: encodeBytes(key) });
+    const explained = ["It is only deleted if it is still at the revision that you see.", command(line)];
     if (!(await app.ask(`Delete ${name}?`, explained, [], "Delete"))) return;
     const remove = () => request("DELETE", pathOf(key), { headers: { "if-match": `"${current.revision}"` } });
     if (await app.attempt(() => remove().catch((error) => Promise.reject(error.status === 412 ? conflict() : error)))) changed();
@@ -328,7 +332,7 @@ async function replace(key, { revision }, value) {
 
 /** Shows every second how long a lease still lasts, until `isOver()`. Calls `ended` if it has ended: the key is gone, too, or has another lease. */
 async function countDown(element, id, isOver, ended) {
-  const lease = ` · lease ${BigInt(id).toString(16)}`;
+  const lease = ` · lease ${leaseId(id)}`;
   let known = null;
   const show = () => say(element, known ? `${lease}: ${span(Math.max(0, known.ends - Date.now()))} of ${span(known.granted)} left` : lease);
   const timer = setInterval(show, 1000);

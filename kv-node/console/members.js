@@ -3,10 +3,15 @@
 import { etcd, request } from "./api.js";
 import { health } from "./cluster.js";
 import { action, command, endpoints, h, keep, say } from "./dom.js";
+import { variable } from "./shell.js";
 
 const ADD = "quorate member add NAME --peer-urls URL";
 const REJOINS = " This demo then starts it again without data, and it joins as a new member.";
 const PEER_URL = { required: true, placeholder: "http://10.0.0.4:2380" };
+
+/** The characters that end a name in `ETCD_INITIAL_CLUSTER`. */
+const NOT_IN_LISTS = /[,=]/;
+const NAME = { required: true, placeholder: "n4", pattern: "[^,=]*", title: "A name without , and =" };
 
 const COLUMNS = ["Name", "Role", "State", "Health", "Addresses", "Planned change"];
 
@@ -15,12 +20,14 @@ const urls = (text) => text.split(",").map((url) => url.trim());
 
 /** The settings with which to start a new member, as `quorate member add` prints them. */
 function settings(name, { member, members }) {
-  const cluster = members.flatMap((one) => one.peerURLs.map((url) => `${one.ID === member.ID ? name : (one.name ?? "")}=${url}`));
+  // The other members are recognized by their URLs.
+  const listed = ({ ID, name: own = "" }) => (ID === member.ID ? name : NOT_IN_LISTS.test(own) ? BigInt(ID).toString(16) : own);
+  const cluster = members.flatMap((one) => one.peerURLs.map((url) => `${listed(one)}=${url}`));
   return [
-    `ETCD_NAME="${name}"`,
-    `ETCD_INITIAL_CLUSTER="${cluster.join()}"`,
-    `ETCD_INITIAL_ADVERTISE_PEER_URLS="${member.peerURLs.join()}"`,
-    'ETCD_INITIAL_CLUSTER_STATE="existing"',
+    variable("ETCD_NAME", name),
+    variable("ETCD_INITIAL_CLUSTER", cluster.join()),
+    variable("ETCD_INITIAL_ADVERTISE_PEER_URLS", member.peerURLs.join()),
+    variable("ETCD_INITIAL_CLUSTER_STATE", "existing"),
   ].join("\n");
 }
 
@@ -56,7 +63,7 @@ export function open(root, app) {
     const answer = await app.ask(
       "Add a member",
       ["You will then see the settings with which to start it.", command(ADD)],
-      [["name", "Its name", { required: true, placeholder: "n4" }], ["url", "Its peer URL", PEER_URL], ["role", "Role", { options: ["voter", "learner"] }]],
+      [["name", "Its name", NAME], ["url", "Its peer URL", PEER_URL], ["role", "Role", { options: ["voter", "learner"] }]],
       "Add",
     );
     if (!answer) return;

@@ -1,7 +1,8 @@
 // Users, roles and their permissions.
 
-import { decodeBytes, encode, etcd, isAboutLogin, isTemporary, prefixEnd, reason, Refused, text } from "./api.js";
-import { action, command, endpoints, h, quoted, say } from "./dom.js";
+import { decodeBytes, encode, etcd, isAboutLogin, isTemporary, nameOf, prefixEnd, reason, Refused, visible } from "./api.js";
+import { action, command, endpoints, h, say } from "./dom.js";
+import { curlEtcd, quorate } from "./shell.js";
 
 export function open(root, app) {
   const state = h("p", { class: "soft" }, "Loading …");
@@ -16,17 +17,22 @@ export function open(root, app) {
   );
 
   /**
-   * A button for a change, which asks for confirmation and for the fields. `line` is the equivalent command, `call` gets the answers.
+   * A button for a change, which asks for confirmation and for the fields. `line` is the equivalent command, if there is one. `call` gets the answers.
    */
   function change(name, line, { title, explained, fields = [], call, button = name, style }) {
     async function run() {
       if (!(await app.unlock())) return;
-      const answer = await app.ask(title, [explained, command(line)].filter(Boolean), fields, button);
+      const answer = await app.ask(title, [explained, line && command(line)].filter(Boolean), fields, button);
       if (!answer) return;
       await app.attempt(() => call(answer));
       await start();
     }
     return action(name, line, run, style);
+  }
+
+  /** A button that takes something away with one request, which is also its command if `line` is null. */
+  function removal(name, line, [method, message], texts) {
+    return change(name, line ?? curlEtcd(method, message), { ...texts, call: () => etcd(method, message) });
   }
 
   async function load() {
@@ -62,28 +68,26 @@ export function open(root, app) {
   function user(name, own, kinds) {
     const others = [...new Set([...kinds, "root"])].filter((kind) => !own.includes(kind));
     const grant = () =>
-      change("Grant a role", `quorate user grant-role ${quoted(name)} ROLE`, {
+      change("Grant a role", quorate("user grant-role", [name, "ROLE"]), {
         title: `Grant a role to ${name}`,
         fields: [["role", "Role", { options: others }]],
         call: ({ role }) => etcd("auth/user/grant", { user: name, role }),
         button: "Grant",
       });
     const revoke = (role) =>
-      change(`Revoke ${role}`, `quorate user revoke-role ${quoted(name)} ${quoted(role)}`, {
+      removal(`Revoke ${role}`, quorate("user revoke-role", [name, role]), ["auth/user/revoke", { name, role }], {
         title: `Take the role ${role} from ${name}?`,
-        call: () => etcd("auth/user/revoke", { name, role }),
         button: "Revoke",
       });
-    const password = change("Password", `quorate user passwd ${quoted(name)}`, {
+    const password = change("Password", quorate("user passwd", [name]), {
       title: `New password for ${name}`,
       explained: "All its tokens become invalid.",
       fields: [["password", "Password", { type: "password", required: true, autocomplete: "new-password" }]],
       call: (answer) => etcd("auth/user/changepw", { name, password: answer.password }),
       button: "Change",
     });
-    const remove = change("Delete", `quorate user delete ${quoted(name)}`, {
+    const remove = removal("Delete", quorate("user delete", [name]), ["auth/user/delete", { name }], {
       title: `Delete the user ${name}?`,
-      call: () => etcd("auth/user/delete", { name }),
       style: "quiet danger",
     });
     const roles = own.length ? own.join(", ") : "no role";
@@ -92,7 +96,7 @@ export function open(root, app) {
 
   function role(name, permissions) {
     const grant = () =>
-      change("Add a permission", `quorate role grant-permission ${quoted(name)} readwrite KEY --prefix`, {
+      change("Add a permission", quorate("role grant-permission", [name, "readwrite", "KEY"], "--prefix"), {
         title: `Permission for ${name}`,
         explained: "Leave the key empty for all keys. Without --prefix, the command is for KEY only; with a second key, for the range up to it.",
         fields: [["kind", "Allow to", { options: ["READWRITE", "READ", "WRITE"] }], ["which", "For", { options: Object.keys(RANGES) }], ["key", "Key"], ["end", "End of the range, which is not part of it; empty for all later keys"]],
@@ -104,14 +108,12 @@ export function open(root, app) {
         button: "Grant",
       });
     const revoke = (one) =>
-      change("Revoke", `quorate role revoke-permission ${quoted(name)} ${keysOf(one)}`, {
+      removal("Revoke", revocation(name, one), ["auth/role/revoke", { role: name, key: one.key, range_end: one.range_end }], {
         title: "Revoke this permission?",
         explained: permission(one),
-        call: () => etcd("auth/role/revoke", { role: name, key: one.key, range_end: one.range_end ?? "" }),
       });
-    const remove = change("Delete", `quorate role delete ${quoted(name)}`, {
+    const remove = removal("Delete", quorate("role delete", [name]), ["auth/role/delete", { role: name }], {
       title: `Delete the role ${name}?`,
-      call: () => etcd("auth/role/delete", { role: name }),
       style: "quiet danger",
     });
     const list = permissions.map((one) => [h("p", { class: "soft" }, permission(one)), revoke(one)]);
@@ -152,29 +154,34 @@ export function open(root, app) {
   return { update: () => isIncomplete && start() };
 }
 
+/** The byte 0 as base64. */
+const ZERO = "AA==";
 const RANGE = "the keys from this one on";
 /** The keys of a new permission, by the choice in its form. Zero bytes stand for the first key and for no end. */
 const RANGES = {
-  "all keys that begin with this one": (key) => ({ key: key ? encode(key) : "AA==", range_end: prefixEnd(key) }),
+  "all keys that begin with this one": (key) => ({ key: key ? encode(key) : ZERO, range_end: prefixEnd(key) }),
   "only this key": (key) => ({ key: encode(key) }),
-  [RANGE]: (key, end) => ({ key: key ? encode(key) : "AA==", range_end: end ? encode(end) : "AA==" }),
+  [RANGE]: (key, end) => ({ key: key ? encode(key) : ZERO, range_end: end ? encode(end) : ZERO }),
 };
 
 const VERBS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 
 /** `read and write all keys that begin with app/` */
 function permission({ permType = "READ", key, range_end }) {
-  const name = text(decodeBytes(key));
-  const end = range_end ? text(decodeBytes(range_end)) : "";
-  const which = !range_end ? name : name === "\0" && end === "\0" ? "all keys" : range_end === prefixEnd(name) ? `all keys that begin with ${name}` : `keys from ${name} to ${end}`;
-  return `${VERBS[permType]} ${which}`;
+  const [name, end] = [key, range_end].map((bound) => visible(nameOf(decodeBytes(bound))));
+  const verb = VERBS[permType];
+  if (!range_end) return `${verb} ${name}`;
+  if (range_end === ZERO) return !key || key === ZERO ? `${verb} all keys` : `${verb} all keys from ${name} on`;
+  return range_end === prefixEnd(decodeBytes(key)) ? `${verb} all keys that begin with ${name}` : `${verb} keys from ${name} to ${end}`;
 }
 
-/** The keys of a permission as arguments of a command. */
-function keysOf({ key, range_end }) {
-  const name = text(decodeBytes(key));
-  const end = range_end ? text(decodeBytes(range_end)) : "";
-  if (!end) return quoted(name);
-  if (end === "\0") return name === "\0" ? "'' --prefix" : `${quoted(name)} --from-key`;
-  return range_end === prefixEnd(name) ? `${quoted(name)} --prefix` : `${quoted(name)} ${quoted(end)}`;
+/** The command that revokes a permission, or null if arguments cannot name its keys. */
+function revocation(role, { key, range_end }) {
+  const revoke = (keys, flag) => quorate("role revoke-permission", [role, ...keys], flag);
+  const first = decodeBytes(key);
+  if (!range_end) return revoke([first]);
+  // With these flags, an empty key stands for the byte 0.
+  if (key === ZERO && range_end === ZERO) return revoke([""], "--prefix");
+  if (key && range_end === ZERO) return revoke([first], "--from-key");
+  return key && range_end === prefixEnd(first) ? revoke([first], "--prefix") : revoke([first, decodeBytes(range_end)]);
 }

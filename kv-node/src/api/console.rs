@@ -33,6 +33,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "app.js": "text/javascript",
     "api.js": "text/javascript",
     "dom.js": "text/javascript",
+    "shell.js": "text/javascript",
     "cluster.js": "text/javascript",
     "keys.js": "text/javascript",
     "diff.js": "text/javascript",
