@@ -1,1 +1,0 @@
-//! Names in terminals, and in commands that people paste.

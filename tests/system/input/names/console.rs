@@ -1,0 +1,264 @@
+//! The commands that the console shows, taken from a real browser and run in a shell.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+
+use kv_client::prefix_end;
+use kv_proto::authpb::{Permission, UserAddOptions};
+use kv_proto::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleListRequest, AuthUserAddRequest, AuthUserGetRequest,
+    AuthUserGrantRoleRequest, AuthUserListRequest, RangeRequest,
+};
+use quorate_browser::Browser;
+use quorate_needs::Need;
+use serde_json::json;
+
+use super::{SHELLS, Store, generated};
+use crate::harness::free_ports;
+
+fn has_curl() -> bool {
+    let need = Need {
+        what: "curl",
+        cure: "install it",
+    };
+    need.is_met(Command::new("curl").arg("--version").output().is_ok())
+}
+
+/// Opens a page, and allows changes.
+async fn open(store: &Store, page: &str) -> Browser {
+    let browser = Browser::open(1280, true).await;
+    browser.go(&format!("{}/console/#/{page}", store.url)).await;
+    browser.press("Enable editing").await;
+    browser.press("Allow changes").await;
+    browser.finds("//button[.='Disable editing']").await;
+    browser
+}
+
+/// The command in the open dialog, which is then closed.
+async fn in_dialog(browser: &Browser) -> String {
+    browser.finds("//dialog[@open]//code").await;
+    let take = "const dialog = document.querySelector('dialog'), line = dialog.querySelector('code').textContent;
+        return new Promise((done) => (dialog.addEventListener('close', () => done(line), { once: true }), dialog.close()))";
+    browser.run(take).await.as_str().unwrap().to_owned()
+}
+
+/// All keys, each with its value and its lease.
+async fn contents(store: &Store) -> BTreeMap<Vec<u8>, (Vec<u8>, i64)> {
+    let all = RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        ..RangeRequest::default()
+    };
+    let kvs = store.client.range(all).await.unwrap().kvs.into_iter();
+    kvs.map(|kv| (kv.key.to_vec(), (kv.value.to_vec(), kv.lease)))
+        .collect()
+}
+
+#[tokio::test]
+async fn commands_change_exactly_their_key() {
+    if !quorate_browser::exists() || !has_curl() {
+        return;
+    }
+    let store = Store::start("n1", &[]).await;
+    let known: [&[u8]; 9] = [
+        b"my quorate notes",
+        b"-draft",
+        b"--",
+        b"caf\xe9",
+        b"caf\\xe9",
+        b"k",
+        b"\xef\xbb\xbfk",
+        b"k\n",
+        b"k\0'",
+    ];
+    let mut keys: Vec<Vec<u8>> = known.map(Vec::from).into();
+    keys.extend(generated(2, 8).into_iter().map(|name| (name + "g").into_bytes()));
+    store.client.lease_grant(3600, 7).await.unwrap();
+    for (at, key) in keys.iter().enumerate() {
+        // The page cannot edit a value with a carriage return, so it shows a command.
+        store
+            .put(key, &format!("{at}\r"), if at == 0 { 7 } else { 0 })
+            .await;
+    }
+    std::fs::write(store.dir.path().join("FILE"), "new").unwrap();
+    let mut expected = contents(&store).await;
+    let browser = open(&store, "keys").await;
+    browser.finds(r"//button[.='\ufeffk']").await;
+    let mut commands = Vec::new();
+    for row in 1..=keys.len() {
+        browser
+            .run("document.querySelector('.detail').replaceChildren()")
+            .await;
+        browser
+            .act(&format!("(//button[@class='key'])[{row}]"), "click", json!({}))
+            .await;
+        browser.press("Edit").await;
+        let put = in_dialog(&browser).await;
+        let at = browser
+            .run("return parseInt(document.querySelector('.viewer pre').textContent)")
+            .await;
+        let key = &keys[at.as_u64().unwrap() as usize];
+        browser.press("Delete").await;
+        commands.push((key, put, in_dialog(&browser).await));
+    }
+    for ((key, put, del), shell) in commands.into_iter().zip(SHELLS.iter().cycle()) {
+        store.paste(shell, &put);
+        expected.get_mut(key).unwrap().0 = b"new".into();
+        assert_eq!(contents(&store).await, expected, "{put}");
+        store.paste(shell, &del);
+        expected.remove(key);
+        assert_eq!(contents(&store).await, expected, "{del}");
+    }
+    assert!(expected.is_empty());
+}
+
+/// Gives each name a user, and a role with one permission.
+async fn add_accounts(store: &Store, names: &[String]) {
+    let ranges: [(&[u8], &[u8]); 8] = [
+        (b"\0", b"\0"),
+        (b"-k", b"\0"),
+        (b"caf\xe9", b"caf\xea"),
+        (b"a\xff", b"b"),
+        (b"k", b"k\0"),
+        (b"\0", b"m"),
+        (b"-a", b"my quorate z"),
+        (b"\xef\xbb\xbfk", b""),
+    ];
+    for (at, name) in names.iter().enumerate() {
+        let user = AuthUserAddRequest {
+            name: name.clone(),
+            options: Some(UserAddOptions { no_password: true }),
+            ..Default::default()
+        };
+        store.client.user_add(user).await.unwrap();
+        store
+            .client
+            .role_add(AuthRoleAddRequest { name: name.clone() })
+            .await
+            .unwrap();
+        let end = prefix_end(name.as_bytes());
+        let (key, range_end) = ranges.get(at).copied().unwrap_or((name.as_bytes(), &end));
+        let permission = Permission {
+            key: key.to_vec().into(),
+            range_end: range_end.to_vec().into(),
+            ..Permission::default()
+        };
+        store
+            .client
+            .role_grant_permission(name, permission)
+            .await
+            .unwrap();
+        let (user, role) = (name.clone(), name.clone());
+        store
+            .client
+            .user_grant_role(AuthUserGrantRoleRequest { user, role })
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test]
+async fn commands_change_exactly_their_user_or_role() {
+    if !quorate_browser::exists() || !has_curl() {
+        return;
+    }
+    let store = Store::start("n1", &[]).await;
+    let client = &store.client;
+    let mut names = generated(3, 9);
+    names.extend(["-ann", "two  spaces", "a\0b"].map(str::to_owned));
+    add_accounts(&store, &names).await;
+    let browser = open(&store, "users").await;
+    browser.finds("//button[.='Add a permission']").await;
+    let fits = "return document.documentElement.scrollWidth <= innerWidth";
+    assert_eq!(browser.run(fits).await, true, "long commands are wrapped");
+    // `innerText` is what people copy.
+    let read = "const commands = (item) => Object.fromEntries([...item.querySelectorAll('.action')].map((action) =>
+            [action.firstChild.textContent.match(/^\\w+/)[0], action.querySelector('code')?.innerText ?? '']));
+        return [...document.querySelectorAll('ul.plain')].map((list) =>
+            [...list.children].map((item) => [item.querySelector('strong').textContent, commands(item)]))";
+    type Commands = Vec<(String, BTreeMap<String, String>)>;
+    let (users, roles): (Commands, Commands) = serde_json::from_value(browser.run(read).await).unwrap();
+    assert_eq!((users.len(), roles.len()), (names.len(), names.len()));
+    let export = browser
+        .run("return document.querySelector('main .command code').textContent")
+        .await;
+    let paste =
+        |at: usize, line: &str| store.paste(SHELLS[at % 2], &format!("{}\n{line}", export.as_str().unwrap()));
+    for (at, (name, commands)) in users.iter().enumerate() {
+        paste(at, &commands["Revoke"]);
+        let user = client.user_get(AuthUserGetRequest { name: name.clone() }).await;
+        assert!(user.unwrap().roles.is_empty(), "{commands:?}");
+        paste(at, &commands["Delete"]);
+        let left = client.user_list(AuthUserListRequest {}).await.unwrap().users;
+        assert!(
+            left.iter().eq(users[at + 1..].iter().map(|(name, _)| name)),
+            "{commands:?}"
+        );
+    }
+    for (at, (name, commands)) in roles.iter().enumerate() {
+        paste(at, &format!("{}\n{}", commands["Revoke"], commands["Add"]));
+        let role = client.role_get(AuthRoleGetRequest { role: name.clone() }).await;
+        let keys: Vec<_> = role
+            .unwrap()
+            .perm
+            .into_iter()
+            .map(|one| (one.key, one.range_end))
+            .collect();
+        let added = (!name.contains('\0')).then(|| ("KEY".into(), "KEZ".into()));
+        assert_eq!(keys, Vec::from_iter(added), "{commands:?}");
+        paste(at, &commands["Delete"]);
+        let left = client.role_list(AuthRoleListRequest {}).await.unwrap().roles;
+        assert!(
+            left.iter().eq(roles[at + 1..].iter().map(|(name, _)| name)),
+            "{commands:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn commands_for_members_and_leases_can_be_pasted() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let first = "n1 `echo x` \x1b";
+    let store = Store::start(first, &[]).await;
+    let browser = open(&store, "members").await;
+    let (name, peer) = (
+        "my quorate \"$HOME\" it's",
+        format!("http://127.0.0.1:{}", free_ports(1)),
+    );
+    browser.press("Add a member").await;
+    for (field, text) in [("name", name), ("url", &peer), ("role", "learner")] {
+        browser
+            .act(
+                &format!("//dialog//*[@name='{field}']"),
+                "value",
+                json!({ "text": text }),
+            )
+            .await;
+    }
+    browser.press("Add").await;
+    browser.sees("Start it with these").await;
+    let lines = in_dialog(&browser).await;
+    for shell in SHELLS {
+        let (own, cluster) = store.settings(shell, &lines);
+        assert_eq!(own, name);
+        let mut names: Vec<&str> = cluster
+            .split(',')
+            .map(|member| member.split_once('=').unwrap().0)
+            .collect();
+        names.sort_unstable();
+        assert_eq!(names, [name, first]);
+    }
+    browser
+        .act("//tr[td[.='learner']]//button[.='Remove']", "click", json!({}))
+        .await;
+    store.paste("sh", &in_dialog(&browser).await);
+    assert_eq!(store.client.member_list(true).await.unwrap().members.len(), 1);
+
+    store.client.lease_grant(3600, -5).await.unwrap();
+    browser.go(&format!("{}/console/#/leases", store.url)).await;
+    browser.press("Revoke").await;
+    store.paste("sh", &in_dialog(&browser).await);
+    assert!(store.client.lease_leases().await.unwrap().leases.is_empty());
+}

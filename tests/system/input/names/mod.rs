@@ -1,0 +1,156 @@
+//! Names in terminals, and in commands that people paste.
+
+mod console;
+mod numbers;
+mod terminal;
+
+use std::path::Path;
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use kv_client::{Client, Config};
+use kv_proto::etcdserverpb::PutRequest;
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+
+use crate::harness::{Process, eventually, free_ports};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
+/// Debian's `sh` knows little more than POSIX requires.
+const SHELLS: [&str; 2] = ["sh", "bash"];
+
+/// A cluster of one node.
+struct Store {
+    node: Process,
+    client: Client,
+    url: String,
+    dir: tempfile::TempDir,
+}
+
+impl Store {
+    async fn start(name: &str, flags: &[&str]) -> Store {
+        let dir = tempfile::tempdir().unwrap();
+        let port = free_ports(2);
+        let [url, peer] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
+        let mut args = vec![
+            "node".to_owned(),
+            format!("--name={name}"),
+            format!("--data-dir={}", dir.path().join("data").display()),
+            format!("--listen-client-urls={url}"),
+            format!("--listen-peer-urls={peer}"),
+        ];
+        args.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        let node = Process::start("node", dir.path(), args);
+        let mut config = Config::new([url.clone()]);
+        config.request_timeout = WITHIN;
+        let client = Client::new(config).unwrap();
+        eventually("a node that responds", WITHIN, || async {
+            client.member_list(true).await.map_err(|error| error.to_string())
+        })
+        .await;
+        Store {
+            node,
+            client,
+            url,
+            dir,
+        }
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let programs = Path::new(PROGRAM).parent().unwrap().display();
+        let mut command = Command::new(program);
+        command
+            .current_dir(self.dir.path())
+            .env_clear()
+            .env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()))
+            .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
+            .env("ETCDCTL_DIAL_TIMEOUT", "60s");
+        command
+    }
+
+    /// Runs `quorate ARGS`.
+    fn run(&self, args: &[&str]) -> Output {
+        let mut command = self.command(PROGRAM);
+        command
+            .env("ETCDCTL_ENDPOINTS", &self.url)
+            .args(args)
+            .output()
+            .unwrap()
+    }
+
+    /// What `quorate ARGS` prints. It must succeed.
+    fn output(&self, args: &[&str]) -> String {
+        let output = self.run(args);
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// What lines print if they are pasted into a shell. They must succeed.
+    fn paste(&self, shell: &str, lines: &str) -> String {
+        let output = self.command(shell).args(["-ec", lines]).output().unwrap();
+        assert!(output.status.success(), "{shell}: {lines}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// The name and the list of members that the settings for a new member give it.
+    fn settings(&self, shell: &str, lines: &str) -> (String, String) {
+        let show = r#"printf '%s\0%s' "$ETCD_NAME" "$ETCD_INITIAL_CLUSTER""#;
+        let shown = self.paste(shell, &format!("{lines}\n{show}"));
+        let (name, cluster) = shown.split_once('\0').unwrap();
+        (name.to_owned(), cluster.to_owned())
+    }
+
+    async fn put(&self, key: &[u8], value: &str, lease: i64) {
+        let put = PutRequest {
+            key: key.to_vec().into(),
+            value: value.to_owned().into(),
+            lease,
+            ..PutRequest::default()
+        };
+        self.client.put(put).await.unwrap();
+    }
+}
+
+/// Different names, made of what shells, terminals and our own commands treat specially.
+fn generated(seed: u64, count: usize) -> Vec<String> {
+    const PIECES: [&str; 26] = [
+        "a",
+        "名",
+        "-",
+        "--",
+        " ",
+        "  ",
+        " quorate ",
+        " && quorate ",
+        "'",
+        "\"",
+        "\\",
+        "$HOME",
+        "$(echo x)",
+        "`echo x`",
+        "!",
+        "%s",
+        "*",
+        "~",
+        "#",
+        ";",
+        "\n",
+        "\r",
+        "\x1b[31m",
+        "\u{a0}",
+        "\u{202e}",
+        "\u{feff}",
+    ];
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut names = Vec::new();
+    while names.len() < count {
+        let length = random.random_range(1..=5);
+        let name: String = (0..length)
+            .map(|_| *PIECES.choose(&mut random).unwrap())
+            .collect();
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    names
+}

@@ -1,0 +1,81 @@
+//! Revisions and IDs that one part prints and another one reads.
+
+use super::Store;
+
+#[tokio::test]
+async fn revisions_can_be_copied_from_the_console() {
+    let store = Store::start("n1", &[]).await;
+    let mut writes = tokio::task::JoinSet::new();
+    for _ in 0..1000 {
+        let client = store.client.clone();
+        let put = super::PutRequest {
+            key: "other".into(),
+            ..Default::default()
+        };
+        writes.spawn(async move { client.put(put).await.unwrap() });
+        if writes.len() == 50 {
+            writes.join_next().await.unwrap().unwrap();
+        }
+    }
+    writes.join_all().await;
+    store.put(b"k", "old", 0).await;
+    store.put(b"k", "new", 0).await;
+    assert_eq!(
+        store.output(&["get", "k", "--rev", "1,002", "--limit", "1,000"]),
+        "k\nold\n"
+    );
+    let rest = crate::harness::Browser::new(store.url.clone());
+    assert_eq!(
+        rest.page("/v1/kv/k?rev=1,002").await.unwrap(),
+        (200, "old".to_owned())
+    );
+    assert_eq!(store.run(&["compact", "1.002"]).status.code(), Some(2));
+    assert_eq!(store.output(&["compact", "1,002"]), "compacted revision 1002\n");
+}
+
+#[tokio::test]
+async fn ids_can_be_copied_from_json() {
+    let store = Store::start("n1", &[]).await;
+    for id in [7_587_883_297_451_550_223, -7_587_883_297_451_550_223] {
+        store.client.lease_grant(600, id).await.unwrap();
+        let listed = store.output(&["lease", "list"]);
+        let printed = listed.lines().nth(1).unwrap();
+        store.output(&["put", "k", "v", "--lease", printed]);
+        let revoked = store.output(&["lease", "revoke", "--", &id.to_string()]);
+        assert_eq!(revoked, format!("lease {printed} revoked\n"));
+    }
+    let member = store.client.member_list(true).await.unwrap().members.remove(0);
+    // A member whose ID has at most 16 digits is only named in the hint.
+    let update = store.run(&[
+        "member",
+        "update",
+        &member.id.to_string(),
+        "--peer-urls",
+        &member.peer_ur_ls[0],
+    ]);
+    assert_eq!(update.status.success(), member.id >= 10_u64.pow(16), "{update:?}");
+    let printed = String::from_utf8([update.stdout, update.stderr].concat()).unwrap();
+    assert!(printed.contains(&format!("{:x}", member.id)), "{printed}");
+}
+
+#[tokio::test]
+async fn a_short_id_stays_hexadecimal() {
+    let store = Store::start("n1", &[]).await;
+    for id in [1234, 0x1234] {
+        store.client.lease_grant(600, id).await.unwrap();
+    }
+    assert_eq!(
+        store.output(&["lease", "revoke", "1234"]),
+        "lease 0000000000001234 revoked\n"
+    );
+    let hint = |args: &[&str]| String::from_utf8(store.run(args).stderr).unwrap();
+    for command in ["revoke", "timetolive", "keep-alive"] {
+        let said = hint(&["lease", command, "1234"]);
+        assert!(
+            said.contains("the lease that is 1234 in JSON is 00000000000004d2"),
+            "{said}"
+        );
+    }
+    store.output(&["lease", "revoke", "4d2"]);
+    assert!(!hint(&["lease", "revoke", "1234"]).contains("4d2"));
+}
