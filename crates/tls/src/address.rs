@@ -2,6 +2,8 @@
 
 use std::{fmt, net::Ipv6Addr, str::FromStr};
 
+use crate::secrets;
+
 /// The address of a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
@@ -25,7 +27,7 @@ pub enum AddressError {
     /// The part after the colon is not a port.
     #[error("{0:?} is not a port (1 to 65535): expected HOST:PORT")]
     Port(String),
-    /// It has a path, a query or a user, which would have no effect.
+    /// It has a path, a query or a user, which would have no effect. The text is without the password of the user.
     #[error("{0:?} has more than a host and a port: expected HOST:PORT")]
     More(String),
 }
@@ -40,12 +42,12 @@ impl FromStr for Address {
             Some((scheme, rest)) => match scheme.to_ascii_lowercase().as_str() {
                 "http" => (Some(false), rest),
                 "https" => (Some(true), rest),
-                _ => return Err(AddressError::Scheme(scheme.to_owned())),
+                _ => return Err(AddressError::Scheme(secrets::hide_in_url(scheme))),
             },
         };
         let rest = rest.trim_end_matches('/');
         if rest.contains(['/', '?', '#', '@']) {
-            return Err(AddressError::More(text.to_owned()));
+            return Err(AddressError::More(secrets::hide_in_url(text)));
         }
         let (host, port) = match rest.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             Some((host, "")) => (host, None),
@@ -144,6 +146,10 @@ mod tests {
             (
                 "http://a:1/path",
                 "\"http://a:1/path\" has more than a host and a port: expected HOST:PORT",
+            ),
+            (
+                "https://me:s3 c/r@t@a:1",
+                "\"https://me:(hidden)@a:1\" has more than a host and a port: expected HOST:PORT",
             ),
             (
                 "me@a:1",

@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
-use rustls::{ClientConfig, pki_types::ServerName};
+use rustls::{ClientConfig, pki_types::ServerName, sign::SingleCertAndKey};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
@@ -11,7 +11,6 @@ use crate::{
     error::{explain, is_tls},
     files,
     reload::Reloading,
-    server::refused,
     trust::{ServerVerifier, Trusted},
 };
 
@@ -48,7 +47,7 @@ struct Configs {
 }
 
 impl ClientFiles {
-    fn load(&self) -> Result<Configs, TlsError> {
+    fn load(&self, is_for_proxy: bool) -> Result<Configs, TlsError> {
         let flags = self.flags;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider.clone())
@@ -62,17 +61,18 @@ impl ClientFiles {
             Some(ca) => Some(Trusted::in_file(flags.ca, ca)?),
             None => Some(Trusted::in_system(flags.ca)?),
         };
-        let verifier = ServerVerifier::new(trusted, self.allowed.clone(), provider)?;
+        let verifier = ServerVerifier::new(trusted, self.allowed.clone(), provider.clone())?;
         let builder = builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match files::both(flags, self.cert.as_ref(), self.key.as_ref())? {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {
-                let (chain, private) = files::pair(flags, cert, key)?;
-                builder
-                    .with_client_auth_cert(chain, private)
-                    .map_err(|source| refused(source, flags, cert, key))?
+                let pair = files::pair(flags, cert, key, &provider)?;
+                if is_for_proxy {
+                    files::without_common_name(flags.cert, cert, &pair)?;
+                }
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair)))
             }
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
@@ -101,7 +101,7 @@ impl ClientTls {
     /// # Errors
     /// If they cannot be used.
     pub fn load(files: ClientFiles) -> Result<ClientTls, TlsError> {
-        ClientTls::load_with(files, ClientFiles::load)
+        ClientTls::load_with(files, false)
     }
 
     /// Like [`ClientTls::load`], for a proxy: rejects a certificate with a common name, also when it is renewed. etcd treats the
@@ -110,22 +110,16 @@ impl ClientTls {
     /// # Errors
     /// If the files cannot be used.
     pub fn load_for_proxy(files: ClientFiles) -> Result<ClientTls, TlsError> {
-        ClientTls::load_with(files, |given| {
-            if let Some(cert) = &given.cert {
-                files::without_common_name(given.flags.cert, cert)?;
-            }
-            given.load()
-        })
+        ClientTls::load_with(files, true)
     }
 
-    fn load_with(
-        files: ClientFiles,
-        load: fn(&ClientFiles) -> Result<Configs, TlsError>,
-    ) -> Result<ClientTls, TlsError> {
+    fn load_with(files: ClientFiles, is_for_proxy: bool) -> Result<ClientTls, TlsError> {
         let revoked = files.allowed.revoked.as_ref().map(|file| &file.path);
         let paths = [&files.ca, &files.cert, &files.key].map(Option::as_ref);
         let paths = paths.into_iter().chain([revoked]).flatten().cloned().collect();
-        Ok(ClientTls(Arc::new(Reloading::new(paths, move || load(&files))?)))
+        Ok(ClientTls(Arc::new(Reloading::new(paths, move || {
+            files.load(is_for_proxy)
+        })?)))
     }
 
     /// Performs the handshake with the server `host` (a name, or an address without brackets), within

@@ -113,6 +113,12 @@ fn explain_tls(error: &Error) -> String {
         Error::InvalidCertificate(Bad::ApplicationVerificationFailure) => {
             "the other side's certificate has none of the allowed names"
         }
+        Error::InvalidCertificate(Bad::InvalidPurpose) => {
+            "the other side's certificate is not for this use: its extended key usage lacks serverAuth or clientAuth"
+        }
+        Error::InvalidCertificate(Bad::Other(reason)) => {
+            return format!("the other side's certificate was rejected: {reason}");
+        }
         Error::InvalidCertificate(_) => return format!("the other side's certificate was rejected: {error}"),
         Error::NoCertificatesPresented => "the client presented no certificate",
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the other side does not speak TLS",

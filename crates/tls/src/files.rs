@@ -1,16 +1,15 @@
-//! Reads PEM files.
+//! The files that flags name. Errors name the flag and the file.
 
 use std::{
     io,
     path::{Path, PathBuf},
 };
 
-use rustls::pki_types::{
-    CertificateDer, PrivateKeyDer,
-    pem::{Error as PemError, PemObject},
+use rustls::{
+    crypto::CryptoProvider, pki_types::CertificateDer, server::ParsedCertificate, sign::CertifiedKey,
 };
 
-use crate::{PeerCertificate, TlsError};
+use crate::{PeerCertificate, TlsError, pem, trust::StandIn};
 
 /// The flags that name the files, for errors.
 #[derive(Debug, Clone, Copy)]
@@ -24,9 +23,6 @@ pub struct Flags {
     /// Whether clients must present a certificate; empty if there is no such flag.
     pub client_auth: &'static str,
 }
-
-/// A certificate with its chain, and its key.
-pub(crate) type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// Requires both files or neither.
 pub(crate) fn both<'p>(
@@ -43,22 +39,59 @@ pub(crate) fn both<'p>(
     }
 }
 
-/// Reads a certificate with its chain, and its key.
-pub(crate) fn pair(flags: Flags, cert: &Path, key: &Path) -> Result<Pair, TlsError> {
-    let chain = certificates(flags.cert, cert)?;
-    let bytes = read(flags.key, key)?;
-    let key =
-        PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| content(flags.key, key, "key", &error))?;
-    Ok((chain, key))
+/// Reads a certificate with its chain, and its key. The certificate of the key comes first, wherever it is in the file.
+pub(crate) fn pair(
+    flags: Flags,
+    cert: &Path,
+    key: &Path,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, TlsError> {
+    let mut chain = certificates(flags.cert, cert)?;
+    let private = named(flags.key, key, pem::private_key)?;
+    let private = provider.key_provider.load_private_key(private);
+    let private = private.map_err(|source| TlsError::Refused {
+        flag: flags.key,
+        source,
+    })?;
+    let public = |certificate: &CertificateDer<'_>| {
+        let stand_in = StandIn::leaf(certificate).certificate;
+        ParsedCertificate::try_from(&stand_in).map(|parsed| parsed.subject_public_key_info())
+    };
+    let own = private.public_key();
+    let is_own = |certificate| public(certificate).is_ok_and(|public| Some(&public) == own.as_ref());
+    match chain.iter().position(is_own) {
+        // What precedes it are its issuers, from the root down.
+        Some(at) => chain[..=at].reverse(),
+        None => {
+            return Err(
+                match chain.iter().find_map(|certificate| public(certificate).err()) {
+                    Some(source) => TlsError::Refused {
+                        flag: flags.cert,
+                        source,
+                    },
+                    None => TlsError::KeyMismatch {
+                        cert_flag: flags.cert,
+                        cert: cert.to_owned(),
+                        key_flag: flags.key,
+                        key: key.to_owned(),
+                    },
+                },
+            );
+        }
+    }
+    Ok(CertifiedKey::new(chain, private))
 }
 
 /// Rejects a certificate with a common name. etcd treats the name as a user, but a proxy must not be one.
 ///
 /// # Errors
-/// If it has one, or the file cannot be read.
-pub(crate) fn without_common_name(flag: &'static str, path: &Path) -> Result<(), TlsError> {
-    let chain = certificates(flag, path)?;
-    match chain.first().map(PeerCertificate::of) {
+/// If it has one.
+pub(crate) fn without_common_name(
+    flag: &'static str,
+    path: &Path,
+    pair: &CertifiedKey,
+) -> Result<(), TlsError> {
+    match pair.cert.first().map(PeerCertificate::of) {
         Some(own) if !own.common_name.is_empty() => Err(TlsError::Content {
             flag,
             path: path.to_owned(),
@@ -77,32 +110,24 @@ pub(crate) fn certificates(
     flag: &'static str,
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let bytes = read(flag, path)?;
-    let all = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>();
-    let all = all.map_err(|error| content(flag, path, "certificate", &error))?;
-    if all.is_empty() {
-        return Err(content(flag, path, "certificate", &PemError::NoItemsFound));
-    }
-    Ok(all)
+    named(flag, path, pem::certificates)
 }
 
-pub(crate) fn read(flag: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
-    let failed = |source: io::Error| TlsError::Read {
-        flag,
-        path: path.to_owned(),
-        source,
-    };
-    std::fs::read(path).map_err(failed)
-}
-
-pub(crate) fn content(flag: &'static str, path: &Path, kind: &str, error: &PemError) -> TlsError {
-    let what = match error {
-        PemError::NoItemsFound => format!("no PEM {kind} found"),
-        other => format!("invalid PEM {kind}: {other}"),
-    };
-    TlsError::Content {
-        flag,
-        path: path.to_owned(),
-        what,
-    }
+/// Reads a file with a function of [`pem`], and adds the flag and the file to its error.
+pub(crate) fn named<T>(
+    flag: &'static str,
+    path: &Path,
+    read: fn(&Path) -> io::Result<T>,
+) -> Result<T, TlsError> {
+    read(path).map_err(|source| {
+        let path = pem::shown(path).to_owned();
+        match source.kind() {
+            io::ErrorKind::InvalidData => TlsError::Content {
+                flag,
+                path,
+                what: source.to_string(),
+            },
+            _ => TlsError::Read { flag, path, source },
+        }
+    })
 }

@@ -9,17 +9,21 @@
 pub mod address;
 mod client;
 mod connector;
+mod der;
 mod error;
 mod files;
 mod heard;
+pub mod pem;
 mod protocols;
 mod reload;
 mod revoked;
+pub mod secrets;
 mod server;
 mod stream;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod trust;
+mod weak;
 
 pub use client::{Alpn, ClientFiles, ClientTls};
 pub use connector::Connector;

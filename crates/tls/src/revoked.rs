@@ -2,22 +2,13 @@
 
 use std::path::PathBuf;
 
-use rustls::{
-    CertRevocationListError,
-    pki_types::{
-        CertificateDer, CertificateRevocationListDer,
-        pem::{Error as PemError, PemObject},
-    },
-    server::VerifierBuilderError,
-};
+use rustls::pki_types::CertificateDer;
+use webpki::{CertRevocationList, OwnedCertRevocationList};
 use x509_parser::{
     certificate::X509Certificate, prelude::FromDer, revocation_list::CertificateRevocationList,
 };
 
-use crate::{TlsError, files};
-
-/// The first byte of a list without PEM: a SEQUENCE in DER.
-const DER: u8 = 0x30;
+use crate::{TlsError, files, pem};
 
 /// A file with revocation lists, in PEM or DER.
 #[derive(Debug, Clone)]
@@ -34,44 +25,14 @@ impl RevocationFile {
     pub(crate) fn read(
         &self,
         trusted: &[CertificateDer<'_>],
-    ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-        let bytes = files::read(self.flag, &self.path)?;
-        let lists = match bytes.first() {
-            Some(&DER) => vec![CertificateRevocationListDer::from(bytes)],
-            _ => CertificateRevocationListDer::pem_slice_iter(&bytes)
-                .collect::<Result<Vec<_>, _>>()
-                .map_err(|error| self.content(&error))?,
-        };
-        if lists.is_empty() {
-            return Err(self.content(&PemError::NoItemsFound));
-        }
-        for list in &lists {
-            let Ok((_, list)) = CertificateRevocationList::from_der(list) else {
-                return Err(self.wrong("it contains an invalid revocation list".to_owned()));
-            };
-            if !trusted.iter().any(|issuer| has_signed(issuer, &list)) {
-                let issuer = list.issuer();
-                return Err(self.wrong(format!(
-                    "none of the trusted CAs has signed the revocation list of {issuer}"
-                )));
-            }
-        }
-        Ok(lists)
-    }
-
-    /// Converts an error of rustls.
-    pub(crate) fn refused(&self, error: &VerifierBuilderError) -> TlsError {
-        self.wrong(match error {
-            VerifierBuilderError::InvalidCrl(CertRevocationListError::UnsupportedCrlVersion) => {
-                "a revocation list has version 1: create it with version 2, which openssl does if there are crl_extensions"
-                    .to_owned()
-            }
-            other => other.to_string(),
-        })
-    }
-
-    fn content(&self, error: &PemError) -> TlsError {
-        files::content(self.flag, &self.path, "revocation list", error)
+    ) -> Result<Vec<CertRevocationList<'static>>, TlsError> {
+        let lists = files::named(self.flag, &self.path, pem::revocation_lists)?;
+        let trusted = trusted
+            .iter()
+            .filter_map(|der| X509Certificate::from_der(der).ok());
+        let trusted: Vec<_> = trusted.map(|(_, parsed)| parsed).collect();
+        let checked = lists.iter().map(|list| checked(list, &trusted));
+        checked.collect::<Result<_, _>>().map_err(|what| self.wrong(what))
     }
 
     fn wrong(&self, what: String) -> TlsError {
@@ -83,9 +44,22 @@ impl RevocationFile {
     }
 }
 
-fn has_signed(issuer: &CertificateDer<'_>, list: &CertificateRevocationList<'_>) -> bool {
-    X509Certificate::from_der(issuer).is_ok_and(|(_, issuer)| {
-        issuer.subject().as_raw() == list.issuer().as_raw()
-            && list.verify_signature(issuer.public_key()).is_ok()
-    })
+fn checked(der: &[u8], trusted: &[X509Certificate<'_>]) -> Result<CertRevocationList<'static>, String> {
+    let (_, list) =
+        CertificateRevocationList::from_der(der).map_err(|_| "it contains an invalid revocation list")?;
+    let issuer = list.issuer();
+    let has_signed = |ca: &X509Certificate<'_>| {
+        ca.subject().as_raw() == issuer.as_raw() && list.verify_signature(ca.public_key()).is_ok()
+    };
+    if !trusted.iter().any(has_signed) {
+        return Err(format!(
+            "none of the trusted CAs has signed the revocation list of {issuer}"
+        ));
+    }
+    if list.version().is_none() {
+        return Err("a revocation list has version 1: create it with version 2, which openssl does if there are crl_extensions".to_owned());
+    }
+    let list = OwnedCertRevocationList::from_der(der);
+    list.map(Into::into)
+        .map_err(|error| format!("the revocation list of {issuer} cannot be used: {error}"))
 }

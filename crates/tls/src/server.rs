@@ -1,13 +1,8 @@
 //! TLS for servers.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
-use rustls::{ServerConfig, pki_types::CertificateDer};
+use rustls::{ServerConfig, pki_types::CertificateDer, sign::SingleCertAndKey};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -104,8 +99,8 @@ impl ServerFiles {
 
     fn load(&self) -> Result<ServerConfig, TlsError> {
         let flags = self.flags;
-        let (chain, key) = files::pair(flags, &self.cert, &self.key)?;
         let provider = self.protocols.provider();
+        let pair = files::pair(flags, &self.cert, &self.key, &provider)?;
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&self.protocols.versions())
             .map_err(|source| TlsError::Refused {
@@ -120,27 +115,9 @@ impl ServerFiles {
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
-        let mut config = builder
-            .with_single_cert(chain, key)
-            .map_err(|source| refused(source, flags, &self.cert, &self.key))?;
+        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(config)
-    }
-}
-
-/// Converts an error of rustls. It distinguishes keys that do not match the certificate.
-pub(crate) fn refused(source: rustls::Error, flags: Flags, cert: &Path, key: &Path) -> TlsError {
-    match source {
-        rustls::Error::InconsistentKeys(_) => TlsError::KeyMismatch {
-            cert_flag: flags.cert,
-            cert: cert.to_owned(),
-            key_flag: flags.key,
-            key: key.to_owned(),
-        },
-        source => TlsError::Refused {
-            flag: flags.cert,
-            source,
-        },
     }
 }
 

@@ -1,37 +1,40 @@
 //! Decides which certificates are accepted: those issued by a CA in the trusted file, and those listed in the file
 //! themselves.
 //!
-//! rustls supports only the former, and rejects certificates made by `openssl req -x509` because they are marked as
-//! CAs. The latter are just as safe: listing a certificate in the file vouches for exactly this certificate, as the
-//! signature of a CA would. Only that signature is not required. Its validity period, purpose and host names are
-//! checked as usual, and the other side must prove that it has the private key (`proves_its_key`).
+//! webpki, the verifier of rustls, supports only the former. The latter are just as safe: listing a certificate in the file vouches
+//! for exactly this certificate, as the signature of a CA would. Only that signature is not required. Its validity period, purpose
+//! and host names are checked as usual, and the other side must prove that it has the private key (`proves_its_key`).
 //!
-//! Conversely, a listed certificate that is not a CA cannot vouch for other certificates, as in etcd. rustls alone
+//! Conversely, a listed certificate that is not a CA cannot vouch for other certificates, as in etcd. webpki alone
 //! would treat it as a CA.
 
-use std::{path::Path, sync::Arc};
+mod chain;
+mod stand_in;
+
+use std::{env, path::Path, sync::Arc};
 
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
     client::{
-        WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
     crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
-        ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier,
+        ParsedCertificate,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
+use webpki::{CertRevocationList, KeyUsage};
 use x509_parser::{
     certificate::X509Certificate,
-    extensions::ExtendedKeyUsage,
     prelude::{FromDer, X509Version},
 };
 
-use crate::{PeerCertificate, RevocationFile, TlsError, files};
+use crate::{PeerCertificate, RevocationFile, TlsError, files, weak};
+use chain::Chain;
+pub(crate) use stand_in::StandIn;
 
 /// Restricts which of the trusted certificates are accepted: those with one of these names that have not been revoked.
 /// If there are no names, all names are accepted.
@@ -53,7 +56,8 @@ impl Allowed {
     }
 
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        let parsed = ParsedCertificate::try_from(certificate)?;
+        let stand_in = StandIn::leaf(certificate).certificate;
+        let parsed = ParsedCertificate::try_from(&stand_in)?;
         let own = PeerCertificate::of(certificate).common_name;
         let is_allowed = self.is_everybody()
             || self.common_names.iter().any(|name| **name == *own)
@@ -78,6 +82,15 @@ pub(crate) struct Trusted {
     subjects: Vec<DistinguishedName>,
     /// Those that may issue others.
     issuers: RootCertStore,
+    /// The certificates that they have revoked.
+    revoked: Vec<CertRevocationList<'static>>,
+}
+
+/// What a certificate is presented for.
+#[derive(Clone, Copy)]
+enum Purpose {
+    Server,
+    Client,
 }
 
 impl Trusted {
@@ -98,23 +111,8 @@ impl Trusted {
             issuers: issuers.map(|(_, anchor)| anchor.clone()).collect(),
             subjects: all.subjects(),
             certificates,
+            revoked: Vec::new(),
         })
-    }
-
-    /// Whether a certificate is accepted, given what rustls found out about it. rustls rejects certificates that are
-    /// only trusted themselves.
-    fn check(
-        &self,
-        certificate: &CertificateDer<'_>,
-        issued: Result<(), Error>,
-        now: UnixTime,
-        is_for: fn(&ExtendedKeyUsage<'_>) -> bool,
-    ) -> Result<(), Error> {
-        match issued {
-            Err(error) if error == CertificateError::Revoked.into() => Err(error),
-            Err(_) if self.certificates.contains(certificate) => check_itself(certificate, now, is_for),
-            issued => issued.map_err(|error| refusal(certificate, error)),
-        }
     }
 
     /// The CAs of the system.
@@ -122,18 +120,100 @@ impl Trusted {
     /// # Errors
     /// If there are none.
     pub(crate) fn in_system(flag: &'static str) -> Result<Trusted, TlsError> {
+        let certificates = of_system()?;
         let mut issuers = RootCertStore::empty();
-        let found = rustls_native_certs::load_native_certs();
-        let (added, _) = issuers.add_parsable_certificates(found.certs.iter().cloned());
+        let (added, _) = issuers.add_parsable_certificates(certificates.iter().cloned());
         if added == 0 {
             return Err(TlsError::NoSystemRoots(flag));
         }
         Ok(Trusted {
             subjects: issuers.subjects(),
             issuers,
-            certificates: found.certs,
+            certificates,
+            revoked: Vec::new(),
         })
     }
+
+    /// Reads the revocation lists, if there are any.
+    fn with_lists(mut self, allowed: &Allowed) -> Result<Trusted, TlsError> {
+        if let Some(file) = &allowed.revoked {
+            self.revoked = file.read(&self.certificates)?;
+        }
+        Ok(self)
+    }
+
+    /// Checks everything about a certificate except its names.
+    fn check(
+        &self,
+        chain: Chain<'_>,
+        purpose: Purpose,
+        now: UnixTime,
+        provider: &CryptoProvider,
+    ) -> Result<(), Error> {
+        let usage = match purpose {
+            Purpose::Server => KeyUsage::server_auth(),
+            Purpose::Client => KeyUsage::client_auth(),
+        };
+        let algorithms = provider.signature_verification_algorithms.all;
+        match chain.verify(&self.issuers.roots, &self.revoked, algorithms, usage, now) {
+            Ok(()) => Ok(()),
+            Err(webpki::Error::CertRevoked) => Err(CertificateError::Revoked.into()),
+            Err(_) if self.certificates.contains(chain.leaf) => check_itself(chain.leaf, now, purpose),
+            Err(webpki::Error::InvalidSignatureForPublicKey) => Err(self.bad_signature(chain)),
+            Err(error) => Err(chain::converted(error)),
+        }
+    }
+
+    /// Finds out why a signature in a chain is not valid.
+    fn bad_signature(&self, chain: Chain<'_>) -> Error {
+        let presented = std::iter::once(chain.leaf).chain(chain.intermediates);
+        let presented: Vec<_> = presented.filter_map(parsed).collect();
+        // It was mistaken for the work of a trusted certificate with the same name.
+        if parsed(chain.leaf).is_some_and(|leaf| leaf.subject().as_raw() == leaf.issuer().as_raw()) {
+            return CertificateError::UnknownIssuer.into();
+        }
+        let candidates = chain
+            .intermediates
+            .iter()
+            .chain(&self.certificates)
+            .filter_map(parsed);
+        let weakness = candidates
+            .filter(|ca| {
+                presented
+                    .iter()
+                    .any(|own| own.issuer().as_raw() == ca.subject().as_raw())
+            })
+            .find_map(|ca| weak::public_key(ca.public_key()));
+        match weakness {
+            Some(weakness) => chain::because(&format!("its CA has {weakness}")),
+            None => CertificateError::BadSignature.into(),
+        }
+    }
+}
+
+/// The certificates that the system trusts. The file in OpenSSL's variable is read like any other, and not by the library, which has no
+/// limit on its size.
+fn of_system() -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    const FILE: &str = "SSL_CERT_FILE";
+    let Some(file) = env::var_os(FILE) else {
+        return Ok(rustls_native_certs::load_native_certs().certs);
+    };
+    let dirs = env::var_os("SSL_CERT_DIR").unwrap_or_default();
+    let mut all: Vec<_> = env::split_paths(&dirs)
+        .flat_map(|dir| rustls_native_certs::load_certs_from_paths(None, Some(&dir)).certs)
+        .collect();
+    match files::certificates(FILE, Path::new(&file)) {
+        Ok(certificates) => all.extend(certificates),
+        Err(error) if all.is_empty() => return Err(error),
+        Err(error) => tracing::warn!(%error, "trusting only the CAs in SSL_CERT_DIR"),
+    }
+    Ok(all)
+}
+
+fn parsed<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+    X509Certificate::from_der(certificate)
+        .ok()
+        .map(|(_, parsed)| parsed)
 }
 
 /// Whether two trusted files have a key in common. A certificate accepted by one may then also be accepted by
@@ -162,7 +242,7 @@ fn anchors(certificates: &[CertificateDer<'static>]) -> Result<RootCertStore, Er
 
 /// Whether a certificate may issue others.
 fn may_issue(certificate: &CertificateDer<'_>) -> bool {
-    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
+    let Some(parsed) = parsed(certificate) else {
         return false;
     };
     let may_sign = parsed
@@ -172,14 +252,10 @@ fn may_issue(certificate: &CertificateDer<'_>) -> bool {
     may_sign && (parsed.is_ca() || parsed.version() == X509Version::V1)
 }
 
-/// Checks the validity period and the purpose of a certificate. rustls does so only for certificates issued by
+/// Checks the validity period and the purpose of a certificate. webpki does so only for certificates issued by
 /// a CA.
-fn check_itself(
-    certificate: &CertificateDer<'_>,
-    now: UnixTime,
-    is_for: fn(&ExtendedKeyUsage<'_>) -> bool,
-) -> Result<(), Error> {
-    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+fn check_itself(certificate: &CertificateDer<'_>, now: UnixTime, purpose: Purpose) -> Result<(), Error> {
+    let parsed = parsed(certificate).ok_or(CertificateError::BadEncoding)?;
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let validity = parsed.validity();
     if now < validity.not_before.timestamp() {
@@ -188,27 +264,24 @@ fn check_itself(
     if now > validity.not_after.timestamp() {
         return Err(CertificateError::Expired.into());
     }
-    let purpose = parsed
+    let usage = parsed
         .extended_key_usage()
         .map_err(|_| CertificateError::BadEncoding)?;
-    match purpose {
-        Some(purpose) if !purpose.value.any && !is_for(purpose.value) => {
-            Err(CertificateError::InvalidPurpose.into())
-        }
-        _ => Ok(()),
+    let is_allowed = usage.is_none_or(|usage| match purpose {
+        Purpose::Server => usage.value.any || usage.value.server_auth,
+        Purpose::Client => usage.value.any || usage.value.client_auth,
+    });
+    match is_allowed {
+        true => Ok(()),
+        false => Err(CertificateError::InvalidPurpose.into()),
     }
 }
 
-/// Corrects the error for a certificate that no trusted CA has issued. For a self-signed one, rustls complains
-/// that it belongs to a CA, which would be fine if it were trusted.
-fn refusal(certificate: &CertificateDer<'_>, error: Error) -> Error {
-    let is_self_signed = X509Certificate::from_der(certificate)
-        .is_ok_and(|(_, parsed)| parsed.subject().as_raw() == parsed.issuer().as_raw());
-    match error {
-        Error::InvalidCertificate(CertificateError::Other(_)) if is_self_signed => {
-            CertificateError::UnknownIssuer.into()
-        }
-        error => error,
+/// Names the cause if the signature of a handshake was refused for the size of the key.
+fn unproven(certificate: &CertificateDer<'_>, error: Error) -> Error {
+    match parsed(certificate).and_then(|parsed| weak::public_key(parsed.public_key())) {
+        Some(weakness) => chain::because(&format!("it has {weakness}")),
+        None => error,
     }
 }
 
@@ -222,7 +295,9 @@ macro_rules! proves_its_key {
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             let algorithms = &self.provider.signature_verification_algorithms;
-            verify_tls12_signature(message, certificate, signed, algorithms)
+            let stand_in = StandIn::leaf(certificate).certificate;
+            verify_tls12_signature(message, &stand_in, signed, algorithms)
+                .map_err(|error| unproven(certificate, error))
         }
 
         fn verify_tls13_signature(
@@ -232,7 +307,9 @@ macro_rules! proves_its_key {
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             let algorithms = &self.provider.signature_verification_algorithms;
-            verify_tls13_signature(message, certificate, signed, algorithms)
+            let stand_in = StandIn::leaf(certificate).certificate;
+            verify_tls13_signature(message, &stand_in, signed, algorithms)
+                .map_err(|error| unproven(certificate, error))
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -243,31 +320,11 @@ macro_rules! proves_its_key {
     };
 }
 
-/// Builds a verifier of rustls for certificates issued by a CA, with the revocation lists. `None` if no CA is trusted.
-macro_rules! verifier {
-    ($verifier:ident, $trusted:expr, $allowed:expr, $provider:expr) => {{
-        let issuers = Arc::new($trusted.issuers.clone());
-        let mut builder = $verifier::builder_with_provider(issuers, $provider.clone());
-        if let Some(file) = &$allowed.revoked {
-            let lists = file.read(&$trusted.certificates)?;
-            builder = builder.with_crls(lists).allow_unknown_revocation_status();
-        }
-        match (builder.build(), &$allowed.revoked) {
-            (Ok(verifier), _) => Some(verifier),
-            (Err(error @ VerifierBuilderError::InvalidCrl(_)), Some(file)) => {
-                return Err(file.refused(&error));
-            }
-            (Err(_), _) => None,
-        }
-    }};
-}
-
 /// Checks the certificates of servers.
 #[derive(Debug)]
 pub(crate) struct ServerVerifier {
     /// `None` accepts any certificate.
     trusted: Option<Trusted>,
-    issued: Option<Arc<WebPkiServerVerifier>>,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
 }
@@ -278,13 +335,8 @@ impl ServerVerifier {
         allowed: Allowed,
         provider: Arc<CryptoProvider>,
     ) -> Result<ServerVerifier, TlsError> {
-        let issued = match &trusted {
-            Some(trusted) => verifier!(WebPkiServerVerifier, trusted, allowed, provider),
-            None => None,
-        };
         Ok(ServerVerifier {
-            trusted,
-            issued,
+            trusted: trusted.map(|trusted| trusted.with_lists(&allowed)).transpose()?,
             allowed,
             provider,
         })
@@ -294,22 +346,24 @@ impl ServerVerifier {
 impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
-        certificate: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         host: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(trusted) = &self.trusted else {
             return Ok(ServerCertVerified::assertion());
         };
-        let issued = match &self.issued {
-            Some(issued) => issued.verify_server_cert(certificate, intermediates, host, ocsp_response, now),
-            None => Err(CertificateError::UnknownIssuer.into()),
-        };
-        trusted.check(certificate, issued.map(drop), now, |purpose| purpose.server_auth)?;
-        verify_server_name(&ParsedCertificate::try_from(certificate)?, host)?;
-        self.allowed.check(certificate)?;
+        trusted.check(
+            Chain { leaf, intermediates },
+            Purpose::Server,
+            now,
+            &self.provider,
+        )?;
+        let stand_in = StandIn::leaf(leaf).certificate;
+        verify_server_name(&ParsedCertificate::try_from(&stand_in)?, host)?;
+        self.allowed.check(leaf)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -320,7 +374,6 @@ impl ServerCertVerifier for ServerVerifier {
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
     trusted: Trusted,
-    issued: Option<Arc<dyn ClientCertVerifier>>,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
 }
@@ -332,8 +385,7 @@ impl ClientVerifier {
         provider: Arc<CryptoProvider>,
     ) -> Result<ClientVerifier, TlsError> {
         Ok(ClientVerifier {
-            issued: verifier!(WebPkiClientVerifier, trusted, allowed, provider),
-            trusted,
+            trusted: trusted.with_lists(&allowed)?,
             allowed,
             provider,
         })
@@ -347,17 +399,13 @@ impl ClientCertVerifier for ClientVerifier {
 
     fn verify_client_cert(
         &self,
-        certificate: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let issued = match &self.issued {
-            Some(issued) => issued.verify_client_cert(certificate, intermediates, now),
-            None => Err(CertificateError::UnknownIssuer.into()),
-        };
-        let trusted = &self.trusted;
-        trusted.check(certificate, issued.map(drop), now, |purpose| purpose.client_auth)?;
-        self.allowed.check(certificate)?;
+        let chain = Chain { leaf, intermediates };
+        self.trusted.check(chain, Purpose::Client, now, &self.provider)?;
+        self.allowed.check(leaf)?;
         Ok(ClientCertVerified::assertion())
     }
 

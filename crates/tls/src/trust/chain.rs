@@ -1,0 +1,109 @@
+//! Checks with webpki, the verifier of rustls, that a trusted CA has issued a certificate.
+
+use std::{io, sync::Arc};
+
+use rustls::{
+    CertificateError, Error, OtherError,
+    pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime},
+};
+use webpki::{
+    Cert, CertRevocationList, EndEntityCert, KeyUsage, RevocationOptionsBuilder, UnknownStatusPolicy,
+    VerifiedPath,
+};
+
+use super::stand_in::{OfOriginals, StandIn};
+
+/// What the other side of a connection presents.
+#[derive(Clone, Copy)]
+pub(super) struct Chain<'a> {
+    /// Its own certificate.
+    pub(super) leaf: &'a CertificateDer<'a>,
+    /// Those of CAs, in any order.
+    pub(super) intermediates: &'a [CertificateDer<'a>],
+}
+
+impl Chain<'_> {
+    /// Checks that the chain leads to one of the anchors, and everything about its certificates except the host name.
+    pub(super) fn verify(
+        self,
+        anchors: &[TrustAnchor<'_>],
+        lists: &[CertRevocationList<'_>],
+        algorithms: &[&dyn SignatureVerificationAlgorithm],
+        usage: KeyUsage,
+        now: UnixTime,
+    ) -> Result<(), webpki::Error> {
+        let leaf = StandIn::leaf(self.leaf);
+        let issuers: Vec<_> = self
+            .intermediates
+            .iter()
+            .map(|der| StandIn::issuer(der))
+            .collect();
+        let changes = std::iter::once(&leaf).chain(&issuers).filter_map(StandIn::change);
+        let changes = &changes.collect::<Vec<_>>();
+        let algorithms = algorithms
+            .iter()
+            .map(|&algorithm| OfOriginals { algorithm, changes });
+        let algorithms: Vec<_> = algorithms.collect();
+        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
+            algorithms.iter().map(|a| a as _).collect();
+        let intermediates: Vec<_> = issuers.iter().map(|issuer| issuer.certificate.clone()).collect();
+
+        let lists: Vec<_> = lists.iter().collect();
+        let revocation = RevocationOptionsBuilder::new(&lists).ok();
+        let revocation =
+            revocation.map(|options| options.with_status_policy(UnknownStatusPolicy::Allow).build());
+        let unlisted = |path: &VerifiedPath<'_>| {
+            let mut all = path.intermediate_certificates().chain([&**path.end_entity()]);
+            all.try_for_each(|certificate| check_unlisted(certificate, &lists))
+        };
+        EndEntityCert::try_from(&leaf.certificate)?
+            .verify_for_usage(
+                &algorithms,
+                anchors,
+                &intermediates,
+                now,
+                usage,
+                revocation,
+                Some(&unlisted),
+            )
+            .map(drop)
+    }
+}
+
+/// Looks for a certificate in all lists of its issuer. webpki only reads the first one that applies, and a list of revoked CAs does not
+/// apply to a CA that presents its certificate as its own.
+fn check_unlisted(certificate: &Cert<'_>, lists: &[&CertRevocationList<'_>]) -> Result<(), webpki::Error> {
+    for list in lists.iter().filter(|list| list.issuer() == certificate.issuer()) {
+        if list.find_serial(certificate.serial())?.is_some() {
+            return Err(webpki::Error::CertRevoked);
+        }
+    }
+    Ok(())
+}
+
+/// Converts an error of webpki to one of rustls, which selects the alert for the other side.
+pub(super) fn converted(error: webpki::Error) -> Error {
+    use webpki::Error as E;
+    match error {
+        E::BadDer | E::BadDerTime | E::TrailingData(_) => CertificateError::BadEncoding.into(),
+        E::CertNotValidYet { .. } => CertificateError::NotValidYet.into(),
+        E::CertExpired { .. } | E::InvalidCertValidity => CertificateError::Expired.into(),
+        E::UnknownIssuer => CertificateError::UnknownIssuer.into(),
+        E::CertRevoked => CertificateError::Revoked.into(),
+        E::InvalidSignatureForPublicKey => CertificateError::BadSignature.into(),
+        E::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose.into(),
+        E::EndEntityUsedAsCa => because("its issuer is not a CA (CA:TRUE)"),
+        E::UnsupportedCertVersion => because("a certificate in its chain needs X.509 version 3"),
+        E::NameConstraintViolation => because("its CA may not issue certificates for its names"),
+        E::UnsupportedCriticalExtension => because("it has a critical extension that is not supported"),
+        E::UnsupportedSignatureAlgorithmContext(_) => {
+            because("it is signed with a weak or unsupported algorithm, such as SHA-1: use SHA-256")
+        }
+        other => because(&other.to_string()),
+    }
+}
+
+/// A refusal for which rustls has no name.
+pub(super) fn because(reason: &str) -> Error {
+    CertificateError::Other(OtherError(Arc::new(io::Error::other(reason)))).into()
+}

@@ -1,0 +1,154 @@
+//! Lets webpki, the verifier of rustls, check certificates that Go accepts and that it would refuse for their form alone.
+//!
+//! webpki reads a stand-in: a copy of the certificate that says the same in a form that it accepts.
+//!
+//! | certificate | stand-in |
+//! | --- | --- |
+//! | version 1, as the first of a chain | version 3 without extensions |
+//! | `CA:TRUE`, as the first of a chain | without basic constraints, which only matter for an issuer |
+//! | `anyExtendedKeyUsage` | without extended key usage, which also allows every use |
+//! | critical `certificatePolicies` | without them: no particular policy is required, so each will do |
+//!
+//! All other bytes are copied, so webpki still checks the chain, times, names, usage, name constraints and revocation. Nobody has
+//! signed a stand-in. When webpki asks whether a signature is valid for one, [`OfOriginals`] answers whether it is valid for the
+//! certificate that it was made from. A stand-in is therefore only accepted if its issuer has signed a certificate with the same
+//! meaning, and it is never a CA unless that certificate is.
+
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
+};
+use x509_parser::{
+    certificate::X509Certificate,
+    extensions::{ParsedExtension, X509Extension},
+    prelude::FromDer,
+};
+
+use crate::der::{self, Element, INTEGER, SEQUENCE};
+
+/// The field that says "version 3". Certificates of version 1 do not have it.
+const VERSION_3: &[u8] = &[0xa0, 3, INTEGER, 1, 2];
+/// The fields of version 1: serial number, algorithm, issuer, validity, subject and key.
+const VERSION_1_FIELDS: usize = 6;
+/// The tag of the field with the extensions.
+const EXTENSIONS: u8 = 0xa3;
+
+/// The place of a certificate in a chain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// Its owner is the other side of the connection.
+    Leaf,
+    /// It vouches for another certificate.
+    Issuer,
+}
+
+/// A certificate in a form that webpki accepts. Usually that is the certificate itself.
+pub(crate) struct StandIn<'a> {
+    /// What webpki reads.
+    pub(crate) certificate: CertificateDer<'a>,
+    /// If that is a copy: how it differs.
+    change: Option<Change<'a>>,
+}
+
+/// The part of a certificate that its signature covers.
+#[derive(Debug)]
+pub(super) struct Change<'a> {
+    /// As the issuer has signed it.
+    original: &'a [u8],
+    /// As it is in the stand-in.
+    copy: Vec<u8>,
+}
+
+impl<'a> StandIn<'a> {
+    /// For the first certificate of a chain.
+    pub(crate) fn leaf(certificate: &'a [u8]) -> StandIn<'a> {
+        StandIn::new(certificate, Role::Leaf)
+    }
+
+    /// For any other certificate of a chain.
+    pub(super) fn issuer(certificate: &'a [u8]) -> StandIn<'a> {
+        StandIn::new(certificate, Role::Issuer)
+    }
+
+    /// How it differs from the certificate, if it does.
+    pub(super) fn change(&self) -> Option<&Change<'a>> {
+        self.change.as_ref()
+    }
+
+    fn new(certificate: &'a [u8], role: Role) -> StandIn<'a> {
+        // A malformed certificate is left to webpki, which says what is wrong with it.
+        StandIn::changed(certificate, role).unwrap_or_else(|| StandIn {
+            certificate: certificate.into(),
+            change: None,
+        })
+    }
+
+    fn changed(certificate: &'a [u8], role: Role) -> Option<StandIn<'a>> {
+        let [signed, algorithm, signature] = der::fields(certificate)?[..] else {
+            return None;
+        };
+        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+        // An extension that occurs twice is a reason to refuse a certificate, and must not be left out.
+        parsed.extensions_map().ok()?;
+        let copy = copy(&der::fields(signed.whole)?, role)?;
+        Some(StandIn {
+            certificate: der::element(SEQUENCE, &[&copy, algorithm.whole, signature.whole]).into(),
+            change: Some(Change {
+                original: signed.whole,
+                copy,
+            }),
+        })
+    }
+}
+
+/// The signed part of a stand-in, given the fields of the original. `None` if nothing has to change.
+fn copy(fields: &[Element<'_>], role: Role) -> Option<Vec<u8>> {
+    let mut parts: Vec<&[u8]> = fields.iter().map(|field| field.whole).collect();
+    if role == Role::Leaf && fields.len() == VERSION_1_FIELDS && fields[0].tag == INTEGER {
+        parts.insert(0, VERSION_3);
+        return Some(der::element(SEQUENCE, &parts));
+    }
+    let all = der::fields(fields.last().filter(|last| last.tag == EXTENSIONS)?.contents)?;
+    let kept = all.iter().map(|extension| extension.whole);
+    let kept: Vec<&[u8]> = kept.filter(|extension| !is_left_out(extension, role)).collect();
+    if kept.len() == all.len() {
+        return None;
+    }
+    let extensions = der::element(EXTENSIONS, &[&der::element(SEQUENCE, &kept)]);
+    *parts.last_mut()? = &extensions;
+    Some(der::element(SEQUENCE, &parts))
+}
+
+/// Whether an extension restricts nothing, and yet makes webpki refuse the certificate.
+fn is_left_out(extension: &[u8], role: Role) -> bool {
+    X509Extension::from_der(extension).is_ok_and(|(_, extension)| match extension.parsed_extension() {
+        ParsedExtension::BasicConstraints(constraints) => constraints.ca && role == Role::Leaf,
+        ParsedExtension::ExtendedKeyUsage(usage) => usage.any,
+        ParsedExtension::CertificatePolicies(_) => extension.critical,
+        _ => false,
+    })
+}
+
+/// A signature algorithm that checks the signatures of stand-ins against their originals.
+#[derive(Debug)]
+pub(super) struct OfOriginals<'a> {
+    /// The algorithm.
+    pub(super) algorithm: &'a dyn SignatureVerificationAlgorithm,
+    /// The stand-ins of a chain.
+    pub(super) changes: &'a [&'a Change<'a>],
+}
+
+impl SignatureVerificationAlgorithm for OfOriginals<'_> {
+    fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        let change = self.changes.iter().find(|change| change.copy == message);
+        let signed = change.map_or(message, |change| change.original);
+        self.algorithm.verify_signature(key, signed, signature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.signature_alg_id()
+    }
+}
