@@ -280,6 +280,7 @@ pub struct Args {
     #[arg(
         long,
         env = "QUORATE_AUTH_TOKEN",
+        hide_env_values = true,
         value_name = "KIND",
         default_value = "simple"
     )]

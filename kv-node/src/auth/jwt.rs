@@ -1,50 +1,48 @@
 //! JSON Web Tokens with etcd's claims: `username`, `revision` and `exp`.
 
+mod keys;
+
 use std::{
-    fmt,
+    fmt, io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation, jwk::Jwk};
+use kv_tls::pem;
 use serde::{Deserialize, Serialize};
 
 use super::{Bearer, VerifyOnly};
 
-/// Why the JWT options in `--auth-token` cannot be used.
+/// Why the JWT options in `--auth-token` cannot be used. No message repeats a value that may be a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum JwtError {
     /// The signing method is not supported.
     #[error(
-        "sign-method={0}: use one of HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA"
+        "sign-method is not supported: use one of HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA"
     )]
-    Method(String),
+    Method,
     /// The signing method needs a key that is not given.
-    #[error("sign-method={method} needs {option}=FILE")]
+    #[error("sign-method={method:?} needs {option}=FILE")]
     NoKey {
         /// The method.
-        method: String,
+        method: Algorithm,
         /// The missing option.
         option: &'static str,
     },
-    /// A file cannot be read.
-    #[error("{}: {error}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        error: std::io::Error,
-    },
     /// A file does not contain a key for the method.
-    #[error("{}: no key for {method}: {error}", path.display())]
+    #[error("{option}={path:?}: {error}")]
     Key {
+        /// The option.
+        option: &'static str,
         /// The file.
         path: PathBuf,
-        /// The method.
-        method: String,
         /// Why.
-        error: jsonwebtoken::errors::Error,
+        error: io::Error,
     },
+    /// The secret of an HS method cannot be read. The path is left out, because it may be the secret itself.
+    #[error("priv-key must be the path of a file with the secret: {0}")]
+    Secret(io::Error),
     /// The public key does not belong to the private key.
     #[error("pub-key does not match priv-key")]
     Mismatch,
@@ -85,37 +83,34 @@ impl Jwt {
         priv_key: Option<&Path>,
         ttl: Duration,
     ) -> Result<Jwt, JwtError> {
-        let algorithm: Algorithm = method.parse().map_err(|_| JwtError::Method(method.to_owned()))?;
-        let needed = |path: Option<&Path>, option| {
-            let path = path.map(Path::to_owned);
-            path.ok_or_else(|| JwtError::NoKey {
-                method: method.to_owned(),
-                option,
-            })
+        let algorithm = match method.to_ascii_uppercase().as_str() {
+            "EDDSA" => Algorithm::EdDSA,
+            other => other.parse().map_err(|_| JwtError::Method)?,
         };
-        let bad = |path: &Path, error| JwtError::Key {
-            path: path.to_owned(),
-            method: method.to_owned(),
+        let missing = |option| JwtError::NoKey {
+            method: algorithm,
+            option,
+        };
+        let bad = |option, path, error| JwtError::Key {
+            option,
+            path: pem::shown(path).to_owned(),
             error,
         };
         let (sign, verify) = if let Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 = algorithm {
-            let secret = read(&needed(priv_key, "priv-key")?)?;
+            let secret = keys::secret(priv_key.ok_or(missing("priv-key"))?).map_err(JwtError::Secret)?;
             (
                 Some(EncodingKey::from_secret(&secret)),
                 DecodingKey::from_secret(&secret),
             )
         } else {
-            let sign = match priv_key {
-                None => None,
-                Some(path) => Some(encoding(algorithm, &read(path)?).map_err(|error| bad(path, error))?),
-            };
-            let of_private = sign.as_ref().and_then(|key| public(algorithm, key).ok());
-            let verify = match (pub_key, of_private) {
-                (None, Some(verify)) => verify,
-                _ => {
-                    let path = needed(pub_key, "pub-key")?;
-                    decoding(algorithm, &read(&path)?).map_err(|error| bad(&path, error))?
-                }
+            let private = |path| keys::private(algorithm, path).map_err(|error| bad("priv-key", path, error));
+            let sign = priv_key.map(private).transpose()?;
+            let verify = match pub_key {
+                Some(path) => keys::public(algorithm, path).map_err(|error| bad("pub-key", path, error))?,
+                None => sign
+                    .as_ref()
+                    .and_then(|key| public(algorithm, key).ok())
+                    .ok_or(missing("pub-key"))?,
             };
             (sign, verify)
         };
@@ -171,29 +166,6 @@ impl Jwt {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, JwtError> {
-    std::fs::read(path).map_err(|error| JwtError::Io {
-        path: path.to_owned(),
-        error,
-    })
-}
-
-fn encoding(algorithm: Algorithm, pem: &[u8]) -> jsonwebtoken::errors::Result<EncodingKey> {
-    match algorithm {
-        Algorithm::ES256 | Algorithm::ES384 => EncodingKey::from_ec_pem(pem),
-        Algorithm::EdDSA => EncodingKey::from_ed_pem(pem),
-        _ => EncodingKey::from_rsa_pem(pem),
-    }
-}
-
-fn decoding(algorithm: Algorithm, pem: &[u8]) -> jsonwebtoken::errors::Result<DecodingKey> {
-    match algorithm {
-        Algorithm::ES256 | Algorithm::ES384 => DecodingKey::from_ec_pem(pem),
-        Algorithm::EdDSA => DecodingKey::from_ed_pem(pem),
-        _ => DecodingKey::from_rsa_pem(pem),
-    }
-}
-
 /// The public key that belongs to a private key.
 fn public(algorithm: Algorithm, key: &EncodingKey) -> jsonwebtoken::errors::Result<DecodingKey> {
     DecodingKey::from_jwk(&Jwk::from_encoding_key(key, algorithm)?)
@@ -236,7 +208,7 @@ mod tests {
             ("ES256", Some(&ec_pub), &ec),
             // The private key contains the public one.
             ("ES256", None, &ec),
-            ("EdDSA", Some(&ed_pub), &ed),
+            ("eddsa", Some(&ed_pub), &ed),
         ] {
             let open = |private| Jwt::open(method, public.map(|path| &**path), private, TTL).unwrap();
             let jwt = open(Some(&**private));
@@ -280,11 +252,21 @@ mod tests {
         let [_, other_pub] = pair(dir.path(), "other", &PKCS_ECDSA_P256_SHA256);
         let missing = dir.path().join("missing");
         for (method, public, private, expected) in [
-            ("RS1", Some(&ec_pub), Some(&ec), "sign-method=RS1: use one of"),
+            ("RS1", Some(&ec_pub), Some(&ec), "sign-method is not supported"),
             ("ES256", None, None, "needs pub-key=FILE"),
             ("HS256", None, None, "needs priv-key=FILE"),
-            ("ES256", Some(&missing), Some(&ec), "missing: No such file"),
+            ("ES256", Some(&missing), Some(&ec), "missing\": No such file"),
             ("RS256", Some(&ec_pub), Some(&ec), "no key for RS256"),
+            ("ES384", None, Some(&ec), "no key for ES384"),
+            ("ES256", Some(&ec), Some(&ec), "it contains a private key"),
+            (
+                "HS256",
+                None,
+                Some(&missing),
+                "a file with the secret: No such file",
+            ),
+            ("HS256", None, Some(&"/dev/null".into()), "it is empty"),
+            ("HS256", None, Some(&"/dev/zero".into()), "limit of 16 MiB"),
             ("ES256", Some(&other_pub), Some(&ec), "does not match"),
         ] {
             let opened = Jwt::open(method, public.map(|p| &**p), private.map(|p| &**p), TTL);

@@ -52,21 +52,21 @@ impl Default for AuthOptions {
     }
 }
 
-/// An error in `--auth-token`.
+/// An error in `--auth-token`. No message repeats a value, because people mistake the flag for a token.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenOptionsError {
     /// Neither `simple` nor `jwt`.
-    #[error("{0:?} is neither simple nor jwt,sign-method=…")]
-    Kind(String),
-    /// An option without a value, or one that jwt does not have.
-    #[error("invalid option {0:?}: use sign-method=…, pub-key=…, priv-key=… or ttl=…")]
-    Option(String),
+    #[error("it is neither simple nor jwt,sign-method=…")]
+    Kind,
+    /// An option without a value. The first has the number 1.
+    #[error("option {0} is not NAME=VALUE: use sign-method=…, pub-key=…, priv-key=… or ttl=…")]
+    Option(usize),
     /// The option `sign-method` is missing. It has no default.
     #[error("jwt needs sign-method=…, as in jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE")]
     NoMethod,
-    /// `ttl` is not a duration, or zero.
-    #[error("ttl={0:?} is not a duration such as 5m")]
-    Ttl(String),
+    /// `ttl` is not a duration.
+    #[error("ttl is not a duration such as 5m")]
+    Ttl,
 }
 
 impl TokenKind {
@@ -76,31 +76,52 @@ impl TokenKind {
     /// See `TokenOptionsError`.
     pub(crate) fn parse(flag: &str) -> Result<TokenKind, TokenOptionsError> {
         let mut words = flag.split(',');
-        match words.next() {
-            Some("simple") if flag == "simple" => return Ok(TokenKind::Simple),
-            Some("jwt") => {}
-            _ => return Err(TokenOptionsError::Kind(flag.to_owned())),
-        }
+        let known: &[&str] = match words
+            .next()
+            .unwrap_or_default()
+            .trim()
+            .to_ascii_lowercase()
+            .as_str()
+        {
+            "simple" => &[],
+            "jwt" => &["sign-method", "pub-key", "priv-key", "ttl"],
+            _ => return Err(TokenOptionsError::Kind),
+        };
         let mut options = BTreeMap::new();
-        for word in words {
-            let pair = word.split_once('=');
-            let known = |name: &str| ["sign-method", "pub-key", "priv-key", "ttl"].contains(&name);
-            match pair {
-                Some((name, value)) if known(name) => options.insert(name, value),
-                _ => return Err(TokenOptionsError::Option(word.to_owned())),
-            };
+        for (number, word) in (1..).zip(words).filter(|(_, word)| !word.trim().is_empty()) {
+            let (name, value) = word.split_once('=').ok_or(TokenOptionsError::Option(number))?;
+            match known.iter().find(|known| known.eq_ignore_ascii_case(name.trim())) {
+                Some(name) => drop(options.insert(*name, value)),
+                // etcd starts with them, too.
+                None => tracing::warn!(
+                    ?known,
+                    "--auth-token: option {number} is unknown, and has no effect"
+                ),
+            }
         }
-        let ttl = match options.get("ttl") {
-            None => JWT_TTL,
-            Some(text) => kv_process::duration::parse(text)
-                .filter(|ttl| !ttl.is_zero())
-                .ok_or_else(|| TokenOptionsError::Ttl((*text).to_owned()))?,
+        if known.is_empty() {
+            return Ok(TokenKind::Simple);
+        }
+        let ttl = options
+            .get("ttl")
+            .map(|text| kv_process::duration::parse(text.trim()));
+        let ttl = ttl.map(|ttl| ttl.ok_or(TokenOptionsError::Ttl)).transpose()?;
+        let path = |name| {
+            options
+                .get(name)
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from)
         };
         Ok(TokenKind::Jwt {
-            sign_method: (*options.get("sign-method").ok_or(TokenOptionsError::NoMethod)?).to_owned(),
-            pub_key: options.get("pub-key").map(PathBuf::from),
-            priv_key: options.get("priv-key").map(PathBuf::from),
-            ttl,
+            sign_method: options
+                .get("sign-method")
+                .ok_or(TokenOptionsError::NoMethod)?
+                .trim()
+                .to_owned(),
+            pub_key: path("pub-key"),
+            priv_key: path("priv-key"),
+            // As in etcd, zero stands for the default.
+            ttl: ttl.filter(|ttl| !ttl.is_zero()).unwrap_or(JWT_TTL),
         })
     }
 }
@@ -144,12 +165,24 @@ mod tests {
             ttl: Duration::from_secs(600),
         };
         assert_eq!(jwt, Ok(expected));
+        for (flag, clean) in [
+            (
+                "JWT, Sign-Method = HS256 , ttl=1m,\r",
+                "jwt,sign-method=HS256,ttl=1m",
+            ),
+            (
+                "jwt,sign-method=HS256,pub-key=,key=a,ttl=0s",
+                "jwt,sign-method=HS256",
+            ),
+            ("simple,ttl=5m", "simple"),
+        ] {
+            assert_eq!(TokenKind::parse(flag).unwrap(), TokenKind::parse(clean).unwrap());
+        }
         for (flag, expected) in [
             ("", "neither simple nor jwt"),
-            ("simple,ttl=5m", "neither simple nor jwt"),
             ("jwt", "needs sign-method"),
             ("jwt,sign-method=RS256,ttl=soon", "is not a duration"),
-            ("jwt,sign-method=RS256,key=a", "invalid option \"key=a\""),
+            ("jwt,sign-method=RS256,a.pem", "option 2 is not NAME=VALUE"),
         ] {
             let error = TokenKind::parse(flag).unwrap_err().to_string();
             assert!(error.contains(expected), "{flag}: {error}");
