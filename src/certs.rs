@@ -13,12 +13,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
 use kv_process::{outln, private};
-use kv_tls::ServerName;
+use kv_tls::{ServerName, pem};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, PublicKeyData,
 };
-use x509_parser::prelude::{GeneralName, X509Certificate, parse_x509_pem};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Short enough for browsers, and renewal is due on the same date every year.
@@ -257,11 +257,9 @@ impl Authority {
         if !cert.exists() && !key.exists() {
             Authority::make(dir, name)?;
         }
-        let text =
-            |path: &Path| fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
-        let (cert_text, key_text) = (text(&cert)?, text(&key)?);
-        let issuer = KeyPair::from_pem(&key_text)
-            .with_context(|| format!("{} is not a private key", key.display()))?;
+        let issuer = pem::private_key(&key).with_context(|| format!("cannot read {}", key.display()))?;
+        let issuer =
+            KeyPair::try_from(&issuer).with_context(|| format!("{} is not a private key", key.display()))?;
         let (end, has_key) = inspect(&cert, |certificate| {
             let end = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
             let has_key = certificate.public_key().raw == issuer.subject_public_key_info();
@@ -275,7 +273,7 @@ impl Authority {
         );
         Ok(Authority {
             dir: dir.to_owned(),
-            issuer: Issuer::from_ca_cert_pem(&cert_text, issuer)
+            issuer: Issuer::from_ca_cert_der(&first_certificate(&cert)?, issuer)
                 .with_context(|| format!("{} is not a CA certificate", cert.display()))?,
             end,
         })
@@ -401,10 +399,18 @@ fn inspect<T>(
     path: &Path,
     look: impl FnOnce(&X509Certificate<'_>) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let no_certificate = || format!("{} is not a certificate", path.display());
-    let (_, pem) = parse_x509_pem(&bytes).with_context(no_certificate)?;
-    look(&pem.parse_x509().with_context(no_certificate)?)
+    let der = first_certificate(path)?;
+    let parsed = X509Certificate::from_der(&der);
+    look(
+        &parsed
+            .with_context(|| format!("{} is not a certificate", path.display()))?
+            .1,
+    )
+}
+
+fn first_certificate(path: &Path) -> anyhow::Result<pem::CertificateDer<'static>> {
+    let all = pem::certificates(path).with_context(|| format!("cannot read {}", path.display()))?;
+    all.into_iter().next().context("no certificate")
 }
 
 #[cfg(test)]

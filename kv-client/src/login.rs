@@ -1,11 +1,17 @@
 //! Flags for the user as which a server connects to the store. Used by the balancer and the web app.
 
-use std::{io, path::PathBuf};
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+};
 
 use crate::Credentials;
 
+/// The largest password file. It is the size of the largest request that etcd takes by default.
+const FILE_BYTES_MAX: usize = 2 << 20;
+
 /// The user as which a server connects to the store.
-#[derive(Clone, Debug, Default, clap::Args)]
+#[derive(Clone, Default, clap::Args)]
 #[command(next_help_heading = "User")]
 pub struct LoginArgs {
     /// User to authenticate as, if the store has authentication enabled
@@ -27,6 +33,15 @@ pub struct LoginArgs {
     /// File with the password of --user
     #[arg(long, env = "QUORATE_PASSWORD_FILE", value_name = "FILE")]
     pub password_file: Option<PathBuf>,
+}
+
+impl fmt::Debug for LoginArgs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LoginArgs")
+            .field("user", &self.user.as_deref().map(name))
+            .field("password_file", &self.password_file)
+            .finish_non_exhaustive()
+    }
 }
 
 /// An error in the flags.
@@ -63,22 +78,31 @@ impl LoginArgs {
             .filter(|file| !file.as_os_str().is_empty());
         let password = match (&self.password, file) {
             (Some(password), _) if !password.is_empty() => Some(password.clone()),
-            (_, Some(file)) => {
-                let text = std::fs::read_to_string(file).map_err(|source| LoginError::Unreadable {
-                    path: file.to_owned(),
-                    source,
-                })?;
-                Some(text.trim_end_matches(['\r', '\n']).to_owned())
-            }
+            (_, Some(file)) => Some(read(file).map_err(|source| LoginError::Unreadable {
+                path: file.to_owned(),
+                source,
+            })?),
             (_, None) => None,
         };
         let credentials = Credentials::new(user, password.as_deref());
         if credentials.password.is_empty() {
-            let user = user.to_owned();
+            let user = name(user).to_owned();
             return Err(LoginError::NoPassword { user });
         }
         Ok(Some(credentials))
     }
+}
+
+/// The name in `NAME[:PASSWORD]`.
+fn name(user: &str) -> &str {
+    user.split_once(':').map_or(user, |(name, _)| name)
+}
+
+/// Reads a password file. A byte order mark of UTF-8 stays, because it is part of the password if the user was created from this file.
+fn read(file: &Path) -> io::Result<String> {
+    let text = String::from_utf8(kv_input::read(file, FILE_BYTES_MAX)?);
+    let text = text.or_else(|other| kv_input::decode(other.as_bytes()))?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 #[cfg(test)]
@@ -96,6 +120,7 @@ mod tests {
                 password: Some(password.into()),
                 password_file: file.cloned(),
             };
+            assert!(!format!("{args:?}").contains("s3\""));
             let credentials = args.credentials().map_err(|error| error.to_string())?;
             Ok(credentials.map(|Credentials { name, password }| (name, password)))
         };
@@ -106,6 +131,8 @@ mod tests {
         assert_eq!(login("web", "", Some(&file)), is("web", "from: a file"));
         let missing: Result<_, String> = login("web", "", None);
         assert!(missing.unwrap_err().contains("--password-file"));
+        let empty: Result<_, String> = login("web:s3", "", Some(&"/dev/null".into()));
+        assert!(empty.unwrap_err().starts_with("--user web needs"));
         let unreadable: Result<_, String> = login("web", "", Some(&dir.path().join("none")));
         assert!(unreadable.unwrap_err().starts_with("--password-file"));
     }

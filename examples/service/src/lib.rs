@@ -16,11 +16,13 @@
 mod http;
 mod id;
 mod input;
+mod password;
 mod problem;
 mod service;
 
 pub use http::Http;
 pub use id::{new_id, new_secret};
 pub use input::{BODY_BYTES_MAX, Input};
+pub use password::read_password;
 pub use problem::Problem;
 pub use service::{Args, Service, log, retry};

@@ -210,10 +210,9 @@ async fn trace(request: Request, next: Next) -> Response {
 
 fn login(secrets: &Path, name: &str) -> anyhow::Result<Credentials> {
     let file = secrets.join(name);
-    let password =
-        std::fs::read_to_string(&file).with_context(|| format!("--secrets: {}", file.display()))?;
+    let password = crate::read_password(&file).with_context(|| format!("--secrets: {}", file.display()))?;
     Ok(Credentials {
         name: name.to_owned(),
-        password: password.trim_end().to_owned(),
+        password,
     })
 }

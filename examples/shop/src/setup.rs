@@ -2,12 +2,12 @@
 //!
 //! It can run again at any time. Then it reserves the same paths, and changes nothing else that is already there.
 
-use std::fs;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use example_service::{Args, new_id, new_secret, retry};
+use example_service::{Args, new_id, new_secret, read_password, retry};
 use kv_client::proto::authpb::{Permission, permission::Type};
 use kv_client::proto::etcdserverpb::{
     AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, PutRequest,
@@ -108,8 +108,10 @@ fn password(secrets: &Path, name: &str) -> anyhow::Result<String> {
         // In containers, this is a volume that only this service can read.
         file.push(name);
     }
-    if let Ok(known) = fs::read_to_string(&file) {
-        return Ok(known.trim_end().to_owned());
+    match read_password(&file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        // A file that cannot be read is not replaced: it may have the only copy of a password.
+        known => return known.with_context(|| format!("cannot read {}", file.display())),
     }
     let password = new_secret();
     // Services wait for the file, so it must appear complete. It must also survive a power failure, because the store remembers the user:
@@ -228,4 +230,24 @@ async fn add_goods(store: &Client) -> anyhow::Result<()> {
         store.change_if(vec![products.absent(&id)], changes).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_file_is_never_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("root");
+        std::fs::write(&file, b"\xff\xfes\x003\0\r\0\n\0").unwrap();
+        assert_eq!(password(dir.path(), "root").unwrap(), "s3");
+        std::fs::write(&file, b"canary\xe9").unwrap();
+        let said = format!("{:#}", password(dir.path(), "root").unwrap_err());
+        assert!(
+            said.ends_with("/root: line 1 is not UTF-8: save the text as UTF-8"),
+            "{said}"
+        );
+        assert_eq!(std::fs::read(&file).unwrap(), b"canary\xe9");
+    }
 }

@@ -1,11 +1,13 @@
 //! Reads passwords, from a terminal without showing them or from a line of standard input.
 
-use std::io::{BufRead, IsTerminal};
+use std::io::{self, BufRead, IsTerminal};
 
 use super::exit::Failure;
 
 /// The longest line that is read as a password, in bytes.
 const PASSWORD_BYTES_MAX: usize = 4096;
+/// The same for a terminal. Linux drops the rest of a line after 4095 bytes, so a line of that length may have been cut.
+const TERMINAL_BYTES_MAX: usize = 4094;
 
 /// Prompts for a password at the terminal.
 pub(super) fn ask(question: &str) -> Result<String, Failure> {
@@ -16,7 +18,7 @@ pub(super) fn ask(question: &str) -> Result<String, Failure> {
 }
 
 fn prompt(question: &str, otherwise: &'static str) -> Result<String, Failure> {
-    if !std::io::stdin().is_terminal() {
+    if !io::stdin().is_terminal() {
         return Err(Failure::usage(
             "there is no terminal to prompt for a password",
             otherwise,
@@ -38,15 +40,35 @@ pub(super) fn ask_new(user: &str) -> Result<String, Failure> {
 
 /// Reads a line of standard input.
 pub(super) fn read_line() -> Result<String, Failure> {
-    let mut line = Vec::new();
-    std::io::Read::take(std::io::stdin().lock(), PASSWORD_BYTES_MAX as u64)
-        .read_until(b'\n', &mut line)
-        .map_err(unreadable)?;
-    let line = String::from_utf8(line)
-        .map_err(|_| Failure::usage("the password is not UTF-8", "use another one"))?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    let mut input = io::stdin().lock();
+    let bytes_max = if input.is_terminal() {
+        TERMINAL_BYTES_MAX
+    } else {
+        PASSWORD_BYTES_MAX
+    };
+    first_line(&mut input, bytes_max).map_err(unreadable)
 }
 
-fn unreadable(error: std::io::Error) -> Failure {
-    Failure::usage(format!("the password could not be read: {error}"), "try again")
+fn first_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<String> {
+    // In UTF-16, the byte of a newline also occurs inside other characters.
+    let text = match input.fill_buf()? {
+        [0xfe | 0xff, ..] => kv_input::decode(&kv_input::read_from(input, bytes_max)?)?,
+        _ => String::from_utf8(kv_input::read_line(input, bytes_max)?.unwrap_or_default())
+            .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8"))?,
+    };
+    Ok(text
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .trim_end_matches('\r')
+        .to_owned())
+}
+
+fn unreadable(error: io::Error) -> Failure {
+    let hint = match error.kind() {
+        io::ErrorKind::FileTooLarge => "use a shorter one",
+        io::ErrorKind::InvalidData => "save it as UTF-8, or use another one",
+        _ => "try again",
+    };
+    Failure::usage(format!("the password could not be read: {error}"), hint)
 }
