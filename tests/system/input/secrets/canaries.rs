@@ -1,0 +1,258 @@
+//! Gives secrets to everything that reads one, in ways that fail, and searches all output for them.
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+
+use super::{Shell, WITHIN, balancer_flags, member_flags};
+use crate::harness::{eventually, free_ports};
+
+const PASSWORD: &str = "cAnary7Qx2Lm9Zt4Vb";
+/// The number of bytes of a secret that count as a leak.
+const PIECE_BYTES: usize = 9;
+
+/// Searches for pieces of secrets.
+struct Canaries(Vec<String>);
+
+impl Canaries {
+    /// The password, and a key file both as text and as the bytes that it encodes.
+    fn of(key: &[u8]) -> Canaries {
+        let key = std::str::from_utf8(key).unwrap();
+        let base64: String = key.lines().filter(|line| !line.starts_with('-')).collect();
+        let der = BASE64_STANDARD.decode(&base64).unwrap();
+        // In PKCS#8 for P-256, this is the private number.
+        let secrets = [PASSWORD.as_bytes(), &base64.as_bytes()[48..90], &der[36..68]];
+        let pieces = secrets.into_iter().flat_map(|secret| secret.windows(PIECE_BYTES));
+        Canaries(pieces.flat_map(spellings).collect())
+    }
+
+    #[track_caller]
+    fn check(&self, what: &str, output: &str) {
+        let joined = squeezed(output);
+        let found = self.0.iter().find(|piece| joined.contains(*piece));
+        assert_eq!(found, None, "{what}:\n{output}");
+    }
+}
+
+/// Bytes as text, decimal numbers, hexadecimal digits and base64.
+fn spellings(bytes: &[u8]) -> [String; 4] {
+    [
+        String::from_utf8_lossy(bytes).into_owned(),
+        bytes.iter().map(u8::to_string).collect(),
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
+        BASE64_STANDARD.encode(bytes),
+    ]
+    .map(|text| squeezed(&text))
+}
+
+/// Text without letter case, and without what separates bytes and lines.
+fn squeezed(text: &str) -> String {
+    text.replace("\\n", "")
+        .replace("0x", "")
+        .replace([' ', ',', ':', '\n'], "")
+        .to_lowercase()
+}
+
+/// A directory with certificates, where `key` has a private key.
+fn with_key() -> (Shell, Canaries) {
+    let shell = Shell::new();
+    shell
+        .run("quorate certs .; cp server-key.pem key; cp server.pem cert")
+        .unwrap();
+    let canaries = Canaries::of(&shell.read("key"));
+    (shell, canaries)
+}
+
+/// Runs commands that must fail, or print their help.
+fn check_all(shell: &Shell, canaries: &Canaries, commands: &[String]) {
+    for command in commands {
+        let outcome = shell.run(&format!(
+            "export RUST_LOG=debug QUORATE_LOG_LEVEL=debug; timeout 60 env {command}"
+        ));
+        assert_eq!(
+            outcome.is_ok(),
+            command.ends_with("--help"),
+            "{command}: {outcome:?}"
+        );
+        let output = outcome.unwrap_or_else(|output| output);
+        assert!(!output.is_empty(), "{command}");
+        canaries.check(command, &output);
+    }
+}
+
+/// Scripts that print `key` in a form that cannot be used.
+const DAMAGES: [&str; 6] = [
+    "tr -d '\\n' < key | sed 's/-----END.*//'",
+    "sed 's/-----$/----/' key | tr -d '\\n'",
+    "sed '3s/^/!/' key",
+    "sed 4d key",
+    "base64 key",
+    "openssl pkey -in key -outform DER | head -c 100",
+];
+
+#[test]
+fn the_search_finds_a_key_in_every_spelling() {
+    let (shell, canaries) = with_key();
+    for print in [
+        "cat key",
+        "base64 key",
+        "od -An -tu1 key",
+        "openssl pkey -in key -text -noout",
+    ] {
+        let output = squeezed(&shell.run(print).unwrap());
+        assert!(canaries.0.iter().any(|piece| output.contains(piece)), "{print}");
+    }
+}
+
+#[test]
+fn a_damaged_key_is_not_shown() {
+    let (shell, canaries) = with_key();
+    let port = free_ports(3);
+    let (node, url) = (
+        format!("quorate node {}", member_flags("http", port)),
+        format!("https://127.0.0.1:{port}"),
+    );
+    let commands = [
+        format!("{node} --cert-file cert --key-file bad"),
+        format!("{node} --cert-file bad --key-file key"),
+        format!("{node} --peer-cert-file cert --peer-key-file bad --log-format json"),
+        format!(
+            "{node} --cert-file cert --key-file key --trusted-ca-file client-ca.pem --client-crl-file bad"
+        ),
+        format!("{node} --auth-token jwt,sign-method=ES256,priv-key=bad"),
+        format!("{node} --auth-token jwt,sign-method=ES256,pub-key=bad"),
+        format!(
+            "quorate balancer {} --seed {url} --cert-file cert --key-file bad",
+            balancer_flags(port)
+        ),
+        format!(
+            "quorate web --listen 127.0.0.1:{port} --endpoints {url} --cacert cert --cert cert --key bad"
+        ),
+        format!("quorate get k --endpoints {url} --cacert cert --cert cert --key bad"),
+        format!("quorate health {url} --cacert bad"),
+        "quorate certs .".to_owned(),
+    ];
+    for damage in DAMAGES {
+        shell
+            .run(&format!("({damage}) > bad; cp bad client-ca-key.pem"))
+            .unwrap();
+        check_all(&shell, &canaries, &commands);
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_key_is_not_shown_when_it_is_reloaded() {
+    let (shell, canaries) = with_key();
+    let flags = "--cert-file cert --key-file server-key.pem --log-level debug";
+    let (node, port) = shell.member("quorate node", "https", flags);
+    let probe = format!("quorate health https://127.0.0.1:{port}/livez --cacert client-ca.pem");
+    shell.until(&probe).await;
+    for (earlier, damage) in DAMAGES[..3].iter().enumerate() {
+        shell
+            .run(&format!("({damage}) > bad; mv bad server-key.pem"))
+            .unwrap();
+        eventually("a warning", WITHIN, || async {
+            shell.run(&probe)?;
+            let warnings = node.log().matches("keeping the old ones").count();
+            (warnings > earlier).then_some(()).ok_or_else(|| node.log_tail())
+        })
+        .await;
+    }
+    canaries.check("the log", &node.log());
+}
+
+#[test]
+fn a_secret_in_the_place_of_a_path_is_not_shown() {
+    let (shell, canaries) = with_key();
+    let port = free_ports(3);
+    let node = format!("quorate node {}", member_flags("http", port));
+    let client = format!("quorate get k --endpoints https://127.0.0.1:{port} --cacert cert --cert cert");
+    for key in [
+        "\"$(cat key)\"",
+        "\"$(base64 key)\"",
+        "\"$(grep -v ^- key)\"",
+        "\"$(cat cert key)\"",
+    ] {
+        let commands = [
+            format!("QUORATE_KEY_FILE={key} {node} --cert-file cert"),
+            format!("ETCDCTL_KEY={key} {client}"),
+            format!("{node} --auth-token jwt,sign-method=ES256,priv-key={key}"),
+        ];
+        check_all(&shell, &canaries, &commands);
+    }
+    let commands = [
+        "",
+        "jwt,",
+        "jwt,sign-method=",
+        "jwt,sign-method=HS256,priv-key=",
+        "jwt,secret=",
+        "jwt,ttl=",
+    ];
+    check_all(
+        &shell,
+        &canaries,
+        &commands.map(|start| format!("{node} --auth-token {start}{PASSWORD}")),
+    );
+}
+
+#[test]
+fn a_password_is_not_shown() {
+    let (shell, canaries) = with_key();
+    shell.write("latin1", [PASSWORD.as_bytes(), b"\xe9"].concat());
+    shell.write("long", PASSWORD.repeat(200_000));
+    let port = free_ports(3);
+    let endpoint = format!("--endpoints 127.0.0.1:{port}");
+    let web = format!("quorate web --listen 127.0.0.1:{port} {endpoint}");
+    let variables = [
+        "QUORATE_USER",
+        "QUORATE_PASSWORD",
+        "QUORATE_AUTH_TOKEN",
+        "ETCDCTL_USER",
+        "ETCDCTL_PASSWORD",
+    ];
+    let variables = variables
+        .map(|variable| format!("{variable}={PASSWORD}"))
+        .join(" ");
+    let helps = ["node", "balancer", "web", "demo", "get"]
+        .map(|command| format!("{variables} quorate {command} --help"));
+    check_all(&shell, &canaries, &helps);
+    let commands = [
+        format!("{web} --user a:{PASSWORD} --password-file /dev/null"),
+        format!("{web} --user a --password-file latin1"),
+        format!("{web} --user a --password-file long"),
+        format!("quorate user add a --interactive=false {endpoint} < latin1"),
+        format!("quorate user add a --interactive=false {endpoint} < long"),
+        format!("quorate get k {endpoint} --user a:{PASSWORD} --dial-timeout 100ms --command-timeout 100ms"),
+    ];
+    check_all(&shell, &canaries, &commands);
+}
+
+#[tokio::test]
+async fn logins_leave_no_password_in_logs_and_pages() {
+    let (shell, canaries) = with_key();
+    let (node, port) = shell.member("quorate node", "http", "--log-level debug");
+    let url = format!("http://127.0.0.1:{port}");
+    shell.until(&format!("quorate health {url}/readyz")).await;
+    let client = format!("RUST_LOG=debug quorate --endpoints {url} --command-timeout 60s");
+    let mut output = shell
+        .run(&format!(
+            "{client} user add root:{PASSWORD}; {client} user grant-role root root; {client} auth enable"
+        ))
+        .unwrap();
+    output += &shell
+        .run(&format!("{client} get k --user root:{PASSWORD}x"))
+        .unwrap_err();
+    let front = free_ports(3);
+    let flags = format!("--seed {url} --user root:{PASSWORD} --log-level debug");
+    let balancer = shell.start(
+        "balancer",
+        &format!("quorate balancer {} {flags}", balancer_flags(front)),
+    );
+    output += &shell
+        .until(&format!(
+            "quorate put k v --endpoints 127.0.0.1:{front} --user root:{PASSWORD}"
+        ))
+        .await;
+    let stats = format!("http://127.0.0.1:{}", front + 2);
+    let pages = format!("curl -sS --noproxy '*' {stats}/ {stats}/metrics {url}/metrics {url}/v1/cluster");
+    output += &shell.run(&pages).unwrap();
+    canaries.check("logins", &(output + &node.log() + &balancer.log()));
+}

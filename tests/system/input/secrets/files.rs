@@ -1,0 +1,379 @@
+//! Files with certificates and keys as people save them.
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use kv_tls::pem;
+
+use super::{
+    Shell, balancer_flags,
+    issuing::{Form, Owner, armored},
+    member_flags, utf16,
+};
+use crate::harness::free_ports;
+
+/// The same text in the ways in which editors, shells and templates leave it.
+fn layouts(text: &str) -> Vec<(&'static str, Vec<u8>)> {
+    let big_endian = utf16(text)
+        .chunks(2)
+        .flat_map(|unit| [unit[1], unit[0]])
+        .collect();
+    let texts = [
+        ("clean", text.to_owned()),
+        ("byte order mark", format!("\u{feff}{text}")),
+        ("CRLF", text.replace('\n', "\r\n")),
+        ("CR", text.replace('\n', "\r")),
+        ("no last newline", text.trim_end().to_owned()),
+        ("indented", format!("\t {}", text.replace('\n', " \n\u{a0} "))),
+        ("literal \\n", text.replace('\n', "\\n")),
+        ("JSON", format!("{:?}\n", text.replace('\n', "\r\n"))),
+        ("one line", text.replace('\n', " ")),
+        (
+            "with text",
+            format!("\n0 Bag Attributes\n-----\nsubject=CN = front-end 上\n{text}\n"),
+        ),
+    ];
+    let utf16 = [
+        ("UTF-16", utf16(&text.replace('\n', "\r\n"))),
+        ("UTF-16BE", big_endian),
+    ];
+    texts
+        .into_iter()
+        .map(|(name, text)| (name, text.into_bytes()))
+        .chain(utf16)
+        .collect()
+}
+
+#[test]
+fn no_layout_loses_a_certificate_or_a_key() {
+    let (shell, owner) = (Shell::new(), Owner::new("ca", Form::Ca));
+    let file = shell.dir().join("file");
+    let both = [
+        owner.issued_by(&owner),
+        Owner::new("leaf", Form::Plain).issued_by(&owner),
+    ];
+    let certificates = || {
+        pem::certificates(&file)
+            .unwrap()
+            .iter()
+            .map(|der| der.to_vec())
+            .collect::<Vec<_>>()
+    };
+    let [one, other] = both.each_ref().map(|der| armored("CERTIFICATE", der));
+    for (first_name, first) in layouts(&one) {
+        for (second_name, second) in layouts(&other) {
+            shell.write("file", [&*first, &second].concat());
+            assert_eq!(certificates(), both, "{first_name}, then {second_name}");
+        }
+    }
+    shell.write("file", both.concat());
+    assert_eq!(certificates(), both, "DER");
+    for comment in ["#", "  # ", "// ", "; "] {
+        let out: String = other.lines().map(|line| format!("{comment}{line}\n")).collect();
+        shell.write(
+            "file",
+            format!("{one}{out}{comment}{}", other.replace('\n', "\\n")),
+        );
+        assert_eq!(certificates(), both[..1], "commented out with {comment:?}");
+    }
+    let key = owner.key.serialize_der();
+    let others = [
+        ("DER", key.clone()),
+        ("wrong label", armored("RSA PRIVATE KEY", &key).into()),
+    ];
+    for (name, bytes) in layouts(&(one + &owner.key.serialize_pem()))
+        .into_iter()
+        .chain(others)
+    {
+        shell.write("file", bytes);
+        assert_eq!(pem::private_key(&file).unwrap().secret_der(), key, "{name}");
+    }
+}
+
+#[test]
+fn files_that_cannot_be_used_are_named() {
+    let shell = Shell::new();
+    shell
+        .run("quorate certs .; cp server.pem cert; cp server-key.pem key")
+        .unwrap();
+    let flags = member_flags("https", free_ports(2));
+    let weak = "openssl genrsa 1024";
+    for (flag, make, cause) in [
+        (
+            "key-file",
+            "openssl pkcs8 -topk8 -in key -passout pass:abcd",
+            "an encrypted key",
+        ),
+        (
+            "key-file",
+            "openssl pkcs8 -topk8 -in key -passout pass:abcd -outform DER",
+            "an encrypted key",
+        ),
+        (
+            "key-file",
+            "openssl ec -in key -aes256 -passout pass:abcd",
+            "an encrypted key",
+        ),
+        (
+            "key-file",
+            "openssl pkcs12 -export -in cert -inkey key -passout pass:",
+            "PKCS#12",
+        ),
+        ("key-file", weak, "a weak RSA key of 1024 bits"),
+        (
+            "key-file",
+            &format!("{weak} | openssl rsa -outform DER"),
+            "a weak RSA key of 1024 bits",
+        ),
+        (
+            "key-file",
+            "openssl genpkey -algorithm ed448",
+            "of an unsupported kind",
+        ),
+        (
+            "key-file",
+            "openssl pkey -in key -pubout",
+            "it contains a public key",
+        ),
+        ("key-file", "cat cert", "it contains a certificate"),
+        ("key-file", "base64 key", "base64 -d"),
+        (
+            "key-file",
+            "grep -v -- ----- key",
+            "line 1 is base64 without a BEGIN marker",
+        ),
+        ("key-file", "head -n 2 key", "END marker is missing"),
+        ("cert-file", "cat key", "it contains a private key"),
+        (
+            "cert-file",
+            "openssl req -new -key key -subj /CN=a",
+            "a certificate request",
+        ),
+        (
+            "cert-file",
+            "openssl pkcs12 -export -in cert -inkey key -passout pass:",
+            "PKCS#12",
+        ),
+        (
+            "cert-file",
+            "openssl crl2pkcs7 -nocrl -certfile cert -outform DER",
+            "PKCS#7",
+        ),
+        (
+            "cert-file",
+            "openssl x509 -in cert -trustout",
+            "a TRUSTED CERTIFICATE",
+        ),
+        (
+            "cert-file",
+            "sed 's/-----/—–/g' cert",
+            "line 1 has a BEGIN marker that is damaged",
+        ),
+        (
+            "cert-file",
+            "cat cert; sed 3d client-ca.pem",
+            "a part of it is missing",
+        ),
+        (
+            "cert-file",
+            "sed '$d' client-ca.pem; cat cert",
+            "at line 1 is damaged: its END marker is missing",
+        ),
+        ("cert-file", "sed '3s/./?/' cert", "not valid base64"),
+    ] {
+        shell
+            .run(&format!("cp cert cert-file; cp key key-file; ({make}) > {flag}"))
+            .unwrap();
+        let node = format!("timeout 60 quorate node {flags} --cert-file cert-file --key-file key-file");
+        let said = shell.run(&node).unwrap_err();
+        assert!(
+            said.contains(&format!("--{flag} {flag}: ")) && said.contains(cause),
+            "{make}: {said}"
+        );
+    }
+}
+
+/// Such a file has always been accepted, so it still is.
+#[tokio::test]
+async fn a_certificate_that_is_skipped_is_reported() {
+    let shell = Shell::new();
+    shell.run("quorate certs .").unwrap();
+    let (_node, port) = shell.member(
+        "quorate node",
+        "https",
+        "--cert-file server.pem --key-file server-key.pem",
+    );
+    for (make, cause) in [
+        ("sed 1d peer-ca.pem", "is base64 without a BEGIN marker"),
+        ("sed '1s/-//' peer-ca.pem", "has a BEGIN marker that is damaged"),
+        ("sed 's/^/> /' peer-ca.pem", "or follows other text"),
+        ("openssl x509 -in peer-ca.pem -trustout", "a TRUSTED CERTIFICATE"),
+        (
+            "openssl x509 -in peer-ca.pem -outform DER",
+            "DER that is damaged or joined with text",
+        ),
+    ] {
+        shell
+            .run(&format!("(cat client-ca.pem; {make}) > bundle"))
+            .unwrap();
+        let said = shell
+            .until(&format!(
+                "quorate put k v --endpoints https://127.0.0.1:{port} --cacert bundle"
+            ))
+            .await;
+        assert!(
+            said.contains("a part of bundle is skipped") && said.contains(cause),
+            "{make}: {said}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_chain_may_be_reversed() {
+    let shell = Shell::new();
+    let [root, middle] = ["root", "middle"].map(|name| Owner::new(name, Form::Ca));
+    let leaf = Owner::new("leaf", Form::Plain);
+    let chain = [
+        root.issued_by(&root),
+        middle.issued_by(&root),
+        leaf.issued_by(&middle),
+    ];
+    let chain = chain.map(|der| armored("CERTIFICATE", &der));
+    shell.write("root", &chain[0]);
+    shell.write("chain", chain.concat());
+    shell.write("key", leaf.key.serialize_pem());
+    let flags = "--cert-file chain --key-file key --trusted-ca-file root";
+    let (_node, port) = shell.member("quorate node", "https", flags);
+    let url = format!("https://127.0.0.1:{port}");
+    shell
+        .until(&format!(
+            "quorate put k v --endpoints {url} --cacert root --cert chain --key key"
+        ))
+        .await;
+    // The name that matters is that of the certificate which it would present.
+    let backend = format!("--seed {url} --backend-cacert root --backend-cert chain --backend-key key");
+    let said = shell.run(&format!(
+        "timeout 60 quorate balancer {} {backend}",
+        balancer_flags(free_ports(3))
+    ));
+    assert!(
+        said.as_ref().unwrap_err().contains("the common name \"leaf\""),
+        "{said:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_weak_ca_and_a_weak_signature_are_named() {
+    let shell = Shell::new();
+    shell
+        .run("quorate certs .; echo subjectAltName=IP:127.0.0.1 > names")
+        .unwrap();
+    for (bits, digest, cause) in [
+        (1024, "sha256", "its CA has a weak RSA key of 1024 bits"),
+        (2048, "sha1", "such as SHA-1"),
+    ] {
+        let issue = format!(
+            "openssl req -x509 -newkey rsa:{bits} -nodes -subj /CN=ca -keyout ca.key -out ca
+             openssl req -new -key server-key.pem -subj /CN=a | openssl x509 -req -{digest} -CA ca -CAkey ca.key -set_serial 1 -extfile names -out cert"
+        );
+        shell.run(&issue).unwrap();
+        let (_node, port) = shell.member(
+            "quorate node",
+            "https",
+            "--cert-file cert --key-file server-key.pem",
+        );
+        shell.until(&format!("quorate health https://127.0.0.1:{port}/livez --cacert ca 2>&1 | tee /dev/stderr | grep '{cause}'")).await;
+    }
+}
+
+/// A node only starts if it can sign a token with the private key and verify it with the public one.
+#[tokio::test]
+async fn keys_of_tokens_in_the_formats_of_openssl() {
+    let shell = Shell::new();
+    let make = "openssl ecparam -genkey -name secp384r1 -out ec; openssl req -x509 -key ec -subj /CN=a -out ec.crt
+                openssl genrsa -out rsa 2048; openssl rsa -in rsa -outform DER -out rsa.der
+                openssl rsa -in rsa -RSAPublicKey_out -out rsa.pub; openssl rsa -in rsa -pubout -out rsa.info";
+    shell.run(make).unwrap();
+    for file in ["rsa", "rsa.info"] {
+        shell.write(file, utf16(&String::from_utf8(shell.read(file)).unwrap()));
+    }
+    for options in [
+        "ES384,priv-key=ec,pub-key=ec.crt",
+        "RS256,priv-key=rsa.der,pub-key=rsa.pub",
+        "PS256,priv-key=rsa,pub-key=rsa.info",
+    ] {
+        let (_node, port) = shell.member(
+            "quorate node",
+            "http",
+            &format!("--auth-token jwt,sign-method={options}"),
+        );
+        shell
+            .until(&format!(
+                "quorate health http://127.0.0.1:{port}/readyz || ! cat {port}.log"
+            ))
+            .await;
+    }
+}
+
+#[test]
+fn certs_renews_with_a_ca_that_was_saved_again() {
+    let shell = Shell::new();
+    shell
+        .run("quorate certs . --host a.example; cp client-ca.pem clean")
+        .unwrap();
+    for file in ["client-ca.pem", "client-ca-key.pem", "server.pem"] {
+        shell.write(file, utf16(&String::from_utf8(shell.read(file)).unwrap()));
+    }
+    shell
+        .run("quorate certs .; openssl verify -CAfile clean -verify_hostname a.example server.pem")
+        .unwrap();
+    let encoded = BASE64_STANDARD.encode(shell.read("peer-ca.pem"));
+    shell.write("peer-ca.pem", encoded);
+    assert!(shell.run("quorate certs .").unwrap_err().contains("base64 -d"));
+}
+
+#[test]
+fn endless_files_are_refused() {
+    let shell = Shell::new();
+    shell
+        .run("quorate certs .; mkdir zero; ln -s /dev/zero zero/client-ca-key.pem")
+        .unwrap();
+    let port = free_ports(3);
+    let node = format!("node {}", member_flags("https", port));
+    let serving = format!("{node} --cert-file server.pem --key-file server-key.pem");
+    let url = format!("https://127.0.0.1:{port}");
+    for (command, limit) in [
+        (format!("get k --endpoints {url} --cacert /dev/zero"), "16 MiB"),
+        (format!("get k --endpoints {url}"), "16 MiB"),
+        (
+            format!("{node} --cert-file server.pem --key-file /dev/zero"),
+            "16 MiB",
+        ),
+        (
+            format!("{serving} --trusted-ca-file client-ca.pem --client-crl-file /dev/zero"),
+            "64 MiB",
+        ),
+        (
+            format!("{serving} --auth-token jwt,sign-method=RS256,pub-key=/dev/zero"),
+            "16 MiB",
+        ),
+        ("certs zero".to_owned(), "16 MiB"),
+        (
+            format!(
+                "web --endpoints {url} --cacert client-ca.pem --listen 127.0.0.1:{port} --user a --password-file /dev/zero"
+            ),
+            "2 MiB",
+        ),
+        (
+            format!("user add a --interactive=false --endpoints 127.0.0.1:{port} < /dev/zero"),
+            "4 KiB",
+        ),
+    ] {
+        let script = format!(
+            "ulimit -d 600000; unset SSL_CERT_DIR; SSL_CERT_FILE=/dev/zero TOKIO_WORKER_THREADS=2 timeout 60 quorate {command}"
+        );
+        let said = shell.run(&script).unwrap_err();
+        assert!(
+            said.contains(&format!("the limit of {limit}")),
+            "{command}: {said}"
+        );
+    }
+}

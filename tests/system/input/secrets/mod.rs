@@ -1,0 +1,102 @@
+//! Certificates, keys and passwords: the forms that are accepted, and that no secret is ever shown.
+
+mod canaries;
+mod certificates;
+mod files;
+mod issuing;
+mod passwords;
+
+use std::{path::Path, process::Command, time::Duration};
+
+use tempfile::TempDir;
+
+use crate::harness::{Process, eventually, free_ports};
+
+/// Timeout for anything that must happen. It is long because the machine may be busy.
+const WITHIN: Duration = Duration::from_secs(60);
+const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+
+/// A directory in which scripts run. In them, `quorate` is the program under test.
+struct Shell(TempDir);
+
+impl Shell {
+    fn new() -> Shell {
+        Shell(tempfile::tempdir().unwrap())
+    }
+
+    fn dir(&self) -> &Path {
+        self.0.path()
+    }
+
+    fn read(&self, file: &str) -> Vec<u8> {
+        std::fs::read(self.dir().join(file)).unwrap()
+    }
+
+    fn write(&self, file: &str, bytes: impl AsRef<[u8]>) {
+        std::fs::write(self.dir().join(file), bytes).unwrap();
+    }
+
+    fn arguments(&self, script: &str) -> Vec<String> {
+        let programs = Path::new(QUORATE).parent().unwrap().display();
+        let script = format!("cd '{}'; PATH='{programs}':$PATH\n{script}", self.dir().display());
+        vec!["-ec".to_owned(), script]
+    }
+
+    /// Runs a script. Returns all its output, as an error if it failed.
+    fn run(&self, script: &str) -> Result<String, String> {
+        let output = Command::new("/bin/bash")
+            .args(self.arguments(script))
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() {
+            Ok(text)
+        } else {
+            Err(text)
+        }
+    }
+
+    /// Runs a script until it succeeds.
+    async fn until(&self, script: &str) -> String {
+        eventually(script, WITHIN, || std::future::ready(self.run(script))).await
+    }
+
+    /// Starts a server.
+    fn start(&self, name: &str, command: &str) -> Process {
+        let arguments = self.arguments(&format!("exec {command}"));
+        Process::start_program(Path::new("/bin/bash"), name, self.dir(), arguments)
+    }
+
+    /// Starts a single member with `quorate node` or etcd. Also returns its port for clients.
+    fn member(&self, program: &str, scheme: &str, flags: &str) -> (Process, u16) {
+        let port = free_ports(2);
+        let command = format!("{program} {} {flags}", member_flags(scheme, port));
+        (self.start(&port.to_string(), &command), port)
+    }
+}
+
+/// The flags of a single member that serves clients at a port, and has the next one for peers.
+fn member_flags(scheme: &str, port: u16) -> String {
+    let (client, peer) = (
+        format!("{scheme}://127.0.0.1:{port}"),
+        format!("http://127.0.0.1:{}", port + 1),
+    );
+    format!(
+        "--name m --data-dir data-{port} --listen-client-urls {client} --advertise-client-urls {client} \
+         --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster m={peer}"
+    )
+}
+
+/// The flags of a balancer that serves clients at a port, and has the next two for its pages.
+fn balancer_flags(port: u16) -> String {
+    let [client, http, stats] = [port, port + 1, port + 2].map(|port| format!("127.0.0.1:{port}"));
+    format!("--listen-client {client} --listen-http {http} --listen-stats {stats}")
+}
+
+/// Text as Windows PowerShell saves it.
+fn utf16(text: &str) -> Vec<u8> {
+    format!("\u{feff}{text}")
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect()
+}
