@@ -132,8 +132,8 @@ Keys: up and down select a member, L makes it the leader, P makes a learner a vo
 F defragments all members, B saves a backup, C disarms alarms, Q quits.";
 
 const REPL_HELP: &str = "\
-Each line is a command without the program's name, quoted as in a shell. Flags of repl apply to every line. Tab \
-completes, the arrow keys browse the history, Ctrl-C interrupts the running command, and Ctrl-D, exit or quit \
+Each line is a command without the program's name, quoted as in a shell; JSON needs no quotes around it. Flags of \
+repl apply to every line. Tab completes, the arrow keys browse the history, Ctrl-C interrupts the running command, and Ctrl-D, exit or quit \
 leaves the prompt. Lines with passwords, and those that begin with a space, are not saved in the history \
 ($XDG_STATE_HOME/quorate/history). Without a terminal, runs the lines of standard input; the exit code is that of \
 the last command that failed.";
@@ -152,4 +152,6 @@ const TXN_HELP: &str = r#"Three parts, each ended by an empty line (the last par
   put key1 first             requests otherwise
 
 Exit code 4 if a compare was false and the last part was run.
-Strings can be quoted, with \" \\ \n \t \r \xHH. Leases are hexadecimal."#;
+Words are read as by etcdctl: "double quotes" with Go's escapes (\" \\ \n \xff \u00e9),
+'single quotes' without, and in compares also `backquotes`. Quotes within a word
+are text, as in {"a":1}. Leases are hexadecimal."#;

@@ -1,6 +1,6 @@
 //! The commands for keys: each sends a request and prints the response in the selected format.
 
-use std::io::{BufReader, IsTerminal, Read, Write};
+use std::io::{IsTerminal, Write};
 
 use bytes::Bytes;
 use kv_proto::etcdserverpb::CompactionRequest;
@@ -12,13 +12,11 @@ use super::{
     global::{GlobalArgs, WriteOut},
     json,
     key_args::{CompactArgs, DelArgs, GetArgs, PutArgs, TxnArgs},
+    lines::{self, INPUT_BYTES_MAX, SharedStdin},
     output::{self, RangeView, print},
     script, text,
 };
 use kv_client::{Client, Config, Error};
-
-/// The longest value read from standard input, in bytes: far more than any server accepts.
-const STDIN_BYTES_MAX: u64 = 64 << 20;
 
 /// The exit code of a command, or why it failed.
 pub(super) type Outcome = Result<Exit, Failure>;
@@ -125,8 +123,9 @@ impl Session {
         let mut stderr = std::io::stderr();
         let is_asked = args.interactive || std::io::stdin().is_terminal();
         let prompt = is_asked.then_some(&mut stderr as &mut dyn Write);
-        let script = script::read(BufReader::new(std::io::stdin().lock()), prompt)
-            .map_err(|error| Failure::usage(format!("transaction: {error}"), "see: txn --help"))?;
+        let failed = |why: String| Failure::usage(format!("transaction: {why}"), "see: txn --help");
+        let mut lines = lines::of_stdin().map_err(|error| failed(error.to_string()))?;
+        let script = script::read(&mut *lines, prompt).map_err(|error| failed(error.to_string()))?;
         let answer = self.client.txn(script.request).await?;
         let views = if answer.succeeded {
             &script.success_views
@@ -172,24 +171,19 @@ fn unread(error: Error) -> Failure {
     failure
 }
 
-/// Reads all of standard input.
+/// Reads a value: all bytes of standard input, unchanged.
 fn read_stdin() -> Result<Bytes, Failure> {
-    let failed = |what: String| {
+    if SharedStdin::has_commands() {
+        return Err(Failure::usage(
+            "put needs a value in a script of repl, or it would store all further lines",
+            "pass the value as an argument, in quotes if it begins with #",
+        ));
+    }
+    let value = kv_input::read_from(std::io::stdin().lock(), INPUT_BYTES_MAX);
+    value.map(Bytes::from).map_err(|error| {
         Failure::usage(
-            what,
+            format!("the value on standard input: {error}"),
             "pass the value as an argument, or redirect a file with < FILE",
         )
-    };
-    let mut value = Vec::new();
-    std::io::stdin()
-        .lock()
-        .take(STDIN_BYTES_MAX + 1)
-        .read_to_end(&mut value)
-        .map_err(|error| failed(format!("cannot read standard input: {error}")))?;
-    if value.len() as u64 > STDIN_BYTES_MAX {
-        return Err(failed(format!(
-            "the value on standard input is longer than {STDIN_BYTES_MAX} bytes"
-        )));
-    }
-    Ok(value.into())
+    })
 }

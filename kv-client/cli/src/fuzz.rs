@@ -3,6 +3,7 @@
 use super::{
     args::Args,
     help,
+    lines::InMemory,
     program::OWN_NAME,
     repl::{Commands, Line, Words},
     script,
@@ -30,7 +31,7 @@ pub fn line(input: &[u8]) {
     if let Err(error) = Args::try_parse_from(["kv-client"].into_iter().chain(words)) {
         said(&error);
     }
-    match script::read(input, None) {
+    match script::read(&mut InMemory::new(input), None) {
         Ok(script) => {
             assert_eq!(script.success_views.len(), script.request.success.len());
             assert_eq!(script.failure_views.len(), script.request.failure.len());
@@ -60,6 +61,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "help txn",
         "exit",
         "mod(\"a\") > \"0\"\nvalue('b') = \"x\\n\\x41\"\n\nput a \"new value\"\nget b --prefix\n\ndel a\nput b -- -1\n",
+        "value(`k`) = `v`\r\n\r\nput a {\"x\":1}\nput \"\\ud83e\\udd80\\101\" b --prev-kv=true\n",
         "lease(k) != 1f\ncreate(k)=\"0\"\n\n\n",
     ]
     .map(|text| text.as_bytes().to_vec())

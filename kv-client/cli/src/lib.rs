@@ -25,6 +25,7 @@ mod interrupts;
 mod json;
 mod key_args;
 mod lease;
+mod lines;
 mod lock;
 mod members;
 mod migrate;
@@ -44,6 +45,7 @@ mod tls;
 mod top;
 mod values;
 mod watch;
+mod words;
 
 pub use accounts::{Access, AuthCommand, KeysArgs, RoleCommand, UserCommand};
 pub use args::{Args, Command};

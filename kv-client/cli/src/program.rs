@@ -9,7 +9,7 @@ use std::process::ExitStatus;
 use kv_process::child::{Group, terminate};
 use tokio::process::Command;
 
-use super::exit::Failure;
+use super::exit::{Exit, Failure};
 use super::interrupts::Interrupts;
 
 /// The program's name in the texts of this crate. It is replaced by that of the running program.
@@ -37,6 +37,9 @@ pub(super) fn shell_word(path: &Path) -> String {
         Err(_) => text,
     }
 }
+
+/// The name and value of an environment variable.
+type Variable = (&'static str, OsString);
 
 /// A command and its arguments.
 #[derive(Clone, Debug)]
@@ -66,12 +69,9 @@ impl Program {
 
     /// Runs the program with additional environment variables, and returns its exit code. If a signal ended it, the
     /// exit code is that of a shell (128 plus the signal). The program is killed if the future is dropped.
-    pub(super) async fn run<const N: usize>(
-        &self,
-        variables: [(&'static str, OsString); N],
-    ) -> Result<u8, Failure> {
-        let status = self.command(variables).status().await;
-        self.code(status)
+    pub(super) async fn run<const N: usize>(&self, variables: [Variable; N]) -> Result<u8, Failure> {
+        let status = self.command(&variables).status().await;
+        self.code(status, &variables)
     }
 
     /// The same, but if this process is asked to stop, it passes that on, and waits until the program has ended in its own time.
@@ -80,17 +80,17 @@ impl Program {
     /// programs that it runs. They get a process group of their own, which signals from a terminal do not reach.
     pub(super) async fn run_until_asked<const N: usize>(
         &self,
-        variables: [(&'static str, OsString); N],
+        variables: [Variable; N],
         interrupts: &mut Interrupts,
         as_group: bool,
     ) -> Result<u8, Failure> {
-        let mut command = self.command(variables);
+        let mut command = self.command(&variables);
         if as_group {
             command.process_group(0);
         }
         let mut child = match command.spawn() {
             Ok(child) => child,
-            Err(error) => return self.code(Err(error)),
+            Err(error) => return self.code(Err(error), &variables),
         };
         let group = as_group.then(|| Group::of(&child));
         let status = loop {
@@ -109,24 +109,47 @@ impl Program {
         if let Some(group) = group {
             group.release();
         }
-        self.code(status)
+        self.code(status, &variables)
     }
 
-    fn command<const N: usize>(&self, variables: [(&'static str, OsString); N]) -> Command {
+    fn command(&self, variables: &[Variable]) -> Command {
         let mut command = Command::new(&self.words[0]);
-        command.args(&self.words[1..]).envs(variables).kill_on_drop(true);
+        command
+            .args(&self.words[1..])
+            .envs(variables.iter().cloned())
+            .kill_on_drop(true);
         command
     }
 
-    fn code(&self, status: io::Result<ExitStatus>) -> Result<u8, Failure> {
-        let status = status.map_err(|error| {
-            Failure::usage(
-                format!("{} cannot be run: {error}", self.words[0].to_string_lossy()),
-                "check the name of the command, and pass its arguments as separate words",
-            )
-        })?;
+    fn code(&self, status: io::Result<ExitStatus>, variables: &[Variable]) -> Result<u8, Failure> {
+        let status = status.map_err(|error| self.not_started(&error, variables))?;
         let code = status.code().or(status.signal().map(|signal| 128 + signal));
         Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX))
+    }
+
+    /// Explains why the program has not started. The limits differ between systems, so they are not checked beforehand.
+    fn not_started(&self, error: &io::Error, variables: &[Variable]) -> Failure {
+        let what = |why: &str| format!("{} cannot be run: {why}", self.words[0].to_string_lossy());
+        let words = self.words.iter().map(|word| ("an argument", word));
+        let mut passed = words.chain(variables.iter().map(|(name, value)| (*name, value)));
+        if error.kind() == io::ErrorKind::ArgumentListTooLong
+            && let Some((name, value)) = passed.clone().max_by_key(|(_, value)| value.len())
+        {
+            let why = format!(
+                "{name} has {} bytes, which is too long for the operating system (Linux allows 128 KiB)",
+                value.len()
+            );
+            let hint = "let the command read large keys and values from standard input, or with `get`";
+            return Failure::new(Exit::Other, what(&why), hint);
+        }
+        if let Some((name, _)) = passed.find(|(_, value)| value.as_encoded_bytes().contains(&0)) {
+            let why = format!("{name} contains a NUL byte, which the operating system cannot pass on");
+            return Failure::usage(what(&why), "use a name or argument without it");
+        }
+        Failure::usage(
+            what(&error.to_string()),
+            "check the name of the command, and pass its arguments as separate words",
+        )
     }
 }
 

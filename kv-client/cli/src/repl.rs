@@ -1,12 +1,13 @@
 //! An interactive prompt with history and completion.
 
+mod history;
+
 use std::borrow::Cow;
 use std::ffi::OsString;
 use std::io::IsTerminal;
-use std::path::PathBuf;
 
 use clap::{ArgMatches, FromArgMatches};
-use kv_process::{errln, output::is_closed, private};
+use kv_process::{errln, output::is_closed};
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -21,22 +22,29 @@ use super::{
     exit::{Exit, Failure},
     global::GlobalArgs,
     help,
+    lines::{Lines, SharedStdin},
     run::report,
+    words::{self, shell},
 };
 
 /// Also replaces the program's name in help texts and errors.
 const PROMPT: &str = "kv>";
-/// Maximum number of lines in the history.
-const HISTORY_LINES_MAX: usize = 1_000;
-/// Lines with one of these may contain a password and are not saved in the history.
-const SECRETS: [&str; 4] = ["passw", "--user", "--from-user", "user add"];
+/// See [`has_doubtful_value`].
+const DOUBTFUL: &str = "the value would lose quotes or backslashes: put all of it in single quotes to keep them, or leave them out";
 
 /// Reads and runs commands until the end of the input.
 pub(super) async fn run(global: &GlobalArgs) -> Outcome {
     let commands = Commands::new(own_flags(std::env::args_os().skip(1)));
-    let is_terminal = std::io::stdin().is_terminal();
+    match std::io::stdin().is_terminal() {
+        true => prompt(&commands, global).await,
+        false => script(&commands, global).await,
+    }
+}
+
+/// Runs what is typed. The exit code is 0, because all errors have been seen.
+async fn prompt(commands: &Commands, global: &GlobalArgs) -> Outcome {
     let config = Config::builder()
-        .max_history_size(HISTORY_LINES_MAX)
+        .max_history_size(history::LINES_MAX)
         .and_then(|builder| builder.history_ignore_dups(true))
         .map_err(unusable)?
         .history_ignore_space(true)
@@ -44,24 +52,14 @@ pub(super) async fn run(global: &GlobalArgs) -> Outcome {
         .build();
     let mut editor: Editor<Words, FileHistory> = Editor::with_config(config).map_err(unusable)?;
     editor.set_helper(Some(Words(commands.parser.clone())));
-    let history = is_terminal.then(history_file).flatten();
-    if let Some(file) = &history {
-        // The file does not exist at the first start.
-        let _ = editor.load_history(file);
-    }
-    let mut exit = Exit::Ok;
+    let file = history::load(editor.history_mut());
     loop {
         match tokio::task::block_in_place(|| editor.readline(&format!("{PROMPT} "))) {
             Ok(line) => {
-                if is_terminal && !SECRETS.iter().any(|secret| line.contains(secret)) {
+                if history::keeps(&line) {
                     let _ = editor.add_history_entry(&line);
                 }
-                match commands.run(&line, global).await {
-                    LineResult::Left => break,
-                    LineResult::Ran(Exit::Ok) => {}
-                    LineResult::Ran(failed) => exit = failed,
-                }
-                if is_closed() {
+                if matches!(commands.run(&line, global).await, LineResult::Left) || is_closed() {
                     break;
                 }
             }
@@ -70,13 +68,44 @@ pub(super) async fn run(global: &GlobalArgs) -> Outcome {
             Err(error) => return Err(unusable(error)),
         }
     }
-    if let Some(file) = &history
+    if let Some(file) = &file
         && let Err(error) = editor.save_history(file)
     {
         tracing::debug!(%error, "cannot save the history");
     }
-    // At a terminal, all errors have already been shown.
-    Ok(if is_terminal { Exit::Ok } else { exit })
+    Ok(Exit::Ok)
+}
+
+/// Runs the lines of a file or pipe. The exit code is that of the last command that failed.
+async fn script(commands: &Commands, global: &GlobalArgs) -> Outcome {
+    let stopped =
+        |what: String| Failure::usage(what, "the commands before it have run, those after it have not");
+    let (mut lines, mut exit) = (SharedStdin::for_commands(), Exit::Ok);
+    while let Some(line) = tokio::task::block_in_place(|| lines.next_line())
+        .map_err(|error| stopped(format!("a line of standard input cannot be read: {error}")))?
+    {
+        match commands.run(&line, global).await {
+            LineResult::Left => break,
+            LineResult::Ran(Exit::Ok) => {}
+            // Its requests would otherwise run as commands, whatever its compares say.
+            LineResult::Ran(Exit::Usage) if is_transaction(commands, &line) => {
+                return Err(stopped("the script ends at this invalid transaction".to_owned()));
+            }
+            LineResult::Ran(failed) => exit = failed,
+        }
+        if is_closed() {
+            break;
+        }
+    }
+    Ok(exit)
+}
+
+/// Whether a line is the command `txn`, or an invalid attempt at it.
+fn is_transaction(commands: &Commands, line: &str) -> bool {
+    match commands.read(line) {
+        Line::Command(args) => matches!(args.command, Some(Command::Txn(_))),
+        _ => line.split_whitespace().next() == Some("txn"),
+    }
 }
 
 /// The result of a line.
@@ -101,7 +130,7 @@ pub(crate) enum Line {
     /// A command.
     Command(Box<Args>),
     /// Not a command, and why.
-    Wrong(&'static str),
+    Wrong(String),
     /// Output of clap: an error, or the requested help.
     Usage(clap::Error),
 }
@@ -116,22 +145,24 @@ impl Commands {
     }
 
     pub(crate) fn read(&self, line: &str) -> Line {
-        let Some(words) = shlex::split(line) else {
-            return Line::Wrong("a quote is not closed, or the line ends with a backslash");
+        let words = match shell::split(line) {
+            Ok(words) => words,
+            Err(error) => return Line::Wrong(error.to_string()),
         };
-        match words.first().map(String::as_str) {
+        match words.first().map(|word| word.text.as_str()) {
             None => return Line::Empty,
             Some("exit" | "quit") => return Line::Leave,
-            Some("repl") => return Line::Wrong("the prompt is already running"),
+            Some("repl") => return Line::Wrong("the prompt is already running".to_owned()),
             Some(_) => {}
         }
-        let words = words.into_iter().map(OsString::from);
+        let texts = words.iter().map(|word| OsString::from(&word.text));
         let parsed = self
             .parser
             .clone()
-            .try_get_matches_from(self.flags.iter().cloned().chain(words))
+            .try_get_matches_from(self.flags.iter().cloned().chain(texts))
             .and_then(|matches: ArgMatches| Args::from_arg_matches(&matches));
         match parsed {
+            Ok(args) if has_doubtful_value(&args, &words) => Line::Wrong(DOUBTFUL.to_owned()),
             Ok(args) => Line::Command(Box::new(args)),
             Err(error) => Line::Usage(error),
         }
@@ -143,15 +174,30 @@ impl Commands {
             Line::Leave => LineResult::Left,
             Line::Command(args) => LineResult::Ran(one(*args, global).await),
             Line::Wrong(why) => {
-                errln!("error: {why}");
+                errln!("error: {why}{}", words::note_on(line));
                 LineResult::Ran(Exit::Usage)
             }
             Line::Usage(error) => {
                 let _ = error.print();
+                let note = words::note_on(line);
+                if !note.is_empty() {
+                    errln!("{}", note.trim_start());
+                }
                 LineResult::Ran(if error.use_stderr() { Exit::Usage } else { Exit::Ok })
             }
         }
     }
+}
+
+/// Whether a command would store a value such as `name="x"`, which is one text for a shell and another for `txn`.
+fn has_doubtful_value(args: &Args, words: &[shell::Word]) -> bool {
+    let value = match &args.command {
+        Some(Command::Put(put)) => &put.value,
+        Some(Command::Elect(elect)) => &elect.proposal,
+        _ => &None,
+    };
+    let mut doubtful = words.iter().filter(|word| word.is_doubtful);
+    doubtful.any(|word| value.as_deref() == Some(word.text.as_bytes()))
 }
 
 /// Runs one command. An interrupt ends it, unless the command has to clean up and handles interrupts itself.
@@ -184,17 +230,6 @@ fn own_flags(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
         words.remove(place);
     }
     words
-}
-
-/// The path of the history, whose directory is created if necessary. `None` if that is not possible.
-fn history_file() -> Option<PathBuf> {
-    let state = std::env::var_os("XDG_STATE_HOME")
-        .map(PathBuf::from)
-        .filter(|path| path.is_absolute())
-        .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state")))?;
-    let directory = state.join("quorate");
-    private::create_dir(&directory).ok()?;
-    Some(directory.join("history"))
 }
 
 fn unusable(error: ReadlineError) -> Failure {

@@ -1,27 +1,26 @@
-//! Parses the text of a transaction: compares, success requests and failure requests, each part ended by an
-//! empty line.
+//! Reads the text of a transaction: compares, success requests and failure requests, each part ended by an empty line.
 //!
-//! The syntax is that of etcdctl. Requests are parsed with the same clap arguments as the commands, so that
-//! all flags that make sense in a transaction work. Errors contain the line number.
+//! The grammar is that of etcdctl: a script that it reads without dropping or splitting text results in the same request.
+//! Errors contain the line number.
 
-use std::ffi::OsString;
-use std::io::{self, BufRead, Write};
-use std::os::unix::ffi::OsStringExt;
+mod compare;
+mod request;
 
-use bytes::Bytes;
-use clap::Parser;
-use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use kv_proto::etcdserverpb::request_op::Request;
-use kv_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
+use std::io::{self, Write};
+
+use kv_proto::etcdserverpb::TxnRequest;
 
 use super::{
-    key_args::{DelArgs, PutArgs, RangeArgs},
+    lines::{INPUT_BYTES_MAX, Lines},
     output::RangeView,
-    values::parse_lease,
+    words::{self, WordError},
 };
+use request::Requests;
 
-/// The longest text of a transaction, in bytes: far more than any server accepts.
-const SCRIPT_BYTES_MAX: usize = 64 << 20;
+/// The most lines of a transaction. By default, servers accept 128 in each part.
+const LINES_MAX: usize = 1_000_000;
+/// The most characters of a message, which may quote a word of any length.
+const MESSAGE_CHARS_MAX: usize = 300;
 
 /// A transaction, and how to print the responses of its ranges.
 #[derive(Clone, Debug, Default)]
@@ -38,8 +37,13 @@ pub(super) enum ScriptError {
     #[error(transparent)]
     Prompt(io::Error),
     /// A line is invalid or cannot be read.
-    #[error("line {number}: {error}")]
-    Line { number: usize, error: LineError },
+    #[error("line {number}: {:.MESSAGE_CHARS_MAX$}{note}", error.to_string())]
+    Line {
+        number: usize,
+        error: LineError,
+        /// See [`words::note_on`].
+        note: String,
+    },
 }
 
 /// What is wrong with a line of a transaction.
@@ -47,10 +51,14 @@ pub(super) enum ScriptError {
 pub(super) enum LineError {
     #[error(transparent)]
     Unreadable(io::Error),
-    #[error("the transaction is longer than {SCRIPT_BYTES_MAX} bytes")]
+    #[error("the transaction is longer than the limit of {} MiB", INPUT_BYTES_MAX >> 20)]
     TooLong,
+    #[error("the transaction has more than the limit of {LINES_MAX} lines")]
+    TooManyLines,
     #[error("text after the failure requests; a transaction has three parts")]
     FourthPart,
+    #[error(transparent)]
+    Word(#[from] WordError),
     #[error(r#"expected a compare such as mod("key") > "0""#)]
     NotACompare,
     #[error("unknown operator {0:?}, use one of = != > <")]
@@ -61,278 +69,128 @@ pub(super) enum LineError {
     NotANumber { target: String, text: String },
     #[error("unknown compare {0:?}, use version, create, mod, value or lease")]
     UnknownTarget(String),
-    /// The message of the value parser for lease IDs.
+    /// The message of the parser for requests, or for lease IDs.
     #[error("{0}")]
-    Lease(String),
-    #[error("{}", clap_message(.0))]
-    Request(clap::Error),
+    Argument(String),
     #[error("put needs a value in a transaction")]
     NoValue,
-    #[error("the quote {0} is not closed")]
-    OpenQuote(char),
-    #[error("the text ends after a backslash")]
-    OpenEscape,
-    #[error("\\x{0} is not two hex digits")]
-    NotHex(String),
-    #[error("unknown escape \\{0}, use one of \\\" \\\\ \\n \\t \\r \\xHH")]
-    UnknownEscape(char),
+    #[error(
+        "quotes in the middle of a word do not protect a space, so this would be a range: quote whole keys"
+    )]
+    SplitQuotes,
 }
 
+impl LineError {
+    fn at(self, number: usize, line: &str) -> ScriptError {
+        ScriptError::Line {
+            number,
+            error: self,
+            note: words::note_on(line),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Part {
+    Compares,
+    Success,
+    Failure,
+}
+
+/// The parts, and the questions for them.
+const PARTS: [(Part, &str); 3] = [
+    (Part::Compares, "compares:"),
+    (Part::Success, "success requests (get, put, del):"),
+    (Part::Failure, "failure requests (get, put, del):"),
+];
+
 /// Reads a transaction, and asks for each part on `prompt` if there is one.
-pub(super) fn read(input: impl BufRead, prompt: Option<&mut dyn Write>) -> Result<Script, ScriptError> {
-    let mut lines = Lines {
-        input,
-        prompt,
+pub(super) fn read(lines: &mut dyn Lines, mut prompt: Option<&mut dyn Write>) -> Result<Script, ScriptError> {
+    let mut input = Input {
+        lines,
         number: 0,
         bytes: 0,
     };
-    let mut script = Script::default();
-    lines.ask("compares:")?;
-    while let Some(line) = lines.next_of_part()? {
-        script.request.compare.push(lines.locate(compare(&line))?);
+    let (mut script, mut requests) = (Script::default(), Requests::new());
+    let mut add = |(part, number, line): (Part, usize, String)| {
+        let added = script.add(part, line.trim(), &mut requests);
+        added.map_err(|error| error.at(number, &line))
+    };
+    // Unless somebody waits for each line, all are read first, so that too many are refused at once.
+    let mut unparsed = Vec::new();
+    for (part, question) in PARTS {
+        if let Some(prompt) = &mut prompt {
+            let asked = writeln!(prompt, "{question}").and_then(|()| prompt.flush());
+            asked.map_err(ScriptError::Prompt)?;
+        }
+        while let Some(line) = input.next()?.filter(|line| !line.trim().is_empty()) {
+            match prompt {
+                Some(_) => add((part, input.number, line))?,
+                None => unparsed.push((part, input.number, line)),
+            }
+        }
     }
-    lines.ask("success requests (get, put, del):")?;
-    while let Some(line) = lines.next_of_part()? {
-        let (request, view) = lines.locate(request(&line))?;
-        script.request.success.push(request);
-        script.success_views.push(view);
-    }
-    lines.ask("failure requests (get, put, del):")?;
-    while let Some(line) = lines.next_of_part()? {
-        let (request, view) = lines.locate(request(&line))?;
-        script.request.failure.push(request);
-        script.failure_views.push(view);
-    }
-    lines.expect_end()?;
+    unparsed.into_iter().try_for_each(add)?;
+    input.expect_end()?;
     Ok(script)
 }
 
-struct Lines<'a, R> {
-    input: R,
-    prompt: Option<&'a mut dyn Write>,
+impl Script {
+    fn add(&mut self, part: Part, line: &str, requests: &mut Requests) -> Result<(), LineError> {
+        let (ops, views) = match part {
+            Part::Compares => {
+                self.request.compare.push(compare::parse(line)?);
+                return Ok(());
+            }
+            Part::Success => (&mut self.request.success, &mut self.success_views),
+            Part::Failure => (&mut self.request.failure, &mut self.failure_views),
+        };
+        let (op, view) = requests.parse(line)?;
+        ops.push(op);
+        views.push(view);
+        Ok(())
+    }
+}
+
+/// Lines, counted and limited.
+struct Input<'a> {
+    lines: &'a mut dyn Lines,
     /// The number of the last line read, starting with 1.
     number: usize,
     bytes: usize,
 }
 
-impl<R: BufRead> Lines<'_, R> {
-    fn ask(&mut self, question: &str) -> Result<(), ScriptError> {
-        let Some(prompt) = &mut self.prompt else {
-            return Ok(());
-        };
-        writeln!(prompt, "{question}")
-            .and_then(|()| prompt.flush())
-            .map_err(ScriptError::Prompt)
-    }
-
-    /// The next line without surrounding whitespace, or `None` at the end of the text.
+impl Input<'_> {
+    /// The next line, or `None` at the end of the text.
     fn next(&mut self) -> Result<Option<String>, ScriptError> {
-        let mut line = String::new();
         self.number += 1;
-        let read = self.input.read_line(&mut line);
-        self.bytes += self.locate(read.map_err(LineError::Unreadable))?;
-        if self.bytes > SCRIPT_BYTES_MAX {
-            return self.locate(Err(LineError::TooLong));
+        let failed = |error: LineError| error.at(self.number, "");
+        let line = self.lines.next_line().map_err(LineError::Unreadable);
+        let Some(line) = line.map_err(failed)? else {
+            return Ok(None);
+        };
+        self.bytes += line.len();
+        if self.bytes > INPUT_BYTES_MAX {
+            return Err(failed(LineError::TooLong));
         }
-        if line.is_empty() {
-            Ok(None)
-        } else {
-            Ok(Some(line.trim().to_owned()))
+        if self.number > LINES_MAX {
+            return Err(failed(LineError::TooManyLines));
         }
+        Ok(Some(line))
     }
 
-    /// The next line of this part, or `None` at the empty line that ends it.
-    fn next_of_part(&mut self) -> Result<Option<String>, ScriptError> {
-        Ok(self.next()?.filter(|line| !line.is_empty()))
-    }
-
-    /// Checks that only empty lines follow, except at a terminal, where the transaction is complete.
+    /// Checks that only empty lines follow. One empty line too many shifts all parts, and etcdctl then drops the last one.
     fn expect_end(&mut self) -> Result<(), ScriptError> {
-        if self.prompt.is_some() {
-            return Ok(());
-        }
-        while let Some(line) = self.next()? {
-            if !line.is_empty() {
-                return self.locate(Err(LineError::FourthPart));
+        while !self.lines.is_finished()
+            && let Some(line) = self.next()?
+        {
+            if !line.trim().is_empty() {
+                return Err(LineError::FourthPart.at(self.number, ""));
             }
         }
         Ok(())
     }
-
-    fn locate<T>(&self, result: Result<T, LineError>) -> Result<T, ScriptError> {
-        result.map_err(|error| ScriptError::Line {
-            number: self.number,
-            error,
-        })
-    }
-}
-
-/// Reads `mod("key") > "0"`.
-fn compare(line: &str) -> Result<Compare, LineError> {
-    let (target, rest) = line.split_once('(').ok_or(LineError::NotACompare)?;
-    let (key, rest) = word(rest.trim_start(), |c| c == ')' || c.is_whitespace())?;
-    let rest = rest
-        .trim_start()
-        .strip_prefix(')')
-        .ok_or(LineError::NotACompare)?
-        .trim_start();
-    let operator_end = rest.find(|c| !"=!<>".contains(c)).ok_or(LineError::NotACompare)?;
-    let (operator, rest) = rest.split_at(operator_end);
-    let result = match operator {
-        "=" => CompareResult::Equal,
-        "!=" => CompareResult::NotEqual,
-        ">" => CompareResult::Greater,
-        "<" => CompareResult::Less,
-        "" => return Err(LineError::NotACompare),
-        other => return Err(LineError::UnknownOperator(other.to_owned())),
-    };
-    let rest = rest.trim_start();
-    if rest.is_empty() {
-        return Err(LineError::NotACompare);
-    }
-    let (value, rest) = word(rest, char::is_whitespace)?;
-    if !rest.trim().is_empty() {
-        return Err(LineError::AfterCompare(rest.trim().to_owned()));
-    }
-    let (target, union) = operand(target.trim(), value)?;
-    Ok(Compare {
-        result: result.into(),
-        target: target.into(),
-        key: key.into(),
-        range_end: Bytes::new(),
-        target_union: Some(union),
-    })
-}
-
-/// What to compare, by etcdctl's names, and the value to compare it with.
-fn operand(target: &str, value: Vec<u8>) -> Result<(CompareTarget, TargetUnion), LineError> {
-    if matches!(target, "val" | "value") {
-        return Ok((CompareTarget::Value, TargetUnion::Value(value.into())));
-    }
-    let text = String::from_utf8_lossy(&value).into_owned();
-    let number = || {
-        text.parse::<i64>().map_err(|_| LineError::NotANumber {
-            target: target.to_owned(),
-            text: text.clone(),
-        })
-    };
-    Ok(match target {
-        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
-        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
-        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
-        "lease" => (
-            CompareTarget::Lease,
-            TargetUnion::Lease(parse_lease(&text).map_err(LineError::Lease)?),
-        ),
-        other => return Err(LineError::UnknownTarget(other.to_owned())),
-    })
-}
-
-/// A request in a transaction, with the flags of the command of the same name.
-#[derive(Parser)]
-#[command(
-    no_binary_name = true,
-    disable_help_flag = true,
-    disable_help_subcommand = true
-)]
-enum RequestLine {
-    Get(RangeArgs),
-    Put(PutArgs),
-    Del(DelArgs),
-}
-
-/// Reads a request such as `put key "a value"`.
-fn request(line: &str) -> Result<(RequestOp, RangeView), LineError> {
-    let words = words(line)?.into_iter().map(OsString::from_vec);
-    let parsed = RequestLine::try_parse_from(words).map_err(LineError::Request)?;
-    let mut view = RangeView::default();
-    let request = match parsed {
-        RequestLine::Get(args) => {
-            view = RangeView {
-                keys_only: args.keys_only,
-                count_only: args.count_only,
-            };
-            Request::RequestRange(args.request())
-        }
-        RequestLine::Put(args) => {
-            let value = match &args.value {
-                Some(value) => value.clone(),
-                None if args.ignore_value => Bytes::new(),
-                None => return Err(LineError::NoValue),
-            };
-            Request::RequestPut(args.request(value))
-        }
-        RequestLine::Del(args) => Request::RequestDeleteRange(args.request()),
-    };
-    Ok((
-        RequestOp {
-            request: Some(request),
-        },
-        view,
-    ))
-}
-
-/// The first paragraph of a clap error on one line, without the usage text.
-fn clap_message(error: &clap::Error) -> String {
-    let text = error.to_string();
-    let first = text.split("\n\n").next().unwrap_or_default();
-    let first = first.strip_prefix("error: ").unwrap_or(first);
-    if error.kind() == clap::error::ErrorKind::InvalidSubcommand {
-        return format!("{first}, expected get, put or del").replace("subcommand", "request");
-    }
-    first.split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
-/// Splits a line at whitespace, except within quotes.
-fn words(line: &str) -> Result<Vec<Vec<u8>>, LineError> {
-    let mut words = Vec::new();
-    let mut rest = line.trim_start();
-    while !rest.is_empty() {
-        let (next, after) = word(rest, char::is_whitespace)?;
-        words.push(next);
-        rest = after.trim_start();
-    }
-    Ok(words)
-}
-
-/// Returns the first word, which ends at `is_end` outside quotes, and the rest of the text. A backslash
-/// escapes as in Go within double quotes, and has no effect within single quotes.
-fn word(text: &str, is_end: impl Fn(char) -> bool) -> Result<(Vec<u8>, &str), LineError> {
-    let mut word = Vec::new();
-    let mut quote = None;
-    let mut chars = text.char_indices();
-    while let Some((at, c)) = chars.next() {
-        match (quote, c) {
-            (None, '"' | '\'') => quote = Some(c),
-            (None, c) if is_end(c) => return Ok((word, &text[at..])),
-            (Some(open), c) if c == open => quote = None,
-            (Some('"'), '\\') => word.extend(escape(&mut chars)?),
-            (_, c) => word.extend(c.encode_utf8(&mut [0; 4]).as_bytes()),
-        }
-    }
-    match quote {
-        Some(open) => Err(LineError::OpenQuote(open)),
-        None => Ok((word, "")),
-    }
-}
-
-/// Parses the characters after a backslash.
-fn escape(chars: &mut std::str::CharIndices<'_>) -> Result<Vec<u8>, LineError> {
-    let mut next = || chars.next().map(|(_, c)| c).ok_or(LineError::OpenEscape);
-    Ok(match next()? {
-        c @ ('"' | '\\' | '\'') => vec![c as u8],
-        'n' => vec![b'\n'],
-        't' => vec![b'\t'],
-        'r' => vec![b'\r'],
-        'x' => {
-            let digits: String = [next()?, next()?].iter().collect();
-            let byte = u8::from_str_radix(&digits, 16).map_err(|_| LineError::NotHex(digits))?;
-            vec![byte]
-        }
-        other => return Err(LineError::UnknownEscape(other)),
-    })
 }
 
 #[cfg(test)]
-#[path = "script_tests.rs"]
 mod tests;

@@ -1,17 +1,15 @@
 //! `watch`: prints changes to keys as they happen, or runs a command for each.
 
+mod interactive;
+
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use clap::{Args, FromArgMatches};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use kv_process::{errln, output::closed};
 use kv_proto::etcdserverpb::watch_create_request::FilterType;
 use kv_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use kv_proto::mvccpb::event::EventType;
 use kv_proto::mvccpb::{Event, KeyValue};
-use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::watch;
 
 use super::{
@@ -37,7 +35,8 @@ or repeating an event, and reports this on standard error.
   kv-client watch app/ --prefix -- ./changed    run a command for each change, one after the other
 
 The command receives the change in ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE; \
-as with etcdctl, the last three are quoted. If the command fails, that is reported and the watch continues.";
+as with etcdctl, the last three are quoted. If the command fails, that is reported and the watch continues. If a \
+key or value does not fit in a variable (128 KiB on Linux), the watch ends and names its revision.";
 
 /// Arguments of `watch`.
 #[derive(Clone, Debug, clap::Args)]
@@ -120,37 +119,6 @@ impl Session {
         }
     }
 
-    /// Starts a watch for each line of standard input. The line `progress` requests the progress of all watches.
-    async fn watch_what_is_read(&self) -> Outcome {
-        let mut lines = BufReader::new(tokio::io::stdin()).lines();
-        let mut is_open = true;
-        let mut running = FuturesUnordered::new();
-        let progress = watch::Sender::new(());
-        while is_open || !running.is_empty() {
-            tokio::select! {
-                line = lines.next_line(), if is_open => match line {
-                    Ok(Some(line)) => match line_of(&line) {
-                        Ok(WatchLine::Watch(args)) => {
-                            let asked = progress.subscribe();
-                            running.push(async move { self.watch_one(&args, asked).await });
-                        }
-                        Ok(WatchLine::Progress) => drop(progress.send(())),
-                        Ok(WatchLine::Empty) => {}
-                        Err(error) => errln!("{error}"),
-                    },
-                    Ok(None) | Err(_) => is_open = false,
-                },
-                () = closed() => return Ok(Exit::Ok),
-                Some(ended) = running.next() => {
-                    if let Err(failure) = ended {
-                        errln!("error: {}", failure.what);
-                    }
-                }
-            }
-        }
-        Ok(Exit::Ok)
-    }
-
     /// Runs one watch, and requests its progress whenever `asked` changes.
     async fn watch_one(&self, args: &WatchArgs, mut asked: watch::Receiver<()>) -> Outcome {
         let program = args.program();
@@ -231,44 +199,6 @@ fn forms<'a>(answer: &'a WatchResponse, lines: impl FnOnce() -> String + 'a) -> 
         .protobuf(answer)
 }
 
-/// A line of an interactive watch.
-enum WatchLine {
-    Watch(WatchArgs),
-    Progress,
-    Empty,
-}
-
-/// Why a line of an interactive watch is invalid. The messages begin with `error:`, as clap's do.
-#[derive(Debug, thiserror::Error)]
-enum WatchLineError {
-    #[error("error: a quote is not closed, or the line ends with a backslash")]
-    Unfinished,
-    #[error(transparent)]
-    Arguments(#[from] clap::Error),
-    #[error("error: expected progress, or a line such as: watch app/ --prefix")]
-    Unknown,
-}
-
-/// Parses a line of an interactive watch.
-fn line_of(line: &str) -> Result<WatchLine, WatchLineError> {
-    let words = shlex::split(line).ok_or(WatchLineError::Unfinished)?;
-    match words.as_slice() {
-        [] => return Ok(WatchLine::Empty),
-        [word] if word == "progress" => return Ok(WatchLine::Progress),
-        _ => {}
-    }
-    let parser = WatchArgs::augment_args(clap::Command::new("watch"));
-    let args = (words[0] == "watch").then(|| {
-        parser
-            .try_get_matches_from(words)
-            .and_then(|matches| WatchArgs::from_arg_matches(&matches))
-    });
-    match args.transpose()? {
-        Some(args) if !args.interactive => Ok(WatchLine::Watch(args)),
-        _ => Err(WatchLineError::Unknown),
-    }
-}
-
 /// Runs the command for each event in turn, so that each run sees the effects of earlier ones.
 async fn run_for_each(program: &Program, events: &[Event]) -> Result<(), Failure> {
     for event in events {
@@ -280,7 +210,18 @@ async fn run_for_each(program: &Program, events: &[Event]) -> Result<(), Failure
             ("ETCD_WATCH_VALUE", text::quoted(&kv.value)),
         ];
         let variables = variables.map(|(name, value)| (name, OsString::from(value)));
-        let code = program.run(variables).await?;
+        let code = program.run(variables).await.map_err(|mut failure| {
+            let (key, revision) = (text::key(&kv.key), kv.mod_revision);
+            failure.what = format!(
+                "the change of {key:.100} at revision {revision} was not handled: {}",
+                failure.what
+            );
+            failure.hint += &format!(
+                "; --rev {revision} starts with this revision again, and --rev {} after it",
+                revision + 1
+            );
+            failure
+        })?;
         if code != 0 {
             errln!(
                 "the command ended with exit code {code} at revision {}",

@@ -6,6 +6,7 @@
 mod backups;
 mod mask;
 pub(crate) mod target;
+mod txn;
 
 use std::{ffi::OsStr, path::Path, process::Command};
 

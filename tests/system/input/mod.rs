@@ -1,6 +1,7 @@
 //! Files, variables and text as people write them: the same result as the clean form, or an error that names the cause.
 
 mod backups;
+mod capped;
 mod log_dir;
 mod names;
 mod scripts;

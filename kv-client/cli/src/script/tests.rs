@@ -7,9 +7,10 @@ use kv_proto::etcdserverpb::request_op::Request;
 use kv_proto::etcdserverpb::{Compare, RequestOp};
 
 use super::read;
+use crate::lines::InMemory;
 
 fn transcript(text: &str) -> String {
-    let script = match read(text.as_bytes(), None) {
+    let script = match read(&mut InMemory::new(text.as_bytes()), None) {
         Ok(script) => script,
         Err(error) => return format!("error: {error}\n"),
     };
@@ -89,10 +90,44 @@ fn parts_may_be_empty_or_missing() {
 
 #[test]
 fn quotes_and_escapes() {
-    let text = "\nput 'it''s' \"\\x00\\xff\\n\\\\\"\nput \"\" 'a \\n b'\n";
+    let text = "\nput its \"\\x00\\xff\\n\\\\\"\nput \"\" 'a \\n b'\n";
     insta::assert_snapshot!(transcript(text), @r###"
     then put b"its" = b"\0\xff\n\\" lease 0
     then put b"" = b"a \\n b" lease 0
+    "###);
+}
+
+#[test]
+fn compares_have_three_kinds_of_quotes_or_none() {
+    let text = "value(`k) \\n`) = `\"v\"`\nvalue(\"\\u00e9\") = 'a b'\nvalue(O'Brien) = {\"x\":1}\n";
+    insta::assert_snapshot!(transcript(text), @r###"
+    if   Value b"k) \\n" Equal Value(b"\"v\"")
+    if   Value b"\xc3\xa9" Equal Value(b"a b")
+    if   Value b"O'Brien" Equal Value(b"{\"x\":1}")
+    "###);
+}
+
+#[test]
+fn other_spaces_separate_words_only_where_etcdctl_finds_no_request() {
+    let text = "\ndel a\u{3000}z\nput a\u{a0}b c\u{3000}\nput a\u{3000}b\nget\u{a0}a\n";
+    insta::assert_snapshot!(transcript(text), @r###"
+    then del b"a\xe3\x80\x80z"..b""
+    then put b"a\xc2\xa0b" = b"c" lease 0
+    then put b"a" = b"b" lease 0
+    then get b"a"..b"" limit 0 keys_only false
+    "###);
+}
+
+#[test]
+fn flags_can_be_written_as_for_go() {
+    let text = "\nget k --prefix=true --limit 1 --limit=\"2\" --print-value-only\ndel k --prefix --prefix=false\n\
+                del a b --range\nput k -- --prev-kv=true\nput k -1\n";
+    insta::assert_snapshot!(transcript(text), @r###"
+    then get b"k"..b"l" limit 2 keys_only false
+    then del b"k"..b""
+    then del b"a"..b"b"
+    then put b"k" = b"--prev-kv=true" lease 0
+    then put b"k" = b"-1" lease 0
     "###);
 }
 
@@ -117,6 +152,12 @@ fn errors_name_the_line() {
         "\nput k \"\\xg0\"\n",
         "\nget a b --prefix\n",
         "\n\n\nput k v\n",
+        "\nput k two words\n",
+        "\nput k 'it''s'\n",
+        "\ndel a\"b c\"\n",
+        "value(\u{201c}k\u{201d}) = v\n",
+        "mod(k) > 0\r\rdel k\r",
+        "\n\x1b[1mdel k\n",
     ] {
         write!(out, "{text:?}\n  {}", transcript(text)).unwrap();
     }
@@ -146,14 +187,26 @@ fn errors_name_the_line() {
     "\nfrobnicate k\n"
       error: line 2: unrecognized request 'frobnicate', expected get, put or del
     "\nget k --frobnicate\n"
-      error: line 2: unexpected argument '--frobnicate' found
+      error: line 2: unexpected argument '--frobnicate' found; a key or value needs quotes if it has spaces, and -- before it if it begins with -
     "\nput k \"\\q\"\n"
-      error: line 2: unknown escape \q, use one of \" \\ \n \t \r \xHH
+      error: line 2: unknown escape \q: write \\ for a backslash, or use single quotes
     "\nput k \"\\xg0\"\n"
-      error: line 2: \xg0 is not two hex digits
+      error: line 2: \xg0 is not a valid escape, such as \x7f, \177, \u00e9 or \U0001f980
     "\nget a b --prefix\n"
       error: line 2: the argument '[RANGE_END]' cannot be used with '--prefix'
     "\n\n\nput k v\n"
       error: line 4: text after the failure requests; a transaction has three parts
+    "\nput k two words\n"
+      error: line 2: unexpected argument 'words' found; a key or value needs quotes if it has spaces, and -- before it if it begins with -
+    "\nput k 'it''s'\n"
+      error: line 2: text directly after the closing quote ': put the whole key or value in one pair of quotes
+    "\ndel a\"b c\"\n"
+      error: line 2: quotes in the middle of a word do not protect a space, so this would be a range: quote whole keys
+    "value(“k”) = v\n"
+      error: line 1: expected a compare such as mod("key") > "0" (the line contains U+201C, a typographic quote, which does not quote)
+    "mod(k) > 0\r\rdel k\r"
+      error: line 1: unexpected text after the compare: "del k" (the line contains U+000D, a carriage return, which alone does not end a line)
+    "\n\u{1b}[1mdel k\n"
+      error: line 2: unrecognized request 'del', expected get, put or del (the line contains U+001B, a control character)
     "###);
 }

@@ -1,0 +1,248 @@
+//! Reads scripts line by line, as editors save them: with LF or CRLF, with a byte order mark, or in UTF-16.
+//!
+//! Nothing is read ahead of the line that is asked for, because its writer may wait for the response.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read};
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+/// The most that a line, a transaction or a value on standard input can have: 40 times the default limit of a request.
+pub(super) const INPUT_BYTES_MAX: usize = 64 << 20;
+
+/// How long an input that stays open must be silent to count as finished.
+const SILENCE: Timespec = Timespec {
+    tv_sec: 1,
+    tv_nsec: 0,
+};
+
+/// A source of lines.
+pub(super) trait Lines {
+    /// The next line without its end, or `None` at the end of the input.
+    fn next_line(&mut self) -> io::Result<Option<String>>;
+
+    /// Whether what follows a complete script, if anything, was not written as a part of it.
+    fn is_finished(&self) -> bool;
+}
+
+/// The lines of bytes in memory.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) struct InMemory<'a>(&'a [u8], Encoding);
+
+#[cfg(any(test, feature = "fuzzing"))]
+impl InMemory<'_> {
+    pub(super) fn new(bytes: &[u8]) -> InMemory<'_> {
+        InMemory(bytes, Encoding::Unknown)
+    }
+}
+
+#[cfg(any(test, feature = "fuzzing"))]
+impl Lines for InMemory<'_> {
+    fn next_line(&mut self) -> io::Result<Option<String>> {
+        self.1.read_line(&mut self.0)
+    }
+
+    fn is_finished(&self) -> bool {
+        false
+    }
+}
+
+/// Standard input, from which other commands of a prompt may read before and afterwards.
+pub(super) struct SharedStdin;
+
+/// The encoding of [`SharedStdin`], which only its first line shows.
+static ENCODING: Mutex<Encoding> = Mutex::new(Encoding::Unknown);
+/// Whether `repl` runs the lines of a file or pipe.
+static HAS_COMMANDS: AtomicBool = AtomicBool::new(false);
+
+impl SharedStdin {
+    /// Notes that standard input is a script of commands.
+    pub(super) fn for_commands() -> SharedStdin {
+        HAS_COMMANDS.store(true, Ordering::Relaxed);
+        SharedStdin
+    }
+
+    /// Whether the rest of standard input consists of further commands.
+    pub(super) fn has_commands() -> bool {
+        HAS_COMMANDS.load(Ordering::Relaxed)
+    }
+}
+
+impl Lines for SharedStdin {
+    fn next_line(&mut self) -> io::Result<Option<String>> {
+        let mut encoding = ENCODING.lock().unwrap_or_else(PoisonError::into_inner);
+        encoding.read_line(&mut io::stdin().lock())
+    }
+
+    fn is_finished(&self) -> bool {
+        true
+    }
+}
+
+/// A file or pipe on standard input that a single command reads. It has a buffer of its own, because that of
+/// [`io::Stdin`] does not tell whether it is empty.
+struct OwnStdin(BufReader<File>, Encoding);
+
+impl Lines for OwnStdin {
+    fn next_line(&mut self) -> io::Result<Option<String>> {
+        self.1.read_line(&mut self.0)
+    }
+
+    /// Programs that drive etcdctl may keep its input open while they wait for the response.
+    fn is_finished(&self) -> bool {
+        let mut input = [PollFd::new(self.0.get_ref(), PollFlags::IN)];
+        self.0.buffer().is_empty() && poll(&mut input, Some(&SILENCE)) == Ok(0)
+    }
+}
+
+/// The lines of standard input, for a command that reads one script.
+pub(super) fn of_stdin() -> io::Result<Box<dyn Lines>> {
+    if io::stdin().is_terminal() || SharedStdin::has_commands() {
+        return Ok(Box::new(SharedStdin));
+    }
+    let file = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    Ok(Box::new(OwnStdin(BufReader::new(file), Encoding::Unknown)))
+}
+
+/// The encoding of an input.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Encoding {
+    /// Nothing has been read yet.
+    Unknown,
+    Utf8,
+    /// With this byte order mark.
+    Utf16([u8; 2]),
+}
+
+const LITTLE_ENDIAN: [u8; 2] = [0xff, 0xfe];
+const BIG_ENDIAN: [u8; 2] = [0xfe, 0xff];
+
+impl Encoding {
+    fn read_line(&mut self, input: &mut impl BufRead) -> io::Result<Option<String>> {
+        if *self == Encoding::Unknown {
+            *self = Encoding::detect(input)?;
+        }
+        let line = match *self {
+            Encoding::Utf16(mark) => read_utf16_line(input, mark)?,
+            _ => kv_input::read_line(input, INPUT_BYTES_MAX)?
+                .map(decode_utf8)
+                .transpose()?,
+        };
+        // A value may contain NUL, but no line begins with a value.
+        match line {
+            Some(line) if line.bytes().take(2).any(|byte| byte == 0) => Err(invalid(
+                "it is binary, or UTF-16 without a byte order mark: save the text as UTF-8",
+            )),
+            line => Ok(line),
+        }
+    }
+
+    /// Consumes the byte order mark of UTF-16. Its bytes never occur in UTF-8.
+    fn detect(input: &mut impl BufRead) -> io::Result<Encoding> {
+        if !matches!(input.fill_buf()?.first(), Some(0xfe | 0xff)) {
+            return Ok(Encoding::Utf8);
+        }
+        let mut mark = [0; 2];
+        match input.read_exact(&mut mark) {
+            Ok(()) if [LITTLE_ENDIAN, BIG_ENDIAN].contains(&mark) => Ok(Encoding::Utf16(mark)),
+            _ => Err(not_utf8()),
+        }
+    }
+}
+
+/// Removes a byte order mark from any line, because scripts are put together from files.
+fn decode_utf8(line: Vec<u8>) -> io::Result<String> {
+    let mut line = String::from_utf8(line).map_err(|_| not_utf8())?;
+    if line.starts_with('\u{feff}') {
+        line.remove(0);
+    }
+    Ok(line)
+}
+
+fn read_utf16_line(input: &mut impl BufRead, mark: [u8; 2]) -> io::Result<Option<String>> {
+    let newline = if mark == BIG_ENDIAN {
+        [0, b'\n']
+    } else {
+        [b'\n', 0]
+    };
+    let mut input = input.take(INPUT_BYTES_MAX as u64);
+    let mut bytes = mark.to_vec();
+    // The byte of a newline is also half of other characters.
+    while input.read_until(b'\n', &mut bytes)? > 0 {
+        input
+            .by_ref()
+            .take(bytes.len() as u64 % 2)
+            .read_to_end(&mut bytes)?;
+        if bytes.ends_with(&newline) {
+            break;
+        }
+    }
+    if input.limit() == 0 {
+        let why = format!("a line is longer than the limit of {} MiB", INPUT_BYTES_MAX >> 20);
+        return Err(io::Error::new(ErrorKind::FileTooLarge, why));
+    }
+    let text = kv_input::decode(&bytes)?;
+    Ok(text.lines().next().map(str::to_owned))
+}
+
+fn not_utf8() -> io::Error {
+    invalid("it is not UTF-8: save the text as UTF-8")
+}
+
+fn invalid(why: &'static str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// All lines, from a reader that returns `piece` bytes at a time.
+    fn lines(bytes: impl Read, piece: usize) -> io::Result<Vec<String>> {
+        let (mut input, mut encoding) = (BufReader::with_capacity(piece, bytes), Encoding::Unknown);
+        std::iter::from_fn(|| encoding.read_line(&mut input).transpose()).collect()
+    }
+
+    proptest! {
+        /// U+010A, U+0A00 and U+0A0A contain the byte of a newline in UTF-16.
+        #[test]
+        fn every_encoding_gives_the_same_lines(
+            expected in prop::collection::vec("[a \u{e9}\u{100}\u{10a}\u{a00}\u{a0a}\u{1f980}]{0,6}", 1..5),
+            end in "\r?\n",
+            piece in 1..9_usize,
+        ) {
+            let text = expected.join(&end) + &end;
+            let marked = format!("\u{feff}{text}");
+            let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [text.as_bytes(), marked.as_bytes(), &little, &big] {
+                prop_assert_eq!(&lines(bytes, piece).unwrap(), &expected);
+            }
+        }
+    }
+
+    #[test]
+    fn other_encodings_are_named() {
+        for (bytes, cause) in [
+            (&b"put caf\xe9 1\n"[..], "not UTF-8"),
+            (b"\xffa\n", "not UTF-8"),
+            (b"p\0u\0t\0", "UTF-16 without a byte order mark"),
+            (b"\n\0p\0u\0t\0", "UTF-16 without a byte order mark"),
+            (b"\xff\xfep\0u", "begins as UTF-16"),
+        ] {
+            let error = lines(bytes, 64).unwrap_err().to_string();
+            assert!(error.contains(cause), "{bytes:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_endless_line_of_utf16_is_refused() {
+        let error = lines(LITTLE_ENDIAN.chain(io::repeat(b'a')), 1 << 16).unwrap_err();
+        assert_eq!(error.to_string(), "a line is longer than the limit of 64 MiB");
+    }
+}

@@ -1,0 +1,172 @@
+//! Parses a request such as `put key "a value"`, with the arguments of the command of the same name.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+
+use bytes::Bytes;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, FromArgMatches, Parser};
+use kv_proto::etcdserverpb::request_op::Request;
+use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp};
+
+use super::LineError;
+use crate::{
+    key_args::{DelArgs, PutArgs, RangeArgs},
+    output::RangeView,
+    words::{self, Words},
+};
+
+/// A request in a transaction. Of a repeated flag, the last one counts.
+#[derive(Parser)]
+#[command(
+    no_binary_name = true,
+    disable_help_flag = true,
+    disable_help_subcommand = true,
+    args_override_self = true
+)]
+enum RequestLine {
+    Get {
+        #[command(flatten)]
+        args: RangeArgs,
+        /// Has no effect in a transaction of etcdctl either.
+        #[arg(long = "print-value-only")]
+        _print_value_only: bool,
+    },
+    Put(PutArgs),
+    Del {
+        #[command(flatten)]
+        args: DelArgs,
+        /// Only silences a warning of etcdctl.
+        #[arg(long = "range")]
+        _range: bool,
+    },
+}
+
+/// A parser for requests, which takes far longer to build than to use.
+pub(super) struct Requests(clap::Command);
+
+impl Requests {
+    pub(super) fn new() -> Requests {
+        Requests(RequestLine::command())
+    }
+
+    /// Returns the request, and how to print its response.
+    pub(super) fn parse(&mut self, line: &str) -> Result<(RequestOp, RangeView), LineError> {
+        let parsed = self.of_words(words::split(line, words::is_space)?);
+        // If etcdctl finds no request in a line, spaces such as U+3000 were meant to separate words.
+        let (request, view) = parsed.or_else(|error| match words::split(line, char::is_whitespace) {
+            Ok(words) => self.of_words(words).or(Err(error)),
+            Err(_) => Err(error),
+        })?;
+        let request = Some(request);
+        Ok((RequestOp { request }, view))
+    }
+
+    fn of_words(&mut self, line: Words) -> Result<(Request, RangeView), LineError> {
+        if line.splits_quotes && matches!(&line.words[0][..], b"get" | b"del") {
+            return Err(LineError::SplitQuotes);
+        }
+        if let Some(request) = without_flags(&line.words) {
+            return Ok((request, RangeView::default()));
+        }
+        let words = self
+            .with_plain_switches(line.words)
+            .into_iter()
+            .map(OsString::from_vec);
+        let matches = self.0.try_get_matches_from_mut(words);
+        let parsed = matches.and_then(|mut matches| RequestLine::from_arg_matches_mut(&mut matches));
+        let mut view = RangeView::default();
+        let request = match parsed.map_err(|error| LineError::Argument(message(&error)))? {
+            RequestLine::Get { args, .. } => {
+                (view.keys_only, view.count_only) = (args.keys_only, args.count_only);
+                Request::RequestRange(args.request())
+            }
+            RequestLine::Put(args) => {
+                let value = args.value.clone().or(args.ignore_value.then(Bytes::new));
+                Request::RequestPut(args.request(value.ok_or(LineError::NoValue)?))
+            }
+            RequestLine::Del { args, .. } => Request::RequestDeleteRange(args.request()),
+        };
+        Ok((request, view))
+    }
+
+    /// Replaces Go's `--prefix=true` with `--prefix`, and lets `--prefix=false` remove it.
+    fn with_plain_switches(&self, words: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+        let name = words.first().and_then(|name| str::from_utf8(name).ok());
+        let Some(command) = name.and_then(|name| self.0.find_subcommand(name)) else {
+            return words;
+        };
+        let switch = |word: &[u8]| {
+            let (name, value) = str::from_utf8(word).ok()?.strip_prefix("--")?.split_once('=')?;
+            let flag = command
+                .get_arguments()
+                .find(|flag| flag.get_long() == Some(name))?;
+            let is_set = match value {
+                _ if flag.get_action().takes_values() => return None,
+                "1" | "t" | "T" | "true" | "True" | "TRUE" => true,
+                "0" | "f" | "F" | "false" | "False" | "FALSE" => false,
+                _ => return None,
+            };
+            Some((format!("--{name}").into_bytes(), is_set))
+        };
+        let (mut plain, mut has_flags) = (Vec::new(), true);
+        for word in words {
+            has_flags &= word != b"--";
+            match switch(&word).filter(|_| has_flags) {
+                Some((flag, true)) => plain.push(flag),
+                Some((flag, false)) => plain.retain(|earlier| *earlier != flag),
+                None => plain.push(word),
+            }
+        }
+        plain
+    }
+}
+
+/// The request of a line that has only a key or value, as most lines do. That takes a fraction of the time that clap needs.
+fn without_flags(words: &[Vec<u8>]) -> Option<Request> {
+    let (name, arguments) = words.split_first()?;
+    if !matches!(arguments.len(), 1 | 2) || arguments.iter().any(|word| word.starts_with(b"-")) {
+        return None;
+    }
+    let key = Bytes::copy_from_slice(&arguments[0]);
+    let second = arguments.get(1).map(|word| Bytes::copy_from_slice(word));
+    Some(match &name[..] {
+        b"get" => Request::RequestRange(RangeRequest {
+            key,
+            range_end: second.unwrap_or_default(),
+            ..Default::default()
+        }),
+        b"put" => Request::RequestPut(PutRequest {
+            key,
+            value: second?,
+            ..Default::default()
+        }),
+        b"del" => Request::RequestDeleteRange(DeleteRangeRequest {
+            key,
+            range_end: second.unwrap_or_default(),
+            prev_kv: false,
+        }),
+        _ => return None,
+    })
+}
+
+/// The first paragraph of a clap error on one line, without the usage text.
+fn message(error: &clap::Error) -> String {
+    let text = error.to_string();
+    let first = text.split("\n\n").next().unwrap_or_default();
+    let first = first.strip_prefix("error: ").unwrap_or(first);
+    match error.kind() {
+        ErrorKind::InvalidSubcommand => {
+            format!(
+                "{}, expected get, put or del",
+                first.replacen("subcommand", "request", 1)
+            )
+        }
+        ErrorKind::UnknownArgument => {
+            format!(
+                "{first}; a key or value needs quotes if it has spaces, and -- before it if it begins with -"
+            )
+        }
+        _ => first.lines().map(str::trim).collect::<Vec<_>>().join(" "),
+    }
+}

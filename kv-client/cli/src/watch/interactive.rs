@@ -1,0 +1,180 @@
+//! `watch -i`: starts a watch for each line of standard input.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::ffi::OsStringExt;
+use std::pin::pin;
+
+use clap::{Args, FromArgMatches};
+use futures::stream::{self, FuturesUnordered};
+use futures::{Stream, StreamExt};
+use kv_process::{errln, output::closed};
+use tokio::sync::watch;
+
+use super::WatchArgs;
+use crate::{
+    commands::{Outcome, Session},
+    exit::{Exit, Failure},
+    lines::{INPUT_BYTES_MAX, Lines, SharedStdin},
+    words::{self, WordError, shell},
+};
+
+/// The most watches at a time. Their lines count towards [`INPUT_BYTES_MAX`].
+const WATCHES_MAX: usize = 10_000;
+
+/// A line of an interactive watch.
+enum Line {
+    Watch(Box<WatchArgs>),
+    Progress,
+    Empty,
+}
+
+/// Why a line of an interactive watch is invalid. The messages begin with `error:`, as clap's do.
+#[derive(Debug, thiserror::Error)]
+enum LineError {
+    #[error("error: {0}")]
+    Word(#[from] WordError),
+    #[error(transparent)]
+    Arguments(#[from] clap::Error),
+    #[error("error: expected progress, or a line such as: watch app/ --prefix")]
+    Unknown,
+}
+
+impl Session {
+    /// Runs until the input and all watches have ended. The exit code is that of the last watch that failed.
+    pub(super) async fn watch_what_is_read(&self) -> Outcome {
+        let mut lines = pin!(stdin_lines().fuse());
+        let mut parser = parser();
+        let (mut running, mut running_bytes) = (FuturesUnordered::new(), 0);
+        let progress = watch::Sender::new(());
+        let mut exit = Exit::Ok;
+        while !lines.is_done() || !running.is_empty() {
+            tokio::select! {
+                line = lines.next(), if !lines.is_done() => {
+                    let Some(line) = line.transpose().map_err(unreadable)? else { continue };
+                    match parse(&line, &mut parser) {
+                        Ok(Line::Watch(args)) => {
+                            let (asked, bytes) = (progress.subscribe(), line.len());
+                            running.push(async move { (self.watch_one(&args, asked).await, bytes) });
+                            running_bytes += bytes;
+                            check_limits(running.len(), running_bytes)?;
+                        }
+                        Ok(Line::Progress) => drop(progress.send(())),
+                        Ok(Line::Empty) => {}
+                        Err(error) => errln!("{}{}", error.to_string().trim_end(), words::note_on(&line)),
+                    }
+                }
+                () = closed() => return Ok(Exit::Ok),
+                Some((ended, bytes)) = running.next() => {
+                    running_bytes -= bytes;
+                    if let Err(failure) = ended {
+                        errln!("error: {}\nhint: {}", failure.what, failure.hint);
+                        exit = failure.exit;
+                    }
+                }
+            }
+        }
+        Ok(exit)
+    }
+}
+
+/// Each line is read on another thread, and only when it is wanted.
+fn stdin_lines() -> impl Stream<Item = io::Result<String>> {
+    stream::unfold((), |()| async {
+        let line = tokio::task::spawn_blocking(|| SharedStdin.next_line()).await;
+        let line = line.unwrap_or_else(|error| Err(error.into()));
+        Some((line.transpose()?, ()))
+    })
+}
+
+fn unreadable(error: io::Error) -> Failure {
+    Failure::usage(
+        format!("standard input: {error}"),
+        "give lines such as: watch app/ --prefix",
+    )
+}
+
+fn check_limits(watches: usize, bytes: usize) -> Result<(), Failure> {
+    let what = if watches > WATCHES_MAX {
+        format!("there are more than the limit of {WATCHES_MAX} watches")
+    } else if bytes > INPUT_BYTES_MAX {
+        format!(
+            "the lines of all watches exceed the limit of {} MiB",
+            INPUT_BYTES_MAX >> 20
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Failure::usage(
+        what,
+        "watch many keys at once with --prefix, or as a range",
+    ))
+}
+
+fn parser() -> clap::Command {
+    WatchArgs::augment_args(clap::Command::new("watch"))
+}
+
+/// Reads a line as etcdctl does. One that etcdctl would refuse, or split within a key, is read as a line of the prompt.
+fn parse(line: &str, parser: &mut clap::Command) -> Result<Line, LineError> {
+    let as_etcdctl = match words::split(line, words::is_space) {
+        Ok(found) if found.splits_quotes || line.contains("\\ ") => None,
+        Ok(found) => Some(of_words(found.words, parser)),
+        Err(error) => Some(Err(error.into())),
+    };
+    let mut as_prompt = || {
+        let words = shell::split(line)?.into_iter().map(|word| word.text.into_bytes());
+        of_words(words.collect(), parser)
+    };
+    match as_etcdctl {
+        Some(parsed) => parsed.or_else(|error| as_prompt().or(Err(error))),
+        None => as_prompt(),
+    }
+}
+
+fn of_words(words: Vec<Vec<u8>>, parser: &mut clap::Command) -> Result<Line, LineError> {
+    match words.as_slice() {
+        [] => return Ok(Line::Empty),
+        [word] if word == b"progress" => return Ok(Line::Progress),
+        [word, ..] if word == b"watch" => {}
+        _ => return Err(LineError::Unknown),
+    }
+    let matches = parser.try_get_matches_from_mut(words.into_iter().map(OsString::from_vec))?;
+    match WatchArgs::from_arg_matches(&matches)? {
+        args if args.interactive => Err(LineError::Unknown),
+        args => Ok(Line::Watch(Box::new(args))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn args(line: &str) -> WatchArgs {
+        match parse(line, &mut parser()) {
+            Ok(Line::Watch(args)) => *args,
+            _ => panic!("no watch: {line}"),
+        }
+    }
+
+    #[test]
+    fn keys_are_read_as_by_etcdctl_or_else_as_by_a_shell() {
+        for (word, key) in [
+            (r#"{"x":"y"}"#, r#"{"x":"y"}"#),
+            (r#"name="x""#, r#"name="x""#),
+            ("O'Brien", "O'Brien"),
+            (r"C:\new", r"C:\new"),
+            ("a\u{3000}z", "a\u{3000}z"),
+            (r#""caf\u00e9""#, "caf\u{e9}"),
+            (r"a\ b", "a b"),
+            (r#"a/"b c""#, "a/b c"),
+            (r#"{"x": "y"}"#, r#"{"x": "y"}"#),
+            ("a # the first key", "a"),
+        ] {
+            let args = args(&format!("watch {word}"));
+            assert_eq!((args.key.unwrap(), args.range_end), (key.into(), None));
+        }
+        assert_eq!(args(r#"watch a --exec="echo \$X""#).exec.unwrap(), "echo $X");
+        assert!(matches!(parse("# nothing", &mut parser()), Ok(Line::Empty)));
+    }
+}

@@ -1,0 +1,246 @@
+//! Splits a line into words as etcdctl does in `txn` and `watch -i`.
+//!
+//! ```text
+//! "a\tb"      a string of Go, with its escapes
+//! 'a\tb'      everything up to the next single quote
+//! {"a":1}     any other word ends at a space of ASCII; quotes and backslashes in it are text
+//! ```
+//!
+//! Where etcdctl drops a quote or splits a word without saying so, that is an error here. It refuses the only additions:
+//! `--flag="value"`, `\'`, and a pair of surrogates as JSON writes it. The shell's `'it'"'"'s'` is one word.
+
+pub(super) mod shell;
+
+/// The most words in a line. Each takes far more memory than its text.
+const WORDS_MAX: usize = 10_000;
+
+/// How a shell, and Python's `shlex.quote`, continue single quotes after an apostrophe.
+const APOSTROPHE: &str = r#""'"'"#;
+
+/// Why a line cannot be split.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum WordError {
+    #[error("the quote {0} is not closed")]
+    OpenQuote(char),
+    #[error("the line ends with a backslash")]
+    OpenEscape,
+    #[error("text directly after the closing quote {0}: put the whole key or value in one pair of quotes")]
+    AfterQuote(char),
+    #[error(r"unknown escape \{0}: write \\ for a backslash, or use single quotes")]
+    UnknownEscape(char),
+    #[error(r#"\{0} is not a valid escape, such as \x7f, \177, \u00e9 or \U0001f980"#)]
+    WrongEscape(String),
+    #[error("a word looks like JSON but is none, and would lose its quotes: put it in single quotes")]
+    BrokenJson,
+    #[error("the line has more than the limit of {WORDS_MAX} words")]
+    TooMany,
+}
+
+/// The words of a line.
+#[derive(Debug, Default)]
+pub(super) struct Words {
+    pub(super) words: Vec<Vec<u8>>,
+    /// Whether there are two words such as `a"b c"`, which are one for a shell.
+    pub(super) splits_quotes: bool,
+}
+
+/// Whether a character separates words for etcdctl.
+pub(super) fn is_space(c: char) -> bool {
+    c.is_ascii_whitespace()
+}
+
+/// Splits a line at the characters that are `is_space`, except within quotes.
+pub(super) fn split(line: &str, is_space: fn(char) -> bool) -> Result<Words, WordError> {
+    let mut found = Words::default();
+    let (mut has_flags, mut open) = (true, None);
+    let mut rest = line.trim_start_matches(is_space);
+    while !rest.is_empty() {
+        if found.words.len() == WORDS_MAX {
+            return Err(WordError::TooMany);
+        }
+        let (flag, value) = rest.split_at(if has_flags { flag_length(rest) } else { 0 });
+        let (word, after) = match value.chars().next() {
+            Some(quote @ ('"' | '\'')) => {
+                let (word, after) = quoted(value)?;
+                if after.starts_with(|c| !is_space(c)) {
+                    return Err(WordError::AfterQuote(quote));
+                }
+                ([flag.as_bytes(), &word].concat(), after)
+            }
+            _ => {
+                let (word, after) = rest.split_at(rest.find(is_space).unwrap_or(rest.len()));
+                let unpaired = ['"', '\'']
+                    .into_iter()
+                    .find(|quote| word.matches(*quote).count() % 2 == 1);
+                found.splits_quotes |= unpaired == open && open.is_some_and(|quote| word.ends_with(quote));
+                open = open.or(unpaired);
+                (word.into(), after)
+            }
+        };
+        has_flags &= word != b"--";
+        found.words.push(word);
+        rest = after.trim_start_matches(is_space);
+    }
+    Ok(found)
+}
+
+/// The length of `--name=` at the beginning of a text, or 0.
+fn flag_length(text: &str) -> usize {
+    let after_name = text.trim_start_matches(|c: char| c.is_ascii_lowercase() || c == '-');
+    match text.starts_with("--") && after_name.starts_with('=') {
+        true => text.len() - after_name.len() + 1,
+        false => 0,
+    }
+}
+
+/// Reads the string that a text begins with, whose first character is its quote. Returns its bytes, and the rest of the text.
+/// Only double quotes have escapes.
+pub(super) fn quoted(text: &str) -> Result<(Vec<u8>, &str), WordError> {
+    let mut chars = text.chars();
+    let quote = chars.next().unwrap_or('"');
+    let (mut bytes, mut rest) = (Vec::new(), chars.as_str());
+    loop {
+        let end = rest
+            .bytes()
+            .position(|byte| char::from(byte) == quote || (byte == b'\\' && quote == '"'));
+        let (plain, mark) = rest.split_at(end.ok_or(WordError::OpenQuote(quote))?);
+        bytes.extend(plain.as_bytes());
+        rest = &mark[1..];
+        if mark.starts_with('\\') {
+            rest = escape(rest, &mut bytes)?;
+        } else if let ('\'', Some(more)) = (quote, rest.strip_prefix(APOSTROPHE)) {
+            bytes.push(b'\'');
+            rest = more;
+        } else {
+            return Ok((bytes, rest));
+        }
+    }
+}
+
+/// Appends what the text after a backslash stands for, and returns the rest of it.
+fn escape<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Result<&'a str, WordError> {
+    let wrong = |length| WordError::WrongEscape(text.chars().take(length).collect());
+    let (byte, length) = match text.chars().next().ok_or(WordError::OpenEscape)? {
+        c @ ('"' | '\\' | '\'') => (Some(c.into()), 1),
+        'a' => (Some(7), 1),
+        'b' => (Some(8), 1),
+        't' => (Some(9), 1),
+        'n' => (Some(10), 1),
+        'v' => (Some(11), 1),
+        'f' => (Some(12), 1),
+        'r' => (Some(13), 1),
+        'x' => (number(text.get(1..3), 16), 3),
+        '0'..='7' => (number(text.get(..3), 8), 3),
+        kind @ ('u' | 'U') => {
+            let length = if kind == 'u' { 5 } else { 9 };
+            let single = number(text.get(1..length), 16).and_then(char::from_u32);
+            let found = single.map(|c| (c, &text[length..])).or_else(|| surrogates(text));
+            let (c, rest) = found.ok_or_else(|| wrong(length))?;
+            bytes.extend(c.encode_utf8(&mut [0; 4]).as_bytes());
+            return Ok(rest);
+        }
+        other => return Err(WordError::UnknownEscape(other)),
+    };
+    let byte = byte.and_then(|byte| u8::try_from(byte).ok());
+    bytes.push(byte.ok_or_else(|| wrong(length))?);
+    Ok(&text[length..])
+}
+
+/// Reads `ud83e\udd80`, and returns the rest.
+fn surrogates(text: &str) -> Option<(char, &str)> {
+    let unit = |digits| u16::try_from(number(digits, 16)?).ok();
+    let second = text.strip_prefix('u')?.get(4..)?.strip_prefix("\\u")?;
+    let c = char::decode_utf16([unit(text.get(1..5))?, unit(second.get(..4))?]).next()?;
+    Some((c.ok()?, &second[4..]))
+}
+
+/// Unlike `from_str_radix`, this accepts no sign.
+fn number(digits: Option<&str>, radix: u32) -> Option<u32> {
+    let mut digits = digits?.chars();
+    digits.try_fold(0, |number, digit| Some(number * radix + digit.to_digit(radix)?))
+}
+
+/// Names a character that looks like another one, or like nothing, as a likely cause of an error in this line.
+pub(super) fn note_on(line: &str) -> String {
+    let note = line.trim().chars().find_map(|c| {
+        let what = match c {
+            '\r' => "a carriage return, which alone does not end a line",
+            c if is_typographic(c) => "a typographic quote, which does not quote",
+            '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => "which is invisible",
+            c if c.is_whitespace() && !is_space(c) => "which is no ordinary space",
+            c if c.is_control() && !is_space(c) => "a control character",
+            _ => return None,
+        };
+        Some(format!(" (the line contains U+{:04X}, {what})", u32::from(c)))
+    });
+    note.unwrap_or_default()
+}
+
+/// Whether this is one of the characters that word processors replace quotes with.
+pub(super) fn is_typographic(c: char) -> bool {
+    matches!(c, '\u{2018}'..='\u{201f}' | '«' | '»')
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::text;
+
+    #[test]
+    fn words_are_those_of_etcdctl() {
+        for (line, expected) in [
+            (
+                r#"a {"x":"y"} name="x""#,
+                &["a", r#"{"x":"y"}"#, r#"name="x""#][..],
+            ),
+            (
+                r"O'Brien rock'n'roll C:\new `a`",
+                &["O'Brien", "rock'n'roll", r"C:\new", "`a`"],
+            ),
+            (
+                "a\u{3000}b\u{a0}c\u{b}d\te\u{c}f",
+                &["a\u{3000}b\u{a0}c\u{b}d", "e", "f"],
+            ),
+            (r#"'a \n "b"' '' """#, &[r#"a \n "b""#, "", ""]),
+            (r#""\a\b\f\n\r\t\v\\\"""#, &["\x07\x08\x0c\n\r\t\x0b\\\""]),
+            (r#""\x41\101\u00e9\U0001F980""#, &["AA\u{e9}\u{1f980}"]),
+            (r#"-- --a="b""#, &["--", r#"--a="b""#]),
+            // The additions.
+            (r#""\'\ud83e\udd80" 'it'"'"'s'"#, &["'\u{1f980}", "it's"]),
+            (r#"--lease="ff" --exec='a b'"#, &["--lease=ff", "--exec=a b"]),
+        ] {
+            let expected: Vec<_> = expected.iter().map(|word| word.as_bytes()).collect();
+            assert_eq!(split(line, is_space).unwrap().words, expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_dropped_or_split() {
+        let wrong = |text: &str| WordError::WrongEscape(text.to_owned());
+        for (line, expected) in [
+            (r#"a "b"#, WordError::OpenQuote('"')),
+            (r#"a "b\"#, WordError::OpenEscape),
+            ("'it''s'", WordError::AfterQuote('\'')),
+            (r#"{"x": "y"}"#, WordError::AfterQuote('"')),
+            (r#""\q""#, WordError::UnknownEscape('q')),
+            (r#""\x+f""#, wrong("x+f")),
+            (r#""\400""#, wrong("400")),
+            (r#""\ud83e.""#, wrong("ud83e")),
+            (r#""\U00110000""#, wrong("U00110000")),
+            (&"a ".repeat(WORDS_MAX + 1), WordError::TooMany),
+        ] {
+            assert_eq!(split(line, is_space).unwrap_err(), expected);
+        }
+    }
+
+    proptest! {
+        /// So that what `-w fields` and `ETCD_WATCH_VALUE` show can be pasted.
+        #[test]
+        fn what_is_printed_in_quotes_is_read_back(bytes in any::<Vec<u8>>(), text in any::<String>()) {
+            let line = format!("{} {}", text::quoted(&bytes), text::quoted(text.as_bytes()));
+            prop_assert_eq!(split(&line, is_space).unwrap().words, [bytes, text.into_bytes()]);
+        }
+    }
+}
