@@ -43,7 +43,15 @@ impl Backup {
     /// # Errors
     /// [`BackupError`].
     pub fn open(path: &Path) -> Result<Backup, BackupError> {
-        let mut file = File::open(path)?;
+        Backup::of_file(File::open(path)?)
+    }
+
+    /// Like [`Backup::open`], for a file that is open already.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub fn of_file(mut file: File) -> Result<Backup, BackupError> {
+        file.rewind()?;
         let mut begin = Vec::new();
         (&mut file)
             .take(legacy::NAME.len() as u64)
@@ -65,6 +73,33 @@ impl Backup {
             Backup::Etcd(database) => Ok(database.check()?.hash),
             Backup::Legacy(_) => Ok(legacy::check(BufReader::new(File::open(path)?))?.1),
         }
+    }
+}
+
+/// What the beginning of a backup tells about it, so that a stream can be refused before it is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Beginning {
+    /// A database of etcd.
+    Etcd {
+        /// The length of its pages. A hash can follow them, or space that etcd has allocated ahead.
+        bytes: u64,
+    },
+    /// The format of release 0.1, which does not announce its length.
+    Legacy,
+}
+
+impl Beginning {
+    /// How much [`Beginning::of`] needs: the first two pages, of the largest size.
+    pub const BYTES: u64 = 128 << 10;
+
+    /// Recognizes a backup by its first [`Beginning::BYTES`]. `None` if it is none.
+    pub fn of(bytes: &[u8]) -> Option<Beginning> {
+        if bytes.starts_with(legacy::NAME) {
+            return Some(Beginning::Legacy);
+        }
+        let bytes = bolt::announced_bytes(bytes).ok()?;
+        Some(Beginning::Etcd { bytes })
     }
 }
 

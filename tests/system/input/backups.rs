@@ -1,1 +1,158 @@
-//! Backups that are compressed, cut off, or no backups at all.
+//! Backups that are packed or come through a pipe, and files that are none.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::path::Path;
+
+use flate2::{Compression, write::GzEncoder};
+use zip::{ZipWriter, write::SimpleFileOptions};
+
+use super::capped::run;
+
+const ETCDCTL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
+
+fn output_of(program: &str, args: &[&str]) -> Vec<u8> {
+    let output = std::process::Command::new(program).args(args).output().unwrap();
+    assert!(output.status.success(), "{program}: {output:?}");
+    output.stdout
+}
+
+/// A backup in the format of etcd.
+fn backup() -> Vec<u8> {
+    output_of("gzip", &["-dc", &format!("{ETCDCTL}/lone-child.db.gz")])
+}
+
+/// An archive of tar and gzip, with a backup in the format of release 0.1.
+fn legacy_archive() -> String {
+    format!("{FIXTURES}/b429a3b/backup.tar.gz")
+}
+
+fn legacy_backup() -> Vec<u8> {
+    output_of("tar", &["-xzOf", &legacy_archive(), "backup.db"])
+}
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut packer = GzEncoder::new(Vec::new(), Compression::fast());
+    packer.write_all(bytes).unwrap();
+    packer.finish().unwrap()
+}
+
+/// Like the library that k3s uses, this writes each length behind its file.
+fn zip(files: &[&[u8]]) -> Vec<u8> {
+    let mut packer = ZipWriter::new_stream(Vec::new());
+    for (number, bytes) in files.iter().enumerate() {
+        let name = format!("etcd-snapshot-server-{number}");
+        packer.start_file(name, SimpleFileOptions::default()).unwrap();
+        packer.write_all(bytes).unwrap();
+    }
+    packer.finish().unwrap().into_inner()
+}
+
+fn names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).unwrap();
+    entries
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .collect()
+}
+
+#[test]
+fn a_packed_or_piped_backup_gives_the_same_as_the_plain_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    for plain in [backup(), legacy_backup()] {
+        fs::write(dir.join("backup"), &plain).unwrap();
+        let expected = run(dir, &["snapshot", "status", "backup"], io::empty()).assert_ok();
+        let (first, second) = plain.split_at(plain.len() / 2);
+        for bytes in [
+            gzip(&plain),
+            [gzip(first), gzip(second)].concat(),
+            zip(&[&plain]),
+            zip(&[b"state of an installer", &plain]),
+            plain.clone(),
+        ] {
+            fs::write(dir.join("backup"), &bytes).unwrap();
+            for file in ["backup", "/dev/stdin"] {
+                assert_eq!(
+                    run(dir, &["snapshot", "status", file], &*bytes).assert_ok(),
+                    expected
+                );
+                run(dir, &["snapshot", "restore", file, "--data-dir=new"], &*bytes).assert_ok();
+                assert_eq!(names(&dir.join("new")), ["restore.quorate"]);
+                assert!(fs::read(dir.join("new/restore.quorate")).unwrap() == plain);
+                fs::remove_dir_all(dir.join("new")).unwrap();
+                assert_eq!(names(dir), ["backup"]);
+            }
+        }
+    }
+}
+
+#[test]
+fn any_other_file_is_named_and_leaves_nothing_behind() {
+    let (plain, dir) = (backup(), tempfile::tempdir().unwrap());
+    let dir = dir.path();
+    let half = |bytes: Vec<u8>| bytes[..bytes.len() / 2].to_vec();
+    let mut changed = plain.clone();
+    *changed.last_mut().unwrap() ^= 1;
+    for (bytes, cause) in [
+        (Vec::new(), "it is empty"),
+        (b"a,b\n1,2\n".to_vec(), "neither a backup nor an etcd database"),
+        (b"\x28\xb5\x2f\xfd\x24\0\x01\0\0".to_vec(), "packed with zstd"),
+        (b"\xfd7zXZ\0\0\x04".to_vec(), "packed with xz"),
+        (b"BZh91AY&SY".to_vec(), "packed with bzip2"),
+        (output_of("gzip", &["-dc", &legacy_archive()]), "packed with tar"),
+        (
+            fs::read(legacy_archive()).unwrap(),
+            "packed with tar, and then with gzip",
+        ),
+        (zip(&[&gzip(&plain)]), "packed with gzip, and then with zip"),
+        (gzip(b"text"), "packed with gzip, but contains no backup"),
+        (zip(&[&plain, &plain]), "zip archive with 2 backups"),
+        (half(gzip(&plain)), "packed with gzip, and cannot be unpacked"),
+        (half(zip(&[&plain])), "packed with zip, and cannot be unpacked"),
+        (gzip(&changed), "its hash does not match"),
+    ] {
+        fs::write(dir.join("file"), bytes).unwrap();
+        for command in [
+            &["status", "file"][..],
+            &["restore", "file", "--data-dir=new/data"],
+        ] {
+            run(dir, &[&["snapshot"], command].concat(), io::empty()).assert_refused(1, cause);
+            assert_eq!(names(dir), ["file"]);
+        }
+    }
+}
+
+#[test]
+fn endless_input_and_bombs_do_not_fill_the_disk() {
+    let (plain, dir) = (backup(), tempfile::tempdir().unwrap());
+    let dir = dir.path();
+    let bomb = gzip(&vec![0; 1 << 20]).repeat(1_000);
+    for (beginning, cause) in [
+        (Vec::new(), "neither a backup nor an etcd database"),
+        (bomb.clone(), "contains no backup"),
+        (plain.clone(), "longer than the limit"),
+        ([gzip(&plain), bomb].concat(), "longer than the limit"),
+        (zip(&[&plain]), "longer than the limit"),
+        (b"PK\x03\x04".to_vec(), "longer than the limit"),
+        (legacy_backup(), "there is data after its end"),
+        (announcing_petabytes(&plain), "are free"),
+    ] {
+        for command in ["status", "restore"] {
+            let input = beginning.as_slice().chain(io::repeat(0));
+            run(dir, &["snapshot", command, "/dev/stdin"], input).assert_refused(1, cause);
+            assert_eq!(names(dir), [""; 0]);
+        }
+    }
+}
+
+/// The first meta page of a database, with 2^40 pages and a matching FNV-1a hash.
+fn announcing_petabytes(backup: &[u8]) -> Vec<u8> {
+    let mut page = backup[..72].to_vec();
+    page[56..64].copy_from_slice(&(1_u64 << 40).to_le_bytes());
+    let hash = page[16..].iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
+    });
+    page.extend(hash.to_le_bytes());
+    page
+}

@@ -20,7 +20,7 @@ mod tests;
 mod write;
 
 pub use read::ReadAt;
-pub(crate) use read::{BucketEntry, Reader};
+pub(crate) use read::{BucketEntry, Reader, announced_bytes};
 pub(crate) use write::{Layout, Outline};
 
 const MAGIC: u32 = 0xed0c_daed;

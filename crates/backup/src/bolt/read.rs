@@ -81,6 +81,24 @@ struct Meta {
 }
 
 impl Meta {
+    /// The later one of the valid meta pages.
+    fn find(file: &impl ReadAt) -> Result<Meta, BackupError> {
+        let mut page = [0; HEAD_BYTES + META_BYTES + 8];
+        let mut metas = Vec::new();
+        // The second page is at an unknown place if the first one is damaged.
+        for at in std::iter::once(0).chain(PAGE_SIZES) {
+            if file.read_at(&mut page, at).is_ok()
+                && let Some(meta) = Meta::parse(&page)
+                && PAGE_SIZES.contains(&meta.page_bytes)
+                && (at == 0 || at == meta.page_bytes)
+            {
+                metas.push(meta);
+            }
+        }
+        let meta = metas.into_iter().max_by_key(|meta| meta.transaction);
+        meta.ok_or(BackupError::Foreign)
+    }
+
     fn parse(page: &[u8]) -> Option<Meta> {
         let (mut head, mut meta) = page.split_at_checked(HEAD_BYTES)?;
         head.advance(8);
@@ -104,26 +122,18 @@ impl Meta {
     }
 }
 
+/// The length of the pages in use, according to the beginning of a database.
+pub(crate) fn announced_bytes(beginning: &[u8]) -> Result<u64, BackupError> {
+    Meta::find(&beginning).map(|meta| meta.pages.saturating_mul(meta.page_bytes))
+}
+
 impl<F: ReadAt> Reader<F> {
     /// Opens a database.
     ///
     /// # Errors
     /// [`BackupError::Foreign`] if it is not one.
     pub(crate) fn open(file: F) -> Result<Reader<F>, BackupError> {
-        let mut page = [0; HEAD_BYTES + META_BYTES + 8];
-        let mut metas = Vec::new();
-        // The second page is at an unknown place if the first one is damaged.
-        for at in std::iter::once(0).chain(PAGE_SIZES) {
-            if file.read_at(&mut page, at).is_ok()
-                && let Some(meta) = Meta::parse(&page)
-                && PAGE_SIZES.contains(&meta.page_bytes)
-                && (at == 0 || at == meta.page_bytes)
-            {
-                metas.push(meta);
-            }
-        }
-        let meta = metas.into_iter().max_by_key(|meta| meta.transaction);
-        let meta = meta.ok_or(BackupError::Foreign)?;
+        let meta = Meta::find(&file)?;
         if file.length()? / meta.page_bytes < meta.pages {
             return Err(damaged("it is truncated"));
         }

@@ -1,0 +1,340 @@
+//! `snapshot restore`: creates a data directory from a backup.
+
+use std::fs::{self, File};
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
+
+use kv_backup::{Backup, Changes, Founder, RESTORE_FILE, etcd, etcd_log};
+use kv_process::{errln, private};
+
+use super::member::MemberFlags;
+use super::source::Source;
+use super::status::{Checked, check};
+use super::{beside, put_in_place, unreadable, unwritable};
+use crate::{
+    commands::Outcome,
+    exit::{Exit, Failure},
+    output::print,
+    program::{node_command, shell_word},
+};
+
+/// Arguments of `snapshot restore`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Restore {
+    /// The backup, from a node or from etcd, also packed with gzip or zip; or the data directory of a stopped etcd
+    file: PathBuf,
+    /// Directory to create; if it exists, it must be empty [default: NAME.quorate, as for a node]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Number of revisions to skip, more than were written since the backup; clients that have seen those then read
+    /// everything again
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..=BUMP_MAX))]
+    bump_revision: i64,
+    /// Mark the skipped revisions as compacted, which --bump-revision always does
+    #[arg(long, hide = true, requires = "bump_revision")]
+    mark_compacted: bool,
+    /// Accept a backup without a hash or with a wrong one, or a data directory whose log may contain more writes
+    #[arg(long)]
+    skip_hash_check: bool,
+    #[command(flatten)]
+    member: MemberFlags,
+    /// Accepted for etcdutl's sake: the node creates its log at its first start.
+    #[arg(long, hide = true)]
+    wal_dir: Option<String>,
+    /// Likewise: nothing is mapped into memory.
+    #[arg(long, hide = true)]
+    initial_memory_map_size: Option<u64>,
+}
+
+/// More revisions than any cluster has.
+const BUMP_MAX: i64 = 1 << 60;
+/// The database in a data directory of etcd.
+const ETCD_DATABASE: &str = "member/snap/db";
+/// Its log.
+const ETCD_LOG: &str = "member/wal";
+
+pub(super) const RESTORE_HELP: &str = "\
+Restore the same file for every member of the new cluster, and start them together. For the first of three:
+
+  quorate snapshot restore backup.db --data-dir DIR --name n1 \\
+    --initial-advertise-peer-urls http://HOST1:2380 \\
+    --initial-cluster n1=http://HOST1:2380,n2=http://HOST2:2380,...
+  quorate node --data-dir DIR \\
+    --listen-client-urls http://0.0.0.0:2379 \\
+    --advertise-client-urls http://HOST1:2379 \\
+    --listen-peer-urls http://0.0.0.0:2380
+
+Without --name and the --initial-… flags, those of the node describe the new cluster. It gets a new ID. Members that start \
+without the backup, or with a different one, are rejected.";
+
+/// The default port for clients of a node. The next port is for its peers.
+const CLIENT_PORT: u16 = 2379;
+/// Distance between the pairs of ports that are tried.
+const PORT_STEP: usize = 100;
+
+pub(super) fn run(args: &Restore) -> Outcome {
+    let (file, founder) = (&args.file, args.member.founder()?);
+    if args.member.lack_list() {
+        errln!(
+            "Without --initial-cluster, the flags that describe members have no effect here. Give them to `quorate node`."
+        );
+    }
+    let default_dir = || format!("{}.quorate", args.member.name()).into();
+    let data_dir = &args.data_dir.clone().unwrap_or_else(default_dir);
+    let database = file.join(ETCD_DATABASE);
+    let is_directory = database.exists();
+    let file = if is_directory { &database } else { file };
+    let source = Source::open(file)?;
+    source.lock()?;
+    if is_directory && !args.skip_hash_check {
+        complete(&args.file)?;
+    }
+    let unfinished = Unfinished::create(data_dir)?;
+    let checked = copy(source, file, &unfinished.part(), args.skip_hash_check)?;
+    if !(checked.has_hash || is_directory || args.skip_hash_check) {
+        return Err(Failure::usage(
+            format!("{} has no hash, so damage would not be noticed", file.display()),
+            "use a backup made by `snapshot save`, or --skip-hash-check",
+        ));
+    }
+    change(args, data_dir, &checked)?;
+    if let Some(founder) = &founder {
+        let saved = founder.save(data_dir);
+        saved.map_err(|error| unwritable(&Founder::file(data_dir), &error))?;
+    }
+    unfinished.finish()?;
+    if args.wal_dir.is_some() {
+        errln!("--wal-dir has no effect here, because a node creates its log: give it to `quorate node`");
+    }
+    let revision = checked.revision + args.bump_revision;
+    let next = how_to_start(data_dir, founder.as_ref());
+    print(format!(
+        "{} contains the data of revision {revision}.\n\n{next}\n",
+        data_dir.display()
+    ))?;
+    Ok(Exit::Ok)
+}
+
+/// Copies the backup from `file` to `part`, durably, and checks the copy.
+fn copy(source: Source<'_>, file: &Path, part: &Path, skip_hash: bool) -> Result<Checked, Failure> {
+    let not_written = |error| unwritable(part, &error);
+    let copy = private::create_new(part).map_err(not_written)?;
+    source.copy_to(&copy, part)?;
+    if skip_hash && matches!(Backup::open(part), Ok(Backup::Etcd(_))) {
+        // What is left can then be read like a copy of etcd's database.
+        etcd::remove_hash(&copy).map_err(not_written)?;
+    }
+    let checked = check(copy.try_clone().map_err(not_written)?).map_err(|error| unreadable(file, error))?;
+    copy.sync_all().map_err(not_written)?;
+    Ok(checked)
+}
+
+/// A data directory that is being filled. Unless it is finished, all that was created is removed: it could keep the disk full,
+/// and the next attempt would fail because of it.
+struct Unfinished<'a> {
+    dir: &'a Path,
+    /// The directories that did not exist, from the inside out.
+    created: Vec<&'a Path>,
+}
+
+impl Unfinished<'_> {
+    fn create(dir: &Path) -> Result<Unfinished<'_>, Failure> {
+        let in_dir = |error: io::Error| unwritable(dir, &error);
+        let created = dir.ancestors().take_while(|dir| !dir.exists()).collect();
+        private::create_dir(dir).map_err(in_dir)?;
+        if fs::read_dir(dir).map_err(in_dir)?.next().is_some() {
+            return Err(Failure::usage(
+                format!("{} is not empty", dir.display()),
+                "choose a new or empty directory with --data-dir",
+            ));
+        }
+        // The directory may belong to another user, as a mounted volume can. The files in it are private in any case.
+        let _ = private::shut(dir, |_| false);
+        Ok(Unfinished { dir, created })
+    }
+
+    /// Where the backup is until it has been checked.
+    fn part(&self) -> PathBuf {
+        beside(&self.dir.join(RESTORE_FILE), "part")
+    }
+
+    fn finish(self) -> Result<(), Failure> {
+        put_in_place(&self.part(), &self.dir.join(RESTORE_FILE))?;
+        private::hand_over(self.dir).map_err(|error| unwritable(self.dir, &error))
+    }
+}
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        if self.dir.join(RESTORE_FILE).exists() {
+            return;
+        }
+        for file in [self.part(), Changes::file(self.dir), Founder::file(self.dir)] {
+            let _ = fs::remove_file(file);
+        }
+        for dir in &self.created {
+            let _ = fs::remove_dir(dir);
+        }
+    }
+}
+
+/// What to do with a restored data directory. The last paragraph is the command.
+fn how_to_start(data_dir: &Path, founder: Option<&Founder>) -> String {
+    let client_port = free_port();
+    let (what, peer_urls) = match founder {
+        Some(Founder { name, members, .. }) => {
+            let names = members.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+            let what = format!(
+                "It belongs to {name} in a new cluster of {names}, which serves once a majority has been restored from the \
+                 same backup and started. Start this member with its usual flags, or:"
+            );
+            (what, members[name].join(","))
+        }
+        None => {
+            let what = "For a cluster of several nodes, restore the same backup on each of them, and start all of them with \
+                        --initial-cluster and --initial-cluster-state new. For a single node:";
+            (what.to_owned(), format!("http://127.0.0.1:{}", client_port + 1))
+        }
+    };
+    format!(
+        "{what}\n\n  {} --data-dir {} \\\n    --listen-client-urls http://127.0.0.1:{client_port} \\\n    \
+         --listen-peer-urls {}",
+        node_command(),
+        shell_word(data_dir),
+        shell_word(Path::new(&peer_urls)),
+    )
+}
+
+/// Checks that the database of a stopped etcd contains its whole log.
+fn complete(etcd: &Path) -> Result<(), Failure> {
+    let database = etcd.join(ETCD_DATABASE);
+    let failed = |error| unreadable(&database, error);
+    let log = etcd.join(ETCD_LOG);
+    let last = etcd_log::last_index(&log).map_err(|error| {
+        Failure::new(
+            Exit::Other,
+            format!("{}: {error}", log.display()),
+            "without the log, it is unknown whether the last writes are missing: use a backup, or --skip-hash-check",
+        )
+    })?;
+    let input = File::open(&database).map_err(|error| failed(error.into()))?;
+    let applied = etcd::Database::open(input)
+        .and_then(|database| database.check())
+        .map_err(failed)?
+        .applied;
+    if last <= applied {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Exit::Other,
+        format!(
+            "{} is incomplete: its last writes are only in the log, because etcd was killed",
+            etcd.display()
+        ),
+        "start etcd again and save a backup with `snapshot save`; --skip-hash-check accepts the loss",
+    ))
+}
+
+/// Stores how the restored data are to differ from the backup.
+fn change(args: &Restore, data_dir: &Path, checked: &Checked) -> Result<(), Failure> {
+    if args.bump_revision == 0 {
+        return Ok(());
+    }
+    if checked.is_legacy {
+        return Err(Failure::usage(
+            "--bump-revision cannot change a backup of release 0.1",
+            "restore it without this flag",
+        ));
+    }
+    let changes = Changes {
+        revisions_skipped: args.bump_revision,
+    };
+    changes
+        .save(data_dir)
+        .map_err(|error| unwritable(&Changes::file(data_dir), &error))
+}
+
+/// The first free client port whose next port is free as well, because a restored node is often tried beside others.
+fn free_port() -> u16 {
+    let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    (CLIENT_PORT..u16::MAX)
+        .step_by(PORT_STEP)
+        .find(|port| is_free(*port) && is_free(port + 1))
+        .unwrap_or(CLIENT_PORT)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use super::*;
+
+    fn backup(dir: &Path) -> PathBuf {
+        let mut bytes = Vec::new();
+        let records = std::iter::empty::<Result<_, Infallible>>;
+        etcd::write(&etcd::State::default(), records, &mut |piece, _| {
+            bytes.extend(piece);
+            true
+        })
+        .unwrap();
+        let file = dir.join("backup");
+        fs::write(&file, bytes).unwrap();
+        file
+    }
+
+    fn into(file: &Path, data_dir: &Path) -> Restore {
+        Restore {
+            file: file.to_owned(),
+            data_dir: Some(data_dir.to_owned()),
+            bump_revision: 0,
+            mark_compacted: false,
+            skip_hash_check: false,
+            member: MemberFlags::default(),
+            wal_dir: None,
+            initial_memory_map_size: None,
+        }
+    }
+
+    #[test]
+    fn a_whole_backup_goes_into_an_empty_directory_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = backup(dir.path());
+        let data = dir.path().join("n1");
+        assert_eq!(run(&into(&file, &data)), Ok(Exit::Ok));
+        assert_eq!(
+            fs::read(data.join(RESTORE_FILE)).unwrap(),
+            fs::read(&file).unwrap()
+        );
+        assert_eq!(fs::read_dir(&data).unwrap().count(), 1);
+        let again = run(&into(&file, &data)).unwrap_err();
+        assert!(
+            again.exit == Exit::Usage && again.what.contains("is not empty"),
+            "{again:?}"
+        );
+
+        let mut bytes = fs::read(&file).unwrap();
+        bytes[6000] ^= 1;
+        fs::write(&file, bytes).unwrap();
+        let data = dir.path().join("n2");
+        let damaged = run(&into(&file, &data)).unwrap_err();
+        assert!(damaged.what.contains("it is damaged"), "{damaged:?}");
+        assert!(!data.exists(), "nothing is left behind");
+    }
+
+    #[test]
+    fn a_wrong_hash_can_be_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = backup(dir.path());
+        let mut bytes = fs::read(&file).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(&file, bytes).unwrap();
+        let refused = into(&file, &dir.path().join("n1"));
+        assert!(run(&refused).is_err());
+        let forced = Restore {
+            skip_hash_check: true,
+            ..refused
+        };
+        assert_eq!(run(&forced), Ok(Exit::Ok));
+    }
+}

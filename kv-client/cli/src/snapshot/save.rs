@@ -1,0 +1,137 @@
+//! `snapshot save`: downloads a backup, and replaces the file only once it has been checked.
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use kv_client::Client;
+use kv_process::{errln, private};
+
+use super::status::{Checked, check, show};
+use super::{beside, put_in_place, unreadable, unwritable};
+use crate::{commands::Outcome, exit::Failure, global::GlobalArgs};
+
+pub(super) async fn run(global: &GlobalArgs, file: &Path) -> Outcome {
+    let client = Client::new(global.config())?;
+    let endpoint = global.endpoints.first().map_or("", String::as_str);
+    let checked = save(&client, endpoint, file, progress()).await?;
+    // Standard output is reserved for what scripts read.
+    errln!("Snapshot saved at {}", file.display());
+    if client
+        .status(endpoint)
+        .await
+        .is_ok_and(|status| status.leader == 0)
+    {
+        errln!("warning: {endpoint} has no leader, so the latest writes may be missing in this backup");
+    }
+    show(global, &checked)
+}
+
+/// Saves and checks a backup while something else is on the screen. Returns its size in bytes.
+pub(crate) async fn save_silently(client: &Client, endpoint: &str, file: &Path) -> Result<u64, Failure> {
+    let checked = save(client, endpoint, file, ProgressBar::hidden()).await?;
+    Ok(checked.bytes)
+}
+
+async fn save(
+    client: &Client,
+    endpoint: &str,
+    file: &Path,
+    progress: ProgressBar,
+) -> Result<Checked, Failure> {
+    let file = &regular_file(file)?;
+    let new = beside(file, "part");
+    let out = private::create(&new).map_err(|error| unwritable(&new, &error))?;
+    let _rest = Rest(&new);
+    download(client, endpoint, &out, &new, progress).await?;
+    // Checks the file on disk, not the bytes in memory.
+    let part = new.clone();
+    let checked = elsewhere(move || check(File::open(part)?)).await;
+    let checked = checked.map_err(|error| unreadable(&new, error))?;
+    put_in_place(&new, file)?;
+    Ok(checked)
+}
+
+/// Removes what is left of a backup that has failed or was cancelled, because it could keep the disk full.
+struct Rest<'a>(&'a Path);
+
+impl Drop for Rest<'_> {
+    fn drop(&mut self) {
+        // A complete backup has another name by now.
+        let _ = fs::remove_file(self.0);
+    }
+}
+
+/// Saves a backup of the member at one endpoint to an open file, without checking it. `path` is only for error messages.
+pub(crate) async fn download(
+    client: &Client,
+    endpoint: &str,
+    out: &File,
+    path: &Path,
+    progress: ProgressBar,
+) -> Result<(), Failure> {
+    let mut parts = client.snapshot(endpoint).await?;
+    let written = |error| unwritable(path, &error);
+    let mut out = BufWriter::new(out);
+    while let Some(part) = parts.part().await? {
+        out.write_all(&part.blob).map_err(written)?;
+        progress.inc(part.blob.len() as u64);
+        progress.set_length(progress.position() + part.remaining_bytes);
+    }
+    progress.finish_and_clear();
+    let out = out
+        .into_inner()
+        .map_err(|error| unwritable(path, error.error()))?
+        .try_clone()
+        .map_err(written)?;
+    elsewhere(move || out.sync_all()).await.map_err(written)
+}
+
+/// Runs slow work with files on another thread, so that `top` can draw and read keys in the meantime.
+async fn elsewhere<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+/// Shows the progress of a download, if somebody can see it.
+pub(crate) fn progress() -> ProgressBar {
+    if !io::stderr().is_terminal() {
+        return ProgressBar::hidden();
+    }
+    let style = ProgressStyle::with_template("{bytes} of about {total_bytes}  {binary_bytes_per_sec}");
+    let bar = ProgressBar::new(0);
+    match style {
+        Ok(style) => bar.with_style(style),
+        Err(_) => bar,
+    }
+}
+
+/// The file to replace, with links resolved. Devices and pipes are rejected, because they would be lost.
+fn regular_file(file: &Path) -> Result<PathBuf, Failure> {
+    match fs::canonicalize(file) {
+        Ok(there) if there.is_file() => Ok(there),
+        Ok(there) => Err(Failure::usage(
+            format!("{} is not a regular file", there.display()),
+            "choose a new file name",
+        )),
+        Err(_) => Ok(file.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_files_are_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, link) = (dir.path().join("backup"), dir.path().join("link"));
+        assert_eq!(regular_file(&file).ok(), Some(file.clone()));
+        fs::write(&file, "").unwrap();
+        std::os::unix::fs::symlink(&file, &link).unwrap();
+        assert_eq!(regular_file(&link).unwrap().file_name(), file.file_name());
+        let device = regular_file(Path::new("/dev/null")).unwrap_err();
+        assert!(device.what.contains("not a regular file"), "{}", device.what);
+    }
+}

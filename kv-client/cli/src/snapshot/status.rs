@@ -1,0 +1,148 @@
+//! `snapshot status`: checks a backup, and prints what it contains.
+
+use std::fs::File;
+use std::io::{BufReader, Seek};
+use std::path::Path;
+
+use kv_backup::{Backup, BackupError, legacy};
+use kv_process::errln;
+use serde_json::json;
+
+use super::{source::Source, unreadable};
+use crate::{
+    commands::Outcome,
+    exit::Exit,
+    fields::Fields,
+    global::{GlobalArgs, WriteOut},
+    output::{print, table},
+};
+
+/// A backup that was checked, with the fields that `etcdutl snapshot status` shows.
+#[derive(Debug)]
+pub(super) struct Checked {
+    hash: String,
+    pub(super) revision: i64,
+    keys: u64,
+    pub(super) bytes: u64,
+    pub(super) has_hash: bool,
+    /// Whether it has the format of release 0.1.
+    pub(super) is_legacy: bool,
+    auth_enabled: bool,
+    /// Users whose passwords etcd cannot check.
+    not_for_etcd: Vec<String>,
+}
+
+pub(super) fn run(global: &GlobalArgs, file: &Path) -> Outcome {
+    let plain = Source::open(file)?.into_plain_file()?;
+    let checked = check(plain).map_err(|error| unreadable(file, error))?;
+    if !checked.not_for_etcd.is_empty() {
+        let users = checked.not_for_etcd.join(", ");
+        errln!("In etcd, these users would need a new password: {users}");
+    }
+    if checked.auth_enabled && checked.not_for_etcd.iter().any(|user| user == "root") {
+        errln!(
+            "etcd would lock out root. To return to etcd, run `quorate auth disable`, and save another backup."
+        );
+    }
+    show(global, &checked)
+}
+
+/// Reads all of a backup.
+pub(super) fn check(mut file: File) -> Result<Checked, BackupError> {
+    match Backup::of_file(file.try_clone()?)? {
+        Backup::Etcd(database) => {
+            let summary = database.check()?;
+            Ok(Checked {
+                hash: format!("{:x}", summary.checksum),
+                revision: summary.revision,
+                keys: summary.entries,
+                bytes: summary.bytes,
+                has_hash: summary.has_hash,
+                is_legacy: false,
+                auth_enabled: summary.auth_enabled,
+                not_for_etcd: summary.not_for_etcd,
+            })
+        }
+        Backup::Legacy(_) => {
+            file.rewind()?;
+            let (manifest, hash, bytes) = legacy::check(BufReader::new(file))?;
+            Ok(Checked {
+                hash: hash.to_string(),
+                revision: manifest.revision,
+                keys: manifest.keys,
+                bytes,
+                has_hash: true,
+                is_legacy: true,
+                // etcd cannot read the backup at all.
+                auth_enabled: false,
+                not_for_etcd: Vec::new(),
+            })
+        }
+    }
+}
+
+pub(super) fn show(global: &GlobalArgs, checked: &Checked) -> Outcome {
+    let Checked {
+        hash,
+        revision,
+        keys,
+        bytes,
+        ..
+    } = checked;
+    // A number, where etcdutl prints one.
+    let number = u32::from_str_radix(hash, 16).map_or(json!(hash), |hash| json!(hash));
+    match global.write_out.unwrap_or(WriteOut::Table) {
+        WriteOut::Json => {
+            let line = json!({ "hash": number, "revision": revision, "totalKey": keys, "totalSize": bytes });
+            print(format!("{line}\n"))?;
+        }
+        WriteOut::Fields => {
+            let fields = Fields::default()
+                .plain("Hash", number)
+                .plain("Revision", revision)
+                .plain("Keys", keys)
+                .plain("Size", bytes);
+            print(fields.into_string())?;
+        }
+        WriteOut::Simple | WriteOut::Protobuf => {
+            print(format!("{hash}, {revision}, {keys}, {}\n", size(*bytes)))?;
+        }
+        WriteOut::Table => {
+            let mut table = table(["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"]);
+            table.add_row([hash.clone(), revision.to_string(), keys.to_string(), size(*bytes)]);
+            print(format!("{table}\n"))?;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+/// A size with two digits, as etcdutl prints it: `980 B`, `2.1 MB`, `20 kB`.
+pub(super) fn size(bytes: u64) -> String {
+    if bytes < 10 {
+        return format!("{bytes} B");
+    }
+    let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    let unit = bytes.ilog10() / 3;
+    let value = (bytes as f64 / 1000_f64.powi(unit as i32) * 10.0 + 0.5).floor() / 10.0;
+    let digits = usize::from(value < 10.0);
+    format!("{value:.digits$} {}", units[unit as usize])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_those_of_etcdutl() {
+        let cases = [
+            (9, "9 B"),
+            (980, "980 B"),
+            (20_480, "20 kB"),
+            (2_097_152, "2.1 MB"),
+            (999_960, "1000 kB"),
+        ];
+        for (bytes, expected) in cases {
+            assert_eq!(size(bytes), expected);
+        }
+    }
+}
