@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | [`panics`] | makes panics end the process, unless they are contained |
 //! | [`duration`] | parses durations in flags |
+//! | [`settings`] | flags and variables as scripts and env files deliver them |
+//! | [`log_level`] | log levels as people write them |
 //! | [`child`] | runs servers as child processes |
 //! | [`lifeline`] | when a server stops: on a signal, or when its parent has ended |
 //! | [`output`] | standard output and error, without a panic if they are closed or the disk is full |
@@ -20,12 +22,14 @@
 pub mod child;
 pub mod duration;
 pub mod lifeline;
+pub mod log_level;
 pub mod numbers;
 pub mod output;
 pub mod panics;
 pub mod plain;
 pub mod ports;
 pub mod private;
+pub mod settings;
 pub mod shell;
 pub mod stop;
 pub mod words;
@@ -94,8 +98,11 @@ pub fn log(filter: Targets) {
 /// The log filter for programs that have no flag for it: the value of `RUST_LOG`, such as `debug` or
 /// `kv_node=debug,info`, or else `default`.
 pub fn log_filter_of_env(default: LevelFilter) -> Targets {
-    let wanted = std::env::var("RUST_LOG")
-        .ok()
-        .and_then(|filter| filter.parse().ok());
-    wanted.unwrap_or_else(|| Targets::new().with_default(default))
+    let mut warn = |warning| errln!("warning: RUST_LOG: {warning}");
+    let written = std::env::var("RUST_LOG").unwrap_or_default();
+    let wanted = log_level::normalize(&written, default, &mut warn).parse();
+    wanted.unwrap_or_else(|error| {
+        warn(format!("it has no effect: {error}"));
+        Targets::new().with_default(default)
+    })
 }

@@ -1,0 +1,236 @@
+//! What the value of a flag or variable means.
+
+use std::{
+    any::TypeId,
+    ffi::OsString,
+    fmt, fs,
+    path::{Path, PathBuf},
+};
+
+use clap::{Arg, ArgAction};
+
+/// The most items in a list. Some lists are compared item by item.
+const ITEMS_MAX: usize = 4096;
+/// Quotes that a shell would have removed, and those that word processors make of them.
+const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
+
+/// Why a value cannot be used. The message names its flag or variable.
+#[derive(Debug)]
+pub struct ValueError(String);
+
+impl fmt::Display for ValueError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for ValueError {}
+
+/// A value without the spaces, line ends and quotes around it, and without a comment after the quotes. `docker --env-file`, for
+/// example, passes them all on.
+#[must_use]
+pub fn clean(written: &str) -> &str {
+    let is_invisible = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}');
+    let text = written.trim_matches(is_invisible);
+    let unquoted = QUOTES.iter().find_map(|&(open, close)| {
+        let (inside, after) = text.strip_prefix(open)?.split_once(close)?;
+        let is_comment = after.starts_with([' ', '\t']) && after.trim_start().starts_with('#');
+        (after.is_empty() || is_comment).then_some(inside)
+    });
+    unquoted.map_or(text, clean)
+}
+
+/// Whether a value counts as missing: it is empty once it is clean, and no directory with data has it as its name.
+#[must_use]
+pub fn is_blank(written: &str) -> bool {
+    clean(written).is_empty() && !has_contents(Path::new(written))
+}
+
+/// A warning if a value seems to include what follows it in an env file. It cannot be removed, because a name or path may contain it.
+#[must_use]
+pub fn doubts(source: &str, written: &str) -> Option<String> {
+    let value = clean(written);
+    let what = if value.contains(" #") {
+        "a comment"
+    } else if value.split("\r\n").any(|line| line.contains('\r')) {
+        "several lines"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "{source} seems to contain {what}, but all of it counts as the value"
+    ))
+}
+
+/// The booleans of Go's flags and of YAML, in any letter case.
+#[must_use]
+pub fn boolean(written: &str) -> Option<bool> {
+    match clean(written).to_ascii_lowercase().as_str() {
+        "true" | "t" | "1" | "yes" | "y" | "on" => Some(true),
+        "false" | "f" | "0" | "no" | "n" | "off" => Some(false),
+        _ => None,
+    }
+}
+
+/// A whole number such as `10000`, `10_000` or `0x2710`. Unlike in Go, a leading zero does not make it octal.
+#[must_use]
+pub fn integer(written: &str) -> Option<i128> {
+    let digits = clean(written).replace('_', "").to_ascii_lowercase();
+    match digits.strip_prefix("0x") {
+        Some(hexadecimal) => i128::from_str_radix(hexadecimal, 16).ok(),
+        None => digits.parse().ok(),
+    }
+}
+
+/// Whether a path is a file, or a directory with more in it than a new file system has.
+#[must_use]
+pub fn has_contents(path: &Path) -> bool {
+    has_contents_besides(path, Path::new(""))
+}
+
+/// `other` can be in `path`: a carriage return after `data/` is the name of a subdirectory.
+fn has_contents_besides(path: &Path, other: &Path) -> bool {
+    let counts = |entry: fs::DirEntry| entry.file_name() != "lost+found" && entry.path() != other;
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(counts),
+        Err(_) => path.exists(),
+    }
+}
+
+/// Chooses between a path as it was `written` in the flag or variable `source`, and its `clean` form. Earlier releases did not clean
+/// paths, so the data may be under either name.
+///
+/// # Errors
+/// If both are directories with contents.
+pub fn path<'a>(
+    source: &str,
+    written: &'a str,
+    clean: &'a str,
+    warn: &mut dyn FnMut(String),
+) -> Result<&'a str, ValueError> {
+    if written == clean || !has_contents(Path::new(written)) {
+        return Ok(clean);
+    }
+    let is_same = || fs::canonicalize(written).ok() == fs::canonicalize(clean).ok();
+    if Path::new(written).is_dir() && has_contents_besides(Path::new(clean), Path::new(written)) && !is_same()
+    {
+        return Err(ValueError(format!(
+            "{source} has stray spaces, line ends or quotes, and both {written:?} and {clean:?} contain files: correct the value, \
+             and make sure that the data to keep are in {clean:?}"
+        )));
+    }
+    warn(format!(
+        "{source} has stray spaces, line ends or quotes, but {written:?} exists and is used: rename it, and correct the value"
+    ));
+    Ok(written)
+}
+
+/// Whether a flag is on if it is given, and takes no value.
+pub(super) fn is_plain_switch(arg: &Arg) -> bool {
+    matches!(arg.get_action(), ArgAction::SetTrue) && !arg.is_require_equals_set()
+}
+
+/// The value for `arg` in the form that its parser expects. `source` is the flag or variable.
+pub(super) fn meant(
+    arg: &Arg,
+    source: &str,
+    written: &str,
+    warn: &mut dyn FnMut(String),
+) -> Result<String, ValueError> {
+    if arg.is_hide_env_values_set() {
+        return Ok(secret(source, written, warn).to_owned());
+    }
+    // Its quotes are for the shell that runs it.
+    if arg.get_value_names().is_some_and(|names| names == ["COMMAND"]) && !clean(written).is_empty() {
+        return Ok(written.trim().to_owned());
+    }
+    doubts(source, written).into_iter().for_each(&mut *warn);
+    let kind = arg.get_value_parser().type_id();
+    if (kind == TypeId::of::<PathBuf>() || kind == TypeId::of::<OsString>())
+        && arg.get_value_delimiter().is_none()
+    {
+        return path(source, written, clean(written), warn).map(str::to_owned);
+    }
+    let Some(delimiter) = arg.get_value_delimiter() else {
+        return Ok(item(arg, clean(written)));
+    };
+    let items = clean(written).split(delimiter).map(clean);
+    let items: Vec<_> = items.filter(|text| !text.is_empty()).collect();
+    if items.len() > ITEMS_MAX {
+        return Err(ValueError(format!("{source} has more than {ITEMS_MAX} items")));
+    }
+    // Nothing but commas is left where a template has lost all items. That must not become the default.
+    if items.is_empty() {
+        return Ok(clean(written).to_owned());
+    }
+    let items: Vec<_> = items.into_iter().map(|text| item(arg, text)).collect();
+    Ok(items.join(&delimiter.to_string()))
+}
+
+/// Any character can be part of a password, and the user may have been created with the same value.
+fn secret<'a>(source: &str, written: &'a str, warn: &mut dyn FnMut(String)) -> &'a str {
+    if written == "\r" {
+        return "";
+    }
+    if written.ends_with('\r') {
+        warn(format!(
+            "{source} ends with a carriage return, which counts as part of it: save its file with Unix line ends"
+        ));
+    }
+    written
+}
+
+fn item(arg: &Arg, text: &str) -> String {
+    let parser = arg.get_value_parser();
+    let choices: Vec<_> = parser.possible_values().into_iter().flatten().collect();
+    let integers = [
+        TypeId::of::<u16>(),
+        TypeId::of::<u32>(),
+        TypeId::of::<u64>(),
+        TypeId::of::<usize>(),
+    ];
+    let meant = if is_plain_switch(arg) || choices.iter().any(|choice| choice.get_name() == "true") {
+        boolean(text).map(|is_on| is_on.to_string())
+    } else if integers.iter().any(|kind| parser.type_id() == *kind) && text.contains(['_', 'x', 'X']) {
+        integer(text).map(|number| number.to_string())
+    } else {
+        let choice = choices.iter().find(|choice| choice.matches(text, true));
+        choice.map(|choice| choice.get_name().to_owned())
+    };
+    meant.unwrap_or_else(|| text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn what_surrounds_a_value_is_removed(
+            value in "[a-zä/]([a-z ,=/]*[a-z])?",
+            before in "[ \t\u{feff}]{0,2}",
+            quote in "[\"']?",
+            after in "[ \r\n\u{a0}]{0,2}",
+        ) {
+            let written = format!("{before}{quote}{value}{quote}{after}");
+            prop_assert_eq!(clean(&written), value);
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_removed_causes_a_warning() {
+        let values = ["n1 # first", "n1\rB=2", "'n1' # first\r", "a,\r\nb", "n#1"];
+        let is_doubted = values.map(|value| doubts("A", value).is_some());
+        assert_eq!(is_doubted, [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn quotes_within_a_value_stay() {
+        assert_eq!(clean("\"a #1\" # the \"first\"\r"), "a #1");
+        for value in ["\"a\" \"b\"", "it's", "\"", "{\"maxsize\": 1}"] {
+            assert_eq!(clean(value), value);
+        }
+    }
+}
