@@ -7,6 +7,7 @@ pub mod like_etcd;
 mod log_flags;
 mod remembered;
 mod request_limits;
+mod stray;
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +17,12 @@ use std::{
 };
 
 use clap::ValueEnum;
+use kv_process::{
+    log_level,
+    settings::{clean, doubts},
+};
 use kv_tls::address::Address;
+use tracing::level_filters::LevelFilter;
 
 use crate::{
     api::Browsers,
@@ -337,10 +343,10 @@ impl Args {
     /// `--log-level` as a tracing filter. Accepts etcd's level names. With `info`, openraft only logs errors,
     /// because it is verbose at that level.
     pub fn log_filter(&self) -> String {
-        match self.log_level.as_str() {
-            "info" => "info,openraft=error".to_owned(),
-            "dpanic" | "panic" | "fatal" => "error".to_owned(),
-            filter => filter.to_owned(),
+        let filter = log_level::normalize(&self.log_level, LevelFilter::INFO, &mut drop);
+        match filter.split(',').any(|level| level == "info") && !filter.contains('=') {
+            true => format!("{filter},openraft=error"),
+            false => filter,
         }
     }
 
@@ -378,8 +384,7 @@ impl Args {
                 self.heartbeat_interval,
             ));
         }
-        let retention = Retention::parse(&self.auto_compaction_mode, &self.auto_compaction_retention)
-            .map_err(|error| ConfigError::Retention(self.auto_compaction_retention.clone(), error))?;
+        let retention = self.retention()?;
         let client_urls = [&self.listen_client_urls[..], &self.listen_client_http_urls].concat();
         let listen_client = urls::listen(&client_urls, "--listen-client-urls")?;
         let listen_metrics = urls::listen(&self.listen_metrics_urls, "--listen-metrics-urls")?;
@@ -389,10 +394,7 @@ impl Args {
             return Err(ConfigError::DemoIsPublic);
         }
         let flags = self.describe(&listen_client, &listen_peer)?;
-        let data_dir = match &self.data_dir {
-            Some(dir) => dir.clone(),
-            None => remembered::default_data_dir(Path::new(""), &flags)?,
-        };
+        let data_dir = self.data_dir(&flags)?;
         // Replicas that share a directory have no identity: any of them continues as any member, under its own name.
         let member = remembered::member_in(&data_dir).filter(|_| !self.shared_data_dir);
         let founder = remembered::founder_in(&data_dir)?;
@@ -482,6 +484,33 @@ impl Args {
         Ok((config, own))
     }
 
+    fn retention(&self) -> Result<Option<Retention>, ConfigError> {
+        let (mode, kept) = (&self.auto_compaction_mode, &self.auto_compaction_retention);
+        Retention::parse(mode, kept).or_else(|error| {
+            // etcd takes the nanoseconds as the number of revisions, which no cluster reaches.
+            if mode == "revision" && kv_process::duration::parse(kept).is_some() {
+                tracing::warn!(
+                    "--auto-compaction-retention {kept} is not a number of revisions, so nothing is compacted, as in etcd: use \
+                     --auto-compaction-mode periodic"
+                );
+                return Ok(None);
+            }
+            Err(ConfigError::Retention(kept.clone(), error))
+        })
+    }
+
+    fn data_dir(&self, flags: &LastStart) -> Result<PathBuf, ConfigError> {
+        let dir = match &self.data_dir {
+            Some(dir) => dir.clone(),
+            None => {
+                let dir = remembered::default_data_dir(Path::new(""), flags)?;
+                stray::default_dir(dir, self.name.as_deref())?
+            }
+        };
+        stray::check(&dir)?;
+        Ok(dir)
+    }
+
     /// The member that the flags and their defaults describe.
     fn describe(&self, listen_client: &[Listen], listen_peer: &[Listen]) -> Result<LastStart, UrlError> {
         let host = host_name();
@@ -497,9 +526,13 @@ impl Args {
             true => &host,
             false => remembered::DEFAULT_NAME,
         };
+        let name = self.name.as_deref().map(clean).filter(|name| !name.is_empty());
+        if let Some(warning) = name.and_then(|name| doubts("--name", name)) {
+            tracing::warn!("{warning}");
+        }
         Ok(LastStart {
-            name: self.name.as_deref().unwrap_or(default_name).to_owned(),
-            is_unnamed: self.name.is_none(),
+            name: name.unwrap_or(default_name).to_owned(),
+            is_unnamed: name.is_none(),
             zone: self.zone.clone(),
             client: advertised(
                 &self.advertise_client_urls,
@@ -542,7 +575,8 @@ impl Args {
         let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
         // Templates leave a comma after the last member.
         for pair in self.initial_cluster.iter().filter(|pair| !pair.is_empty()) {
-            let Some((name, url)) = pair.split_once('=').filter(|(name, _)| !name.is_empty()) else {
+            let parts = pair.split_once('=').map(|(name, url)| (clean(name), clean(url)));
+            let Some((name, url)) = parts.filter(|(name, _)| !name.is_empty()) else {
                 return Err(ConfigError::InitialCluster(pair.clone()));
             };
             let url = urls::normal(url, "--initial-cluster")?;
@@ -845,8 +879,8 @@ mod tests {
             ),
             ("--bootstrap-expect 3", "--join"),
             (
-                "--auto-compaction-mode revision --auto-compaction-retention 1h",
-                "--auto-compaction-retention \"1h\": expected a number of revisions",
+                "--auto-compaction-mode revision --auto-compaction-retention all",
+                "--auto-compaction-retention \"all\": expected a number of revisions",
             ),
             ("--reap-after 1s", "is too short"),
             ("--cors app.example", "--cors: \"app.example\" is not an origin"),

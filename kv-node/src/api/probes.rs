@@ -78,9 +78,16 @@ pub(super) async fn not_found(request: http::Request<axum::body::Body>) -> Respo
     if is_grpc {
         return tonic::Status::unimplemented("").into_http();
     }
+    let path = request.uri().path();
+    let why = match path.split('/').nth(1) {
+        Some("v2") => {
+            ": Quorate does not have etcd's v2 API, even with --enable-v2. Let the client use v3, such as with ETCDCTL_API=3, or etcd3 in Patroni"
+        }
+        _ => "",
+    };
     let body = json!({
         "error": "no_such_path",
-        "message": format!("there is nothing at {}", request.uri().path()),
+        "message": format!("there is nothing at {path}{why}"),
         "paths": PATHS,
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()

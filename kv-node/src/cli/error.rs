@@ -66,6 +66,15 @@ pub enum ConfigError {
     /// There are several default data directories, under other names than the current one.
     #[error("both {} and {} may contain the data of this node: choose one with --data-dir", .0.display(), .1.display())]
     WhichDataDir(PathBuf, PathBuf),
+    /// The data directory is new, followed by one with data whose name differs only by stray characters.
+    #[error(
+        "the data directory {0:?} is new, but {1:?}, whose name differs only by spaces, line ends, quotes or a comment, contains files: \
+         correct --data-dir, or rename or remove that directory"
+    )]
+    DataElsewhere(PathBuf, PathBuf),
+    /// A value is ambiguous.
+    #[error(transparent)]
+    Value(#[from] kv_process::settings::ValueError),
     /// The member that `snapshot restore` has created cannot be used.
     #[error("{}: restore the backup again into an empty data directory", .0.display())]
     Restored(PathBuf, #[source] std::io::Error),

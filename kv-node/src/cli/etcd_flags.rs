@@ -55,6 +55,8 @@ const ENGINE: Unsupported = Unsupported::NoEffect("the store has no such setting
 const KEEPALIVE: Unsupported = Unsupported::NoEffect("idle connections are probed every 10 s");
 const DISCOVERY: Unsupported = Unsupported::Refused("use --join NAME and --bootstrap-expect N instead");
 const V2: Unsupported = Unsupported::Refused("there is no v2 API");
+const V2_API: Unsupported =
+    Unsupported::NoEffect("there is no v2 API, so requests to /v2/ fail: let clients use v3");
 const V2_PROXY: Unsupported = Unsupported::NoEffect("there is no v2 proxy");
 const TRACING: Unsupported = Unsupported::NoEffect(
     "to export traces, set OTEL_EXPORTER_OTLP_ENDPOINT to the HTTP port of the collector",
@@ -110,7 +112,7 @@ const FLAGS: &[Flag] = &[
     ),
     flag("discovery", &[""], DISCOVERY),
     flag("discovery-fallback", &["proxy", "exit"], DISCOVERY),
-    flag("discovery-proxy", &[""], DISCOVERY),
+    flag("discovery-proxy", &[""], ONLY_DISCOVERY),
     switch(
         "strict-reconfig-check",
         ON,
@@ -121,14 +123,10 @@ const FLAGS: &[Flag] = &[
     switch(
         "pre-vote",
         ON,
-        Unsupported::Refused("elections always begin with a pre-vote"),
+        Unsupported::NoEffect("elections always begin with a pre-vote"),
     ),
     // Many set-ups enable it without using it.
-    switch(
-        "enable-v2",
-        OFF,
-        Unsupported::NoEffect("there is no v2 API, so requests to /v2/ fail: let clients use v3"),
-    ),
+    switch("enable-v2", OFF, V2_API),
     flag(
         "v2-deprecation",
         &[],
@@ -149,7 +147,7 @@ const FLAGS: &[Flag] = &[
     flag("proxy-dial-timeout", &[], V2_PROXY),
     flag("proxy-write-timeout", &[], V2_PROXY),
     flag("proxy-read-timeout", &[], V2_PROXY),
-    flag("experimental-enable-v2v3", &[""], V2),
+    flag("experimental-enable-v2v3", &[""], V2_API),
     switch("experimental-enable-lease-checkpoint", OFF, CHECKPOINTS),
     flag("experimental-compaction-batch-limit", &[], ENGINE),
     switch("experimental-peer-skip-client-san-verification", ON, ANY_ADDRESS),
@@ -254,9 +252,15 @@ const FLAGS: &[Flag] = &[
     switch(
         "unsafe-no-fsync",
         OFF,
-        Unsupported::Refused("writes are always synced to disk before they are acknowledged"),
+        Unsupported::NoEffect("writes are always synced to disk before they are acknowledged"),
     ),
 ];
+
+/// Whether no value of this flag has an effect.
+pub(super) fn is_ignored(name: &str) -> bool {
+    let has_no_effect = |flag: &Flag| matches!(flag.otherwise, Unsupported::NoEffect(_));
+    FLAGS.iter().any(|flag| flag.name == name && has_no_effect(flag))
+}
 
 /// The etcd flags that were given, with their values.
 #[derive(Clone, Debug, Default)]
@@ -278,7 +282,9 @@ impl EtcdFlags {
                 // Without the value, which can be a password.
                 Unsupported::NoEffect(why) => warnings.push(format!("--{name} has no effect: {why}")),
                 Unsupported::Refused(why) => {
-                    let value = value.clone();
+                    // Whoever knows the token or the URL of a discovery can join the cluster.
+                    let is_secret = name.starts_with("discovery");
+                    let value = if is_secret { "…" } else { value }.to_owned();
                     return Err(ConfigError::Unsupported { name, value, why });
                 }
             }

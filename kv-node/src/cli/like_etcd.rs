@@ -1,10 +1,14 @@
 //! Command lines of etcd: Go's forms of flags, `ETCD_…` variables and `--config-file`. They are rewritten to the form that
 //! clap expects before it parses them, so that whatever starts etcd can start a node.
 
-use std::{ffi::OsString, io, path::Path};
+mod bounds;
+mod file;
+mod yaml;
+
+use std::{collections::BTreeSet, ffi::OsString, io, path::Path};
 
 use clap::{Arg, ArgAction, Command};
-use saphyr::{LoadableYamlNode, Scalar, Yaml};
+use kv_process::settings;
 
 /// Flags that etcd does not have. A configuration file does not replace them, and `--join` can be repeated.
 const OWN: [&str; 16] = [
@@ -26,40 +30,13 @@ const OWN: [&str; 16] = [
     "help",
 ];
 const CONFIG_FILE: &str = "config-file";
-/// Sections of a configuration file, and what their flags begin with.
-const SECTIONS: [(&str, &str); 3] = [
-    ("client-transport-security", ""),
-    ("peer-transport-security", "peer-"),
-    ("socket-options", "socket-"),
-];
-/// Settings in these sections whose flags have other names.
-const RENAMED: [(&str, &str); 3] = [
-    ("peer-allowed-cn", "peer-cert-allowed-cn"),
-    ("peer-allowed-hostname", "peer-cert-allowed-hostname"),
-    ("allowed-hostname", "client-cert-allowed-hostname"),
-];
-
-/// Durations, which a configuration file gives in nanoseconds.
-const DURATIONS: [&str; 2] = ["corrupt-check-time", "watch-progress-notify-interval"];
 
 /// Why a configuration file cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("--config-file {file}: {problem}")]
 pub struct ConfigFileError {
     file: String,
-    problem: FileProblem,
-}
-
-#[derive(Debug, thiserror::Error)]
-enum FileProblem {
-    #[error(transparent)]
-    Read(#[from] io::Error),
-    #[error(transparent)]
-    Syntax(#[from] saphyr::ScanError),
-    #[error("expected settings such as name: n1")]
-    NoSettings,
-    #[error("{0} is not supported there")]
-    Unsupported(String),
+    problem: file::Problem,
 }
 
 /// A flag with its value, or any other word.
@@ -106,54 +83,98 @@ pub fn translate(
     warn: &mut dyn FnMut(String),
 ) -> Result<Vec<OsString>, ConfigFileError> {
     let mut words = words(node, arguments);
-    let given = |words: &[Word], name: &str| words.iter().rposition(|word| word.is(name));
-    let file = match given(&words, CONFIG_FILE).map(|at| words.remove(at)) {
-        Some(Word::Flag(_, file)) => file,
+    let file = match words.iter().rfind(|word| word.is(CONFIG_FILE)) {
+        Some(Word::Flag(_, file)) => file.clone(),
         _ => variable(&variable_of(CONFIG_FILE)),
     };
-    if let Some(file) = file.filter(|file| !file.is_empty()) {
-        let text = read(Path::new(&file)).map_err(FileProblem::from);
-        let in_file = text.and_then(|text| settings(node, &text, warn));
-        let in_file = in_file.map_err(|problem| ConfigFileError { file, problem })?;
+    words.retain(|word| !word.is(CONFIG_FILE));
+    let file = file.filter(|file| !settings::is_blank(file));
+    if let Some(file) = &file {
+        let in_file = read_file(node, file, read, warn)?;
         words.retain(|word| match word {
             Word::Flag(name, _) if !OWN.contains(&name.as_str()) => {
-                warn(format!(
-                    "--{name} has no effect together with --config-file, as in etcd: set it in the file"
-                ));
+                warn(no_effect(&format!("--{name}")));
                 false
             }
             _ => true,
         });
         words.extend(in_file);
-    } else {
-        for arg in node.get_arguments() {
-            let is_set = |name: &str| variable(name).is_some();
-            let own = arg.get_env().and_then(|name| name.to_str());
-            let Some(name) = arg.get_long().filter(|name| !OWN.contains(name)) else {
-                continue;
-            };
-            if given(&words, name).is_none() && !own.is_some_and(is_set) {
-                let value = names(arg).find_map(|name| variable(&variable_of(name)));
-                words.extend(value.map(|value| Word::Flag(name.to_owned(), Some(value))));
-            }
-        }
     }
-    let last = |at: usize, name: &str| name == "join" || given(&words, name) == Some(at);
-    let kept = words.iter().enumerate().filter_map(|(at, word)| match word {
-        Word::Flag(name, Some(value)) if value.is_empty() || !last(at, name) => None,
-        Word::Flag(name, None) if !last(at, name) => None,
-        word => Some(word.clone().into_argument(node)),
-    });
-    Ok(kept.collect())
+    for arg in node.get_arguments() {
+        let Some(name) = arg.get_long().filter(|name| !OWN.contains(name)) else {
+            continue;
+        };
+        if words.iter().any(|word| word.is(name)) {
+            continue;
+        }
+        let own = arg.get_env().and_then(|name| variable(name.to_str()?));
+        let of_etcd = || {
+            names(arg)
+                .map(variable_of)
+                .find_map(|name| Some((variable(&name)?, name)))
+        };
+        let value = match (own, &file) {
+            // clap reads it, unless it needs a replacement.
+            (Some(own), _) => Some(own).filter(|own| bounds::replacement(arg, own).is_some()),
+            (None, None) => of_etcd().map(|(value, _)| value),
+            (None, Some(_)) => {
+                of_etcd().inspect(|(_, variable)| warn(no_effect(variable)));
+                None
+            }
+        };
+        words.extend(value.map(|value| Word::Flag(name.to_owned(), Some(value))));
+    }
+    let kept = without_repetitions(words).filter(|word| !word.is_blank());
+    Ok(kept
+        .map(|word| word.within_bounds(node, warn).into_argument(node))
+        .collect())
+}
+
+fn read_file(
+    node: &Command,
+    written: &str,
+    read: impl Fn(&Path) -> io::Result<String>,
+    warn: &mut dyn FnMut(String),
+) -> Result<Vec<Word>, ConfigFileError> {
+    let file = settings::path("--config-file", written, settings::clean(written), warn).unwrap_or(written);
+    let text = read(Path::new(file)).map_err(file::Problem::from);
+    let words = text.and_then(|text| file::flags(node, &text, warn));
+    words.map_err(|problem| ConfigFileError {
+        file: file.to_owned(),
+        problem,
+    })
+}
+
+fn no_effect(setting: &str) -> String {
+    format!("{setting} has no effect together with --config-file, as in etcd: set it in the file")
+}
+
+/// Keeps only the last one of each flag, except for `--join`.
+fn without_repetitions(words: Vec<Word>) -> impl Iterator<Item = Word> {
+    let mut seen = BTreeSet::new();
+    let is_last = |word: &Word| match word {
+        Word::Flag(name, _) => name == "join" || seen.insert(name.clone()),
+        Word::Other(_) => true,
+    };
+    let reversed: Vec<_> = words.into_iter().rev().filter(is_last).collect();
+    reversed.into_iter().rev()
 }
 
 /// The variables among these that look like etcd's but set nothing, such as misspelled ones.
 pub fn unknown(node: &Command, variables: impl Iterator<Item = String>) -> Vec<String> {
-    let known: Vec<_> = node.get_arguments().flat_map(names).map(variable_of).collect();
-    let is_unknown = |name: &String| {
-        name.starts_with("ETCD_") && *name != variable_of(CONFIG_FILE) && !known.contains(name)
-    };
-    variables.filter(is_unknown).collect()
+    let known = self::variables(node);
+    variables
+        .filter(|name| name.starts_with("ETCD_") && !known.contains(name))
+        .collect()
+}
+
+/// The `ETCD_…` variables that set something.
+pub fn variables(node: &Command) -> Vec<String> {
+    let names = node.get_arguments().flat_map(names).chain([CONFIG_FILE]);
+    names
+        .filter(|name| !OWN.contains(name))
+        .map(variable_of)
+        .collect()
 }
 
 impl Word {
@@ -161,17 +182,34 @@ impl Word {
         matches!(self, Word::Flag(name, _) if name == wanted)
     }
 
+    /// The node cleans its name itself, because the default data directory is named after it.
+    fn is_blank(&self) -> bool {
+        match self {
+            Word::Flag(name, Some(value)) if name == "name" => value.is_empty(),
+            Word::Flag(_, Some(value)) => settings::is_blank(value),
+            _ => false,
+        }
+    }
+
+    fn within_bounds(mut self, node: &Command, warn: &mut dyn FnMut(String)) -> Word {
+        if let Word::Flag(name, Some(value)) = &mut self
+            && let Some(other) = find(node, name).and_then(|arg| bounds::replacement(arg, value))
+        {
+            warn(format!("--{name} {} is taken as {other}", settings::clean(value)));
+            *value = other;
+        }
+        self
+    }
+
     fn into_argument(self, node: &Command) -> OsString {
         match self {
             Word::Flag(name, None) => format!("--{name}").into(),
             Word::Flag(name, Some(value)) => {
                 let is_switch = find(node, &name).is_some_and(Arg::is_require_equals_set);
-                let value = match value.as_str() {
-                    "1" | "t" | "T" | "TRUE" | "True" if is_switch => "true",
-                    "0" | "f" | "F" | "FALSE" | "False" if is_switch => "false",
-                    value => value,
-                };
-                format!("--{name}={value}").into()
+                match settings::boolean(&value).filter(|_| is_switch) {
+                    Some(is_on) => format!("--{name}={is_on}").into(),
+                    None => format!("--{name}={value}").into(),
+                }
             }
             Word::Other(word) => word,
         }
@@ -228,77 +266,6 @@ fn words(node: &Command, arguments: impl IntoIterator<Item = OsString>) -> Vec<W
     words
 }
 
-/// The flags that a configuration file stands for. As in etcd, it may contain settings that do not exist.
-fn settings(node: &Command, file: &str, warn: &mut dyn FnMut(String)) -> Result<Vec<Word>, FileProblem> {
-    let documents = Yaml::load_from_str(file)?;
-    let Some(Yaml::Mapping(settings)) = documents.first() else {
-        return Err(FileProblem::NoSettings);
-    };
-    let mut words = Vec::new();
-    for (key, value) in settings {
-        let key = scalar(key).unwrap_or_default();
-        let section = SECTIONS.iter().find(|(section, _)| *section == key);
-        match (section, value) {
-            (Some((_, prefix)), Yaml::Mapping(settings)) => {
-                for (key, value) in settings {
-                    let key = scalar(key).unwrap_or_default();
-                    let word = setting(node, prefix, &key, value, warn);
-                    // It may restrict who can connect.
-                    let is_lost = word.is_none() && text(value).is_some_and(|value| !value.is_empty());
-                    if is_lost {
-                        return Err(FileProblem::Unsupported(key));
-                    }
-                    words.extend(word);
-                }
-            }
-            _ => words.extend(setting(node, "", &key, value, warn)),
-        }
-    }
-    Ok(words)
-}
-
-fn setting(
-    node: &Command,
-    prefix: &str,
-    key: &str,
-    value: &Yaml<'_>,
-    warn: &mut dyn FnMut(String),
-) -> Option<Word> {
-    // Some of them have the prefix already, such as client-cert-auth in both sections.
-    let name = format!("{prefix}{key}");
-    let renamed = RENAMED.iter().find(|(old, _)| *old == name);
-    let name = renamed.map_or(name, |(_, new)| (*new).to_owned());
-    let Some(arg) = find(node, &name) else {
-        warn(format!(
-            "--config-file: {name} is not a known setting, and has no effect"
-        ));
-        return None;
-    };
-    let (name, mut value) = (arg.get_long()?.to_owned(), text(value)?);
-    if DURATIONS.contains(&name.as_str()) && value.bytes().all(|byte| byte.is_ascii_digit()) {
-        value += "ns";
-    }
-    Some(Word::Flag(name, Some(value)))
-}
-
-/// A value as it would be on a command line; `None` if there is none.
-fn text(value: &Yaml<'_>) -> Option<String> {
-    match value {
-        Yaml::Sequence(values) => Some(values.iter().filter_map(scalar).collect::<Vec<_>>().join(",")),
-        value => scalar(value),
-    }
-}
-
-fn scalar(value: &Yaml<'_>) -> Option<String> {
-    match value {
-        Yaml::Value(Scalar::String(text)) => Some(text.to_string()),
-        Yaml::Value(Scalar::Boolean(value)) => Some(value.to_string()),
-        Yaml::Value(Scalar::Integer(value)) => Some(value.to_string()),
-        Yaml::Value(Scalar::FloatingPoint(value)) => Some(value.to_string()),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Args;
@@ -339,6 +306,34 @@ mod tests {
         ] {
             assert_eq!(rewritten(line, &[], ""), expected, "{line}");
         }
+    }
+
+    #[test]
+    fn values_out_of_range_are_replaced() {
+        for (line, expected) in [
+            ("--snapshot-count 0", "--snapshot-count=25000"),
+            (
+                "--auth-token-ttl 0 --bcrypt-cost 50",
+                "--auth-token-ttl=300 --bcrypt-cost=10",
+            ),
+            (
+                "--heartbeat-interval 1 --election-timeout 5",
+                "--heartbeat-interval=5 --election-timeout=20",
+            ),
+            (
+                "--watch-progress-notify-interval -1s",
+                "--watch-progress-notify-interval=10m",
+            ),
+            (
+                "--watch-progress-notify-interval 5ns",
+                "--watch-progress-notify-interval=100ms",
+            ),
+            ("--heartbeat-interval 0", "--heartbeat-interval=0"),
+        ] {
+            assert_eq!(rewritten(line, &[], ""), expected);
+        }
+        let variables = [("QUORATE_SNAPSHOT_COUNT", "0"), ("ETCD_SNAPSHOT_COUNT", "7")];
+        assert_eq!(rewritten("", &variables, ""), "--snapshot-count=25000");
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::data_dir::{
 /// The default name with a static list, as in etcd.
 pub(super) const DEFAULT_NAME: &str = "default";
 /// The extension of default data directories.
-const EXTENSION: &str = "quorate";
+pub(super) const EXTENSION: &str = "quorate";
 
 /// NAME.quorate in `parent`, unless the data of this node are in another directory there, and the caller would miss them.
 pub(super) fn default_data_dir(parent: &Path, flags: &LastStart) -> Result<PathBuf, ConfigError> {

@@ -94,7 +94,7 @@ async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
     let mut node = node(
         dir.path(),
         port,
-        "--logger zap --log-outputs missing/etcd.log --unsafe-no-fsync",
+        "--logger zap --log-outputs missing/etcd.log --force-new-cluster",
     );
     assert_eq!(node.wait_for_exit(WITHIN).await.code(), Some(2));
     let lines = objects(&node.log());
@@ -107,7 +107,7 @@ async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
         "{first}"
     );
     assert!(
-        last["level"] == "error" && last["msg"].as_str().unwrap().contains("--unsafe-no-fsync"),
+        last["level"] == "error" && last["msg"].as_str().unwrap().contains("--force-new-cluster"),
         "{last}"
     );
 }
