@@ -7,18 +7,21 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use clap::{Command, CommandFactory, Parser, Subcommand};
+use clap::{Arg, Command, CommandFactory, Parser, Subcommand};
 use kv_node::cli::like_etcd;
-use kv_process::{errln, outln};
-use tracing_subscriber::filter::Targets;
+use kv_process::{errln, outln, settings};
 
 use crate::{
     certs, demo, health,
     usage::{self, Usage},
+    variables,
 };
 
 /// The name of this program in help texts.
 const PROGRAM: &str = "quorate";
+
+/// The limit for `--config-file`. etcd's sample, with all its comments, has 4 KiB.
+const CONFIG_FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Display order of the client's commands in the help, after all of ours.
 const CLIENT_COMMANDS_FROM: usize = 100;
@@ -67,11 +70,11 @@ pub(crate) struct Server<A: clap::Args> {
     pub(crate) args: A,
     /// What to log to stderr: error, warn, info, debug, or levels per module, such as webapp=debug,info
     #[arg(long, env = "QUORATE_LOG_LEVEL", value_name = "LEVEL", default_value = "info")]
-    pub(crate) log_level: Targets,
+    pub(crate) log_level: String,
 }
 
 /// The command that accepts etcd's command lines.
-const NODE: &str = "node";
+pub(crate) const NODE: &str = "node";
 /// Names of links to this program, and the commands that they run.
 const LINKS: [(&str, &str); 4] = [
     ("etcd", NODE),
@@ -148,17 +151,14 @@ fn node_arguments(arguments: &[OsString], warnings: &mut Vec<String>) -> anyhow:
         outln!("{}", like_etcd::version().trim_end());
         std::process::exit(0);
     }
-    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let unknown = like_etcd::unknown(&command(), names);
-    if !unknown.is_empty() {
-        warnings.push(format!(
-            "these variables are not settings of etcd, and have no effect: {}",
-            unknown.join(", ")
-        ));
-    }
+    variables::check_those_of_etcd(&command(), warnings)?;
     // As in etcd, an empty variable counts as missing.
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let read = |path: &Path| std::fs::read_to_string(path);
+    let variable = |name: &str| {
+        let value = std::env::var_os(name)?.to_string_lossy().into_owned();
+        let is_name = name == "ETCD_NAME" && !value.is_empty();
+        (is_name || !settings::is_blank(&value)).then_some(value)
+    };
+    let read = |path: &Path| kv_input::read_text(path, CONFIG_FILE_BYTES_MAX);
     let of_node = like_etcd::translate(&command(), of_node.to_vec(), variable, read, &mut |warning| {
         warnings.push(warning)
     })?;
@@ -166,7 +166,9 @@ fn node_arguments(arguments: &[OsString], warnings: &mut Vec<String>) -> anyhow:
 }
 
 fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
-    let arguments = match arguments.get(1).is_some_and(|command| command == NODE) {
+    let is_node = arguments.get(1).is_some_and(|command| command == NODE);
+    warnings.extend(variables::unknown(&Own::command(), &command()));
+    let arguments = match is_node {
         true => match node_arguments(arguments, warnings) {
             Ok(arguments) => arguments,
             Err(error) => {
@@ -176,8 +178,12 @@ fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
         },
         false => arguments.to_vec(),
     };
+    // A node needs its name as it is written, to find the directory that an earlier release has named after it.
+    let is_setting = |arg: &Arg| !(is_node && arg.get_id() == "name");
     // Parses with all commands, so that the help contains the client's. Only ours can get here.
-    let matches = match whole().try_get_matches_from(arguments) {
+    let matches = match settings::matches(whole(), &arguments, is_setting, &mut |warning| {
+        warnings.push(warning)
+    }) {
         Ok(matches) => matches,
         Err(error) => {
             // They may explain why a flag is missing.

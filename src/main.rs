@@ -12,13 +12,13 @@ mod health;
 mod http_get;
 mod logging;
 mod usage;
+mod variables;
 
-use std::process::ExitCode;
+use std::{convert::identity, process::ExitCode};
 
 use anyhow::Context;
 use kv_node::cli::LogArgs;
-use kv_process::{lifeline, log, output::closed};
-
+use kv_process::{errln, lifeline, log, log_level, output::closed};
 use tracing_subscriber::filter::LevelFilter;
 
 use cli::{Invocation, OwnCommand, Server};
@@ -72,25 +72,28 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
             None => std::future::pending().await,
         }
     };
+    if !matches!(
+        command,
+        OwnCommand::Node(_) | OwnCommand::Balancer(_) | OwnCommand::Web(_)
+    ) {
+        warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    }
     match command {
         OwnCommand::Demo(args) => return demo::run(args, or_unread(shutdown)).await,
         OwnCommand::Node(args) => {
-            let filter = args.log_filter().parse().context("--log-level");
-            logging::start(filter.map_err(Usage)?, &args.log);
-            if !warnings.is_empty() {
-                tracing::warn!("{}", warnings.join(". "));
-            }
+            let filter = |_| args.log_filter();
+            start_log(&args.log_level, filter, &args.log, warnings)?;
             quorate_trace::export_from_env("quorate-node")?;
             kv_node::run(args, shutdown).await?;
         }
         OwnCommand::Recover(args) => kv_node::recover::run(&args)?,
         OwnCommand::Balancer(Server { args, log_level }) => {
-            logging::start(log_level, &LogArgs::default());
+            start_log(&log_level, identity, &LogArgs::default(), warnings)?;
             quorate_trace::export_from_env("quorate-balancer")?;
             loadbalancer::run(args, Box::pin(shutdown)).await?;
         }
         OwnCommand::Web(Server { args, log_level }) => {
-            logging::start(log_level, &LogArgs::default());
+            start_log(&log_level, identity, &LogArgs::default(), warnings)?;
             quorate_trace::export_from_env("quorate-web")?;
             webapp::cli::run(args, Box::pin(shutdown)).await?;
         }
@@ -104,6 +107,23 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Starts the log of a server with the `warnings` about its command line. `adapt` may change the filter that follows from `level`.
+fn start_log(
+    level: &str,
+    adapt: impl FnOnce(String) -> String,
+    flags: &LogArgs,
+    mut warnings: Vec<String>,
+) -> Result<(), Usage> {
+    let mut warn = |warning| warnings.push(format!("--log-level: {warning}"));
+    let filter = adapt(log_level::normalize(level, LevelFilter::INFO, &mut warn));
+    logging::start(filter.parse().context("--log-level").map_err(Usage)?, flags);
+    if !warnings.is_empty() {
+        // In one line, because the log limits how often a warning repeats.
+        tracing::warn!("{}", warnings.join(". "));
+    }
+    Ok(())
 }
 
 /// Completes when this process is asked to stop, or when its output is closed.

@@ -59,7 +59,12 @@ pub(crate) fn log_failure(reason: &str) -> bool {
 
 impl Log {
     fn open(flags: &LogArgs, warnings: &mut Vec<String>) -> Log {
-        let is_json = match flags.log_format.as_deref() {
+        let is_json = match flags
+            .log_format
+            .as_deref()
+            .map(str::to_ascii_lowercase)
+            .as_deref()
+        {
             Some("json") => true,
             Some("console") => false,
             Some(other) => {

@@ -67,7 +67,7 @@ enum Command {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     example_service::log();
-    let Cli { command, args } = Cli::parse();
+    let Cli { command, args } = example_service::parse();
     match command {
         Command::All { days } => {
             let service = Service::open(&args, "library")?;

@@ -23,6 +23,7 @@ mod service;
 pub use http::Http;
 pub use id::{new_id, new_secret};
 pub use input::{BODY_BYTES_MAX, Input};
+pub use kv_process::settings::parse;
 pub use password::read_password;
 pub use problem::Problem;
 pub use service::{Args, Service, log, retry};

@@ -84,7 +84,7 @@ enum Command {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     example_service::log();
-    let Cli { command, args } = Cli::parse();
+    let Cli { command, args } = example_service::parse();
     let open = |name| Service::open(&args, name);
     match command {
         Command::Setup => setup::run(&args).await,

@@ -1,8 +1,9 @@
 //! Parses a command line, also in the order in which guides write a restore.
 
-use std::ffi::OsString;
+use std::{any::TypeId, ffi::OsString, path::PathBuf};
 
-use clap::{FromArgMatches, error::ErrorKind};
+use clap::{Arg, CommandFactory, FromArgMatches, error::ErrorKind};
+use kv_process::{errln, settings};
 
 use super::{args::Args, help::command};
 
@@ -13,12 +14,42 @@ use super::{args::Args, help::command};
 /// # Errors
 /// If the command line is invalid, or asks for help.
 pub fn parse(program: &str, arguments: &[OsString]) -> Result<Args, clap::Error> {
-    let matches = |arguments: &[OsString]| command(program).try_get_matches_from(arguments);
+    let mut warnings = misspelled_variables();
+    let mut matches = |arguments: &[OsString]| {
+        settings::matches(command(program), arguments, is_setting, &mut |warning| {
+            warnings.push(warning)
+        })
+    };
     let matches = matches(arguments).or_else(|error| match restore_first(arguments) {
         Some(reordered) if error.kind() == ErrorKind::UnknownArgument => matches(&reordered).or(Err(error)),
         _ => Err(error),
     });
+    warnings.iter().for_each(|warning| errln!("warning: {warning}"));
     Args::from_arg_matches(&matches?)
+}
+
+/// Whether a flag has a variable, a list or a path. Others may have keys and values, in which every character counts.
+fn is_setting(arg: &Arg) -> bool {
+    arg.get_env().is_some()
+        || arg.get_value_delimiter().is_some()
+        || arg.get_value_parser().type_id() == TypeId::of::<PathBuf>()
+}
+
+/// Warnings about variables that are nearly one that is missing. Others, such as `ETCDCTL_API`, are there for etcdctl.
+fn misspelled_variables() -> Vec<String> {
+    let set = settings::variable_names("ETCDCTL_");
+    if set.is_empty() {
+        return Vec::new();
+    }
+    let command = Args::command();
+    let known = command.get_arguments().filter_map(|arg| arg.get_env()?.to_str());
+    let known: Vec<_> = known.map(str::to_owned).collect();
+    let warning = |name: &String| {
+        let meant = settings::similar_variable(name, &known)?;
+        let is_missing = !set.iter().any(|name| name == meant);
+        is_missing.then(|| format!("{} has no effect (did you mean {meant}?)", name.escape_debug()))
+    };
+    set.iter().filter_map(warning).collect()
 }
 
 /// The command line with `snapshot restore` at its beginning, if it has these words later.

@@ -1,1 +1,336 @@
 //! Configuration files and variables.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use tempfile::TempDir;
+
+use crate::harness::{Process, eventually, free_ports};
+
+const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+/// Timeout for a program to be ready or to end.
+const WITHIN: Duration = Duration::from_secs(60);
+
+/// The working directory and the ports of a node.
+struct Machine {
+    dir: TempDir,
+    client: String,
+    peer: String,
+}
+
+impl Machine {
+    fn new() -> Machine {
+        let port = free_ports(2);
+        Machine {
+            dir: tempfile::tempdir().unwrap(),
+            client: format!("http://127.0.0.1:{port}"),
+            peer: format!("http://127.0.0.1:{}", port + 1),
+        }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Starts `quorate` with variables of the form `NAME=VALUE`, and with an empty log.
+    fn start(&self, variables: &[&str], arguments: &[&str]) -> Process {
+        let _ = fs::remove_file(self.path("program.log"));
+        let shell = [
+            "-c",
+            "cd \"$0\" && exec env \"$@\"",
+            self.dir.path().to_str().unwrap(),
+        ];
+        let words = [&shell, variables, &[QUORATE], arguments].concat();
+        let words = words.into_iter().map(str::to_owned).collect();
+        Process::start_program(Path::new("/bin/sh"), "program", self.dir.path(), words)
+    }
+
+    fn node(&self, variables: &[&str]) -> Process {
+        let urls = [
+            "--listen-client-urls",
+            &self.client,
+            "--listen-peer-urls",
+            &self.peer,
+        ];
+        self.start(variables, &[&["node"], &urls[..]].concat())
+    }
+
+    /// Starts a node with a file that has these settings and its addresses.
+    fn configured(&self, settings: &str, encode: fn(&str) -> Vec<u8>) -> Process {
+        let Machine { client, peer, .. } = self;
+        let text = format!("listen-client-urls: {client}\nlisten-peer-urls: {peer}\n{settings}");
+        fs::write(self.path("etcd.yml"), encode(&text)).unwrap();
+        self.start(&["ETCD_CONFIG_FILE=etcd.yml\r"], &["node"])
+    }
+
+    async fn ready(&self, node: &mut Process) {
+        let url = format!("{}/readyz", self.client);
+        let is_ready = || {
+            node.check();
+            async {
+                let response = reqwest::get(&url)
+                    .await
+                    .and_then(|found| found.error_for_status());
+                response.map(drop).map_err(|error| error.to_string())
+            }
+        };
+        eventually("the node", WITHIN, is_ready).await;
+    }
+
+    /// What a client command that succeeds prints to standard output and error.
+    fn command(&self, variables: &[(&str, &str)], arguments: &[&str]) -> (String, String) {
+        let output = Command::new(QUORATE)
+            .env("ETCDCTL_ENDPOINTS", format!("\"{}, \"\r", self.client))
+            .env("ETCDCTL_COMMAND_TIMEOUT", "60s\r")
+            .envs(variables.iter().copied())
+            .args(arguments)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        (text(output.stdout), text(output.stderr))
+    }
+
+    /// Runs a node for one command, and returns its output.
+    async fn once(&self, variables: &[&str], arguments: &[&str]) -> String {
+        let mut node = self.node(variables);
+        self.ready(&mut node).await;
+        let output = self.command(&[], arguments).0;
+        node.kill();
+        output
+    }
+}
+
+/// The log of a program that must reject its settings.
+async fn refusal(mut program: Process) -> String {
+    let status = program.wait_for_exit(WITHIN).await;
+    assert_eq!(status.code(), Some(2), "{}", program.log());
+    program.log()
+}
+
+const GET: [&str; 3] = ["get", "a", "--print-value-only"];
+
+#[tokio::test]
+async fn stray_characters_never_start_an_empty_store() {
+    let machine = Machine::new();
+    machine.once(&["ETCD_DATA_DIR=data"], &["put", "a", "b"]).await;
+    for variable in [
+        "ETCD_DATA_DIR=data\r",
+        "ETCD_DATA_DIR=\"data\" # disk 2",
+        "QUORATE_DATA_DIR=data ",
+    ] {
+        assert_eq!(machine.once(&[variable], &GET).await, "b\n", "{variable:?}");
+    }
+    let log = refusal(machine.node(&["ETCD_DATA_DIR=data # disk 2"])).await;
+    assert!(log.contains("but \"data\""), "{log}");
+}
+
+/// Earlier releases took values as they were.
+#[tokio::test]
+async fn a_store_with_stray_characters_in_its_name_is_not_left_behind() {
+    let machine = Machine::new();
+    machine.once(&["ETCD_DATA_DIR=data"], &["put", "a", "b"]).await;
+    let mut place = machine.path("data");
+    for (dir, written, corrected) in [
+        ("n1\r.quorate", "ETCD_NAME=n1\r", "ETCD_NAME=n1"),
+        ("\"data\"", "ETCD_DATA_DIR=\"data\"", "ETCD_DATA_DIR=data"),
+        ("data\r", "ETCD_DATA_DIR=data\r", "ETCD_DATA_DIR=data"),
+    ] {
+        fs::rename(&place, machine.path(dir)).unwrap();
+        place = machine.path(dir);
+        assert_eq!(machine.once(&[written], &GET).await, "b\n", "{dir:?}");
+        let log = refusal(machine.node(&[corrected])).await;
+        assert!(log.contains(&format!("but {dir:?}")), "{log}");
+    }
+    fs::create_dir_all(machine.path("data/wal")).unwrap();
+    let log = refusal(machine.node(&["ETCD_DATA_DIR=data\r"])).await;
+    assert!(
+        log.contains("both \"data\\r\" and \"data\" contain files"),
+        "{log}"
+    );
+}
+
+#[tokio::test]
+async fn an_env_file_from_windows_with_slips() {
+    let machine = Machine::new();
+    let cluster = format!("ETCD_INITIAL_CLUSTER=\" n1={}, \"\r", machine.peer);
+    let mut node = machine.node(&[
+        &cluster,
+        "ETCD_NAME=\"n1\"\r",
+        "ETCD_WAL_DIR=log\r",
+        "ETCD_CERT_FILE=\"\"\r",
+        "ETCD_INITIAL_CLUSTER_STATE=New\r",
+        "ETCD_ENABLE_V2=True\r",
+        "ETCD_MAX_TXN_OPS=100_000\r",
+        "ETCD_MAX_REQUEST_BYTES=104857600\r",
+        "ETCD_SNAPSHOT_CUONT=5\r",
+        "QUORATE_LOG_LEVEL=inof\r",
+        "QUORATE_CLIENT_CERT_AUTH=False\r",
+        "QUORATE_SHARED_DATA_DIR=0\r",
+        "QUORATE_JOIN=\r",
+        "QUORATE_ZOEN=a\r",
+        "QUORATE_WEB_LISTEN=shared with a web app\r",
+    ]);
+    machine.ready(&mut node).await;
+    assert!(machine.path("n1.quorate").exists() && machine.path("log").exists());
+    let log = node.log();
+    for expected in [
+        "QUORATE_ZOEN (did you mean QUORATE_ZONE?)",
+        "ETCD_SNAPSHOT_CUONT (did you mean ETCD_SNAPSHOT_COUNT?)",
+        "\"inof\" is not a log level",
+        "--enable-v2 has no effect",
+        " INFO ",
+    ] {
+        assert!(log.contains(expected), "{expected}: {log}");
+    }
+    assert!(!log.contains("QUORATE_WEB_LISTEN"), "{log}");
+
+    let v2 = reqwest::get(format!("{}/v2/keys/a", machine.client))
+        .await
+        .unwrap();
+    assert_eq!(v2.status(), 404);
+    assert!(v2.text().await.unwrap().contains("does not have etcd's v2 API"));
+
+    let variables = [
+        ("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "0"),
+        ("ETCDCTL_API", "3"),
+        ("ETCDCTL_WRITEOUT", "json"),
+    ];
+    let said = machine.command(&variables, &["put", "a", "'b' "]).1;
+    assert_eq!(
+        said,
+        "warning: ETCDCTL_WRITEOUT has no effect (did you mean ETCDCTL_WRITE_OUT?)\n"
+    );
+    let value = machine.command(&[], &["get", "a", "--print-value-only=true", "--prefix=false"]);
+    assert_eq!(value.0, "'b' \n");
+}
+
+/// What the files of API gateways, PostgreSQL clusters and installers of Kubernetes have, saved by Windows PowerShell.
+#[tokio::test]
+async fn a_file_with_what_guides_recommend() {
+    let machine = Machine::new();
+    let settings = format!(
+        "name: n1
+data-dir: data
+wal-dir: log
+initial-cluster: n1={},
+snapshot-count: 0
+max-txn-ops: 100_000
+max-request-bytes: 104857600
+quota-backend-bytes: 8.589934592e+09
+experimental-watch-progress-notify-interval: 0
+auto-compaction-mode: revision
+auto-compaction-retention: 5m
+enable-v2: yes
+pre-vote: no
+proxy: 'off'
+discovery:
+discovery-fallback: proxy
+debug: false
+log-level: warning
+log-outputs: [default]
+x-plain: &plain {{auto-tls: off, ca-file: ca.pem}}
+peer-transport-security:
+  <<: *plain
+  peer-client-cert-auth: true
+",
+        machine.peer
+    );
+    let utf16 = |text: &str| {
+        let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+    };
+    let mut node = machine.configured(&settings, utf16);
+    machine.ready(&mut node).await;
+    assert!(machine.path("log/quorate").exists());
+    let put = |n| serde_json::json!({"request_put": {"key": format!("k{n:03}")}});
+    let txn = serde_json::json!({"success": (0..200).map(put).collect::<Vec<_>>()});
+    let request = reqwest::Client::new().post(format!("{}/v3/kv/txn", machine.client));
+    assert_eq!(request.json(&txn).send().await.unwrap().status(), 200);
+    let log = node.log();
+    assert!(
+        log.contains("nothing is compacted") && !log.contains(" INFO "),
+        "{log}"
+    );
+}
+
+#[tokio::test]
+async fn no_setting_of_a_file_is_dropped() {
+    let machine = Machine::new();
+    for (settings, expected) in [
+        (
+            "initial-cluster: {{ members }}",
+            "line 3: initial-cluster must be",
+        ),
+        (
+            "x: &auth {client-cert-auth: true}\nclient-transport-security: {<<: *auth, cert-file: c, key-file: k}",
+            "--client-cert-auth needs --trusted-ca-file",
+        ),
+        ("discovery-token: CANARY", "--discovery-token"),
+    ] {
+        let log = refusal(machine.configured(settings, |text| text.into())).await;
+        assert!(log.contains(expected) && !log.contains("CANARY"), "{log}");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn endless_and_deep_files_are_refused_with_little_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let deep = dir.path().join("deep.yml");
+    fs::write(
+        &deep,
+        format!("initial-cluster-state: never\nx:\n{}a\n", "- ".repeat(100_000)),
+    )
+    .unwrap();
+    for (file, expected) in [
+        (Path::new("/dev/zero"), "limit of 1 MiB"),
+        (&deep, "limit of 16 levels"),
+    ] {
+        let script = format!(
+            "ulimit -d 600000; exec {QUORATE} node --config-file {}",
+            file.display()
+        );
+        let shell = Process::start_program(
+            Path::new("/bin/sh"),
+            "node",
+            dir.path(),
+            vec!["-c".into(), script],
+        );
+        let log = refusal(shell).await;
+        assert!(log.contains(expected), "{log}");
+    }
+}
+
+#[tokio::test]
+async fn a_balancer_takes_the_same_forms() {
+    let (machine, port) = (Machine::new(), free_ports(3));
+    let variables = [
+        format!("QUORATE_SEED={},\r", machine.client),
+        format!("QUORATE_LISTEN_CLIENT=\"127.0.0.1:{port}\"\r"),
+        format!("QUORATE_LISTEN_HTTP=127.0.0.1:{}\r", port + 1),
+        format!("QUORATE_LISTEN_STATS=127.0.0.1:{} ", port + 2),
+    ];
+    let others = [
+        "QUORATE_WEB_ROUTES=1",
+        "QUORATE_LOG_LEVEL=warning",
+        "QUORATE_RISES=3",
+    ];
+    let variables: Vec<_> = variables.iter().map(String::as_str).chain(others).collect();
+    let balancer = machine.start(&variables, &["balancer"]);
+    // It only listens there with --web-routes.
+    eventually("the HTTP port", WITHIN, || async {
+        let response = reqwest::get(format!("http://127.0.0.1:{}/", port + 1)).await;
+        response.map_err(|error| format!("{error}: {}", balancer.log()))
+    })
+    .await;
+    let log = balancer.log();
+    assert!(
+        log.contains("QUORATE_RISES (did you mean QUORATE_RISE?)"),
+        "{log}"
+    );
+}
