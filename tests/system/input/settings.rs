@@ -164,6 +164,7 @@ async fn an_env_file_from_windows_with_slips() {
         "ETCD_WAL_DIR=log\r",
         "ETCD_CERT_FILE=\"\"\r",
         "ETCD_INITIAL_CLUSTER_STATE=New\r",
+        "ETCD_AUTH_TOKEN=\"simple\"\r",
         "ETCD_ENABLE_V2=True\r",
         "ETCD_MAX_TXN_OPS=100_000\r",
         "ETCD_MAX_REQUEST_BYTES=104857600\r",

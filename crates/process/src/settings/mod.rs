@@ -17,7 +17,7 @@ pub use value::{ValueError, boolean, clean, doubts, has_contents, integer, is_bl
 
 /// Parses `arguments`, the first of which is the program, and the variables of this process.
 ///
-/// `is_setting` selects the flags whose values are cleaned. Positional arguments and secrets stay as they are. `warn` is told what is
+/// `is_setting` selects the flags whose values are cleaned. Positional arguments and passwords stay as they are. `warn` is told what is
 /// used although it looks like a mistake.
 ///
 /// # Errors
@@ -117,7 +117,7 @@ mod tests {
             routes: bool,
             #[arg(long, env = "TEST_COUNT", default_value_t = 3)]
             count: u32,
-            #[arg(long, env = "TEST_PASSWORD", hide_env_values = true)]
+            #[arg(long, env = "TEST_PASSWORD", value_name = "PASSWORD")]
             password: Option<String>,
             #[arg(long, value_name = "COMMAND")]
             then: Option<String>,

@@ -137,7 +137,8 @@ pub(super) fn meant(
     written: &str,
     warn: &mut dyn FnMut(String),
 ) -> Result<String, ValueError> {
-    if arg.is_hide_env_values_set() {
+    let mut value_names = arg.get_value_names().into_iter().flatten();
+    if value_names.any(|name| name.contains("PASSWORD")) {
         return Ok(secret(source, written, warn).to_owned());
     }
     // Its quotes are for the shell that runs it.
