@@ -28,7 +28,7 @@ pub(crate) fn exit(command: &Command, error: &clap::Error) -> ! {
 
 /// Prints why a server stopped, and returns the exit code.
 pub(crate) fn report(command: &Command, error: &anyhow::Error) -> ExitCode {
-    let text = with_causes(error.as_ref());
+    let text = kv_process::plain::plain(with_causes(error.as_ref()));
     let report = format!("{text}\n{}", origins(command, &text));
     if !crate::logging::log_failure(report.trim_end()) {
         write_stderr(&format!("error: {report}"));

@@ -11,6 +11,7 @@ use std::{
 };
 
 use kv_node::cli::LogArgs;
+use kv_process::plain::LogFields;
 use tracing::Level;
 use tracing_subscriber::{Layer, filter::Targets, fmt, layer::SubscriberExt, util::SubscriberInitExt};
 
@@ -34,7 +35,7 @@ pub(crate) fn start(filter: Targets, flags: &LogArgs) {
     let lines = fmt::layer().with_writer(log.clone()).log_internal_errors(false);
     let lines = match log.is_json {
         true => lines.event_format(json::Json).boxed(),
-        false => lines.with_ansi(log.is_terminal()).boxed(),
+        false => lines.fmt_fields(LogFields).with_ansi(log.is_terminal()).boxed(),
     };
     let limit = limit::Limit::default();
     tracing_subscriber::registry()

@@ -80,6 +80,8 @@ async fn try_create(app: &App, request: Request) -> Result<Response, Problem> {
 }
 
 fn parse_new(body: &[u8]) -> Result<NewName, Problem> {
+    // Windows PowerShell saves files with a byte order mark.
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     // serde also accepts an array of the fields' values for a struct; this API does not.
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(Problem::BadFields(

@@ -86,6 +86,7 @@ pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> 
 pub fn log(filter: Targets) {
     tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
+        .fmt_fields(plain::LogFields)
         .with_writer(io::stderr)
         .with_ansi(io::stderr().is_terminal())
         // Otherwise a failed write would be reported to standard error, with a panic if that fails, too.

@@ -30,6 +30,8 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Input<T> {
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<Input<T>, Problem> {
     let not_json =
         |error: serde_json::Error| Problem::new(StatusCode::BAD_REQUEST, format!("not JSON: {error}"));
+    // Windows PowerShell saves files with a byte order mark.
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let mut json = serde_json::Deserializer::from_slice(body);
     match serde_path_to_error::deserialize(&mut json) {
         Ok(value) => json.end().map(|()| Input(value)).map_err(not_json),
@@ -69,6 +71,7 @@ mod tests {
     fn errors_name_the_field() {
         let parse = |text: &str| parse::<Order>(text.as_bytes()).map(drop);
         assert_eq!(parse(r#"{"lines":[1]}"#), Ok(()));
+        assert_eq!(parse("\u{feff}{\"lines\":[1]}\r\n"), Ok(()));
         for (text, status, field) in [
             (r#"{"lines":[1,-2]}"#, 422, Some("lines[1]")),
             (r#"{"lines":[],"extra":1}"#, 422, Some("extra")),

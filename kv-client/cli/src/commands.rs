@@ -95,7 +95,10 @@ impl Session {
             None if args.ignore_value => Bytes::new(),
             None => read_stdin()?,
         };
-        let answer = self.client.put(args.request(value)).await?;
+        let answer = self.client.put(args.request(value)).await;
+        let answer = self
+            .with_lease_hint(args.lease, answer.map_err(Failure::from))
+            .await?;
         let forms = Forms::new(|| json::put(&answer), || output::put(&answer))
             .fields(|| fields::put(&answer))
             .protobuf(&answer);

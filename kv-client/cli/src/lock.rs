@@ -90,7 +90,10 @@ impl Session {
         let exit = held?;
         match (unlocked, exit) {
             // The command has run, and only its own exit code says whether it was successful.
-            (Err(error), Exit::Program(_)) => errln!("others may have to wait until the lease ends: {error}"),
+            (Err(error), Exit::Program(_)) => errln!(
+                "others may have to wait until the lease ends: {}",
+                kv_process::plain::Plain(error)
+            ),
             (unlocked, _) => unlocked?,
         }
         Ok(exit)

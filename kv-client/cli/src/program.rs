@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitStatus;
 
 use kv_process::child::{Group, terminate};
@@ -25,17 +25,7 @@ pub(super) fn node_command() -> String {
     if program.file_name().is_some_and(|name| name == OWN_NAME) {
         program.set_file_name(NODE_PROGRAM);
     }
-    format!("{} node", shell_word(&program))
-}
-
-/// Quotes a path for a shell.
-pub(super) fn shell_word(path: &Path) -> String {
-    let text = path.display().to_string();
-    match shlex::try_quote(&text) {
-        Ok(quoted) => quoted.into_owned(),
-        // Only the byte 0 cannot be quoted, and paths never contain it.
-        Err(_) => text,
-    }
+    format!("{} node", kv_process::shell::word(&program))
 }
 
 /// The name and value of an environment variable.

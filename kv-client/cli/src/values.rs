@@ -1,6 +1,6 @@
 //! Parsers for the values of flags and arguments.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
@@ -38,6 +38,25 @@ pub(crate) fn parse_not_negative(text: &str) -> Result<i64, String> {
         Ok(number) if number < 0 => Err("must not be negative".to_owned()),
         Ok(number) => Ok(number),
         Err(_) => Err("expected a whole number, such as 1433 or 1,433".to_owned()),
+    }
+}
+
+/// A parser of numbers that also reads them as `100,000`.
+#[derive(Clone)]
+pub(crate) struct Grouped<P>(pub(crate) P);
+
+impl<P: TypedValueParser> TypedValueParser for Grouped<P> {
+    type Value = P::Value;
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        arg: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<P::Value, clap::Error> {
+        let text = value.to_string_lossy();
+        self.0
+            .parse_ref(command, arg, OsStr::new(&*numbers::ungrouped(&text)))
     }
 }
 

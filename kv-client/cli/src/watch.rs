@@ -140,7 +140,10 @@ impl Session {
                 },
                 Some(Ok(WatchItem::Progress { .. })) => self.progress(watch.header())?,
                 Some(Ok(WatchItem::Interrupted { reason })) => {
-                    errln!("watch interrupted: {reason}; resuming as soon as a server is available");
+                    errln!(
+                        "watch interrupted: {}; resuming as soon as a server is available",
+                        kv_process::plain::Plain(reason)
+                    );
                 }
                 Some(Ok(WatchItem::Resumed { revision, endpoint })) => {
                     errln!("watch resumed at {endpoint} from revision {revision}");

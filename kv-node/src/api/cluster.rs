@@ -88,7 +88,7 @@ async fn lead(State(cluster): State<Cluster>, Path(id): Path<String>, request: R
     if let Err(refused) = session.allow_change().await {
         return Problem::from(refused).into_response();
     }
-    let Ok(member) = u64::from_str_radix(&id, 16) else {
+    let Some(member) = kv_process::numbers::id(&id) else {
         return Problem::bad_request("bad_id", "expected a member ID in hexadecimal").into_response();
     };
     match cluster.overview.lead(member).await {

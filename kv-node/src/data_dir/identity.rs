@@ -123,7 +123,8 @@ pub enum DirError {
     /// It belongs to etcd.
     #[error(
         "{0} is an etcd data directory. Stop etcd, create a new directory from it, and start the node with that: \
-         quorate snapshot restore {0} --data-dir NEW-DIR (all members of a cluster must restore the same copy)"
+         quorate snapshot restore {word} --data-dir NEW-DIR (all members of a cluster must restore the same copy)",
+        word = kv_process::shell::word(.0)
     )]
     Etcd(PathBuf),
     /// It cannot be shared, because it contains the data of a node that did not share it.

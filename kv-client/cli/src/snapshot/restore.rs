@@ -16,7 +16,8 @@ use crate::{
     commands::Outcome,
     exit::{Exit, Failure},
     output::print,
-    program::{node_command, shell_word},
+    program::node_command,
+    values::Grouped,
 };
 
 /// Arguments of `snapshot restore`.
@@ -29,7 +30,7 @@ pub struct Restore {
     data_dir: Option<PathBuf>,
     /// Number of revisions to skip, more than were written since the backup; clients that have seen those then read
     /// everything again
-    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..=BUMP_MAX))]
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = Grouped(clap::value_parser!(i64).range(0..=BUMP_MAX)))]
     bump_revision: i64,
     /// Mark the skipped revisions as compacted, which --bump-revision always does
     #[arg(long, hide = true, requires = "bump_revision")]
@@ -201,8 +202,8 @@ fn how_to_start(data_dir: &Path, founder: Option<&Founder>) -> String {
         "{what}\n\n  {} --data-dir {} \\\n    --listen-client-urls http://127.0.0.1:{client_port} \\\n    \
          --listen-peer-urls {}",
         node_command(),
-        shell_word(data_dir),
-        shell_word(Path::new(&peer_urls)),
+        kv_process::shell::word(data_dir),
+        kv_process::shell::word(&peer_urls),
     )
 }
 

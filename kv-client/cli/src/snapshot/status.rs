@@ -36,7 +36,7 @@ pub(super) fn run(global: &GlobalArgs, file: &Path) -> Outcome {
     let plain = Source::open(file)?.into_plain_file()?;
     let checked = check(plain).map_err(|error| unreadable(file, error))?;
     if !checked.not_for_etcd.is_empty() {
-        let users = checked.not_for_etcd.join(", ");
+        let users = kv_process::plain::Plain(checked.not_for_etcd.join(", "));
         errln!("In etcd, these users would need a new password: {users}");
     }
     if checked.auth_enabled && checked.not_for_etcd.iter().any(|user| user == "root") {

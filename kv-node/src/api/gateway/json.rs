@@ -14,6 +14,8 @@ use crate::blocking::may_wait;
 
 /// Larger messages are converted on a thread that serves no other request.
 const LARGE_BYTES: usize = 256 << 10;
+/// The fields of requests that contain the ID of a lease or a member.
+const IDS: [&str; 4] = ["ID", "lease", "memberID", "targetID"];
 
 /// Runs a conversion of this many bytes; if there are many, on a thread that serves no other request.
 pub(super) fn translate<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
@@ -47,7 +49,7 @@ fn parse(desc: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, Status>
     DynamicMessage::deserialize_with_options(desc, value, &strictly).map_err(invalid)
 }
 
-/// Removes unknown fields. serde_json has already limited the depth.
+/// Removes unknown fields, and converts hexadecimal IDs. serde_json has already limited the depth.
 fn drop_unknown(desc: &MessageDescriptor, value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(|item| drop_unknown(desc, item)),
@@ -55,11 +57,23 @@ fn drop_unknown(desc: &MessageDescriptor, value: &mut Value) {
             let field = desc
                 .get_field_by_json_name(name)
                 .or_else(|| desc.get_field_by_name(name));
-            if let Some(Kind::Message(desc)) = field.as_ref().map(|field| field.kind()) {
-                drop_unknown(&desc, value);
+            match field.as_ref().map(|field| field.kind()) {
+                Some(Kind::Message(desc)) => drop_unknown(&desc, value),
+                Some(kind) if IDS.contains(&name.as_str()) => to_decimal(&kind, value),
+                _ => {}
             }
             field.is_some()
         }),
+        _ => {}
+    }
+}
+
+/// Converts an ID as the command line prints it, unless it is also a decimal number.
+fn to_decimal(kind: &Kind, value: &mut Value) {
+    let hexadecimal = value.as_str().filter(|text| text.contains(char::is_alphabetic));
+    match (hexadecimal.and_then(kv_process::numbers::id), kind) {
+        (Some(id), Kind::Int64) => *value = id.cast_signed().into(),
+        (Some(id), Kind::Uint64) => *value = id.into(),
         _ => {}
     }
 }

@@ -29,7 +29,8 @@ struct Store {
 
 impl Store {
     async fn start(name: &str, flags: &[&str]) -> Store {
-        let dir = tempfile::tempdir().unwrap();
+        // The log shows this path without quotes.
+        let dir = tempfile::Builder::new().prefix(name).tempdir().unwrap();
         let port = free_ports(2);
         let [url, peer] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
         let mut args = vec![

@@ -29,6 +29,18 @@ async fn revisions_can_be_copied_from_the_console() {
         rest.page("/v1/kv/k?rev=1,002").await.unwrap(),
         (200, "old".to_owned())
     );
+    store.output(&[
+        "bench",
+        "put",
+        "--total",
+        "1",
+        "--clients",
+        "1",
+        "--conns",
+        "1",
+        "--rate",
+        "1,000",
+    ]);
     assert_eq!(store.run(&["compact", "1.002"]).status.code(), Some(2));
     assert_eq!(store.output(&["compact", "1,002"]), "compacted revision 1002\n");
 }
@@ -76,6 +88,28 @@ async fn a_short_id_stays_hexadecimal() {
             "{said}"
         );
     }
+    assert!(hint(&["put", "k", "v", "--lease", "1234"]).contains("4d2"));
     store.output(&["lease", "revoke", "4d2"]);
     assert!(!hint(&["lease", "revoke", "1234"]).contains("4d2"));
+}
+
+#[tokio::test]
+async fn ids_of_the_command_line_can_be_sent_over_http() {
+    let store = Store::start("n1", &[]).await;
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    for (id, text) in [
+        (0x4d2, "00000000000004d2"),
+        (-5, "fffffffffffffffb"),
+        (1234, "1234"),
+    ] {
+        store.client.lease_grant(600, id).await.unwrap();
+        let revoke = http.post(format!("{}/v3/lease/revoke", store.url));
+        let answer = revoke
+            .json(&serde_json::json!({ "ID": text }))
+            .send()
+            .await
+            .unwrap();
+        assert_eq!(answer.status(), 200, "{text}");
+    }
+    assert!(store.client.lease_leases().await.unwrap().leases.is_empty());
 }

@@ -70,6 +70,8 @@ async fn names_reach_the_terminal_as_text() {
     revoked.into_iter().for_each(assert_shows);
 
     store.node.terminate(WITHIN).await;
+    assert_is_text("the log", store.node.log().as_bytes());
+    assert!(store.node.log().contains(ESCAPED));
     let recover = store.command(PROGRAM).args(["recover", "data"]).output().unwrap();
     for printed in [recover.stdout, recover.stderr] {
         assert_is_text("recover", &printed);
