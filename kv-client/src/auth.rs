@@ -126,11 +126,20 @@ impl Auth {
         credentials: &Credentials,
         channel: &Channel,
     ) -> Result<Option<HeaderValue>, Failure> {
-        let request = AuthenticateRequest {
+        let request = |password: &str| AuthenticateRequest {
             name: credentials.name.clone(),
-            password: credentials.password.clone(),
+            password: password.to_owned(),
         };
-        match call::send(channel.clone(), &request).await {
+        let mut answer = call::send(channel.clone(), &request(&credentials.password)).await;
+        // An editor has put a byte order mark into a password file. It counts only if the user was created with it.
+        if let Some(unmarked) = credentials.password.strip_prefix('\u{feff}')
+            && answer
+                .as_ref()
+                .is_err_and(|status| status.message().starts_with(WRONG_PASSWORD))
+        {
+            answer = call::send(channel.clone(), &request(unmarked)).await;
+        }
+        match answer {
             Ok(answer) => {
                 let token = HeaderValue::from_bytes(answer.token.as_bytes());
                 let mut token =
@@ -160,6 +169,9 @@ const OUTDATED: [&str; 3] = [
     "etcdserver: revision of auth store is old",
     "etcdserver: user name is empty",
 ];
+
+/// How etcd's response to a wrong password begins.
+const WRONG_PASSWORD: &str = "etcdserver: authentication failed";
 
 /// etcd's response to a login if authentication is not enabled.
 const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";

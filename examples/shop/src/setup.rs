@@ -204,7 +204,7 @@ async fn add_staff(store: &Client, password: &str) -> anyhow::Result<()> {
     let staff = Account {
         user_id: new_id(),
         email: "staff@example.com".to_owned(),
-        password_hash: hash(password)?,
+        password_hash: hash(password.trim_start_matches('\u{feff}'))?,
         is_staff: true,
     };
     match accounts(store).create("staff", staff).await {

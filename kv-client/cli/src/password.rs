@@ -57,6 +57,7 @@ fn first_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<String> 
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8"))?,
     };
     Ok(text
+        .trim_start_matches('\u{feff}')
         .lines()
         .next()
         .unwrap_or_default()

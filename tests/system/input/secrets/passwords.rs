@@ -89,6 +89,7 @@ async fn a_saved_password_is_the_typed_one() {
         TYPED.into(),
         format!("{TYPED}\r\n").into_bytes(),
         utf16(&format!("{TYPED}\r\n")),
+        format!("\u{feff}{TYPED}\n").into_bytes(),
     ];
     for (at, bytes) in files.into_iter().enumerate() {
         store.shell.write("file", bytes);
