@@ -128,7 +128,7 @@ pub(crate) fn parse() -> Invocation {
                 Err(better) => better.exit(),
             }
         }
-        Err(error) => error.exit(),
+        Err(error) => usage::exit(&command(), &error),
     }
 }
 

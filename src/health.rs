@@ -45,7 +45,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
             }
         }
         Err(error) => {
-            errln!("{url}: {error:#}");
+            errln!("{}", kv_tls::secrets::hide(&format!("{url}: {error:#}")));
             ExitCode::FAILURE
         }
     }

@@ -8,6 +8,7 @@ use std::{
 use clap::Command;
 use kv_node::RunError;
 use kv_process::words::with_causes;
+use kv_tls::secrets::hide;
 
 /// Exit code for an invalid command line, the same as clap's.
 pub(crate) const EXIT_CODE: u8 = 2;
@@ -19,16 +20,21 @@ pub(crate) struct Usage(pub(crate) anyhow::Error);
 
 /// Prints clap's error message, or the help that was requested, and ends the process.
 pub(crate) fn exit(command: &Command, error: &clap::Error) -> ! {
-    let _ = error.print();
+    // clap repeats what it refuses, which may be a key or a URL with a password.
+    let (text, hidden) = (error.to_string(), hide(&error.to_string()));
+    match error.use_stderr() && hidden != text {
+        true => write_stderr(&format!("{}\n", hidden.trim_end())),
+        false => drop(error.print()),
+    }
     if error.use_stderr() {
-        write_stderr(&origins(command, &error.to_string()));
+        write_stderr(&origins(command, &text));
     }
     std::process::exit(error.exit_code())
 }
 
 /// Prints why a server stopped, and returns the exit code.
 pub(crate) fn report(command: &Command, error: &anyhow::Error) -> ExitCode {
-    let text = kv_process::plain::plain(with_causes(error.as_ref()));
+    let text = kv_process::plain::plain(hide(&with_causes(error.as_ref())));
     let report = format!("{text}\n{}", origins(command, &text));
     if !crate::logging::log_failure(report.trim_end()) {
         write_stderr(&format!("error: {report}"));

@@ -26,7 +26,7 @@ impl Endpoint {
     /// Parses an endpoint. There is no default port, as in etcd's clients.
     pub fn parse(text: &str) -> Result<Endpoint, Error> {
         let invalid = |reason: String| Error::InvalidEndpoint {
-            endpoint: text.to_owned(),
+            endpoint: kv_tls::secrets::hide_in_url(text),
             reason,
         };
         let wrong = |error: AddressError| invalid(error.to_string());

@@ -12,7 +12,7 @@ use http::{Request, Uri};
 use http_body_util::Full;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
-use kv_tls::{Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags};
+use kv_tls::{Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, secrets::hide_in_url};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -81,11 +81,11 @@ pub fn export_from_env(service: &str) -> Result<(), ExportError> {
 pub fn export(url: &str, service: &str) -> Result<(), ExportError> {
     let is_web = |uri: &Uri| matches!(uri.scheme_str(), Some("http" | "https"));
     let uri = url.parse().ok().filter(is_web);
-    let uri = uri.ok_or_else(|| ExportError::Url(url.to_owned()))?;
+    let uri = uri.ok_or_else(|| ExportError::Url(hide_in_url(url)))?;
     let tls = (uri.scheme_str() == Some("https")).then(system_tls).transpose()?;
     let (queue, spans) = mpsc::channel(QUEUE_MAX);
     if QUEUE.set(queue).is_ok() {
-        tracing::info!(url, service, "exporting traces");
+        tracing::info!(url = hide_in_url(url), service, "exporting traces");
         tokio::spawn(run(uri, tls, service.to_owned(), spans));
     }
     Ok(())
@@ -131,7 +131,9 @@ async fn run(uri: Uri, tls: Option<ClientTls>, service: String, mut spans: mpsc:
             Err(_) => Some("no response".to_owned()),
         };
         match &problem {
-            Some(problem) if !is_reported => tracing::warn!(%uri, problem, "cannot export traces"),
+            Some(problem) if !is_reported => {
+                tracing::warn!(uri = %hide_in_url(&uri.to_string()), problem, "cannot export traces")
+            }
             _ => {}
         }
         is_reported = problem.is_some();

@@ -81,11 +81,18 @@ pub fn command(program: &str) -> Command {
 }
 
 /// The same command, except that empty environment variables count as missing. Compose files pass on variables that may not
-/// be set.
+/// be set. The help does not show variables that contain a key or a URL with a password.
 #[must_use]
 pub fn without_empty_variables(command: Command) -> Command {
     let forget = |argument: Arg| match argument.get_env().map(std::env::var_os) {
         Some(Some(value)) if value.is_empty() => argument.env(None::<&'static str>),
+        Some(Some(value))
+            if value
+                .to_str()
+                .is_some_and(|value| kv_tls::secrets::hide(value) != value) =>
+        {
+            argument.hide_env_values(true)
+        }
         _ => argument,
     };
     command.mut_args(forget).mut_subcommands(without_empty_variables)

@@ -171,7 +171,9 @@ impl Authenticator {
         });
         let secret = secret.ok_or(AuthError::NotEnabled)?;
         if !self.passwords.verify(from, &name, password, hashed).await? {
-            let user: String = name.chars().take(LOGGED_NAME_CHARS_MAX).collect();
+            // With a separate password, clients send all of `--user NAME:PASSWORD` as the name.
+            let shown = name.split_inclusive(':').next().unwrap_or_default();
+            let user: String = shown.chars().take(LOGGED_NAME_CHARS_MAX).collect();
             tracing::warn!(?user, %from, "login failed");
             return Err(AuthError::Failed.into());
         }

@@ -175,6 +175,10 @@ fn a_secret_in_the_place_of_a_path_is_not_shown() {
             format!("QUORATE_KEY_FILE={key} {node} --cert-file cert"),
             format!("ETCDCTL_KEY={key} {client}"),
             format!("{node} --auth-token jwt,sign-method=ES256,priv-key={key}"),
+            format!("{node} --cert-file cert --key-file {key}"),
+            format!("{client} --key {key}"),
+            format!("QUORATE_KEY_FILE={key} quorate balancer --help"),
+            format!("ETCDCTL_KEY={key} quorate get --help"),
         ];
         check_all(&shell, &canaries, &commands);
     }
@@ -225,6 +229,27 @@ fn a_password_is_not_shown() {
     check_all(&shell, &canaries, &commands);
 }
 
+#[test]
+fn a_password_in_a_url_is_not_shown() {
+    let (shell, canaries) = with_key();
+    let port = free_ports(3);
+    let url = format!("http://me:{PASSWORD}@127.0.0.1:{port}");
+    let node = format!("quorate node {}", member_flags("http", port));
+    let commands = [
+        format!("quorate get k --endpoints {url}"),
+        format!("ETCDCTL_ENDPOINTS={url} quorate get --help"),
+        format!("quorate health {url}"),
+        format!("quorate web --listen 127.0.0.1:{port} --endpoints {url}"),
+        format!("quorate balancer {} --seed {url}", balancer_flags(port)),
+        format!("{node} --listen-metrics-urls {url}"),
+        format!(
+            "quorate node --data-dir data --listen-peer-urls http://127.0.0.1:{port} --listen-client-urls me:{PASSWORD}@127.0.0.1:{port}"
+        ),
+        format!("OTEL_EXPORTER_OTLP_ENDPOINT={url} {node} --cert-file missing --key-file key"),
+    ];
+    check_all(&shell, &canaries, &commands);
+}
+
 #[tokio::test]
 async fn logins_leave_no_password_in_logs_and_pages() {
     let (shell, canaries) = with_key();
@@ -237,9 +262,12 @@ async fn logins_leave_no_password_in_logs_and_pages() {
             "{client} user add root:{PASSWORD}; {client} user grant-role root root; {client} auth enable"
         ))
         .unwrap();
-    output += &shell
-        .run(&format!("{client} get k --user root:{PASSWORD}x"))
-        .unwrap_err();
+    for user in [
+        format!("root:{PASSWORD}x"),
+        format!("root:{PASSWORD} --password x"),
+    ] {
+        output += &shell.run(&format!("{client} get k --user {user}")).unwrap_err();
+    }
     let front = free_ports(3);
     let flags = format!("--seed {url} --user root:{PASSWORD} --log-level debug");
     let balancer = shell.start(
