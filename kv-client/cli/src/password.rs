@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, IsTerminal};
 
 use super::exit::Failure;
+use super::lines::{Lines, SharedStdin};
 
 /// The longest line that is read as a password, in bytes.
 const PASSWORD_BYTES_MAX: usize = 4096;
@@ -40,6 +41,11 @@ pub(super) fn ask_new(user: &str) -> Result<String, Failure> {
 
 /// Reads a line of standard input.
 pub(super) fn read_line() -> Result<String, Failure> {
+    if SharedStdin::has_commands() {
+        // Only the first line of a script shows its encoding.
+        let line = SharedStdin.next_line().map_err(unreadable)?.unwrap_or_default();
+        return first_line(&mut line.as_bytes(), PASSWORD_BYTES_MAX).map_err(unreadable);
+    }
     let mut input = io::stdin().lock();
     let bytes_max = if input.is_terminal() {
         TERMINAL_BYTES_MAX
