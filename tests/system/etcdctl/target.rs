@@ -153,6 +153,8 @@ impl Target {
             format!("--listen-http=127.0.0.1:{}", own + 1),
             format!("--listen-stats=127.0.0.1:{}", own + 2),
             format!("--seed={}", seeds.join(",")),
+            // Under the load of `check`, a node that is not optimized can miss a check on a busy machine.
+            "--check-timeout=60s".to_owned(),
         ];
         processes.insert(0, Process::start("balancer", dir.path(), args.into()));
         Target::ready(own, processes, dir, "/readyz").await
