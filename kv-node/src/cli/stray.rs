@@ -40,6 +40,18 @@ pub(super) fn check(dir: &Path) -> Result<(), ConfigError> {
     }
 }
 
+/// A default data directory that has data and no running node, if `dir` is new.
+pub(super) fn default_instead_of(dir: &Path) -> Option<PathBuf> {
+    if has_contents(dir) {
+        return None;
+    }
+    let others = fs::read_dir(".").ok()?.flatten().map(|entry| entry.path());
+    others
+        .filter(|other| other.extension().is_some_and(|extension| extension == EXTENSION))
+        .filter(|other| DataDir::is_used(other) && !DataDir::is_locked(other))
+        .min()
+}
+
 /// The path with something in front of it, which makes it relative, and without a comment that an env file has left in it.
 fn spellings(dir: &Path) -> Vec<PathBuf> {
     let text = dir.to_string_lossy();

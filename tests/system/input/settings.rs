@@ -278,6 +278,23 @@ async fn no_setting_of_a_file_is_dropped() {
     }
 }
 
+#[tokio::test]
+async fn a_setting_that_used_to_be_ignored_leaves_no_store_behind() {
+    let machine = Machine::new();
+    machine.once(&["ETCD_NAME=n1"], &["put", "a", "kept"]).await;
+    for settings in [
+        "name: n1\nx: &disk {data-dir: new}\n<<: *disk",
+        "name: n1\nData-Dir: new",
+        "Name: n2",
+    ] {
+        let log = refusal(machine.configured(settings, |text| text.into())).await;
+        assert!(log.contains("may be in ./n1.quorate"), "{log}");
+    }
+    let mut node = machine.configured("name: n1\n<<: {data-dir: n1.quorate}", |text| text.into());
+    machine.ready(&mut node).await;
+    assert_eq!(machine.command(&[], &GET).0, "kept\n");
+}
+
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn endless_and_deep_files_are_refused_with_little_memory() {

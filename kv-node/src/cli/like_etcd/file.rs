@@ -1,6 +1,6 @@
 //! Turns a configuration file of etcd into flags. Each value must have the type of its flag.
 
-use std::{any::TypeId, collections::BTreeMap, io, time::Duration};
+use std::{any::TypeId, collections::BTreeMap, io, path::PathBuf, time::Duration};
 
 use clap::{Arg, ArgAction, Command};
 use kv_process::settings;
@@ -9,7 +9,7 @@ use super::{
     Word, find, names,
     yaml::{self, Node, Value, YamlError},
 };
-use crate::cli::etcd_flags;
+use crate::cli::{etcd_flags, remembered::EXTENSION, stray};
 
 /// Sections, and what their flags begin with.
 const SECTIONS: [(&str, &str); 3] = [
@@ -52,6 +52,11 @@ pub(super) enum Problem {
     },
     #[error("line {0}: to YAML, this {1} is the value {2}: put the {1} that you mean in quotes")]
     NotText(u64, String, String),
+    #[error(
+        "earlier releases ignored {key} behind << or with capital letters, so the data of this node may be in {earlier}. Write \
+         data-dir in lower case and outside of <<, with the directory that you mean"
+    )]
+    LeftBehind { key: &'static str, earlier: PathBuf },
 }
 
 /// The type of a setting.
@@ -108,6 +113,7 @@ pub(super) fn flags(node: &Command, text: &str, warn: &mut dyn FnMut(String)) ->
         warn: &mut |warning| warn(format!("--config-file: {warning}")),
         words: Vec::new(),
         unknown: 0,
+        once_ignored: Vec::new(),
     };
     match documents.first().map(|first| &first.value) {
         Some(Value::Map(entries)) => reader.read(entries, None)?,
@@ -121,6 +127,7 @@ pub(super) fn flags(node: &Command, text: &str, warn: &mut dyn FnMut(String)) ->
             "nothing from line {line} on has an effect, because --- begins another document"
         ));
     }
+    reader.check_data_dir()?;
     Ok(reader.words)
 }
 
@@ -129,6 +136,8 @@ struct Entry<'a> {
     key: String,
     line: u64,
     value: &'a Node,
+    /// Whether earlier releases missed it, because it comes from a merge or has capital letters.
+    was_ignored: bool,
 }
 
 impl Entry<'_> {
@@ -169,7 +178,7 @@ fn is_nested(node: &Node) -> bool {
 }
 
 /// All entries of a map in their order, with those that `<<` merges in its place.
-fn merged<'a>(map: &'a [(Node, Node)], all: &mut Vec<Entry<'a>>) -> Result<(), Problem> {
+fn merged<'a>(map: &'a [(Node, Node)], is_merged: bool, all: &mut Vec<Entry<'a>>) -> Result<(), Problem> {
     for (key, value) in map {
         let is_name = |key: &str| {
             key.len() <= 64
@@ -185,6 +194,8 @@ fn merged<'a>(map: &'a [(Node, Node)], all: &mut Vec<Entry<'a>>) -> Result<(), P
             },
             line: key.referenced.line(),
             value,
+            was_ignored: is_merged
+                || matches!(&key.value, Value::Text(key) if key.contains(char::is_uppercase)),
         };
         if entry.key != "<<" {
             all.push(entry);
@@ -197,7 +208,7 @@ fn merged<'a>(map: &'a [(Node, Node)], all: &mut Vec<Entry<'a>>) -> Result<(), P
         // The first one in a list takes precedence.
         for source in sources.iter().rev() {
             match &source.value {
-                Value::Map(map) => merged(map, all)?,
+                Value::Map(map) => merged(map, true, all)?,
                 _ => return Err(entry.mismatch("a map or a list of maps")),
             }
         }
@@ -211,13 +222,15 @@ struct Reader<'a> {
     warn: &'a mut dyn FnMut(String),
     words: Vec<Word>,
     unknown: usize,
+    /// The flags among `words` that earlier releases missed.
+    once_ignored: Vec<String>,
 }
 
 impl Reader<'_> {
     /// Reads the whole file, or the section whose flags have this prefix.
     fn read(&mut self, map: &[(Node, Node)], prefix: Option<&str>) -> Result<(), Problem> {
         let mut entries = Vec::new();
-        merged(map, &mut entries)?;
+        merged(map, false, &mut entries)?;
         let positions = entries.iter().enumerate();
         let last: BTreeMap<&str, usize> = positions.map(|(at, entry)| (&*entry.key, at)).collect();
         for (at, entry) in entries.iter().enumerate() {
@@ -242,6 +255,8 @@ impl Reader<'_> {
             Some((arg, name)) => {
                 let value = self.value(entry, name, Kind::of(arg))?;
                 self.words.push(Word::Flag(name.to_owned(), Some(value)));
+                self.once_ignored
+                    .extend(entry.was_ignored.then(|| name.to_owned()));
             }
             // It may restrict who can connect.
             None if prefix.is_some() && !entry.is_empty() && !OBSOLETE.contains(&&*entry.key) => {
@@ -254,6 +269,26 @@ impl Reader<'_> {
             None => self.ignore(&name),
         }
         Ok(())
+    }
+
+    /// Fails if the node would start empty, because an earlier release has used a default directory with the same file.
+    fn check_data_dir(&self) -> Result<(), Problem> {
+        let chosen = ["data-dir", "name"].into_iter().find_map(|key| {
+            self.words.iter().find_map(|word| match word {
+                Word::Flag(name, Some(value)) if name == key => Some((key, value)),
+                _ => None,
+            })
+        });
+        let Some((key, value)) = chosen.filter(|(key, _)| self.once_ignored.iter().any(|name| name == key))
+        else {
+            return Ok(());
+        };
+        let dir = match key {
+            "name" => format!("{value}.{EXTENSION}"),
+            _ => value.clone(),
+        };
+        stray::default_instead_of(dir.as_ref())
+            .map_or(Ok(()), |earlier| Err(Problem::LeftBehind { key, earlier }))
     }
 
     fn ignore(&mut self, name: &str) {

@@ -230,6 +230,26 @@ fn a_password_is_not_shown() {
 }
 
 #[test]
+fn a_broken_configuration_file_is_not_quoted() {
+    let (shell, canaries) = with_key();
+    let key = String::from_utf8(shell.read("key")).unwrap();
+    let files = [
+        format!("discovery-password: \"{PASSWORD}\n"),
+        format!("discovery-password: *{PASSWORD}\n"),
+        format!("discovery-password: !!int {PASSWORD}\n"),
+        format!("auth-token: {{secret: {PASSWORD}}}\n"),
+        format!("snapshot-count: {PASSWORD}\n"),
+        format!("client-transport-security:\n  key-file: {key}"),
+        key,
+    ];
+    let commands = files.iter().enumerate().map(|(at, text)| {
+        shell.write(&format!("file{at}"), text);
+        format!("quorate node --config-file file{at}")
+    });
+    check_all(&shell, &canaries, &commands.collect::<Vec<_>>());
+}
+
+#[test]
 fn a_password_in_a_url_is_not_shown() {
     let (shell, canaries) = with_key();
     let port = free_ports(3);
