@@ -34,7 +34,13 @@ pub(crate) fn exit(command: &Command, error: &clap::Error) -> ! {
 
 /// Prints why a server stopped, and returns the exit code.
 pub(crate) fn report(command: &Command, error: &anyhow::Error) -> ExitCode {
-    let text = kv_process::plain::plain(hide(&with_causes(error.as_ref())));
+    // Some errors list several problems, each on its own line.
+    let text = hide(&with_causes(error.as_ref()));
+    let text = text
+        .split('\n')
+        .map(kv_process::plain::plain)
+        .collect::<Vec<_>>()
+        .join("\n");
     let report = format!("{text}\n{}", origins(command, &text));
     if !crate::logging::log_failure(report.trim_end()) {
         write_stderr(&format!("error: {report}"));
