@@ -124,7 +124,8 @@ pub(crate) async fn found_static(
         let what = match elsewhere {
             Some(url) if replaces => format!(
                 "waiting for a majority of the restored members: {found} of {majority} found. The node at {url} belongs \
-                 to another cluster: restore it from the same backup, with the same members and token"
+                 to another cluster: either it or this node has another backup, other members or another token. If most \
+                 members serve already, restore this node again"
             ),
             Some(url) => format!(
                 "the node at {url} belongs to another cluster: to join it, add this node (member add) and use \

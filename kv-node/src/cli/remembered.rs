@@ -14,6 +14,7 @@ use crate::data_dir::{
     identity::{DataDir, DirError, Identity},
     last_start::{Advertised, LastStart, Situation},
 };
+use crate::raft::types::Member;
 
 /// The default name with a static list, as in etcd.
 pub(super) const DEFAULT_NAME: &str = "default";
@@ -140,6 +141,12 @@ pub(super) fn restarted(identity: &Identity, flags: LastStart, is_dynamic: bool)
             "keeping the address in the data directory: a new --initial-advertise-peer-urls or `member update` changes it"
         );
     }
+    if let Some(url) = listed.and_then(|member| updated_elsewhere(member, &peer)) {
+        tracing::warn!(
+            "the other members call this node at {url}, which `member update` has set. If that does not lead to \
+             --listen-peer-urls, change the flag, or run `member update` again"
+        );
+    }
     LastStart {
         name: if flags.is_unnamed { last.name } else { flags.name },
         is_unnamed: flags.is_unnamed && last.is_unnamed,
@@ -151,6 +158,12 @@ pub(super) fn restarted(identity: &Identity, flags: LastStart, is_dynamic: bool)
         client: last.client.for_clients(flags.client),
         peer,
     }
+}
+
+/// The address that a client has given a member, if it still holds and the node does not listen on exactly that.
+fn updated_elsewhere<'a>(member: &'a Member, own: &Advertised) -> Option<&'a String> {
+    let holds = member.advertised_peer_urls == own.urls && !member.is_moving();
+    member.address().filter(|url| holds && !own.listen.contains(url))
 }
 
 #[cfg(test)]
@@ -190,5 +203,24 @@ mod tests {
         drop(running);
         let error = default_data_dir(parent.path(), &flags("third", true)).unwrap_err();
         assert!(error.to_string().contains("--data-dir"), "{error}");
+    }
+
+    #[test]
+    fn a_node_that_returns_to_its_former_address_is_told_the_updated_one() {
+        let [old, new] = ["http://a:1", "http://a:2"].map(|url| vec![url.to_owned()]);
+        let own = |urls: &[String], listen: &[String]| Advertised {
+            urls: urls.to_vec(),
+            listen: listen.to_vec(),
+            is_derived: false,
+            stale: Vec::new(),
+        };
+        let moved = Member {
+            peer_urls: new.clone(),
+            advertised_peer_urls: old.clone(),
+            ..Member::default()
+        };
+        assert_eq!(updated_elsewhere(&moved, &own(&old, &old)), new.first());
+        assert_eq!(updated_elsewhere(&moved, &own(&old, &new)), None);
+        assert_eq!(updated_elsewhere(&moved, &own(&new, &old)), None);
     }
 }
