@@ -24,7 +24,7 @@ use super::{
     password,
     ranges::bounds,
     text,
-    values::bytes_parser,
+    values::{bytes_parser, range_end_parser},
 };
 use kv_client::{internals::ZERO, prefix_end};
 
@@ -133,7 +133,7 @@ pub struct KeysArgs {
     #[arg(value_parser = bytes_parser())]
     pub key: Bytes,
     /// The key at which the range ends (not part of it)
-    #[arg(value_parser = bytes_parser(), conflicts_with_all = ["prefix", "from_key"])]
+    #[arg(value_parser = range_end_parser(), conflicts_with_all = ["prefix", "from_key"])]
     pub range_end: Option<Bytes>,
     /// All keys that begin with KEY
     #[arg(long, conflicts_with = "from_key")]

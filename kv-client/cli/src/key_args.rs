@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use clap::ValueEnum;
 
-use super::values::{bytes_parser, parse_lease, parse_not_negative, parse_positive};
+use super::values::{bytes_parser, parse_lease, parse_not_negative, parse_positive, range_end_parser};
 
 /// Arguments of `get`.
 #[derive(Clone, Debug, clap::Args)]
@@ -53,7 +53,7 @@ pub struct RangeArgs {
     #[arg(value_parser = bytes_parser())]
     pub key: Bytes,
     /// The key at which the range ends (not part of it)
-    #[arg(value_parser = bytes_parser(), conflicts_with_all = ["prefix", "from_key"])]
+    #[arg(value_parser = range_end_parser(), conflicts_with_all = ["prefix", "from_key"])]
     pub range_end: Option<Bytes>,
     /// All keys that begin with KEY
     #[arg(long, conflicts_with = "from_key")]
@@ -156,7 +156,7 @@ pub struct DelArgs {
     #[arg(value_parser = bytes_parser())]
     pub key: Bytes,
     /// The key at which the range ends (not part of it)
-    #[arg(value_parser = bytes_parser(), conflicts_with_all = ["prefix", "from_key"])]
+    #[arg(value_parser = range_end_parser(), conflicts_with_all = ["prefix", "from_key"])]
     pub range_end: Option<Bytes>,
     /// All keys that begin with KEY
     #[arg(long, conflicts_with = "from_key")]

@@ -1,7 +1,7 @@
 //! `member`, `move-leader`, `defrag` and `alarm`: membership and maintenance.
 
 use clap::Subcommand;
-use kv_process::{errln, numbers, plain::Plain, shell};
+use kv_process::{errln, numbers, plain::Plain, settings, shell};
 use kv_proto::etcdserverpb::alarm_request::AlarmAction;
 use kv_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, Member, MemberAddRequest, MemberListResponse,
@@ -168,6 +168,12 @@ impl Session {
                 format!("the name {name:?} cannot be written in ETCD_INITIAL_CLUSTER"),
                 "nothing was changed; choose a name without ',' and '='",
             ));
+        }
+        if settings::clean(name) != name {
+            errln!(
+                "warning: a node removes the spaces and quotes around its name, so this one will be called {:?}",
+                settings::clean(name)
+            );
         }
         let request = MemberAddRequest {
             peer_ur_ls: peer_urls.to_vec(),

@@ -13,6 +13,38 @@ pub(crate) fn bytes_parser() -> impl TypedValueParser<Value = Bytes> {
     OsStringValueParser::new().map(|text: OsString| Bytes::from(text.into_vec()))
 }
 
+/// Like [`bytes_parser`], for the end of a range.
+pub(crate) fn range_end_parser() -> impl TypedValueParser<Value = Bytes> {
+    bytes_parser().try_map(|end| match is_typeset_flag(&end) {
+        true => Err("this looks like a flag with a typographic dash: write it with two hyphens"),
+        false => Ok(end),
+    })
+}
+
+/// Whether a word is a flag whose hyphens a word processor has replaced. As the end of a range, `—prefix` sorts after nearly all keys.
+pub(crate) fn is_typeset_flag(word: &[u8]) -> bool {
+    const DASHES: [char; 5] = ['‐', '‑', '–', '—', '−'];
+    const FLAGS: [&str; 8] = [
+        "prefix",
+        "from-key",
+        "prev-kv",
+        "keys-only",
+        "count-only",
+        "print-value-only",
+        "rev",
+        "limit",
+    ];
+    let Some(rest) = str::from_utf8(word)
+        .ok()
+        .and_then(|word| word.strip_prefix(DASHES))
+    else {
+        return false;
+    };
+    let rest = rest.replace(DASHES, "-");
+    let name = rest.trim_start_matches('-').split('=').next();
+    name.is_some_and(|name| FLAGS.contains(&name))
+}
+
 /// Reads a duration as etcdctl does: `500ms`, `5s`, `1m30s`, and also a bare number of seconds.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     if let Ok(seconds) = text.parse::<u64>() {

@@ -23,7 +23,7 @@ use super::{
     program::Program,
     ranges::bounds,
     text,
-    values::{bytes_parser, parse_not_negative},
+    values::{bytes_parser, parse_not_negative, range_end_parser},
 };
 use kv_client::{Error, WatchItem};
 
@@ -45,7 +45,7 @@ pub struct WatchArgs {
     #[arg(value_parser = bytes_parser(), env = "ETCDCTL_WATCH_KEY", required_unless_present = "interactive")]
     pub key: Option<Bytes>,
     /// The key at which the range ends (not part of it)
-    #[arg(value_parser = bytes_parser(), env = "ETCDCTL_WATCH_RANGE_END", conflicts_with_all = ["prefix", "from_key"])]
+    #[arg(value_parser = range_end_parser(), env = "ETCDCTL_WATCH_RANGE_END", conflicts_with_all = ["prefix", "from_key"])]
     pub range_end: Option<Bytes>,
     /// All keys that begin with KEY
     #[arg(long, conflicts_with = "from_key")]

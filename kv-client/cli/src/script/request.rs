@@ -13,6 +13,7 @@ use super::LineError;
 use crate::{
     key_args::{DelArgs, PutArgs, RangeArgs},
     output::RangeView,
+    values::is_typeset_flag,
     words::{self, Words},
 };
 
@@ -125,7 +126,8 @@ impl Requests {
 /// The request of a line that has only a key or value, as most lines do. That takes a fraction of the time that clap needs.
 fn without_flags(words: &[Vec<u8>]) -> Option<Request> {
     let (name, arguments) = words.split_first()?;
-    if !matches!(arguments.len(), 1 | 2) || arguments.iter().any(|word| word.starts_with(b"-")) {
+    let is_flag = |word: &Vec<u8>| word.starts_with(b"-") || is_typeset_flag(word);
+    if !matches!(arguments.len(), 1 | 2) || arguments.iter().any(is_flag) {
         return None;
     }
     let key = Bytes::copy_from_slice(&arguments[0]);
