@@ -21,7 +21,7 @@ pub enum OpenError {
     /// There is no log, and none was to be created.
     #[error(
         "the log of this node is missing, and with it the votes and entries that it acknowledged. If the log has a \
-         disk of its own, mount that and start again. Otherwise remove the member, and let it join again with an \
+         disk of its own, mount that, or name it with --wal-dir. Otherwise remove the member, and let it join again with an \
          empty data directory"
     )]
     Missing,

@@ -5,9 +5,13 @@
 //! files, and the directory that the operator names may hold others, such as the log of an etcd.
 
 use std::{
+    ffi::OsString,
     fs::{self, File, TryLockError},
     io,
-    os::unix::fs::symlink,
+    os::unix::{
+        ffi::OsStringExt,
+        fs::{MetadataExt, symlink},
+    },
     path::{self, Path, PathBuf},
 };
 
@@ -17,6 +21,9 @@ use kv_process::private;
 pub(crate) const LOG: &str = "wal";
 /// The log below `--wal-dir`.
 const SUBDIRECTORY: &str = "quorate";
+
+/// The file beside such a log that names its data directory.
+const OWNER: &str = "data-dir";
 
 /// Why a node cannot tell which log is its own. Nothing has been changed.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +49,12 @@ pub enum LogDirError {
          that. If this is to be a new member, or a restored one, delete {0}"
     )]
     Foreign(PathBuf),
+    /// Another data directory, which has used the log last, still leads to it.
+    #[error(
+        "this data directory is a copy of {0}, and both lead to the same log. To run the copy, replace its link wal by a copy of the \
+         log. If it replaces the original for good, delete the link wal there"
+    )]
+    Shared(PathBuf),
     /// The link leads nowhere.
     #[error(
         "the log of this node is missing from {0}, and with it the votes and entries that it acknowledged. Mount its disk, or \
@@ -87,13 +100,34 @@ pub(crate) fn place(
         // A directory inside `wal` is on the log's disk already.
         let is_inside = wal_dir.ancestors().any(|dir| is_same(dir, &own));
         if !is_inside && !is_same(&own, &wanted) {
-            return redirect(&own, &wanted, has_log).map(Some);
+            let lock = redirect(&own, &wanted, has_log)?;
+            return claim(data_dir).map(|()| Some(lock));
         }
     }
     match fs::read_link(&own) {
         Ok(target) if !own.exists() => Err(LogDirError::Missing(target)),
+        Ok(target) if target.ends_with(SUBDIRECTORY) => {
+            lock(data_dir).and_then(|lock| claim(data_dir).map(|()| lock))
+        }
         _ => lock(data_dir),
     }
+}
+
+/// Records that a locked log belongs to this data directory. A trial with a copy of the directory must not write to the log of the original.
+fn claim(data_dir: &Path) -> Result<(), LogDirError> {
+    let own = data_dir.canonicalize().map_err(failed(data_dir))?;
+    let file = own.join(LOG).join(OWNER);
+    match fs::read(&file).map(|path| PathBuf::from(OsString::from_vec(path))) {
+        Ok(owner) if is_same_dir(&owner, &own) => Ok(()),
+        Ok(owner) if is_same_dir(&owner.join(LOG), &own.join(LOG)) => Err(LogDirError::Shared(owner)),
+        _ => private::replace(&file, own.as_os_str().as_encoded_bytes()).map_err(failed(&file)),
+    }
+}
+
+/// Whether two paths lead to one directory, also through different mounts.
+fn is_same_dir(one: &Path, other: &Path) -> bool {
+    let id = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    id(one).is_some_and(|one| Some(one) == id(other))
 }
 
 /// Locks a log outside its data directory. The lock of the data directory does not cover it, because a copy of that directory

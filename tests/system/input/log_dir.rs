@@ -143,8 +143,19 @@ async fn no_other_data_directory_gets_the_log() {
         .refuses("new", Some("disk"), "in use by another process")
         .await;
     node.kill();
+    machine.refuses("copy", None, "is a copy of").await;
     machine
         .refuses("new", Some("disk"), "the data directory is new")
         .await;
     machine.has_the_key(Some("disk")).await;
+}
+
+#[tokio::test]
+async fn a_data_directory_that_was_moved_keeps_its_log() {
+    let machine = Machine::new();
+    let mut node = machine.start("first", Some("disk"));
+    machine.request(reqwest::Method::PUT, "kept").await;
+    node.kill();
+    fs::rename(machine.path("first"), machine.path("data")).unwrap();
+    machine.has_the_key(None).await;
 }
