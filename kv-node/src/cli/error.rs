@@ -68,7 +68,7 @@ pub enum ConfigError {
     WhichDataDir(PathBuf, PathBuf),
     /// The data directory is new, followed by one with data whose name differs only by stray characters.
     #[error(
-        "the data directory {0:?} is new, but {1:?}, whose name differs only by spaces, line ends, quotes or a comment, contains files: \
+        "the data directory {0:?} is new, but {1:?}, whose name differs only by spaces, line ends, punctuation or a comment, contains files: \
          correct --data-dir, or rename or remove that directory"
     )]
     DataElsewhere(PathBuf, PathBuf),

@@ -60,7 +60,13 @@ fn spellings(dir: &Path) -> Vec<PathBuf> {
         .into_iter()
         .flat_map(|(before, after)| ["", "\r", " "].map(|end| format!("{before}{text}{after}{end}").into()));
     let uncommented = text.split_once(" #").map(|(path, _)| clean(path).into());
-    padded.chain(uncommented).collect()
+    padded.chain(uncommented).chain([bare(&text).into()]).collect()
+}
+
+/// A path without what is left of the syntax around it: half a pair of quotes, a separator, or an escaped line end.
+fn bare(path: &str) -> &str {
+    let path = path.trim_end_matches("\\n").trim_end_matches("\\r");
+    path.trim_matches(|c: char| c.is_whitespace() || "\"'`“”‘’;,\\".contains(c))
 }
 
 /// What is beside `dir` and has its name with stray characters, also before the extension.
@@ -70,7 +76,7 @@ fn siblings(dir: &Path) -> Vec<PathBuf> {
     };
     let is_same = |other: &str| match other.strip_suffix(&format!(".{EXTENSION}")) {
         Some(stem) => name == &*format!("{}.{EXTENSION}", clean(stem)),
-        None => name == clean(other),
+        None => name == bare(clean(other)),
     };
     let entries = fs::read_dir(Path::new(".").join(parent)).into_iter().flatten();
     let names = entries

@@ -125,8 +125,18 @@ async fn stray_characters_never_start_an_empty_store() {
     ] {
         assert_eq!(machine.once(&[variable], &GET).await, "b\n", "{variable:?}");
     }
-    let log = refusal(machine.node(&["ETCD_DATA_DIR=data # disk 2"])).await;
-    assert!(log.contains("but \"data\""), "{log}");
+    for value in [
+        "data # disk 2",
+        "\"data",
+        "data'",
+        "data;",
+        "data,",
+        "data \\",
+        "data\\r",
+    ] {
+        let log = refusal(machine.node(&[&format!("ETCD_DATA_DIR={value}")])).await;
+        assert!(log.contains("but \"data\""), "{log}");
+    }
 }
 
 /// Earlier releases took values as they were.

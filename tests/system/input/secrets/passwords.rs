@@ -100,11 +100,11 @@ async fn a_saved_password_is_the_typed_one() {
         store.add(&user, "--interactive=false < file");
         store.logs_in(Credentials::new(&user, Some(TYPED))).await;
     }
-    let script = format!("user add scripted --interactive=false\r\n{TYPED}\r\nrole add next\r\n");
+    let script =
+        format!("user add scripted --interactive=false\r\n{TYPED}\r\nuser grant-role scripted root\r\n");
     store.shell.write("script", utf16(&script));
     store.as_root("repl < script").unwrap();
     store.logs_in(Credentials::new("scripted", Some(TYPED))).await;
-    store.as_root("role get next").unwrap();
 }
 
 /// Earlier releases took the mark for a part of the password.
