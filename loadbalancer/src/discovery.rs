@@ -27,6 +27,7 @@ use crate::health::{State, Thresholds};
 use crate::login::Login;
 use crate::members::{Member, MemberSource, is_own, is_reachable};
 use crate::pool::{BACKENDS_MAX, Pool};
+use crate::protocol::Protocol;
 use crate::resolve::Resolve;
 use crate::seed::Seed;
 use crate::services::Announced;
@@ -347,6 +348,7 @@ impl Discovery {
         Dial {
             addr,
             tls: tls.map(|tls| (tls, found_by.host.clone())),
+            protocol: Protocol::default(),
         }
     }
 

@@ -2,7 +2,7 @@
 //! backends the address of the client.
 
 use std::borrow::Cow;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use http::header::{
@@ -12,6 +12,8 @@ use http::header::{
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, Method, Request, Uri, Version};
+
+use crate::visitor::Visitor;
 
 /// Headers that apply to a single connection (RFC 9110, 7.6.1), besides those listed in `Connection`. `Expect` is
 /// handled by the balancer: hyper sends status 100 when the body is first read.
@@ -27,27 +29,7 @@ static HOP_BY_HOP: [HeaderName; 9] = [
     EXPECT,
 ];
 
-const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
-
-/// The client of a connection.
-#[derive(Debug)]
-pub(crate) struct Visitor {
-    /// Its address.
-    pub(crate) ip: IpAddr,
-    /// Whether it uses TLS.
-    pub(crate) is_secure: bool,
-    /// Its address for backends, written once for all its requests.
-    name: HeaderValue,
-}
-
-impl Visitor {
-    pub(crate) fn new(ip: IpAddr, is_secure: bool) -> Visitor {
-        let name = HeaderValue::try_from(ip.to_canonical().to_string()).expect("visible characters");
-        Visitor { ip, is_secure, name }
-    }
-}
 
 /// Removes the headers that apply only to the connection on which a message arrived.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
@@ -138,7 +120,9 @@ pub(crate) fn to_http2(parts: &Parts, backend: SocketAddr, client: &Visitor) -> 
     // There are no connection-specific headers: HTTP/2 forbids them (RFC 9113, 8.2.2), so hyper has rejected them.
     request.headers_mut().remove(HOST);
     // A value from the client itself is overwritten, because it cannot be trusted.
-    request.headers_mut().insert(FORWARDED_FOR, client.name.clone());
+    request
+        .headers_mut()
+        .insert("x-forwarded-for", client.forwarded_for(parts));
     request
 }
 
@@ -184,7 +168,7 @@ pub(crate) fn to_http1(
         match *name {
             HOST => host = host.or(Some(value.as_bytes())),
             TE | CONTENT_LENGTH => {}
-            _ if HOP_BY_HOP.contains(name) || is_option(name) || is_claim(name) => {}
+            _ if HOP_BY_HOP.contains(name) || is_option(name) || client.replaces(name) => {}
             COOKIE => cookies.push(value.as_bytes()),
             _ => add(name.as_str(), value.as_bytes()),
         }
@@ -195,18 +179,9 @@ pub(crate) fn to_http1(
     }
     let host = host.map_or_else(|| Cow::Owned(backend.to_string().into_bytes()), Cow::Borrowed);
     add("host", &host);
-    add("x-forwarded-host", &host);
-    add("x-forwarded-for", client.name.as_bytes());
-    add(
-        "x-forwarded-proto",
-        if client.is_secure { b"https" } else { b"http" },
-    );
-}
-
-/// Whether the client says something about its way to this balancer, which cannot be trusted. Some frameworks, such as Rack and
-/// Spring, prefer `Forwarded` (RFC 7239) to the headers that the balancer sets.
-fn is_claim(name: &HeaderName) -> bool {
-    name == FORWARDED || name.as_str().starts_with("x-forwarded-")
+    if let Ok(host) = HeaderValue::from_bytes(&host) {
+        client.describe(parts, host, |name, value| add(name.as_str(), value.as_bytes()));
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! - A request is retried on another backend only if the first one certainly did not execute it, or if it only
 //!   reads. If no backend answers, the client learns whether the request may have been executed.
 //!
-//! The path of a request: `kv_serve` → `proxy` → `routes` (chooses a service) → `pool` (chooses a backend) →
+//! The path of a request: `kv_serve` → `proxy` → `routes` (chooses a service) → `forward` → `pool` (chooses a backend) →
 //! `upstream` (connection) → `body` (response). In the background, `discovery` and `services` find
 //! backends, and `check` and `health` decide which ones are usable. `stats` reports on everything.
 
@@ -22,8 +22,10 @@ mod cache;
 mod check;
 pub mod cli;
 mod cluster;
+pub mod commands;
 mod discovery;
 mod files;
+mod forward;
 mod headers;
 mod health;
 mod histogram;
@@ -31,17 +33,21 @@ mod history;
 mod login;
 mod members;
 mod pool;
+mod protocol;
 mod proxy;
 mod redirect;
 mod replay;
 mod resolve;
 mod routes;
+mod search;
 mod seed;
 mod services;
 mod shares;
 mod stats;
 mod tls;
+mod traced;
 mod upstream;
+mod visitor;
 
 use std::sync::Arc;
 

@@ -218,6 +218,12 @@ impl Pool {
         self.shares.take(client, free).map(Some).ok_or(Trouble::Full)
     }
 
+    /// Starts to choose backends for this request.
+    #[must_use]
+    pub(crate) fn picker_for(&self, _request: &http::request::Parts) -> Picker<'_> {
+        self.picker()
+    }
+
     /// Starts to choose backends for a request.
     #[must_use]
     pub(crate) fn picker(&self) -> Picker<'_> {

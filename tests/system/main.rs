@@ -6,11 +6,13 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 
+mod announce;
 mod chaos;
 mod churn;
 mod clients;
 mod commands;
 mod console;
+mod console_services;
 mod containers;
 mod demo;
 mod documents;
@@ -20,6 +22,7 @@ mod etcdctl;
 mod following;
 mod input;
 mod like_etcd;
+mod like_haproxy;
 mod limits;
 mod live;
 mod migrate;
@@ -29,7 +32,9 @@ mod registration;
 mod restarts;
 mod rights;
 mod routes;
+mod services;
 mod starting;
 mod surface;
 mod tls;
+mod traces;
 mod upgrade;

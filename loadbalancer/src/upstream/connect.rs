@@ -8,6 +8,8 @@ use kv_tls::{Alpn, ClientTls, Connector, Stream};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::protocol::Protocol;
+
 /// Why connecting failed. Cheap to copy, because all requests that wait for the same attempt share its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ConnectError {
@@ -33,12 +35,18 @@ pub(crate) struct Dial {
     pub addr: SocketAddr,
     /// The TLS settings, and the name for which the backend's certificate must be valid. `None` without TLS.
     pub tls: Option<(ClientTls, String)>,
+    /// What it speaks.
+    pub protocol: Protocol,
 }
 
 impl From<SocketAddr> for Dial {
     /// Without TLS.
     fn from(addr: SocketAddr) -> Dial {
-        Dial { addr, tls: None }
+        Dial {
+            addr,
+            tls: None,
+            protocol: Protocol::default(),
+        }
     }
 }
 

@@ -3,13 +3,20 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod balance;
+mod cache;
+mod checks;
 mod connections;
 mod discovery;
+mod http2;
 mod lifecycle;
 mod limits;
 mod observe;
+mod paths;
+mod proxies;
 mod retry;
 mod support;
 mod tls;
+mod traces;
 mod upload;
 mod web;
+mod websocket;

@@ -1,0 +1,1 @@
+//! Responses that the balancer keeps.

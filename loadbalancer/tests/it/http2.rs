@@ -1,0 +1,1 @@
+//! Services that speak HTTP/2 or gRPC.

@@ -1,0 +1,1 @@
+//! Paths are normalized before they are routed.

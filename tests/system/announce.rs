@@ -1,0 +1,1 @@
+//! `quorate announce` and `quorate services`.

@@ -1,0 +1,1 @@
+//! The same requests through HAProxy and through the balancer.

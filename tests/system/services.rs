@@ -1,0 +1,1 @@
+//! Announcements, and what the balancer shows of them.
