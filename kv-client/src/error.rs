@@ -63,6 +63,21 @@ pub enum Error {
     LeaseLost(LeaseLoss),
 }
 
+impl Error {
+    /// Whether trying again is pointless until somebody changes the request, the credentials, the permissions or the endpoints.
+    /// An outage, an overload and a full disk are no refusals.
+    pub fn is_refusal(&self) -> bool {
+        match self {
+            Error::InvalidEndpoint { .. } | Error::Tls { .. } => true,
+            Error::Rejected { code, .. } => matches!(
+                code,
+                Code::InvalidArgument | Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented
+            ),
+            _ => false,
+        }
+    }
+}
+
 /// How a lease was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseLoss {

@@ -1,8 +1,10 @@
 //! `lease grant|revoke|timetolive|list|keep-alive`.
 
+use std::time::Duration;
+
 use clap::Subcommand;
-use kv_process::{numbers, output::closed};
-use kv_proto::etcdserverpb::{LeaseTimeToLiveResponse, ResponseHeader};
+use kv_process::{errln, numbers, output::closed, plain::Plain};
+use kv_proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader};
 
 use super::commands::{Outcome, Session};
 use super::exit::{Exit, Failure};
@@ -13,6 +15,9 @@ use super::output::table;
 use super::text;
 use super::values::{parse_lease, parse_positive};
 use kv_client::{Error, LeaseLoss};
+
+/// Pause after a failed renewal.
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// Commands about leases.
 #[derive(Clone, Copy, Debug, Subcommand)]
@@ -47,7 +52,8 @@ pub enum LeaseCommand {
     /// Keep a lease alive until interrupted
     #[command(
         name = "keep-alive",
-        after_help = "Exit code 3 if the lease does not exist or expires."
+        after_help = "Keeps trying while the store does not respond, except with --once. Exit code 3 once the store says that \
+                      the lease does not exist."
     )]
     KeepAlive {
         /// ID of the lease (hexadecimal)
@@ -233,30 +239,36 @@ impl Session {
     }
 
     async fn lease_keep_alive(&self, id: i64, once: bool) -> Outcome {
-        let answer = self.client.lease_keep_alive_once(id).await?;
-        if answer.ttl <= 0 {
-            return Err(not_found(id));
-        }
-        self.renewed(id, answer.ttl, &answer.header.unwrap_or_default())?;
         if once {
-            return Ok(Exit::Ok);
+            return self.renewed(id, &self.client.lease_keep_alive_once(id).await?);
         }
-        let mut lease = self.client.keep_alive(id).await?;
-        loop {
-            let renewed = tokio::select! {
-                renewed = lease.renewed() => renewed,
-                () = closed() => return Ok(Exit::Ok),
-            };
-            match renewed {
-                Ok(ttl_s) => self.renewed(id, ttl_s, &lease.header())?,
-                Err(Error::LeaseLost(LeaseLoss::Ended)) => return Err(not_found(id)),
-                Err(error) => return Err(error.into()),
-            };
+        tokio::select! {
+            failed = self.keep_until_gone(id) => failed,
+            () = closed() => Ok(Exit::Ok),
         }
     }
 
-    fn renewed(&self, id: i64, ttl: i64, header: &ResponseHeader) -> Outcome {
-        let header = Some(header);
+    /// Unlike the holder of a lock, this has no claim to give up when the TTL has passed without a response. The lease may well
+    /// exist, because its TTL starts again with each new leader.
+    async fn keep_until_gone(&self, id: i64) -> Outcome {
+        loop {
+            let first = through_outages(id, || self.client.lease_keep_alive_once(id)).await?;
+            self.renewed(id, &first)?;
+            let mut lease = through_outages(id, || self.client.keep_alive(id)).await?;
+            // After a loss, the next renewal asks the store what has become of the lease.
+            while let Ok(ttl) = lease.renewed().await {
+                let header = Some(lease.header());
+                self.renewed(id, &LeaseKeepAliveResponse { header, id, ttl })?;
+            }
+        }
+    }
+
+    fn renewed(&self, id: i64, answer: &LeaseKeepAliveResponse) -> Outcome {
+        let (header, ttl) = (answer.header.unwrap_or_default(), answer.ttl);
+        if ttl <= 0 {
+            return Err(not_found(id));
+        }
+        let header = Some(&header);
         let json = || with_header(header, [("ID", id.into()), ("TTL", ttl.into())]);
         let lines = || format!("lease {} keepalived with TTL({ttl})\n", id16(id));
         self.show(
@@ -264,6 +276,31 @@ impl Session {
                 .fields(|| Fields::of(header).plain("ID", id).plain("TTL", ttl))
                 .protobuf_of_header(header),
         )
+    }
+}
+
+/// Repeats a renewal until the store responds to it.
+async fn through_outages<T, F>(id: i64, renew: impl Fn() -> F) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let mut is_reported = false;
+    loop {
+        match renew().await {
+            Ok(renewed) => return Ok(renewed),
+            Err(Error::LeaseLost(LeaseLoss::Ended)) => return Err(not_found(id)),
+            Err(error) if error.is_refusal() => return Err(error.into()),
+            Err(_) if is_reported => {}
+            Err(error) => {
+                is_reported = true;
+                errln!(
+                    "warning: cannot renew lease {}, still trying: {}",
+                    id16(id),
+                    Plain(error)
+                );
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
