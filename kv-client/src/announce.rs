@@ -18,6 +18,8 @@ use crate::{Client, Error, Lease, WatchItem};
 const TTL_S: i64 = 5;
 /// Pause after a failed attempt.
 const PAUSE: Duration = Duration::from_millis(500);
+/// Pause after a refusal, which lasts until an administrator acts. Each attempt may be a login, which is expensive for the store.
+const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(5);
 /// Limit for deleting the key when the program stops.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -38,28 +40,142 @@ pub struct Instance {
 
 impl Instance {
     /// Keeps the instance announced until `stop` resolves, then withdraws it. Replaces a lost lease, and
-    /// retries while the store does not respond.
+    /// retries while the store does not respond. [`Announcement`] can say more about the instance.
     pub async fn announce(self, client: Client, service: &str, stop: impl Future<Output = ()> + Send) {
-        // A new key for each process, so that a restarted one does not conflict with an old key that has not
-        // expired yet.
-        let key = format!("services/{service}/{:016x}", rand::random::<u64>());
+        Announcement::new(service, self).keep(client, stop).await;
+    }
+}
+
+/// What an instance of a service tells the balancers.
+///
+/// ```no_run
+/// # async fn serve(client: quorate_client::Client, stop: impl Future<Output = ()> + Send) {
+/// use quorate_client::{Announcement, Instance};
+///
+/// let instance = Instance {
+///     address: "http://10.0.0.7:3000".to_owned(),
+///     host: "web-1".to_owned(),
+///     paths: vec!["/admin".to_owned()],
+///     timeout: None,
+/// };
+/// let announcement = Announcement::new("admin", instance).name("admin-1").health("/up");
+/// announcement.keep(client, stop).await;
+/// # }
+/// ```
+#[derive(Clone, Debug, Serialize)]
+pub struct Announcement {
+    #[serde(skip)]
+    key: String,
+    #[serde(flatten)]
+    instance: Instance,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    health: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    protocol: Option<String>,
+}
+
+impl Announcement {
+    /// The announcement of an instance of `service`.
+    pub fn new(service: &str, instance: Instance) -> Announcement {
+        Announcement {
+            // A new key for each process, so that a restarted one does not conflict with an old key that has not
+            // expired yet.
+            key: format!("services/{service}/{:016x}", rand::random::<u64>()),
+            instance,
+            name: None,
+            health: None,
+            protocol: None,
+        }
+    }
+
+    /// Sets the name of the instance for people, such as `storefront-1`. Without one, they see its host.
+    #[must_use]
+    pub fn name(mut self, name: impl Into<String>) -> Announcement {
+        self.name = Some(name.into());
+        self
+    }
+
+    /// Sets the path of the health check. The instance is then healthy only while that has a status of 2xx.
+    #[must_use]
+    pub fn health(mut self, path: impl Into<String>) -> Announcement {
+        self.health = Some(path.into());
+        self
+    }
+
+    /// Sets what the instance speaks: `http` (the default), `http2` or `grpc`.
+    #[must_use]
+    pub fn protocol(mut self, protocol: impl Into<String>) -> Announcement {
+        self.protocol = Some(protocol.into());
+        self
+    }
+
+    /// Its key in the store.
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// Its value in the store.
+    pub fn value(&self) -> Bytes {
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+
+    /// Keeps the announcement in the store until `stop` resolves, then withdraws it. Replaces a lost lease, and
+    /// retries after every error.
+    pub async fn keep(&self, client: Client, stop: impl Future<Output = ()> + Send) {
+        // Whatever an interrupted attempt leaves behind expires with its lease.
+        tokio::select! { () = stop => {}, () = self.stay(&client, None) => {} }
+        self.withdraw(&client).await;
+    }
+
+    /// Like [`Announcement::keep`], but gives up if the store refuses the announcement before it has ever accepted it. Later
+    /// refusals are only logged, so that a change of permissions does not end a running service.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`], for example for a wrong password or a missing permission.
+    pub async fn try_keep(&self, client: Client, stop: impl Future<Output = ()> + Send) -> Result<(), Error> {
         let staying = async {
-            loop {
-                let lease = self.enter(&client, &key).await;
+            let lease = self.enter(&client, Error::is_refusal).await?;
+            self.stay(&client, Some(lease)).await;
+            Ok(())
+        };
+        tokio::select! { () = stop => {}, stayed = staying => stayed? }
+        self.withdraw(&client).await;
+        Ok(())
+    }
+
+    /// Writes the key whenever it is lost. Never returns.
+    async fn stay(&self, client: &Client, mut lease: Option<Lease>) {
+        let key = self.key();
+        loop {
+            if let Some(lease) = lease {
                 tokio::select! {
-                    lost = lease.lost() => tracing::warn!(key, %lost, "no longer announced"),
-                    () = self.overwritten(&client, &key) => {
+                    lost = lease.lost() => tracing::warn!(key, "{lost}; announcing the instance again"),
+                    () = self.overwritten(client) => {
                         tracing::warn!(key, "the announcement was deleted or changed; writing it again");
                     }
                 }
             }
-        };
-        // Whatever an interrupted attempt leaves behind expires with its lease.
-        tokio::select! { () = stop => {}, () = staying => {} }
-        let leave = client.delete_range(DeleteRangeRequest {
-            key: key.clone().into(),
+            lease = self.enter(client, |_| false).await.ok();
+        }
+    }
+
+    async fn withdraw(&self, client: &Client) {
+        let key = self.key();
+        let request = DeleteRangeRequest {
+            key: self.key.clone().into(),
             ..DeleteRangeRequest::default()
-        });
+        };
+        let leave = async {
+            loop {
+                match client.delete_range(request.clone()).await {
+                    // Nobody else writes this key, so deleting it twice does no harm.
+                    Err(Error::OutcomeUnknown { .. }) => sleep(PAUSE).await,
+                    deleted => return deleted,
+                }
+            }
+        };
         match timeout(LEAVE_TIMEOUT, leave).await {
             Ok(Ok(_)) => tracing::info!(key, "withdrew the announcement"),
             Ok(Err(error)) => {
@@ -70,17 +186,27 @@ impl Instance {
     }
 
     /// Resolves when the store no longer contains this announcement. Retries after errors.
-    async fn overwritten(&self, client: &Client, key: &str) {
-        while !matches!(self.is_announced(client, key).await, Ok(false)) {
-            sleep(PAUSE).await;
+    async fn overwritten(&self, client: &Client) {
+        let mut is_reported = false;
+        loop {
+            match self.is_announced(client).await {
+                Ok(false) => return,
+                Err(error) if error.is_refusal() => {
+                    if !std::mem::replace(&mut is_reported, true) {
+                        tracing::warn!(key = self.key, %error, "cannot read the announcement, so it is not restored if somebody deletes it");
+                    }
+                    sleep(PAUSE_AFTER_REFUSAL).await;
+                }
+                Ok(true) | Err(_) => sleep(PAUSE).await,
+            }
         }
     }
 
     /// Returns false if the store does not contain this announcement. Otherwise returns true once the key changes.
-    async fn is_announced(&self, client: &Client, key: &str) -> Result<bool, Error> {
+    async fn is_announced(&self, client: &Client) -> Result<bool, Error> {
         let read = client
             .range(RangeRequest {
-                key: key.to_owned().into(),
+                key: self.key.clone().into(),
                 ..RangeRequest::default()
             })
             .await?;
@@ -89,7 +215,7 @@ impl Instance {
         }
         let mut changes = client
             .watch(WatchCreateRequest {
-                key: key.to_owned().into(),
+                key: self.key.clone().into(),
                 start_revision: read.header.map_or(0, |header| header.revision) + 1,
                 ..WatchCreateRequest::default()
             })
@@ -102,40 +228,61 @@ impl Instance {
         Ok(true)
     }
 
-    fn value(&self) -> Bytes {
-        serde_json::to_vec(self).unwrap_or_default().into()
-    }
-
-    /// Retries until the instance is announced.
-    async fn enter(&self, client: &Client, key: &str) -> Lease {
-        let mut reported = false;
+    /// Retries until the instance is announced, or an error `is_final`.
+    async fn enter(&self, client: &Client, is_final: fn(&Error) -> bool) -> Result<Lease, Error> {
+        let mut reported = None;
         loop {
-            match self.try_enter(client, key).await {
+            let error = match self.try_enter(client).await {
                 Ok(lease) => {
-                    tracing::info!(key, address = self.address, "announced");
-                    return lease;
+                    tracing::info!(key = self.key, address = self.instance.address, "announced");
+                    return Ok(lease);
                 }
-                // One warning is enough until the store responds.
-                Err(error) if !reported => {
-                    reported = true;
-                    tracing::warn!(%error, "cannot announce this instance yet");
-                }
-                Err(error) => tracing::debug!(%error, "cannot announce this instance yet"),
+                Err(error) if is_final(&error) => return Err(error),
+                Err(error) => error,
+            };
+            // One warning is enough for an outage, but it must not hide a refusal that follows.
+            let is_refusal = error.is_refusal();
+            if reported.replace(is_refusal) == Some(is_refusal) {
+                tracing::debug!(%error, "cannot announce this instance yet");
+            } else {
+                tracing::warn!(%error, "cannot announce this instance yet");
             }
-            sleep(PAUSE).await;
+            sleep(if is_refusal { PAUSE_AFTER_REFUSAL } else { PAUSE }).await;
         }
     }
 
     /// Safe to retry after an unknown outcome: the put is the same, and an unused lease expires.
-    async fn try_enter(&self, client: &Client, key: &str) -> Result<Lease, Error> {
+    async fn try_enter(&self, client: &Client) -> Result<Lease, Error> {
         let lease = client.lease(TTL_S).await?;
         let put = PutRequest {
-            key: key.to_owned().into(),
+            key: self.key.clone().into(),
             value: self.value(),
             lease: lease.id(),
             ..PutRequest::default()
         };
         client.put(put).await?;
         Ok(lease)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_fields_that_are_set_are_written() {
+        let instance = Instance {
+            address: "http://a:1".to_owned(),
+            host: "a".to_owned(),
+            paths: Vec::new(),
+            timeout: None,
+        };
+        let plain = Announcement::new("web", instance);
+        assert!(plain.key().starts_with("services/web/"));
+        assert_eq!(plain.value(), r#"{"address":"http://a:1","host":"a"}"#);
+        assert_eq!(
+            plain.name("web-1").health("/up").protocol("http2").value(),
+            r#"{"address":"http://a:1","host":"a","name":"web-1","health":"/up","protocol":"http2"}"#
+        );
     }
 }

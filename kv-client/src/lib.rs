@@ -32,7 +32,7 @@ mod watch;
 pub use kv_proto as proto;
 pub use tonic::Code;
 
-pub use announce::Instance;
+pub use announce::{Announcement, Instance};
 pub use auth::Credentials;
 pub use autopilot::{Autopilot, AutopilotDecision, AutopilotMember};
 pub use breaker::{Breaker, BreakerRules, Circuit};

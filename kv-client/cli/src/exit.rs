@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use tonic::Code;
 
-use kv_client::Error;
+use kv_client::{Error, LeaseLoss};
 use kv_process::plain::plain;
 
 /// How a command ended. The numbers are part of the interface.
@@ -116,7 +116,12 @@ impl From<Error> for Failure {
                 format!("rejected: {what}"),
                 "earlier events are no longer available; read the keys again, and watch from the revision of that response",
             ),
-            Error::LeaseLost(_) => Failure::new(
+            Error::LeaseLost(LeaseLoss::Unconfirmed) => Failure::new(
+                Exit::Other,
+                what,
+                "others may hold its locks by now; start again with a new lease once the store responds",
+            ),
+            Error::LeaseLost(LeaseLoss::Ended) => Failure::new(
                 Exit::Other,
                 what,
                 "keys and locks attached to it are gone; start again with a new lease",

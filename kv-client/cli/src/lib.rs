@@ -15,6 +15,7 @@ mod check;
 mod commands;
 mod endpoints;
 mod exit;
+pub mod extension;
 mod fields;
 mod forms;
 #[cfg(any(test, feature = "fuzzing"))]

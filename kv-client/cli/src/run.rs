@@ -45,15 +45,18 @@ pub(super) async fn report(mut args: Args) -> Exit {
         Ok(()) => dispatch(&args.global, args.command.as_ref()).await,
         Err(failure) => Err(failure),
     };
-    outcome.unwrap_or_else(|mut failure| {
-        // The commands that the hints name log in as well.
-        if failure.exit == Exit::NoQuorum && args.global.user.is_some() {
-            failure.hint += "; --user needs a majority to log in, but a user certificate (--cert) does not";
-        }
-        errln!("error: {}", failure.what);
-        errln!("hint: {}", failure.hint);
-        failure.exit
-    })
+    outcome.unwrap_or_else(|failure| explain(&args.global, failure))
+}
+
+/// Prints a failure, and returns its exit code.
+pub(super) fn explain(global: &GlobalArgs, mut failure: Failure) -> Exit {
+    // The commands that the hints name log in as well.
+    if failure.exit == Exit::NoQuorum && global.user.is_some() {
+        failure.hint += "; --user needs a majority to log in, but a user certificate (--cert) does not";
+    }
+    errln!("error: {}", failure.what);
+    errln!("hint: {}", failure.hint);
+    failure.exit
 }
 
 async fn dispatch(global: &GlobalArgs, command: Option<&Command>) -> Outcome {
