@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use kv_client::Circuit;
 use parking_lot::Mutex;
 
 use crate::health::{FailureKind, Health, State, Thresholds};
@@ -65,6 +66,18 @@ pub(crate) struct LastCheck {
     pub at: Instant,
 }
 
+/// What speaks against a backend if none is usable. The least suspect ones get the requests: checks that fail everywhere must
+/// not hide that one instance is frozen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Suspicion {
+    /// At most the status of its checks.
+    None,
+    /// Its last check timed out.
+    Silent,
+    /// Its requests fail.
+    Failing,
+}
+
 /// `usable_at_ms` of a backend that is unusable for an indefinite time.
 const NEVER: u64 = u64::MAX;
 
@@ -92,6 +105,9 @@ pub(crate) struct Backend {
     usable_at_ms: AtomicU64,
     /// Whether there is a failure or ejection that a success should clear.
     troubled: AtomicBool,
+    /// Whether its last check timed out.
+    is_silent: AtomicBool,
+    name: Mutex<Option<String>>,
     member_id: AtomicU64,
     cluster_id: AtomicU64,
     epoch: Instant,
@@ -117,6 +133,8 @@ impl Backend {
             last_check: Mutex::new(None),
             usable_at_ms: AtomicU64::new(NEVER),
             troubled: AtomicBool::new(false),
+            is_silent: AtomicBool::new(false),
+            name: Mutex::new(None),
             member_id: AtomicU64::new(0),
             cluster_id: AtomicU64::new(0),
             epoch: now,
@@ -164,6 +182,35 @@ impl Backend {
     #[must_use]
     pub(crate) fn is_last_resort(&self) -> bool {
         self.health.lock().is_last_resort(self.kind == Kind::Web)
+    }
+
+    /// What speaks against it as a last resort.
+    #[must_use]
+    #[allow(dead_code, reason = "for the pool")]
+    pub(crate) fn suspicion(&self) -> Suspicion {
+        match self.health.lock().circuit(Instant::now()) {
+            Circuit::Open => Suspicion::Failing,
+            // One request at a time finds out whether it has recovered.
+            Circuit::HalfOpen if self.in_flight() > 0 => Suspicion::Failing,
+            _ if self.is_silent.load(Relaxed) => Suspicion::Silent,
+            _ => Suspicion::None,
+        }
+    }
+
+    /// Records whether its last check timed out.
+    pub(crate) fn set_silent(&self, is_silent: bool) {
+        self.is_silent.store(is_silent, Relaxed);
+    }
+
+    /// Its name for people: that of the instance, or of the member.
+    #[must_use]
+    #[allow(dead_code, reason = "for the page")]
+    pub(crate) fn name(&self) -> Option<String> {
+        self.name.lock().clone()
+    }
+
+    pub(crate) fn set_name(&self, name: Option<String>) {
+        *self.name.lock() = name;
     }
 
     /// Its state, and since when.

@@ -21,16 +21,15 @@ use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::backend::{Backend, Kind};
-use crate::check::{self, CheckTiming};
+use crate::check::{self, Checks};
 use crate::cluster::Cluster;
 use crate::health::{State, Thresholds};
 use crate::login::Login;
 use crate::members::{Member, MemberSource, is_own, is_reachable};
 use crate::pool::{BACKENDS_MAX, Pool};
-use crate::protocol::Protocol;
 use crate::resolve::Resolve;
 use crate::seed::Seed;
-use crate::services::Announced;
+use crate::services::{Announced, HealthPath, Instance};
 use crate::upstream::{Dial, Limits};
 
 /// How a pool finds and checks its backends.
@@ -42,8 +41,8 @@ pub(crate) struct DiscoveryConfig {
     pub interval: Duration,
     /// Time that a backend has to finish its requests after it is no longer listed.
     pub drain_timeout: Duration,
-    /// Timing of the health checks.
-    pub check: CheckTiming,
+    /// The health checks, which the pools of a listener share.
+    pub checks: Arc<Checks>,
     /// Thresholds for the states up, down and ejected.
     pub thresholds: Thresholds,
     /// Limits per backend.
@@ -79,12 +78,20 @@ impl std::fmt::Display for Origin {
     }
 }
 
-/// The addresses that should be backends, with their origin and how to connect to them.
-type Wanted = BTreeMap<SocketAddr, (Origin, Dial)>;
+/// What is known about an address that should be a backend.
+struct Found {
+    origin: Origin,
+    dial: Dial,
+    name: Option<String>,
+    health: Option<HealthPath>,
+}
+
+type Wanted = BTreeMap<SocketAddr, Found>;
 
 struct Entry {
     backend: Arc<Backend>,
     origin: Origin,
+    health: Option<HealthPath>,
     check: AbortHandle,
     unlisted_since: Option<Instant>,
 }
@@ -152,6 +159,7 @@ impl Discovery {
                 tokio::select! { () = stop.cancelled() => return, () = self.look() => {} }
             }
             self.choose_cluster();
+            self.name_nodes();
             self.publish();
         }
     }
@@ -171,16 +179,16 @@ impl Discovery {
     /// Resolves the names and fetches the member list once.
     async fn look(&mut self) {
         let mut wanted = BTreeMap::new();
-        let mut listed = self.config.seeds.clone();
-        let seeds = listed.len();
-        let announced = self.config.instances.borrow().clone();
-        listed.extend(announced.into_values().filter_map(|instance| instance.seed));
-        for (at, seed) in listed.iter().enumerate() {
-            let origin = if at < seeds {
-                Origin::Seed
-            } else {
-                Origin::Announcement
-            };
+        let seeds = self.config.seeds.clone();
+        let mut announced: Vec<Instance> = self.config.instances.borrow().values().cloned().collect();
+        // The key of an instance that has crashed can outlast the start of its successor at the same address.
+        announced.sort_by_key(|instance| std::cmp::Reverse(instance.since));
+        let instances = announced
+            .iter()
+            .filter_map(|it| Some((it.seed.as_ref()?, Some(it))));
+        let listed: Vec<_> = seeds.iter().map(|seed| (seed, None)).chain(instances).collect();
+        for &(seed, instance) in &listed {
+            let origin = instance.map_or(Origin::Seed, |_| Origin::Announcement);
             for addr in self.resolve(seed).await {
                 if let Some(why) = self.refusal(addr, seed) {
                     if self.refused.insert(seed.clone()) {
@@ -188,14 +196,16 @@ impl Discovery {
                     }
                     continue;
                 }
-                wanted.entry(addr).or_insert((origin, self.dial(addr, seed)));
+                wanted
+                    .entry(addr)
+                    .or_insert_with(|| self.found(addr, seed, origin, instance));
             }
         }
         if self.pool.kind == Kind::Node {
             self.ask_members().await;
             self.add_members(&mut wanted).await;
         }
-        self.forget(&listed);
+        self.forget(listed.iter().map(|(seed, _)| *seed).collect());
         self.reconcile(wanted);
     }
 
@@ -239,7 +249,10 @@ impl Discovery {
         let current = self.source.take().filter(|source| is_up(&source.addr));
         let source = current.or_else(|| {
             let addr = self.entries.keys().copied().find(is_up)?;
-            MemberSource::new(&self.entries.get(&addr)?.backend.dial, self.config.check.timeout)
+            MemberSource::new(
+                &self.entries.get(&addr)?.backend.dial,
+                self.config.checks.timing.timeout,
+            )
         });
         let Some(source) = source else { return };
         match source.members(&self.config.login).await {
@@ -275,7 +288,7 @@ impl Discovery {
             for url in member.urls.iter().filter(|url| !url.tls || speaks_tls) {
                 for addr in self.resolve(url).await {
                     if is_reachable(addr, on_loopback, &self.config.own) {
-                        let found = (Origin::Member(member.id), self.dial(addr, url));
+                        let found = self.found(addr, url, Origin::Member(member.id), None);
                         wanted.entry(addr).or_insert(found);
                     }
                 }
@@ -284,7 +297,7 @@ impl Discovery {
     }
 
     /// Removes names that are no longer in use.
-    fn forget(&mut self, listed: &[Seed]) {
+    fn forget(&mut self, listed: Vec<&Seed>) {
         let urls = self.members.iter().flat_map(|member| &member.urls);
         let names: BTreeSet<&Seed> = urls.chain(listed).collect();
         self.resolved.retain(|seed, _| names.contains(seed));
@@ -295,15 +308,16 @@ impl Discovery {
     /// Adds and removes entries to match the wanted addresses.
     fn reconcile(&mut self, wanted: Wanted) {
         let now = Instant::now();
-        // An address whose TLS setting or server name has changed becomes a new backend. Requests in flight
+        // An address whose protocol, TLS setting or server name has changed becomes a new backend. Requests in flight
         // continue.
         self.entries.retain(|addr, entry| {
-            let dial = wanted.get(addr).map(|(_, dial)| dial);
-            dial.is_none_or(|dial| dial.server_name() == entry.backend.dial.server_name())
+            let old = &entry.backend.dial;
+            let new = wanted.get(addr).map(|found| &found.dial);
+            new.is_none_or(|new| (new.server_name(), new.protocol) == (old.server_name(), old.protocol))
         });
         for (addr, entry) in &mut self.entries {
-            if let Some((origin, _)) = wanted.get(addr) {
-                entry.origin = *origin;
+            if let Some(found) = wanted.get(addr) {
+                entry.origin = found.origin;
                 entry.unlisted_since = None;
                 if entry.backend.set_draining(false) {
                     tracing::info!(backend = %addr, "backend listed again");
@@ -320,15 +334,12 @@ impl Discovery {
             waited.is_none_or(|waited| entry.backend.in_flight() > 0 && waited < patience)
         });
         let mut ignored = 0;
-        for (addr, (origin, dial)) in wanted {
-            if self.entries.contains_key(&addr) {
-                continue;
+        for (addr, found) in wanted {
+            match self.entries.contains_key(&addr) {
+                true => self.update(found),
+                false if self.entries.len() < BACKENDS_MAX => self.add(found),
+                false => ignored += 1,
             }
-            if self.entries.len() >= BACKENDS_MAX {
-                ignored += 1;
-                continue;
-            }
-            self.add(dial, origin);
         }
         // This runs every second.
         if ignored > 0 && ignored != self.ignored {
@@ -341,39 +352,85 @@ impl Discovery {
         self.ignored = ignored;
     }
 
-    /// How to connect to a backend that was found under a name. With TLS, its certificate must be valid for that
-    /// name.
-    fn dial(&self, addr: SocketAddr, found_by: &Seed) -> Dial {
-        let tls = self.config.tls.clone().filter(|_| found_by.tls);
-        Dial {
-            addr,
-            tls: tls.map(|tls| (tls, found_by.host.clone())),
-            protocol: Protocol::default(),
+    /// Describes an address that was found under a name. With TLS, its certificate must be valid for that name.
+    fn found(&self, addr: SocketAddr, by: &Seed, origin: Origin, instance: Option<&Instance>) -> Found {
+        let tls = self.config.tls.clone().filter(|_| by.tls);
+        Found {
+            origin,
+            dial: Dial {
+                addr,
+                tls: tls.map(|tls| (tls, by.host.clone())),
+                protocol: instance.map(|instance| instance.protocol).unwrap_or_default(),
+            },
+            name: instance.and_then(|instance| instance.name.clone()),
+            health: instance.and_then(|instance| instance.health.clone()),
         }
     }
 
-    fn add(&mut self, dial: Dial, origin: Origin) {
-        let addr = dial.addr;
-        tracing::info!(backend = %addr, kind = self.pool.kind.as_str(), by = %origin, "backend found");
-        let backend = Backend::new(dial, self.pool.kind, self.config.thresholds, &self.config.limits);
+    fn add(&mut self, found: Found) {
+        let addr = found.dial.addr;
+        tracing::info!(backend = %addr, kind = self.pool.kind.as_str(), by = %found.origin, "backend found");
+        let backend = Backend::new(
+            found.dial.clone(),
+            self.pool.kind,
+            self.config.thresholds,
+            &self.config.limits,
+        );
+        let check = self.check(&backend, &found);
+        backend.set_name(found.name);
+        let entry = Entry {
+            backend,
+            origin: found.origin,
+            health: found.health,
+            check,
+            unlisted_since: None,
+        };
+        self.entries.insert(addr, entry);
+    }
+
+    /// Applies a new name or health path. The backend keeps its state, so that it goes on serving meanwhile.
+    fn update(&mut self, found: Found) {
+        let Some(mut entry) = self.entries.remove(&found.dial.addr) else {
+            return;
+        };
+        if entry.health != found.health {
+            let check = self.check(&entry.backend, &found);
+            std::mem::replace(&mut entry.check, check).abort();
+            entry.health = found.health;
+        }
+        if found.origin == Origin::Announcement {
+            entry.backend.set_name(found.name);
+        }
+        self.entries.insert(found.dial.addr, entry);
+    }
+
+    /// Starts to check a backend.
+    fn check(&self, backend: &Arc<Backend>, found: &Found) -> AbortHandle {
         let watch = check::watch(
-            Arc::clone(&backend),
-            origin == Origin::Seed,
+            Arc::clone(backend),
+            self.config.checks.subscribe(&backend.dial, found.health.as_ref()),
+            found.origin == Origin::Seed,
             Arc::clone(&self.cluster),
-            self.config.check,
+            self.config.checks.timing,
             Arc::clone(&self.config.login),
             Arc::clone(&self.changed),
         );
-        let check = kv_process::spawn(watch).abort_handle();
-        self.entries.insert(
-            addr,
-            Entry {
-                backend,
-                origin,
-                check,
-                unlisted_since: None,
-            },
-        );
+        kv_process::spawn(watch).abort_handle()
+    }
+
+    /// Gives nodes their names from the member list.
+    fn name_nodes(&self) {
+        for Entry { backend, .. } in self.entries.values() {
+            let member = self
+                .members
+                .iter()
+                .find(|member| Some(member.id) == backend.member_id());
+            if backend.state().0 == State::WrongCluster {
+                backend.set_name(None);
+            } else if let Some(member) = member.filter(|member| !member.name.is_empty()) {
+                backend.set_name(Some(member.name.clone()));
+            }
+        }
     }
 
     /// Updates the pool, with one backend for each node.

@@ -138,6 +138,12 @@ impl Health {
         (self.shown, self.since)
     }
 
+    /// The circuit at `now`. Requests open it whatever the checks say.
+    #[must_use]
+    pub(crate) fn circuit(&self, now: Instant) -> Circuit {
+        self.breaker.circuit(now)
+    }
+
     /// When an ejected or half open backend may get its next request.
     #[must_use]
     pub(crate) fn admits_from(&self) -> Option<Instant> {

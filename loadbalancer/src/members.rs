@@ -15,12 +15,16 @@ const CLIENT_PORT: u16 = 2379;
 const MEMBERS_MAX: usize = 64;
 /// Maximum number of client URLs read per member.
 const URLS_MAX: usize = 8;
+/// Number of characters of a name that are shown.
+const NAME_CHARS_MAX: usize = 128;
 
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Member {
     /// Its id.
     pub id: u64,
+    /// Its name; empty until it has started.
+    pub name: String,
     /// The client URLs that it advertises.
     pub urls: Vec<Seed>,
 }
@@ -52,6 +56,7 @@ impl MemberSource {
         let response = login.members(&self.channel).await?;
         let member = |member: kv_proto::etcdserverpb::Member| Member {
             id: member.id,
+            name: member.name.chars().take(NAME_CHARS_MAX).collect(),
             urls: usable_urls(&member.client_ur_ls),
         };
         let cluster = response.header.map_or(0, |header| header.cluster_id);

@@ -425,6 +425,10 @@ mod tests {
                 paths: vec![path.parse().unwrap()],
                 response_timeout: None,
                 since: *since,
+                name: None,
+                health: None,
+                protocol: crate::protocol::Protocol::Http,
+                ignored: Vec::new(),
             };
             (format!("services/{service}/{at}").into(), instance)
         };

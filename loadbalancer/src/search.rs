@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::balancer::{Config, PoolConfig};
+use crate::check::Checks;
 use crate::discovery::{Discovery, DiscoveryConfig};
 use crate::pool::Pool;
 use crate::resolve::Resolve;
@@ -41,10 +42,11 @@ impl Search {
     ) {
         let prefix = found_by.service.map(|service| format!("{SERVICES}{service}/"));
         let instances = self.follow(prefix, stop);
-        self.keep(pool, found_by.seeds, instances, stop);
+        let checks = Checks::new(pool.kind, self.config.check);
+        self.keep(pool, found_by.seeds, instances, &checks, stop);
         if found_by.has_routes {
             let announced = self.follow(Some(SERVICES.to_owned()), stop);
-            let keeper = Keeper::new(Arc::clone(routes), self.clone().opener());
+            let keeper = Keeper::new(Arc::clone(routes), self.clone().opener(checks));
             self.tasks.spawn(keeper.run(announced, stop.clone()));
         }
     }
@@ -60,11 +62,11 @@ impl Search {
     }
 
     /// Returns the function that creates pools for services with a path.
-    fn opener(self) -> Open {
+    fn opener(self, checks: Arc<Checks>) -> Open {
         Box::new(move |stop| {
             let pool = Arc::new(Pool::of_service(self.config.route_in_flight_max));
             let (announced, found) = watch::channel(Announced::new());
-            self.keep(&pool, Vec::new(), found, &stop);
+            self.keep(&pool, Vec::new(), found, &checks, &stop);
             (pool, announced)
         })
     }
@@ -75,13 +77,14 @@ impl Search {
         pool: &Arc<Pool>,
         seeds: Vec<Seed>,
         instances: watch::Receiver<Announced>,
+        checks: &Arc<Checks>,
         stop: &CancellationToken,
     ) {
         let config = DiscoveryConfig {
             seeds,
             interval: self.config.discovery_interval,
             drain_timeout: self.config.drain_timeout,
-            check: self.config.check,
+            checks: Arc::clone(checks),
             thresholds: self.config.thresholds,
             limits: self.config.limits,
             instances,

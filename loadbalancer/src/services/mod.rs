@@ -6,6 +6,7 @@
 //! remains in use.
 
 mod fields;
+mod instance;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,62 +14,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_client::{Client, Followed};
 use kv_proto::mvccpb::{Event, KeyValue, event::EventType};
-use kv_tls::address::{Address, AddressError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::fields::{Fields, FieldsError};
-use crate::routes::{InvalidPath, Path};
-use crate::seed::Seed;
+#[allow(unused_imports, reason = "for the commands")]
+pub(crate) use self::fields::{HealthPath, InvalidProtocol, parse_protocol, protocol_name};
+#[allow(unused_imports, reason = "for the commands")]
+pub(crate) use self::instance::{Instance, ParseError, SERVICES, is_name, parse};
 
-/// The prefix of the keys of all services.
-pub(crate) const SERVICES: &str = "services/";
 /// Maximum number of keys that are read.
 const KEYS_MAX: u32 = 1 << 16;
 /// Maximum number of instances of a service. Further ones are ignored with a warning until the list is read again.
 const INSTANCES_MAX: usize = 1024;
 /// Pause before the list is read again.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Default ports of announced addresses.
-const HTTP_PORT: u16 = 80;
-const HTTPS_PORT: u16 = 443;
 
 /// Announcements by key.
 pub(crate) type Announced = BTreeMap<Bytes, Instance>;
-
-/// An instance of a service, or a reservation of paths for it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Instance {
-    /// The service.
-    pub service: String,
-    /// Address of the instance. `None` for a reservation.
-    pub seed: Option<Seed>,
-    /// Paths under which clients reach the service.
-    pub paths: Vec<Path>,
-    /// How long the service may take to respond.
-    pub response_timeout: Option<Duration>,
-    /// The revision at which it was announced.
-    pub since: i64,
-}
-
-/// Why a key does not describe an instance.
-#[derive(Debug, thiserror::Error)]
-enum ParseError {
-    #[error("the key does not have the form services/NAME/INSTANCE")]
-    Key,
-    #[error(transparent)]
-    Fields(#[from] FieldsError),
-    #[error("the address is missing")]
-    NoAddress,
-    #[error("an address is allowed only below services/NAME/")]
-    AddressOfReservation,
-    #[error(transparent)]
-    Address(#[from] AddressError),
-    #[error(transparent)]
-    Path(#[from] InvalidPath),
-    #[error("{0:?} is not a valid timeout: use a time such as 500ms or 2s")]
-    Timeout(String),
-}
 
 /// Follows the keys with a prefix until `stop` is cancelled.
 pub(crate) async fn follow(
@@ -148,7 +110,10 @@ fn add(known: &mut Announced, key: Bytes, instance: Instance) -> bool {
 
 fn instance(kv: &KeyValue) -> Option<(Bytes, Instance)> {
     match parse(kv) {
-        Ok(instance) => Some((kv.key.clone(), instance)),
+        Ok(instance) => {
+            warn_once(&instance);
+            Some((kv.key.clone(), instance))
+        }
         Err(error) => {
             tracing::warn!(key = ?kv.key, %error, "key ignored: it does not describe an instance");
             None
@@ -156,54 +121,22 @@ fn instance(kv: &KeyValue) -> Option<(Bytes, Instance)> {
     }
 }
 
-/// Whether this is a valid name for a service.
-#[must_use]
-pub(crate) fn is_name(text: &str) -> bool {
-    let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-    !text.is_empty() && text.chars().all(is_valid)
-}
-
-fn parse(kv: &KeyValue) -> Result<Instance, ParseError> {
-    let key = std::str::from_utf8(&kv.key).map_err(|_| ParseError::Key)?;
-    let name = key.strip_prefix(SERVICES).unwrap_or_default();
-    let (service, is_instance) = match name.split_once('/') {
-        Some((service, _)) => (service, true),
-        None => (name, false),
-    };
-    if !is_name(service) {
-        return Err(ParseError::Key);
+/// Warns about each ignored field once for a service, not for each of its instances and restarts.
+fn warn_once(instance: &Instance) {
+    /// Number of warnings that are remembered. After that, they can be repeated.
+    const WARNED_MAX: usize = 4096;
+    // Several listeners can follow the same keys, and they share the log.
+    static WARNED: parking_lot::Mutex<std::collections::BTreeSet<String>> =
+        parking_lot::Mutex::new(std::collections::BTreeSet::new());
+    let mut warned = WARNED.lock();
+    if warned.len() >= WARNED_MAX {
+        warned.clear();
     }
-    let Fields {
-        address,
-        paths,
-        timeout,
-        unknown,
-    } = Fields::parse(&kv.value)?;
-    fields::warn_once(service, &unknown);
-    let seed = match (is_instance, address) {
-        (true, Some(address)) => Some(locate(&address)?),
-        (true, None) => return Err(ParseError::NoAddress),
-        (false, Some(_)) => return Err(ParseError::AddressOfReservation),
-        (false, None) => None,
-    };
-    Ok(Instance {
-        service: service.to_owned(),
-        seed,
-        paths: paths.iter().map(|path| path.parse()).collect::<Result<_, _>>()?,
-        response_timeout: timeout.map(|timeout| parse_time(&timeout)).transpose()?,
-        since: kv.create_revision,
-    })
-}
-
-fn parse_time(text: &str) -> Result<Duration, ParseError> {
-    let time = kv_process::duration::parse(text).filter(|time| !time.is_zero());
-    time.ok_or_else(|| ParseError::Timeout(text.to_owned()))
-}
-
-fn locate(address: &str) -> Result<Seed, AddressError> {
-    let is_tls = address.parse::<Address>()?.tls == Some(true);
-    let port = if is_tls { HTTPS_PORT } else { HTTP_PORT };
-    Seed::parse(address, port)
+    for sentence in &instance.ignored {
+        if warned.insert(format!("{:.64}/{sentence}", instance.service)) {
+            tracing::warn!(service = instance.service, "{sentence}");
+        }
+    }
 }
 
 #[cfg(test)]
@@ -248,7 +181,7 @@ mod tests {
         assert!(
             !take(
                 &mut known,
-                &put("services/web/a", r#"{"address":"http://web-1:3000"}"#)
+                &put("services/web/a", r#"{"address":"web-1:3000","name":"web-1"}"#)
             ),
             "nothing has changed"
         );

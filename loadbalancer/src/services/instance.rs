@@ -1,0 +1,123 @@
+//! What a key below `services/` says.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kv_proto::mvccpb::KeyValue;
+use kv_tls::address::{Address, AddressError};
+
+use super::fields::{Fields, FieldsError, HealthPath};
+use crate::protocol::Protocol;
+use crate::routes::{InvalidPath, Path};
+use crate::seed::Seed;
+
+/// The prefix of the keys of all services.
+pub(crate) const SERVICES: &str = "services/";
+/// Maximum number of paths in one announcement or reservation.
+const PATHS_MAX: usize = 1 << 14;
+/// Default ports of announced addresses.
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+
+/// An instance of a service, or a reservation of paths for it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Instance {
+    /// The service.
+    pub service: String,
+    /// Address of the instance. `None` for a reservation.
+    pub seed: Option<Seed>,
+    /// Paths under which clients reach the service, sorted and without duplicates.
+    pub paths: Vec<Path>,
+    /// How long the service may take to respond.
+    pub response_timeout: Option<Duration>,
+    /// The revision at which it was announced.
+    pub since: i64,
+    /// Its name for people: the field `name`, or else `host`.
+    pub name: Option<String>,
+    /// The path of its health check.
+    pub health: Option<HealthPath>,
+    /// What it speaks.
+    pub protocol: Protocol,
+    /// A sentence for each field that has no effect.
+    pub ignored: Vec<String>,
+}
+
+/// Why a key does not describe an instance.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ParseError {
+    #[error(
+        "the key does not have the form services/NAME/INSTANCE, with letters, digits, '-', '.' and '_' in NAME"
+    )]
+    Key,
+    #[error(transparent)]
+    Fields(#[from] FieldsError),
+    #[error("the address is missing")]
+    NoAddress,
+    #[error("an address is allowed only below services/NAME/")]
+    AddressOfReservation,
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    #[error(transparent)]
+    Path(#[from] InvalidPath),
+    #[error("there are more paths than the limit of {PATHS_MAX}")]
+    TooManyPaths,
+    #[error("{0:?} is not a valid timeout: use a time such as 500ms or 2s")]
+    Timeout(String),
+}
+
+/// Whether this is a valid name for a service.
+#[must_use]
+pub(crate) fn is_name(text: &str) -> bool {
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+    !text.is_empty() && text.chars().all(is_valid)
+}
+
+/// Reads a key and its value.
+pub(crate) fn parse(kv: &KeyValue) -> Result<Instance, ParseError> {
+    let key = std::str::from_utf8(&kv.key).map_err(|_| ParseError::Key)?;
+    let name = key.strip_prefix(SERVICES).unwrap_or_default();
+    let (service, is_instance) = match name.split_once('/') {
+        Some((service, _)) => (service, true),
+        None => (name, false),
+    };
+    if !is_name(service) {
+        return Err(ParseError::Key);
+    }
+    let fields = Fields::parse(&kv.value)?;
+    let seed = match (is_instance, fields.address) {
+        (true, Some(address)) => Some(locate(&address)?),
+        (true, None) => return Err(ParseError::NoAddress),
+        (false, Some(_)) => return Err(ParseError::AddressOfReservation),
+        (false, None) => None,
+    };
+    Ok(Instance {
+        service: service.to_owned(),
+        seed,
+        paths: parse_paths(&fields.paths)?,
+        response_timeout: fields.timeout.map(|timeout| parse_time(&timeout)).transpose()?,
+        since: kv.create_revision,
+        name: fields.name,
+        health: fields.health,
+        protocol: fields.protocol,
+        ignored: fields.ignored,
+    })
+}
+
+fn parse_paths(texts: &[String]) -> Result<Vec<Path>, ParseError> {
+    if texts.len() > PATHS_MAX {
+        return Err(ParseError::TooManyPaths);
+    }
+    let paths: BTreeSet<Path> = texts.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
+    Ok(paths.into_iter().collect())
+}
+
+fn parse_time(text: &str) -> Result<Duration, ParseError> {
+    let time = kv_process::duration::parse(text).filter(|time| !time.is_zero());
+    time.ok_or_else(|| ParseError::Timeout(text.to_owned()))
+}
+
+fn locate(address: &str) -> Result<Seed, AddressError> {
+    let is_tls = address.parse::<Address>()?.tls == Some(true);
+    let port = if is_tls { HTTPS_PORT } else { HTTP_PORT };
+    Seed::parse(address, port)
+}
