@@ -28,6 +28,7 @@ mod live;
 mod migrate;
 mod observe;
 mod procedures;
+mod protocols;
 mod registration;
 mod restarts;
 mod rights;

@@ -1,0 +1,1 @@
+//! WebSockets, HTTP/2 and gRPC through the balancer, with real servers.
