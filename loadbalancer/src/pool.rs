@@ -1,7 +1,7 @@
 //! A pool of backends, used in turn.
 //!
 //! Discovery replaces the whole list ([`Pool::publish`]), and requests read it without a lock. Each request takes a
-//! snapshot of the list ([`Pool::picker`]) and tries each backend at most once. Requests are distributed evenly over
+//! snapshot of the list ([`Pool::picker_for`]) and tries each backend at most once. Requests are distributed evenly over
 //! the usable backends. If there are none, the unhealthy ones are tried as well: at worst, the client gets the
 //! error that it would get anyway.
 
@@ -11,12 +11,15 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use http::HeaderMap;
+use http::header::UPGRADE_INSECURE_REQUESTS;
 use kv_client::Circuit;
 use kv_serve::Clients;
 
 use crate::answer::Trouble;
 use crate::backend::{Backend, Kind, Lease};
 use crate::budget::RetryBudget;
+use crate::headers::accepts_html;
 use crate::health::State;
 use crate::histogram::Histogram;
 use crate::shares::{Share, Shares};
@@ -63,13 +66,7 @@ impl Totals {
             Trouble::Broken | Trouble::Timeout if is_read_only => &self.undelivered,
             Trouble::Broken | Trouble::Timeout => &self.broken,
             Trouble::Full => &self.rejected,
-            Trouble::NotExecuted
-            | Trouble::NoRoute
-            | Trouble::NoFile
-            | Trouble::NotAllowed
-            | Trouble::Loop
-            | Trouble::Upgrade
-            | Trouble::GrpcOverHttp1 => &self.undelivered,
+            _ => &self.undelivered,
         };
         counter.fetch_add(1, Relaxed);
     }
@@ -95,7 +92,38 @@ pub(crate) struct Pool {
     /// Milliseconds that the service may take to respond; 0 for the default.
     response_timeout_ms: AtomicU64,
     backends: ArcSwap<Vec<Arc<Backend>>>,
-    next: AtomicUsize,
+    /// The next turn of each [`Rotation`].
+    next: [AtomicUsize; 3],
+}
+
+/// Requests that take turns among themselves. If pages shared their turns with what they load, a page with an odd number of
+/// pictures would always come from the same one of two instances.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Rotation {
+    /// Pictures, scripts, calls of an API and everything else.
+    Other,
+    /// The pages that browsers navigate to.
+    Page,
+    /// HTML that a script or a frame loads.
+    Fragment,
+}
+
+impl Rotation {
+    fn of(request: &HeaderMap) -> Rotation {
+        if !accepts_html(request) {
+            return Rotation::Other;
+        }
+        // Browsers name the destination only to localhost and over HTTPS.
+        let is_page = match request.get("sec-fetch-dest") {
+            Some(destination) => destination == "document",
+            None => request.contains_key(UPGRADE_INSECURE_REQUESTS),
+        };
+        if is_page {
+            Rotation::Page
+        } else {
+            Rotation::Fragment
+        }
+    }
 }
 
 impl Pool {
@@ -123,7 +151,7 @@ impl Pool {
             shares: Shares::default(),
             response_timeout_ms: AtomicU64::new(0),
             backends: ArcSwap::default(),
-            next: AtomicUsize::new(0),
+            next: Default::default(),
         }
     }
 
@@ -220,19 +248,22 @@ impl Pool {
 
     /// Starts to choose backends for this request.
     #[must_use]
-    pub(crate) fn picker_for(&self, _request: &http::request::Parts) -> Picker<'_> {
-        self.picker()
+    pub(crate) fn picker_for(&self, request: &http::request::Parts) -> Picker<'_> {
+        self.picker_in(Rotation::of(&request.headers))
     }
 
-    /// Starts to choose backends for a request.
-    #[must_use]
+    #[cfg(test)]
     pub(crate) fn picker(&self) -> Picker<'_> {
+        self.picker_in(Rotation::Other)
+    }
+
+    fn picker_in(&self, rotation: Rotation) -> Picker<'_> {
         self.totals.requests.fetch_add(1, Relaxed);
         self.retries.save();
         Picker {
             pool: self,
             backends: self.backends.load_full(),
-            number: self.next.fetch_add(1, Relaxed),
+            number: self.next[rotation as usize].fetch_add(1, Relaxed),
             passed: 0,
             on_trial: 0,
         }

@@ -261,3 +261,35 @@ async fn endless_responses_are_streamed() {
     drop(say);
     assert!(response.frame().await.is_none(), "the end is passed on too");
 }
+
+/// With the headers of Chromium, which sends `Sec-Fetch-Dest` only to localhost and over HTTPS.
+#[tokio::test]
+async fn a_reloaded_page_alternates_whatever_it_loads() {
+    const HTML: (&str, &str) = ("accept", "text/html,application/xhtml+xml,*/*;q=0.8");
+    const NAVIGATES: (&str, &str) = ("upgrade-insecure-requests", "1");
+    let apps = [TestBackend::echo("a").await, TestBackend::echo("b").await];
+    let rig = Rig::apps(&apps.each_ref()).await;
+    let load = async |headers: &[(&'static str, &str)]| {
+        let mut request = get("/");
+        for (name, value) in headers {
+            request.headers_mut().insert(*name, value.parse().unwrap());
+        }
+        rig.http1(Kind::Web, request).await.1
+    };
+    let pages: [&[_]; 2] = [
+        &[HTML, NAVIGATES],
+        &[HTML, NAVIGATES, ("sec-fetch-dest", "document")],
+    ];
+    let picture: &[_] = &[("accept", "image/*,*/*;q=0.8")];
+    let fetched: &[_] = &[("accept", "text/html")];
+    let frame: &[_] = &[HTML, NAVIGATES, ("sec-fetch-dest", "iframe")];
+    let mut shown = String::new();
+    for page in pages {
+        for part in [picture, picture, fetched, fetched, frame, frame] {
+            shown += &load(page).await;
+            load(part).await;
+        }
+    }
+    assert!(!shown.contains("a:a:") && !shown.contains("b:b:"), "{shown}");
+    assert_eq!(apps.each_ref().map(TestBackend::count), [12, 12]);
+}
