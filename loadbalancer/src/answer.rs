@@ -32,6 +32,10 @@ pub(crate) enum Trouble {
     NoFile,
     /// It would change a file: not executed.
     NotAllowed,
+    /// Its target or its host is invalid: not executed.
+    BadTarget,
+    /// A backend could take its path for one of another route: not executed.
+    AmbiguousPath,
     /// It has already passed through this balancer.
     Loop,
     /// It asks for a protocol upgrade, which the balancer does not support.
@@ -141,6 +145,18 @@ impl Trouble {
                 "not_executed",
                 "files can only be read, with GET or HEAD",
             ),
+            (Trouble::BadTarget, _) => row(
+                Http::BAD_REQUEST,
+                Code::InvalidArgument,
+                "not_executed",
+                "a request needs a path that begins with a slash, and a single host without a user name",
+            ),
+            (Trouble::AmbiguousPath, _) => row(
+                Http::BAD_REQUEST,
+                Code::InvalidArgument,
+                "not_executed",
+                "the path is ambiguous: an encoded slash, a backslash or a semicolon in it could lead to another service",
+            ),
             (Trouble::Loop, _) => row(
                 Http::LOOP_DETECTED,
                 Code::Internal,
@@ -214,11 +230,12 @@ fn page(row: &Row) -> String {
         StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => "No response",
         StatusCode::SERVICE_UNAVAILABLE => "Temporarily unavailable",
         StatusCode::NOT_FOUND => "Not found",
+        StatusCode::BAD_REQUEST => "Invalid address",
         _ => "Not supported",
     };
     let advice = if row.outcome == "unknown" {
         "Check whether it took effect before you try again."
-    } else if row.http == StatusCode::NOT_FOUND {
+    } else if matches!(row.http, StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) {
         "Check the address."
     } else {
         "It is safe to try again."

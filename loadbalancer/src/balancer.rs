@@ -31,7 +31,7 @@ use crate::search::Search;
 use crate::seed::Seed;
 use crate::stats::{Stats, StatsPool};
 use crate::upstream::Limits;
-use crate::visitor::Visitor;
+use crate::visitor::{AddressRange, Visitor};
 
 /// Open files reserved per client connection allowed on a listener: there are three listeners, and each client
 /// connection can need another one to a backend.
@@ -124,6 +124,24 @@ pub struct Config {
     pub login: Arc<Login>,
 }
 
+/// Settings of a balancer besides its [`Config`]. Start from the default, which is what [`Balancer::start`] uses.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[non_exhaustive]
+pub struct Options {
+    /// Proxies in front of the balancer, such as an ingress: comma-separated addresses or ranges, such as 10.0.0.0/8. Their
+    /// X-Forwarded-* and Forwarded headers are passed on and name the client. Those of other clients are replaced.
+    #[arg(
+        long,
+        value_name = "ADDR[/BITS]",
+        value_delimiter = ',',
+        env = "QUORATE_TRUSTED_PROXIES"
+    )]
+    pub trusted_proxies: Vec<AddressRange>,
+    /// On --listen-http, forward every request, instead of keeping responses that allow it with Cache-Control: s-maxage.
+    #[arg(long, env = "QUORATE_NO_CACHE")]
+    pub no_cache: bool,
+}
+
 /// Errors on startup.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -188,6 +206,18 @@ impl Balancer {
     /// # Errors
     /// [`StartError::Bind`] if a listener cannot be bound. In that case, nothing is started.
     pub async fn start(config: Config, resolver: Arc<dyn Resolve>) -> Result<Balancer, StartError> {
+        Balancer::start_with(config, &Options::default(), resolver).await
+    }
+
+    /// Like [`Balancer::start`], with further settings.
+    ///
+    /// # Errors
+    /// [`StartError::Bind`] if a listener cannot be bound. In that case, nothing is started.
+    pub async fn start_with(
+        config: Config,
+        options: &Options,
+        resolver: Arc<dyn Resolve>,
+    ) -> Result<Balancer, StartError> {
         let mut bound = Vec::new();
         for (kind, pool) in [(Kind::Node, &config.nodes), (Kind::Web, &config.web)] {
             if let Some(pool) = pool {
@@ -233,20 +263,10 @@ impl Balancer {
                 routes: Arc::clone(&routes),
                 is_secure,
             });
-            let proxy = Arc::new(Proxy::new(
-                kind,
-                routes,
-                search.config.access_log.clone(),
-                is_secure,
-            ));
-            clients.push(tokio::spawn(port.serve(listener, move |sender: Sender| {
-                let visitor = Visitor::new(sender.address.ip(), sender.is_secure);
-                let connection = Arc::new((Arc::clone(&proxy), visitor));
-                move |request| {
-                    let connection = Arc::clone(&connection);
-                    async move { connection.0.handle(request, &connection.1).await }
-                }
-            })));
+            let proxy = Proxy::new(kind, routes, search.config.access_log.clone(), is_secure)
+                .with_cache(!options.no_cache)
+                .behind(options.trusted_proxies.clone());
+            clients.push(serve_clients(port, listener, Arc::new(proxy)));
             tracing::info!(%listen, kind = kind.as_str(), "listening");
         }
 
@@ -320,6 +340,18 @@ impl Balancer {
         self.tasks.wait().await;
         finished
     }
+}
+
+/// Passes the requests on a listener to its proxy. The task returns whether all of them finished.
+fn serve_clients(port: Port, listener: TcpListener, proxy: Arc<Proxy>) -> JoinHandle<bool> {
+    tokio::spawn(port.serve(listener, move |sender: Sender| {
+        let visitor = Visitor::new(sender.address.ip(), sender.is_secure);
+        let connection = Arc::new((Arc::clone(&proxy), visitor));
+        move |request| {
+            let connection = Arc::clone(&connection);
+            async move { connection.0.handle(request, &connection.1).await }
+        }
+    }))
 }
 
 /// The settings of a listener, with the limits from the configuration.

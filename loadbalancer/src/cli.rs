@@ -5,19 +5,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kv_client::{Client, Credentials, LoginArgs};
 use kv_tls::address::AddressError;
 
 use crate::access_log::{AccessLog, Format};
-use crate::balancer::{Config, ListenerLimits, PoolConfig, Redirect, StartError};
+pub use crate::balancer::Options;
+use crate::balancer::{Balancer, Config, ListenerLimits, PoolConfig, Redirect, StartError};
 use crate::check::CheckTiming;
 use crate::files::Files;
 use crate::health::Thresholds;
 use crate::login::Login;
+use crate::resolve::SystemResolver;
 use crate::seed::Seed;
 use crate::services::is_name;
 use crate::tls::TlsArgs;
 use crate::upstream::Limits;
+pub use crate::visitor::{AddressRange, InvalidRange};
 
 /// Default port of storage nodes in `--seed`.
 const NODE_PORT: u16 = 2379;
@@ -177,6 +181,42 @@ pub struct Args {
     pub tls: TlsArgs,
 }
 
+/// All flags of `quorate balancer`.
+#[derive(Debug, Clone, clap::Args)]
+#[non_exhaustive]
+pub struct Flags {
+    /// Those that make up the [`Config`].
+    #[command(flatten)]
+    pub args: Args,
+    /// The others.
+    #[command(flatten)]
+    pub options: Options,
+}
+
+impl From<Args> for Flags {
+    fn from(args: Args) -> Flags {
+        let options = Options::default();
+        Flags { args, options }
+    }
+}
+
+impl Flags {
+    /// Runs a balancer until `shutdown` resolves, then drains it.
+    ///
+    /// # Errors
+    /// If a file, a password or a listening address cannot be used; the error names the flag.
+    pub fn run(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(async move {
+            let config = self.args.into_config()?;
+            let balancer = Balancer::start_with(config, &self.options, Arc::new(SystemResolver)).await?;
+            shutdown.await;
+            tracing::info!("draining");
+            balancer.shutdown().await;
+            Ok(())
+        })
+    }
+}
+
 impl Args {
     /// Converts the arguments into a configuration.
     ///
@@ -306,13 +346,13 @@ mod tests {
     #[derive(Debug, Parser)]
     struct Cli {
         #[command(flatten)]
-        args: Args,
+        flags: Flags,
     }
 
     fn parse(args: &[&str]) -> Result<Args, String> {
         let all = std::iter::once("loadbalancer").chain(args.iter().copied());
         Cli::try_parse_from(all)
-            .map(|cli| cli.args)
+            .map(|cli| cli.flags.args)
             .map_err(|e| e.to_string())
     }
 
@@ -356,6 +396,10 @@ mod tests {
             (&["--web-seed", "a", "--web-service", "webapp"], "--seed"),
             (&["--web-seed", "a", "--web-routes"], "--seed"),
             (&["--seed", "a", "--web-service", "a/b"], "--web-service"),
+            (
+                &["--seed", "a", "--trusted-proxies", "10.0.0.0/8,ingress"],
+                "--trusted-proxies",
+            ),
             (&["--seed", "a", "--sead", "b"], "--sead"),
         ] {
             let error = parse(args).unwrap_err();

@@ -12,8 +12,15 @@ const HTTPS_PORT: u16 = 443;
 /// The response to a request over plain HTTP: the same address over HTTPS, on another port if one is given.
 #[must_use]
 pub(crate) fn to_https(uri: &Uri, headers: &HeaderMap, port: Option<u16>) -> Response<ProxyBody> {
+    let host = uri.authority().map(|host| host.as_str().as_bytes());
+    to_https_at(host.or_else(|| Some(headers.get(HOST)?.as_bytes())), uri, port)
+}
+
+/// Like [`to_https`], for the host that the client has asked for.
+#[must_use]
+pub(crate) fn to_https_at(host: Option<&[u8]>, uri: &Uri, port: Option<u16>) -> Response<ProxyBody> {
     const TEXT: &str = "text/plain; charset=utf-8";
-    let Some(location) = location(uri, headers, port) else {
+    let Some(location) = host.and_then(|host| location(host, uri, port)) else {
         return own(
             StatusCode::BAD_REQUEST,
             TEXT,
@@ -25,11 +32,8 @@ pub(crate) fn to_https(uri: &Uri, headers: &HeaderMap, port: Option<u16>) -> Res
     response
 }
 
-fn location(uri: &Uri, headers: &HeaderMap, port: Option<u16>) -> Option<HeaderValue> {
-    let host = headers
-        .get(HOST)
-        .and_then(|host| host.to_str().ok()?.parse().ok());
-    let authority: Authority = uri.authority().cloned().or(host)?;
+fn location(host: &[u8], uri: &Uri, port: Option<u16>) -> Option<HeaderValue> {
+    let authority = Authority::try_from(host).ok()?;
     let authority = match port {
         None => authority.to_string(),
         Some(HTTPS_PORT) => authority.host().to_owned(),

@@ -1,0 +1,193 @@
+//! Keeps responses of web apps and services for a moment, if they allow it with `Cache-Control: s-maxage=SECONDS` (RFC 9111).
+//!
+//! That takes most of the load of a popular page off its service. Nothing is revalidated, and nothing stale is sent.
+
+mod page;
+mod recording;
+mod rules;
+mod store;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, CONTENT_LOCATION, HOST, LOCATION};
+use http::{HeaderValue, Method, Response, Uri};
+use http_body::Body;
+use tokio::sync::Semaphore;
+
+use crate::answer::Trouble;
+use crate::proxy::path::without_dot_segments;
+pub(crate) use page::Asked;
+use page::Page;
+pub(crate) use recording::Recorded;
+use recording::{BODY_BYTES_MAX, Recording};
+use store::{Address, BYTES_MAX, Store, Version};
+
+/// The responses that are kept.
+#[derive(Debug)]
+pub(crate) struct Cache {
+    store: Arc<Store>,
+    /// Bytes that are left for responses that are still arriving.
+    memory: Arc<Semaphore>,
+}
+
+/// A request, and the slot of its response in the cache.
+#[derive(Debug)]
+pub(crate) struct Slot<'a> {
+    cache: &'a Cache,
+    asked: Asked<'a>,
+    address: Address<'a>,
+    requested: Version,
+    /// Whether the pages of the address are removed when this is dropped. That includes a write whose client has left.
+    invalidates: bool,
+    /// Whether the client has refused a page that others still get.
+    is_reload: bool,
+}
+
+impl Default for Cache {
+    fn default() -> Cache {
+        Cache {
+            store: Arc::default(),
+            memory: Arc::new(Semaphore::new(BYTES_MAX)),
+        }
+    }
+}
+
+impl Cache {
+    /// The slot of a request. `None` if the request neither changes a page nor can get one.
+    #[must_use]
+    pub(crate) fn slot<'a>(&'a self, asked: Asked<'a>, has_body: bool) -> Option<Slot<'a>> {
+        let request = asked.request;
+        let is_write = !request.method.is_safe();
+        let is_read = matches!(request.method, Method::GET | Method::HEAD) && !has_body;
+        if !is_write && !is_read {
+            return None;
+        }
+        let host = match request.uri.authority() {
+            Some(authority) => authority.as_str(),
+            None => request.headers.get(HOST)?.to_str().ok()?,
+        };
+        let host = match host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            true => Cow::Owned(host.to_ascii_lowercase()),
+            false => Cow::Borrowed(host),
+        };
+        let target = request.uri.path_and_query()?.as_str().into();
+        Some(Slot {
+            cache: self,
+            asked,
+            address: Address { host, target },
+            requested: self.store.version(),
+            invalidates: is_write,
+            is_reload: false,
+        })
+    }
+}
+
+impl Slot<'_> {
+    /// The response, if it is known.
+    #[must_use]
+    pub(crate) fn get(&mut self) -> Option<Response<Bytes>> {
+        let request = self.asked.request;
+        // Most requests have no page, and their headers need not be checked.
+        let page = self
+            .cache
+            .store
+            .find(&self.address, |page| page.is_for(self.asked))?;
+        if !request.method.is_safe() || !rules::is_plain(&request.headers) {
+            return None;
+        }
+        let response = page.respond(request);
+        self.is_reload = response.is_none() && page.is_fresh();
+        response
+    }
+
+    /// Passes on the response of the service. It is kept if it allows that, and removes the pages that it makes invalid.
+    pub(crate) fn answered<B: Body>(mut self, response: Response<B>) -> Response<Recorded<B>> {
+        let status = response.status();
+        if !self.asked.request.method.is_safe() {
+            // A server error does not tell whether anything has changed.
+            self.invalidates = !status.is_client_error();
+            if self.invalidates {
+                let links = [LOCATION, CONTENT_LOCATION].map(|name| response.headers().get(name));
+                for address in links.into_iter().filter_map(|link| self.linked(link?)) {
+                    self.cache.store.invalidate(&address);
+                }
+            }
+        } else if let Some(recording) = self.record(&response) {
+            return response.map(|body| Recorded::new(body, recording));
+        } else if self.is_reload && self.asked.request.method == Method::GET {
+            // The client must not get the older page again after it has seen that it is gone or no longer shared.
+            self.invalidates = matches!(status.as_u16(), 200..=303 | 307 | 308 | 404 | 410);
+        }
+        response.map(Recorded::not)
+    }
+
+    /// Records that the service has not answered.
+    pub(crate) fn failed(mut self, trouble: Trouble) {
+        self.invalidates &= matches!(trouble, Trouble::Broken | Trouble::Timeout);
+    }
+
+    fn record<B>(&self, response: &Response<B>) -> Option<Recording> {
+        let request = self.asked.request;
+        let page = Page::new(self.asked, response.status(), response.headers())?;
+        let length = response.headers().get(CONTENT_LENGTH);
+        let length = length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+        if request.method != Method::GET
+            || length > Some(BODY_BYTES_MAX)
+            || !rules::is_plain(&request.headers)
+        {
+            return None;
+        }
+        Some(Recording {
+            store: Arc::clone(&self.cache.store),
+            address: self.address.owned(),
+            requested: self.requested,
+            page,
+            body: Vec::new(),
+            memory: Arc::clone(&self.cache.memory).try_acquire_many_owned(0).ok()?,
+        })
+    }
+
+    /// The address that a link in the response leads to, unless it is on another host (RFC 9111, 4.4).
+    fn linked(&self, link: &HeaderValue) -> Option<Address<'_>> {
+        let link = link.to_str().ok()?.split('#').next()?;
+        let own = self.asked.request.uri.path();
+        let has_scheme = link.split(['/', '?']).next()?.contains(':');
+        let uri = match link.as_bytes() {
+            [b'/', b'/', ..] => format!("http:{link}"),
+            [b'/', ..] => link.to_owned(),
+            [] | [b'?', ..] => format!("{own}{link}"),
+            _ if has_scheme => link.to_owned(),
+            _ => format!("{}/{link}", own.rsplit_once('/')?.0),
+        };
+        let uri: Uri = uri.parse().ok()?;
+        let forwarded = self
+            .asked
+            .visitor
+            .forwarded_host()
+            .and_then(|host| host.to_str().ok());
+        let is_own = |host: &str| {
+            let mut own = [&*self.address.host].into_iter().chain(forwarded);
+            own.any(|own| own.eq_ignore_ascii_case(host))
+        };
+        let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        uri.authority()
+            .is_none_or(|host| is_own(host.as_str()))
+            .then(|| Address {
+                host: Cow::Borrowed(&self.address.host),
+                target: Cow::Owned(without_dot_segments(uri.path()) + &query),
+            })
+    }
+}
+
+impl Drop for Slot<'_> {
+    fn drop(&mut self) {
+        if self.invalidates {
+            self.cache.store.invalidate(&self.address);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

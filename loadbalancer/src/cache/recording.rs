@@ -1,0 +1,112 @@
+//! Copies a response into the cache while it passes to its client, so that a stream is never held back.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::page::Page;
+use super::store::{Address, Store, Version};
+
+/// Larger bodies are not kept.
+pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// A page whose body is still arriving.
+#[derive(Debug)]
+pub(super) struct Recording {
+    pub store: Arc<Store>,
+    pub address: Address<'static>,
+    pub requested: Version,
+    pub page: Page,
+    pub body: Vec<u8>,
+    /// A permit for each byte of the body, from the memory that all recordings share.
+    pub memory: OwnedSemaphorePermit,
+}
+
+impl Recording {
+    /// Returns whether the page can still be kept.
+    fn add(&mut self, data: &[u8]) -> bool {
+        if self.body.len() + data.len() > BODY_BYTES_MAX || !self.page.is_fresh() {
+            return false;
+        }
+        let shared = Arc::clone(self.memory.semaphore());
+        let Ok(memory) = shared.try_acquire_many_owned(data.len() as u32) else {
+            return false;
+        };
+        self.memory.merge(memory);
+        self.body.extend_from_slice(data);
+        true
+    }
+
+    fn finish(self) {
+        let page = self.page.with_body(self.body);
+        self.store.insert(self.address, page, self.requested);
+    }
+}
+
+/// A response body. If it is being recorded, it is kept once it has arrived whole.
+#[derive(Debug)]
+pub(crate) struct Recorded<B> {
+    body: B,
+    recording: Option<Box<Recording>>,
+}
+
+impl<B: Body> Recorded<B> {
+    /// A body that is not kept.
+    pub(crate) fn not(body: B) -> Recorded<B> {
+        Recorded {
+            body,
+            recording: None,
+        }
+    }
+
+    pub(super) fn new(body: B, recording: Recording) -> Recorded<B> {
+        // An empty body is never polled.
+        if body.is_end_stream() {
+            recording.finish();
+            return Recorded::not(body);
+        }
+        Recorded {
+            body,
+            recording: Some(Box::new(recording)),
+        }
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Body for Recorded<B> {
+    type Data = Bytes;
+    type Error = B::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        let this = self.get_mut();
+        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
+        if let Some(mut recording) = this.recording.take() {
+            // An error or trailers end the recording.
+            let is_whole = match &frame {
+                Some(Ok(frame)) => frame.data_ref().is_some_and(|data| recording.add(data)),
+                Some(Err(_)) => false,
+                None => true,
+            };
+            if is_whole && (frame.is_none() || this.body.is_end_stream()) {
+                recording.finish();
+            } else if is_whole {
+                this.recording = Some(recording);
+            }
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,212 @@
+//! What the headers of requests and responses allow a shared cache to do (RFC 9111).
+
+use std::time::Duration;
+
+use http::header::{
+    AGE, AUTHORIZATION, CACHE_CONTROL, CONNECTION, ETAG, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH,
+    IF_RANGE, IF_UNMODIFIED_SINCE, LAST_MODIFIED, PRAGMA, RANGE, SET_COOKIE, UPGRADE, VARY,
+};
+use http::{HeaderMap, HeaderName, StatusCode};
+
+use crate::headers::tokens;
+use crate::visitor::names_client;
+
+/// Services can allow years, for caches that they can empty after a release. This one cannot be emptied.
+pub(super) const LIFETIME_MAX: Duration = Duration::from_secs(60);
+
+/// Statuses that describe an address. Others, such as 400, 403 and 429, are about one request, and server errors should not last.
+const STATUSES: [u16; 14] = [
+    200, 203, 204, 300, 301, 302, 303, 307, 308, 404, 405, 410, 414, 451,
+];
+
+/// Requests with one of these headers are for the service: they have credentials, or want only a part or a certain version.
+const FOR_SERVICE: [HeaderName; 5] = [AUTHORIZATION, IF_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE, RANGE];
+
+/// Other options in `Connection` remove headers, so the service would not get what `Vary` is compared with.
+const USUAL_OPTIONS: [&str; 5] = ["keep-alive", "close", "te", "upgrade", "http2-settings"];
+
+/// How long a response can be used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Freshness {
+    /// Its age on arrival: there can be other caches behind this one.
+    pub age: Duration,
+    /// The age at which it expires.
+    pub lifetime: Duration,
+}
+
+impl Freshness {
+    /// `None` unless the response is meant for everybody.
+    pub(super) fn of(status: StatusCode, headers: &HeaderMap) -> Option<Freshness> {
+        let mut lifetime: Option<Duration> = None;
+        for (name, value) in directives(headers) {
+            if name.eq_ignore_ascii_case("s-maxage") {
+                lifetime = Some(seconds(value)?.min(lifetime.unwrap_or(Duration::MAX)));
+            } else if is_one_of(name, &["private", "no-store", "no-cache"]) {
+                return None;
+            }
+        }
+        let lifetime = lifetime?;
+        let age = tokens(headers, &AGE).next().and_then(seconds).unwrap_or_default();
+        // A line that cannot be read may say `private`.
+        let is_text = |name| headers.get_all(name).iter().all(|line| line.to_str().is_ok());
+        let is_for_all = STATUSES.contains(&status.as_u16())
+            && !headers.contains_key(SET_COOKIE)
+            && [CACHE_CONTROL, VARY].into_iter().all(is_text);
+        (is_for_all && age < lifetime).then(|| Freshness {
+            age,
+            lifetime: lifetime.min(age + LIFETIME_MAX),
+        })
+    }
+}
+
+/// The request headers that a response depends on. `None` if it is for a single client.
+pub(super) fn varies(response: &HeaderMap) -> Option<Vec<HeaderName>> {
+    let shared = |name: &str| {
+        name.parse()
+            .ok()
+            .filter(|name| name != "*" && !names_client(name))
+    };
+    tokens(response, &VARY).map(shared).collect()
+}
+
+/// Whether a request can share its response with others.
+pub(super) fn is_plain(request: &HeaderMap) -> bool {
+    !FOR_SERVICE.iter().any(|name| request.contains_key(name))
+        && tokens(request, &CONNECTION).all(|option| is_one_of(option, &USUAL_OPTIONS))
+        // An offer of h2c is ignored.
+        && tokens(request, &UPGRADE).all(|protocol| protocol.eq_ignore_ascii_case("h2c"))
+        && !directives(request).any(|(name, _)| name.eq_ignore_ascii_case("no-store"))
+}
+
+/// Whether a request accepts a response of this age. Browsers send `max-age=0` or `no-cache` when the user reloads a page.
+pub(super) fn accepts(request: &HeaderMap, age: Duration, lifetime: Duration) -> bool {
+    if !request.contains_key(CACHE_CONTROL) {
+        return !tokens(request, &PRAGMA).any(|pragma| pragma.eq_ignore_ascii_case("no-cache"));
+    }
+    directives(request).all(|(name, value)| {
+        if name.eq_ignore_ascii_case("max-age") {
+            seconds(value).is_some_and(|most| age < most)
+        } else if name.eq_ignore_ascii_case("min-fresh") {
+            seconds(value).is_some_and(|least| age + least <= lifetime)
+        } else {
+            !name.eq_ignore_ascii_case("no-cache")
+        }
+    })
+}
+
+/// Whether the client already has this response (RFC 9110, 13.1). Dates must be equal, as in nginx.
+pub(super) fn is_known(request: &HeaderMap, response: &HeaderMap) -> bool {
+    if !request.contains_key(IF_NONE_MATCH) {
+        let since = request.get(IF_MODIFIED_SINCE);
+        return since.is_some() && since == response.get(LAST_MODIFIED);
+    }
+    let own = elements(response, &ETAG)
+        .next()
+        .map(|tag| tag.trim_start_matches("W/"));
+    elements(request, &IF_NONE_MATCH).any(|tag| tag == "*" || Some(tag.trim_start_matches("W/")) == own)
+}
+
+/// The names and values in `Cache-Control`.
+fn directives(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+    elements(headers, &CACHE_CONTROL).map(|directive| {
+        let (name, value) = directive.split_once('=').unwrap_or((directive, ""));
+        (name.trim(), value.trim().trim_matches('"'))
+    })
+}
+
+/// The elements of a list in which commas can be quoted.
+fn elements<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
+    let lines = headers
+        .get_all(name)
+        .into_iter()
+        .filter_map(|line| line.to_str().ok());
+    let split = |line: &'a str| {
+        let (mut is_quoted, mut is_escaped) = (false, false);
+        line.split(move |character| {
+            is_quoted ^= character == '"' && !is_escaped;
+            is_escaped = is_quoted && character == '\\' && !is_escaped;
+            character == ',' && !is_quoted
+        })
+    };
+    lines.flat_map(split).map(str::trim)
+}
+
+/// A number that is too large counts as the largest one (RFC 9111, 1.2.2).
+fn seconds(text: &str) -> Option<Duration> {
+    let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    is_number.then(|| Duration::from_secs(text.parse().unwrap_or(u32::MAX).into()))
+}
+
+fn is_one_of(word: &str, words: &[&str]) -> bool {
+    words.iter().any(|known| word.eq_ignore_ascii_case(known))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(lines: &str) -> HeaderMap {
+        let header = |line: &str| {
+            let (name, value) = line.split_once(": ").unwrap();
+            (name.parse::<HeaderName>().unwrap(), value.parse().unwrap())
+        };
+        lines.lines().map(header).collect()
+    }
+
+    #[test]
+    fn lifetimes() {
+        for (response, expected) in [
+            ("public, S-MaxAge=\"5\"", Some(5)),
+            ("max-age=0\ncache-control: s-maxage=5", Some(5)),
+            ("s-maxage=5, s-maxage=9", Some(5)),
+            ("s-maxage=99999999999999999999999", Some(60)),
+            ("s-maxage=600\nage: 100, 7", Some(160)),
+            ("note=\"a\\\", private\", s-maxage=5", Some(5)),
+            ("note=\"a, s-maxage=5, b\"", None),
+            ("max-age=5", None),
+            ("s-maxage=0", None),
+            ("s-maxage=-1", None),
+            ("s-maxage=5\nage: 5", None),
+            ("s-maxage=5, Private=\"x-user, x-role\"", None),
+            ("s-maxage=5, no-cache", None),
+            ("s-maxage=5\ncache-control: private, note=é", None),
+            ("s-maxage=5\nset-cookie: user=ann", None),
+        ] {
+            let freshness = Freshness::of(StatusCode::OK, &headers(&format!("cache-control: {response}")));
+            assert_eq!(freshness.map(|it| it.lifetime.as_secs()), expected, "{response}");
+        }
+    }
+
+    #[test]
+    fn clients_can_ask_for_a_newer_response() {
+        for (request, expected) in [
+            ("", true),
+            ("cache-control: max-age=0", false),
+            ("cache-control: max-age=2", false),
+            ("cache-control: max-age=4", true),
+            ("cache-control: min-fresh=7", true),
+            ("cache-control: min-fresh=8", false),
+            ("cache-control: No-Cache", false),
+            ("pragma: no-cache", false),
+            ("pragma: no-cache\ncache-control: max-age=4", true),
+        ] {
+            let [age, lifetime] = [3, 10].map(Duration::from_secs);
+            assert_eq!(accepts(&headers(request), age, lifetime), expected, "{request}");
+        }
+    }
+
+    #[test]
+    fn conditions() {
+        let date = "Thu, 01 Jan 2015 00:00:00 GMT";
+        let response = headers(&format!("etag: \"a,b\"\nlast-modified: {date}"));
+        for (request, expected) in [
+            (String::new(), false),
+            ("if-none-match: \"x\", W/\"a,b\"".into(), true),
+            ("if-none-match: *".into(), true),
+            (format!("if-modified-since: {date}"), true),
+            (format!("if-modified-since: {date}\nif-none-match: \"x\""), false),
+        ] {
+            assert_eq!(is_known(&headers(&request), &response), expected, "{request}");
+        }
+    }
+}

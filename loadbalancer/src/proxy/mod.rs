@@ -1,0 +1,199 @@
+//! Answers one request: finds its route, and responds from a folder, from the cache or through [`crate::forward`].
+
+pub(crate) mod path;
+mod target;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use http::request::Parts;
+use http::{HeaderName, HeaderValue, Request, Response};
+use http_body::Body as _;
+use hyper::body::Incoming;
+
+use crate::access_log::{AccessLog, Begun, Logged};
+use crate::answer::{Style, Trouble, answer};
+use crate::backend::Kind;
+use crate::body::ProxyBody;
+use crate::cache::{Asked, Cache, Recorded, Slot};
+use crate::forward::{self, deliver, is_read_only};
+use crate::headers;
+use crate::pool::Pool;
+use crate::redirect::{to_https, to_https_at};
+use crate::routes::{Routes, Target};
+use crate::traced::Traced;
+use crate::visitor::{AddressRange, Visitor};
+
+/// Lists the proxies that a request has passed through (RFC 8586).
+const LOOP: HeaderName = HeaderName::from_static("cdn-loop");
+
+/// Passes requests on to the backends of one listener.
+#[derive(Debug)]
+pub(crate) struct Proxy {
+    kind: Kind,
+    routes: Arc<Routes>,
+    /// Only for web apps and services.
+    log: Option<Arc<AccessLog>>,
+    /// Only for web apps and services.
+    cache: Option<Cache>,
+    /// Proxies in front of the balancer, which are believed.
+    proxies: Vec<AddressRange>,
+    /// Whether clients that use plain HTTP are redirected to HTTPS.
+    is_secure: bool,
+    /// Marks the requests that this balancer has forwarded.
+    id: HeaderValue,
+}
+
+impl Proxy {
+    /// A proxy for the routes of a listener.
+    #[must_use]
+    pub(crate) fn new(kind: Kind, routes: Arc<Routes>, log: Option<Arc<AccessLog>>, is_secure: bool) -> Self {
+        let id = HeaderValue::from_str(&format!("quorate-{:016x}", rand::random::<u64>()));
+        Proxy {
+            kind,
+            routes,
+            log: log.filter(|_| kind == Kind::Web),
+            cache: None,
+            proxies: Vec::new(),
+            is_secure,
+            id: id.expect("visible characters"),
+        }
+    }
+
+    /// Turns the cache on or off. Responses of nodes are never kept.
+    #[must_use]
+    pub(crate) fn with_cache(self, is_on: bool) -> Self {
+        let cache = (is_on && self.kind == Kind::Web).then(Cache::default);
+        Proxy { cache, ..self }
+    }
+
+    /// Believes what these proxies say about their clients.
+    #[must_use]
+    pub(crate) fn behind(self, proxies: Vec<AddressRange>) -> Self {
+        Proxy { proxies, ..self }
+    }
+
+    /// Answers one request. Requests on the web listener get an id and a line in the access log; clients of storage
+    /// nodes do their own tracing.
+    pub(crate) async fn handle(
+        &self,
+        mut request: Request<Incoming>,
+        peer: &Visitor,
+    ) -> Response<Logged<Recorded<ProxyBody>>> {
+        let client = peer.on_behalf_of(request.headers(), &self.proxies);
+        if self.kind == Kind::Node {
+            // Nodes take the last address for the client's, and their clients do not follow redirects.
+            let client = client.map(|client| Visitor::new(client.ip, peer.is_secure));
+            return self
+                .answer(request, client.as_ref().unwrap_or(peer))
+                .await
+                .map(Logged::not);
+        }
+        let visitor = client.as_ref().unwrap_or(peer);
+        let traced = Traced::start(&mut request, visitor);
+        let begun = self.log.clone();
+        let begun = begun.map(|log| Box::new(Begun::new(log, &request, visitor.ip, traced.id())));
+        // An announced address can lead back to this balancer, possibly through another one.
+        let is_loop = request.headers().get_all(LOOP).iter().any(|id| *id == self.id);
+        request.headers_mut().append(LOOP, self.id.clone());
+        let mut response = match is_loop {
+            true => answer(Trouble::Loop, self.kind, Style::Json).map(Recorded::not),
+            false => self.answer(request, visitor).await,
+        };
+        traced.answered(&mut response);
+        match begun {
+            Some(begun) => begun.answered(response),
+            None => response.map(Logged::not),
+        }
+    }
+
+    async fn answer(&self, request: Request<Incoming>, visitor: &Visitor) -> Response<Recorded<ProxyBody>> {
+        let (mut parts, body) = request.into_parts();
+        let style = Style::of(&parts);
+        if let Some(response) = self.refusal(&mut parts, style, visitor) {
+            return response.map(Recorded::not);
+        }
+        let is_loading = self.routes.is_loading();
+        let unserved = |trouble| match trouble {
+            // A client would take status 404 to mean that its order, for example, does not exist.
+            Trouble::NoRoute | Trouble::NoFile | Trouble::NotAllowed if is_loading => {
+                answer(Trouble::NotExecuted, self.kind, style)
+            }
+            _ => answer(trouble, self.kind, style),
+        };
+        let response = match self.routes.find(target::routed_path(&parts.uri)) {
+            Some(Target::Pool(pool)) => return self.ask(&pool, &parts, body, style, visitor).await,
+            // In a box, because every request would otherwise need room for this future.
+            Some(Target::Files(files)) => Box::pin(files.serve(&parts)).await.unwrap_or_else(unserved),
+            None => unserved(Trouble::NoRoute),
+        };
+        response.map(Recorded::not)
+    }
+
+    /// The response to a request that is not routed. Any other one on the web listener has a normalized path afterwards.
+    fn refusal(&self, parts: &mut Parts, style: Style, visitor: &Visitor) -> Option<Response<ProxyBody>> {
+        if self.is_secure && !visitor.is_secure {
+            return Some(match visitor.forwarded_host() {
+                Some(host) => to_https_at(Some(host.as_bytes()), &parts.uri, None),
+                None => to_https(&parts.uri, &parts.headers, None),
+            });
+        }
+        let refusal = forward::refusal(parts, self.kind, style);
+        // The paths of nodes contain keys, in which dots and slashes mean nothing.
+        if refusal.is_some() || self.kind == Kind::Node {
+            return refusal;
+        }
+        let trouble = target::normalize(parts, &self.routes).err()?;
+        Some(answer(trouble, self.kind, style))
+    }
+
+    /// Answers a request from the cache, or with the response of one of the pool's backends.
+    async fn ask(
+        &self,
+        pool: &Pool,
+        parts: &Parts,
+        body: Incoming,
+        style: Style,
+        visitor: &Visitor,
+    ) -> Response<Recorded<ProxyBody>> {
+        let started = Instant::now();
+        let asked = Asked {
+            pool: pool.id,
+            request: parts,
+            visitor,
+        };
+        let cache = self.cache.as_ref().filter(|_| style != Style::Grpc);
+        let mut slot = cache.and_then(|cache| cache.slot(asked, !body.is_end_stream()));
+        if let Some(response) = slot.as_mut().and_then(Slot::get) {
+            pool.totals.requests.fetch_add(1, Relaxed);
+            pool.totals.cached.fetch_add(1, Relaxed);
+            return response.map(|body| Recorded::not(ProxyBody::own(body)));
+        }
+        let mut served = None;
+        let mut response = match deliver(pool, parts, body, style, visitor, &mut served).await {
+            Ok(mut response) => {
+                let took = started.elapsed();
+                pool.totals.duration.observe(took);
+                if self.kind == Kind::Node && style != Style::Grpc {
+                    headers::set_timing(response.headers_mut(), took);
+                }
+                match slot {
+                    Some(slot) => slot.answered(response),
+                    None => response.map(Recorded::not),
+                }
+            }
+            Err(trouble) => {
+                if let Some(slot) = slot {
+                    slot.failed(trouble);
+                }
+                pool.totals.count(trouble, is_read_only(parts));
+                answer(trouble, self.kind, style).map(Recorded::not)
+            }
+        };
+        if let Some(served) = served.filter(|_| self.log.is_some()) {
+            response.extensions_mut().insert(served);
+        }
+        response
+    }
+}

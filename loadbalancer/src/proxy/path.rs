@@ -1,0 +1,269 @@
+//! Normalizes the path of a request, so that the balancer and the backend agree on the route that it belongs to.
+//!
+//! Dot segments are always resolved (RFC 3986, 5.2.4). Servers differ about the rest: some take `%2F` or a backslash for a slash,
+//! drop `;parameters` or merge slashes, and others have IDs that contain all of these. So a path is left alone if its route is the
+//! same in every reading.
+
+use std::borrow::Cow;
+
+use percent_encoding::percent_decode_str;
+
+/// What servers do to a path, in the order in which they do it. Each takes only some of these steps.
+const STEPS: [fn(&str) -> String; 9] = [
+    // The URL parsers of Node.js and browsers.
+    without_backslashes,
+    without_host,
+    // Tomcat and Jetty.
+    without_parameters,
+    without_dot_segments,
+    // nginx, Go, WSGI and ASGI servers; then file systems, and servers behind those.
+    decoded,
+    without_backslashes,
+    without_parameters,
+    with_merged_slashes,
+    without_dot_segments,
+];
+/// Limits the work for one path. To have more readings, it must mix most of the spellings that servers differ about.
+const READINGS_MAX: usize = 32;
+
+/// The route of a path depends on who reads it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Ambiguous;
+
+/// The path to route and to forward. `route` finds the route of a path by comparing bytes.
+///
+/// # Errors
+/// If a backend could take the path for one of another route.
+pub(super) fn normalize<R: PartialEq>(
+    path: &str,
+    route: impl Fn(&str) -> R,
+) -> Result<Cow<'_, str>, Ambiguous> {
+    if is_plain(path) {
+        return Ok(Cow::Borrowed(path));
+    }
+    let is_clear = |path: &str| {
+        let own = route(path);
+        readings(path).is_some_and(|readings| readings.iter().all(|reading| route(reading) == own))
+    };
+    let resolved = without_dot_segments(path);
+    if is_clear(&resolved) {
+        return Ok(Cow::Owned(resolved));
+    }
+    // `//admin` and `/%61dmin` mean `/admin`, as in nginx.
+    let tidy = without_dot_segments(&with_merged_slashes(&with_unreserved_decoded(&resolved)));
+    is_clear(&tidy).then_some(Cow::Owned(tidy)).ok_or(Ambiguous)
+}
+
+/// Whether all servers find the same segments in the path. Other escapes, such as `%20`, cannot be part of a route.
+fn is_plain(path: &str) -> bool {
+    let bytes = path.as_bytes();
+    bytes.iter().enumerate().all(|(at, byte)| match byte {
+        b'/' => !matches!(bytes.get(at + 1), Some(b'/' | b'.')),
+        b'%' => !escaped(&bytes[at..]).is_some_and(|byte| is_unreserved(byte) || b"/\\;".contains(&byte)),
+        b'\\' | b';' => false,
+        _ => true,
+    })
+}
+
+/// What servers can make of the path. `None` if there are too many possibilities.
+fn readings(path: &str) -> Option<Vec<String>> {
+    let mut readings = vec![path.to_owned()];
+    for step in STEPS {
+        for index in 0..readings.len() {
+            let reading = step(&readings[index]);
+            if !readings.contains(&reading) {
+                readings.push(reading);
+            }
+        }
+        if readings.len() > READINGS_MAX {
+            return None;
+        }
+    }
+    Some(readings)
+}
+
+/// Resolves `.` and `..`, also if they are written with `%2E`. The path begins with a slash.
+pub(crate) fn without_dot_segments(path: &str) -> String {
+    let mut resolved = String::with_capacity(path.len());
+    let mut is_folder = false;
+    for segment in path.split('/').skip(1) {
+        let is = |dots: &str| percent_decode_str(segment).eq(dots.bytes());
+        is_folder = is(".") || is("..");
+        if !is_folder {
+            resolved.extend(["/", segment]);
+        } else if is("..") {
+            resolved.truncate(resolved.rfind('/').unwrap_or(0));
+        }
+    }
+    if is_folder {
+        resolved.push('/');
+    }
+    resolved
+}
+
+fn without_backslashes(path: &str) -> String {
+    path.replace('\\', "/")
+}
+
+/// As a relative URL, `//host/page` has the path `/page`.
+fn without_host(path: &str) -> String {
+    if !path.starts_with("//") {
+        return path.to_owned();
+    }
+    let after_host = path.trim_start_matches('/').split_once('/');
+    format!("/{}", after_host.map_or("", |(_, rest)| rest))
+}
+
+fn without_parameters(path: &str) -> String {
+    let names = path
+        .split('/')
+        .map(|segment| segment.split_once(';').map_or(segment, |(name, _)| name));
+    names.collect::<Vec<_>>().join("/")
+}
+
+fn decoded(path: &str) -> String {
+    percent_decode_str(path).decode_utf8_lossy().into_owned()
+}
+
+fn with_merged_slashes(path: &str) -> String {
+    let mut merged = String::with_capacity(path.len());
+    for character in path.chars() {
+        if character != '/' || !merged.ends_with('/') {
+            merged.push(character);
+        }
+    }
+    merged
+}
+
+/// Decodes the escapes that mean the same as their characters (RFC 3986, 6.2.2.2).
+fn with_unreserved_decoded(mut path: &str) -> String {
+    let mut tidy = String::with_capacity(path.len());
+    while let Some(first) = path.chars().next() {
+        let (character, length) = match escaped(path.as_bytes()) {
+            Some(byte) if is_unreserved(byte) => (char::from(byte), "%00".len()),
+            _ => (first, first.len_utf8()),
+        };
+        tidy.push(character);
+        path = &path[length..];
+    }
+    tidy
+}
+
+/// The byte whose escape is at the start of `text`.
+fn escaped(text: &[u8]) -> Option<u8> {
+    let [b'%', high, low, ..] = *text else { return None };
+    let digit = |byte| char::from(byte).to_digit(16);
+    u8::try_from(digit(high)? * 16 + digit(low)?).ok()
+}
+
+fn is_unreserved(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn route(path: &str) -> &'static str {
+        let covers = |route: &&str| format!("{path}/").starts_with(&format!("{route}/"));
+        ["/a/b", "/a", "/b"].into_iter().find(covers).unwrap_or("/")
+    }
+
+    /// Examples from RFC 3986, 5.4.
+    #[test]
+    fn dot_segments_are_resolved() {
+        for (reference, expected) in [
+            (".", "/b/c/"),
+            ("..", "/b/"),
+            ("../g", "/b/g"),
+            ("../..", "/"),
+            ("../../../../g", "/g"),
+            ("g.", "/b/c/g."),
+            ("..g", "/b/c/..g"),
+            ("./g/.", "/b/c/g/"),
+            ("g;x=1/../y", "/b/c/y"),
+        ] {
+            assert_eq!(without_dot_segments(&format!("/b/c/{reference}")), expected);
+        }
+    }
+
+    #[test]
+    fn a_path_changes_only_as_far_as_its_route_requires() {
+        for path in [
+            "/a/group%2Fproject/key%2Erb",
+            "/a/x/..%2Fy",
+            "/x/..%2Fy",
+            "/a/https://example.com//",
+            "/a/x;v=1/DOMAIN\\user",
+            "/a/%7Eann/100%/%zz/%ff",
+            "/.well-known/...",
+        ] {
+            assert_eq!(normalize(path, route).as_deref(), Ok(path));
+        }
+        for (path, expected) in [
+            ("/a/../b", "/b"),
+            ("/a/%2e%2E/b/x%2Fy", "/b/x%2Fy"),
+            ("/a/.%2e", "/"),
+            ("/%61/x%20y", "/a/x%20y"),
+            ("//a//b", "/a/b"),
+            ("//x/b", "/x/b"),
+        ] {
+            assert_eq!(normalize(path, route).as_deref(), Ok(expected));
+        }
+        for path in [
+            "/a/..%2fx",
+            "/a/%2e%2e%5Cx",
+            "/a/..\\x",
+            "/a/..;/x",
+            "/a/x\\y/..%2f..%2fx",
+            "/a%2Fb",
+            "/a;x%2Fy/b",
+            "/\\x/b",
+        ] {
+            assert_eq!(normalize(path, route), Err(Ambiguous), "{path}");
+        }
+    }
+
+    #[test]
+    fn usual_paths_are_not_copied() {
+        for path in ["/", "/a/style.min.css", "/a/caf%C3%A9%20au%20lait/"] {
+            assert!(matches!(normalize(path, route), Ok(Cow::Borrowed(_))), "{path}");
+        }
+    }
+
+    /// A server that decodes a path, splits it and walks along the segments.
+    fn as_served(path: &str, separators: &[char], has_parameters: bool, merges: bool) -> String {
+        let path = percent_decode_str(path).decode_utf8_lossy();
+        let mut names = Vec::new();
+        for segment in path.split(separators).skip(1) {
+            match segment.split(|c| has_parameters && c == ';').next().unwrap() {
+                "." => {}
+                "" if merges => {}
+                ".." => drop(names.pop()),
+                name => names.push(name),
+            }
+        }
+        format!("/{}", names.join("/"))
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(5000))]
+
+        #[test]
+        fn no_server_finds_another_route(
+            path in r"/((a|b|x|%61|é|%20|\.|\.\.|\.\.|%2e%2E|)(/|/|/|/|%2f|\\|%5C|;|;x/|%3b|)){0,7}",
+            has_backslashes: bool,
+            has_parameters: bool,
+            merges: bool,
+        ) {
+            if let Ok(normal) = normalize(&path, route) {
+                let separators: &[char] = if has_backslashes { &['/', '\\'] } else { &['/'] };
+                let served = as_served(&normal, separators, has_parameters, merges);
+                prop_assert_eq!(route(&served), route(&normal), "{} is served as {}", normal, served);
+                prop_assert_eq!(normalize(&normal, route), Ok(Cow::Borrowed(&*normal)));
+            }
+        }
+    }
+}
