@@ -475,7 +475,7 @@ mod tests {
         let programs = [
             (kv_node::cli::Args::augment_args(Command::new("node")), NODE),
             (
-                loadbalancer::cli::Args::augment_args(Command::new("balancer")),
+                loadbalancer::cli::Flags::augment_args(Command::new("balancer")),
                 BALANCER,
             ),
             (webapp::cli::Args::augment_args(Command::new("web")), WEB),

@@ -49,13 +49,11 @@ mod traced;
 mod upstream;
 mod visitor;
 
-use std::sync::Arc;
-
 use futures::future::BoxFuture;
 
 pub use access_log::{AccessLog, Format};
 pub use backend::Kind;
-pub use balancer::{Balancer, Config, ListenerLimits, PoolConfig, Redirect, StartError};
+pub use balancer::{Balancer, Config, ListenerLimits, Options, PoolConfig, Redirect, StartError};
 pub use check::CheckTiming;
 pub use files::Files;
 pub use health::{State, Thresholds};
@@ -65,18 +63,12 @@ pub use seed::Seed;
 pub use stats::{BackendSnapshot, PoolSnapshot, Snapshot, Stats};
 pub use tls::TlsArgs;
 pub use upstream::Limits;
+pub use visitor::{AddressRange, InvalidRange};
 
-/// Runs a balancer until `shutdown` resolves, then drains it.
+/// Runs a balancer until `shutdown` resolves, then drains it. [`cli::Flags::run`] does that with [`Options`].
 ///
 /// # Errors
 /// If a file, a password or a listening address cannot be used; the error names the flag.
 pub fn run(args: cli::Args, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
-    Box::pin(async {
-        let config = args.into_config()?;
-        let balancer = Balancer::start(config, Arc::new(resolve::SystemResolver)).await?;
-        shutdown.await;
-        tracing::info!("draining");
-        balancer.shutdown().await;
-        Ok(())
-    })
+    cli::Flags::from(args).run(shutdown)
 }
