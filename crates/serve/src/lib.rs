@@ -81,10 +81,6 @@ const STREAMS_MAX: u32 = 1 << 15;
 /// Flow-control window of an HTTP/2 connection. This is the largest possible value, so that only the windows of
 /// requests matter.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// Interval between pings to an HTTP/2 client.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Time that an HTTP/2 client has to answer a ping before its connection is closed.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// h2 closes a connection that exceeds one of two limits: requests that were cancelled by the client before the
 /// server accepted them, and requests that were reset by the server during the lifetime of the connection.
 /// Clients with short deadlines and balancers reach the defaults of 20 and 1024. With this value for both, a
@@ -109,7 +105,8 @@ pub enum Security {
 pub struct Timing {
     /// For the first request of a connection.
     pub first: Duration,
-    /// For further requests over HTTP/1.1. HTTP/2 connections stay open as long as the client answers pings.
+    /// For further requests over HTTP/1.1. An HTTP/2 connection is closed if nothing arrives for this long, not even the reply to a ping
+    /// that is sent after half of the time.
     pub next: Duration,
 }
 
@@ -318,9 +315,9 @@ impl Port {
         let mut http = self.http1().serve_connection(TokioIo::new(stream), service);
         self.until_stopped(Pin::new(&mut http)).await?;
         let http1::Parts { io, read_buf, .. } = http.into_parts();
-        let (stream, returned) = lend(io.into_inner());
-        // A client must wait for the response before it speaks another protocol.
-        if read_buf.is_empty() && upgrade.speak(Box::new(stream)).await {
+        let (stream, returned) = lend(io.into_inner().unread(read_buf));
+        // A client may still be sending a request that has been rejected. Idle clients must not delay a port that stops.
+        if upgrade.speak(Box::new(stream)).await || !self.stop.is_cancelled() {
             linger(returned).await;
         }
         Ok(())
@@ -364,8 +361,10 @@ impl Port {
         let mut builder = http2::Builder::new(Streams);
         builder
             .timer(TokioTimer::new())
-            .keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+            // A client that pauses, like curl in front of a full pipe, does not answer pings. One that has disappeared is noticed
+            // sooner: see `notice_disappearance`.
+            .keep_alive_interval(self.timing.next / 2)
+            .keep_alive_timeout(self.timing.next / 2)
             .max_concurrent_streams(STREAMS_MAX)
             .max_pending_accept_reset_streams(RESETS_MAX)
             .max_local_error_reset_streams(RESETS_MAX)

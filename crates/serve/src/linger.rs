@@ -2,7 +2,7 @@
 //!
 //! If data arrives at a closed socket, the operating system resets the connection. A client that is sending
 //! requests may notice the reset before it has read the last responses and the server's GOAWAY. Then it cannot
-//! tell which of its requests were executed. So a server that stops closes only its sending side, and keeps
+//! tell which of its requests were executed. So the server closes only its sending side, and keeps
 //! reading until the client closes the connection as well (RFC 9112, section 9.6).
 
 use std::{

@@ -7,6 +7,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 pub(crate) const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -16,8 +17,7 @@ pub(crate) const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(crate) struct Sniffed<T> {
     /// Whether it begins with the preface of HTTP/2.
     pub(crate) is_http2: bool,
-    head: [u8; PREFACE.len()],
-    unread: std::ops::Range<usize>,
+    unread: Bytes,
     stream: T,
 }
 
@@ -37,10 +37,17 @@ pub(crate) async fn sniff<T: AsyncRead + Unpin>(mut stream: T) -> io::Result<Sni
     }
     Ok(Sniffed {
         is_http2: head == PREFACE,
-        head,
-        unread: 0..len,
+        unread: Bytes::copy_from_slice(&head[..len]),
         stream,
     })
+}
+
+impl<T> Sniffed<T> {
+    /// Puts back bytes that have been read.
+    pub(crate) fn unread(mut self, bytes: Bytes) -> Sniffed<T> {
+        self.unread = [bytes, self.unread].concat().into();
+        self
+    }
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for Sniffed<T> {
@@ -50,8 +57,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Sniffed<T> {
             return Pin::new(&mut this.stream).poll_read(cx, buf);
         }
         let n = this.unread.len().min(buf.remaining());
-        buf.put_slice(&this.head[this.unread.start..this.unread.start + n]);
-        this.unread.start += n;
+        buf.put_slice(&this.unread.split_to(n));
         Poll::Ready(Ok(()))
     }
 }

@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 
 use crate::{AnyBody, answer::Answer, clients::Underway};
 
-/// An extension of a response with the status 101: what to do with the connection after it.
+/// An extension of a response with the status 101: what to do with the connection after it. The body of the response is
+/// not sent, but kept until the connection ends, with everything that it holds.
 #[derive(Clone)]
 pub struct Upgrade(Arc<dyn Fn(AnyStream) -> BoxFuture<'static, ()> + Send + Sync>);
 
@@ -31,7 +32,7 @@ impl fmt::Debug for Upgrade {
 
 /// The upgrade of a connection, from its response until hyper is done.
 #[derive(Clone, Default)]
-pub(crate) struct Pending(Arc<Mutex<Option<(Upgrade, Underway)>>>);
+pub(crate) struct Pending(Arc<Mutex<Option<(Upgrade, AnyBody, Underway)>>>);
 
 impl Pending {
     /// The response for hyper. If it has an upgrade, that is kept, and its request stays in progress.
@@ -39,15 +40,16 @@ impl Pending {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS
             && let Some(upgrade) = response.extensions_mut().remove()
         {
-            *self.0.lock() = Some((upgrade, underway));
-            return response.map(|_| Answer::Own(None));
+            let (head, body) = response.into_parts();
+            *self.0.lock() = Some((upgrade, body, underway));
+            return Response::from_parts(head, Answer::Own(None));
         }
         Answer::given(response, underway)
     }
 
     /// Speaks the other protocol. False if there was no upgrade.
     pub(crate) async fn speak(self, stream: AnyStream) -> bool {
-        let Some((Upgrade(speak), _underway)) = self.0.lock().take() else {
+        let Some((Upgrade(speak), _body, _underway)) = self.0.lock().take() else {
             return false;
         };
         speak(stream).await;

@@ -277,3 +277,32 @@ async fn an_upgraded_connection_counts_as_a_request_in_progress() {
         assert_eq!(says(&mut upgraded, b"still there").await, "still there");
     }
 }
+
+/// curl in front of a full pipe reads nothing, so it answers no pings either.
+#[tokio::test]
+async fn an_http2_client_may_pause_but_not_for_ever() {
+    const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let clients = Clients::new(100, 100);
+    let mut stream = TcpStream::connect(start(&clients).await).await.unwrap();
+    stream.write_all(PREFACE_AND_SETTINGS).await.unwrap();
+    stream.read_u8().await.unwrap();
+    tokio::time::pause();
+    tokio::time::sleep(Timing::default().next * 9 / 10).await;
+    assert_eq!(clients.connections(), 1);
+    tokio::time::sleep(Timing::default().next).await;
+    assert_eq!(clients.connections(), 0);
+}
+
+#[tokio::test]
+async fn a_client_can_finish_sending_a_request_that_was_answered_early() {
+    let mut stream = TcpStream::connect(start(&Clients::new(100, 100)).await)
+        .await
+        .unwrap();
+    let head = b"PUT /metadata HTTP/1.1\r\nx-long: a\r\ncontent-length: 1000000\r\n\r\n";
+    stream.write_all(head).await.unwrap();
+    stream.read_to_end(&mut Vec::new()).await.unwrap();
+    // A closed socket would answer the first part with a reset.
+    for _ in 0..3 {
+        stream.write_all(b"part").await.unwrap();
+    }
+}
