@@ -5,27 +5,29 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use h2::{Reason, RecvStream};
+use h2::Reason;
+use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
+use hyper::body::Incoming;
 
 use crate::answer;
-use crate::backend::Lease;
+use crate::backend::{Kind, Lease};
 use crate::health::FailureKind;
-use crate::replay::BoxError;
+use crate::replay::{BoxError, Progress, Replay};
 use crate::shares::Share;
-use crate::upstream::{Broken, Http1Body, StreamCount};
+use crate::upstream::{Http1Connection, Http2Body};
+
+type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 /// A response body. Until it is dropped, the request counts as in flight at its backend.
 #[derive(Debug)]
 pub(crate) enum ProxyBody {
     /// Created by the balancer.
     Own(Full<Bytes>),
-    /// A gRPC response.
-    Grpc(GrpcBody),
-    /// An HTTP/1.1 response.
-    Http(HttpBody),
+    /// A backend's response.
+    Backend(Box<BackendBody>),
     /// A file.
     File(UnsyncBoxBody<Bytes, BoxError>),
 }
@@ -47,8 +49,7 @@ impl Body for ProxyBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
             ProxyBody::Own(body) => Pin::new(body).poll_frame(cx).map_err(|never| match never {}),
-            ProxyBody::Grpc(body) => body.poll(cx).map(|frame| frame.map(Ok)),
-            ProxyBody::Http(body) => body.poll(cx),
+            ProxyBody::Backend(body) => body.poll(cx),
             ProxyBody::File(body) => Pin::new(body).poll_frame(cx),
         }
     }
@@ -56,8 +57,7 @@ impl Body for ProxyBody {
     fn is_end_stream(&self) -> bool {
         match self {
             ProxyBody::Own(body) => body.is_end_stream(),
-            ProxyBody::Grpc(body) => body.phase == Phase::Done || body.stream.is_end_stream(),
-            ProxyBody::Http(body) => body.is_end(),
+            ProxyBody::Backend(body) => body.is_end(),
             ProxyBody::File(body) => body.is_end_stream(),
         }
     }
@@ -65,105 +65,65 @@ impl Body for ProxyBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             ProxyBody::Own(body) => body.size_hint(),
-            ProxyBody::Grpc(_) => SizeHint::default(),
-            ProxyBody::Http(body) => body.body.size_hint(),
+            ProxyBody::Backend(body) => body.left.map_or_else(SizeHint::default, SizeHint::with_exact),
             ProxyBody::File(body) => body.size_hint(),
         }
     }
 }
 
-#[derive(Debug, PartialEq, Eq, Clone, Copy)]
-enum Phase {
-    Data,
-    Trailers,
-    Done,
-}
-
-/// The body of a gRPC response. If the connection to the node breaks, the client still gets a status: unavailable,
-/// with an unknown outcome.
+/// Where the body of a backend's response comes from.
 #[derive(Debug)]
-pub(crate) struct GrpcBody {
-    stream: RecvStream,
-    lease: Lease,
-    _count: StreamCount,
-    phase: Phase,
+pub(crate) enum Source {
+    /// The connection is taken when the body is dropped.
+    Http1(Incoming, Option<Http1Connection>),
+    /// With the length that the head announces.
+    Http2(Http2Body, Option<u64>),
+    /// If the connection breaks, the client still gets a status: unavailable, with an unknown outcome.
+    Grpc(Http2Body),
+    /// The service has cancelled the call without a response, as it does at the deadline.
+    Cancelled,
 }
 
-impl GrpcBody {
-    /// The body of a response whose head has been read.
-    #[must_use]
-    pub(crate) fn new(stream: RecvStream, lease: Lease, count: StreamCount) -> Self {
-        GrpcBody {
-            stream,
-            lease,
-            _count: count,
-            phase: Phase::Data,
-        }
-    }
-
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
-        if self.phase == Phase::Data {
-            match ready!(self.stream.poll_data(cx)) {
-                Some(Ok(data)) => {
-                    // Capacity is released as the client reads, so the node sends no faster than that.
-                    let _ = self.stream.flow_control().release_capacity(data.len());
-                    return Poll::Ready(Some(Frame::data(data)));
-                }
-                Some(Err(error)) => return Poll::Ready(self.broken(&error)),
-                None => self.phase = Phase::Trailers,
-            }
-        }
-        if self.phase == Phase::Trailers {
-            match ready!(self.stream.poll_trailers(cx)) {
-                Ok(trailers) => {
-                    self.phase = Phase::Done;
-                    return Poll::Ready(trailers.map(Frame::trailers));
-                }
-                Err(error) => return Poll::Ready(self.broken(&error)),
-            }
-        }
-        Poll::Ready(None)
-    }
-
-    fn broken(&mut self, error: &h2::Error) -> Option<Frame<Bytes>> {
-        self.phase = Phase::Done;
-        // Neither is the node's fault: it cancels a response that the client does not read if others need the memory, and a reset from
-        // this side means that the client aborted its upload.
-        let is_unread = error.is_remote() && error.reason() == Some(Reason::CANCEL);
-        if !is_unread && (!error.is_reset() || error.is_remote()) {
-            self.lease.backend().failed(FailureKind::Request, error);
-        }
-        Some(Frame::trailers(answer::broken_stream_trailers()))
-    }
-}
-
-/// The body of an HTTP/1.1 response.
+/// The body of a backend's response.
 #[derive(Debug)]
-pub(crate) struct HttpBody {
-    body: Http1Body,
-    /// Taken when the body is dropped.
-    lease: Option<Lease>,
-    /// The request counts against its client's share until both it and the response have ended.
-    pub share: Option<Share>,
+pub(crate) struct BackendBody {
+    source: Source,
+    /// The body of the request, which may still be arriving.
+    request: Replay,
+    /// Held until both the request and the response have ended.
+    in_flight: Option<(Lease, Option<Share>)>,
+    /// The bytes that are still to come, if that is known.
+    left: Option<u64>,
     ended: bool,
     lines: Option<Lines>,
 }
 
-impl HttpBody {
+impl BackendBody {
     /// The body of a response whose head has been read. `is_gateway` tells whether it comes from etcd's JSON gateway.
     #[must_use]
-    pub(crate) fn new(body: Http1Body, is_gateway: bool, lease: Lease) -> Self {
-        let is_stream = body.size_hint().exact().is_none();
-        HttpBody {
-            body,
-            lease: Some(lease),
-            share: None,
+    pub(crate) fn new(
+        source: Source,
+        request: Replay,
+        in_flight: (Lease, Option<Share>),
+        is_gateway: bool,
+    ) -> Self {
+        let left = match &source {
+            Source::Http1(body, _) => body.size_hint().exact(),
+            Source::Http2(body, _) if body.is_end_stream() => Some(0),
+            Source::Http2(_, length) => *length,
+            Source::Grpc(_) | Source::Cancelled => None,
+        };
+        BackendBody {
+            source,
+            request,
+            in_flight: Some(in_flight),
+            left,
             ended: false,
-            lines: (is_gateway && is_stream).then(Lines::default),
+            lines: (is_gateway && left.is_none()).then(Lines::default),
         }
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Polled {
         loop {
             if let Some(line) = self.lines.as_mut().and_then(|lines| lines.next(self.ended)) {
                 return Poll::Ready(Some(Ok(Frame::data(line))));
@@ -171,39 +131,96 @@ impl HttpBody {
             if self.ended {
                 return Poll::Ready(None);
             }
-            let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-            match (&frame, &mut self.lines) {
-                (Some(Ok(part)), Some(lines)) if part.is_data() => {
-                    lines.add(part.data_ref().unwrap_or(&Bytes::new()));
-                    continue;
-                }
-                (Some(Ok(_) | Err(Broken::Client(_))), _) => {}
-                (Some(Err(error)), _) => {
-                    let lease = self.lease.as_ref().expect("the body has not been dropped");
-                    lease.backend().failed(FailureKind::Request, error);
-                }
-                (None, _) => {
-                    self.ended = true;
-                    continue;
+            let Some(frame) = ready!(self.poll_source(cx)?) else {
+                self.ended = true;
+                continue;
+            };
+            self.ended = frame.is_trailers();
+            match (frame.data_ref(), &mut self.lines) {
+                (Some(data), Some(lines)) => lines.add(data),
+                (data, _) => {
+                    let bytes = data.map_or(0, Bytes::len) as u64;
+                    self.left = self.left.map(|left| left.saturating_sub(bytes));
+                    return Poll::Ready(Some(Ok(frame)));
                 }
             }
-            return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
         }
     }
 
+    fn poll_source(&mut self, cx: &mut Context<'_>) -> Polled {
+        match &mut self.source {
+            Source::Http1(body, _) => Pin::new(body).poll_frame(cx).map_err(|error| {
+                self.blame(&error);
+                error.into()
+            }),
+            Source::Http2(body, _) | Source::Grpc(body) => {
+                let frame = ready!(body.poll(cx));
+                Poll::Ready(frame.map(|frame| frame.or_else(|error| self.broken(&error))))
+            }
+            Source::Cancelled => Poll::Ready(Some(Err(cancelled()))),
+        }
+    }
+
+    /// How a response ends whose HTTP/2 stream has failed.
+    fn broken(&self, error: &h2::Error) -> Result<Frame<Bytes>, BoxError> {
+        // Clients can cause the other resets: with a deadline, or by not reading a response whose memory a node needs.
+        if !error.is_reset() || error.reason() == Some(Reason::INTERNAL_ERROR) {
+            self.blame(error);
+        }
+        match (&self.source, self.lease().backend().kind) {
+            (Source::Grpc(_), Kind::Node) => Ok(Frame::trailers(answer::broken_stream_trailers())),
+            (Source::Grpc(_), _) if error.reason() == Some(Reason::CANCEL) => Err(cancelled()),
+            (Source::Grpc(_), _) => {
+                let mut trailers = HeaderMap::new();
+                let text = "the connection to the service was lost: the call may have been executed";
+                tonic::Status::unavailable(text).add_header(&mut trailers)?;
+                Ok(Frame::trailers(trailers))
+            }
+            // hyper would pass the error's code on, and after NO_ERROR the response would look complete.
+            _ => Err(error.to_string().into()),
+        }
+    }
+
+    /// Counts an error against the backend, unless the client has caused it by aborting its request.
+    fn blame(&self, error: &dyn std::fmt::Display) {
+        if self.request.progress() != Progress::Aborted {
+            self.lease().backend().failed(FailureKind::Request, error);
+        }
+    }
+
+    fn lease(&self) -> &Lease {
+        &self.in_flight.as_ref().expect("the body has not been dropped").0
+    }
+
     fn is_end(&self) -> bool {
-        let has_lines = self.lines.as_ref().is_some_and(|lines| !lines.text.is_empty());
-        !has_lines && (self.ended || self.body.is_end_stream())
+        let has_ended = match &self.source {
+            Source::Http1(body, _) => body.is_end_stream(),
+            // HTTP/1.1 has no trailers after a body with a length, so hyper does not wait for the end of the stream.
+            Source::Http2(..) if self.left == Some(0) && !self.request.is_http2() => true,
+            Source::Http2(body, _) | Source::Grpc(body) => body.is_end_stream(),
+            Source::Cancelled => false,
+        };
+        (self.ended || has_ended) && self.lines.as_ref().is_none_or(|lines| lines.text.is_empty())
     }
 }
 
-impl Drop for HttpBody {
+/// Makes hyper cancel the client's stream too. gRPC clients then know whether their deadline was the cause.
+fn cancelled() -> BoxError {
+    h2::Error::from(Reason::CANCEL).into()
+}
+
+impl Drop for BackendBody {
     fn drop(&mut self) {
-        // Otherwise a client could occupy any number of connections to a backend that responds early.
-        if let Some(upload) = self.body.take_late_upload() {
-            let in_flight = (self.lease.take(), self.share.take());
+        let is_complete = self.is_end();
+        if let Source::Http1(_, connection) = &mut self.source
+            && let Some(upload) = connection
+                .take()
+                .and_then(|used| used.finish(is_complete, &self.request))
+        {
+            // Otherwise a client could occupy any number of connections to a backend that responds early.
+            let in_flight = self.in_flight.take();
             kv_process::spawn(async move {
-                let _ = upload.await;
+                upload.await;
                 drop(in_flight);
             });
         }

@@ -6,23 +6,28 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
+use h2::Reason;
 use http::request::Parts;
 use http::{Method, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use kv_proto::Method as Rpc;
 
 use crate::access_log::Served;
-use crate::answer::{Style, Trouble, answer};
-use crate::backend::{Backend, Kind, Lease};
-use crate::body::{GrpcBody, HttpBody, ProxyBody};
+use crate::answer::{Style, Trouble, answer, own};
+use crate::backend::{Backend, Kind};
+use crate::body::{BackendBody, ProxyBody};
 use crate::headers;
 use crate::health::FailureKind;
 use crate::pool::{NoBackend, Pool};
-use crate::replay::{Progress, Replay, ReplayBody};
-use crate::upstream::{Failure, Headers};
+use crate::protocol::Protocol;
+use crate::replay::{Progress, Replay};
+use crate::upstream::Failure;
 use crate::visitor::Visitor;
+
+mod attempt;
+
+use attempt::Attempt;
 
 /// Maximum number of backends tried per request.
 const ATTEMPTS_MAX: usize = 5;
@@ -32,11 +37,21 @@ const READ_ONLY: [Rpc; 4] = [Rpc::Range, Rpc::Status, Rpc::HashKV, Rpc::MemberLi
 
 /// The response to a request that cannot be forwarded to any backend.
 pub(crate) fn refusal(parts: &Parts, kind: Kind, style: Style) -> Option<Response<ProxyBody>> {
-    if headers::wants_upgrade(parts) {
+    if parts.method == Method::CONNECT {
         return Some(answer(Trouble::Upgrade, kind, style));
+    }
+    if headers::has_other_coding(&parts.headers) {
+        return Some(invalid(
+            StatusCode::NOT_IMPLEMENTED,
+            "the only Transfer-Encoding is chunked",
+        ));
     }
     (style == Style::Grpc && parts.version != Version::HTTP_2)
         .then(|| answer(Trouble::GrpcOverHttp1, kind, Style::Json))
+}
+
+fn invalid(status: StatusCode, text: &str) -> Response<ProxyBody> {
+    own(status, "text/plain; charset=utf-8", format!("{text}\n"))
 }
 
 /// Tries one backend after the other. `served` tells which one was the last, also after an error.
@@ -51,10 +66,20 @@ pub(crate) async fn deliver(
     let replay = Replay::new(body, parts.version);
     let mut picker = pool.picker_for(parts);
     let share = pool.admit(visitor.ip)?;
+    let attempt = Attempt {
+        parts,
+        visitor,
+        replay: &replay,
+        is_grpc: style == Style::Grpc,
+        is_websocket: headers::wants_websocket(parts) && replay.progress() == Progress::Complete,
+        is_read_only: is_read_only(parts),
+        timeout: pool.response_timeout(),
+    };
     // The error to report if no further attempt succeeds.
     let mut trouble = Trouble::NotExecuted;
     let mut failed_on: Option<Arc<Backend>> = None;
     let mut retries = 0;
+    let mut lacks_grpc = false;
     for _ in 0..ATTEMPTS_MAX {
         let Some(body) = replay.attempt() else { break };
         if failed_on.is_some() && !pool.retries.spend() {
@@ -76,42 +101,42 @@ pub(crate) async fn deliver(
             backend: backend.addr,
             retries,
         });
-        let streams = style == Style::Grpc && backend.kind == Kind::Node;
-        let result = if streams {
-            send_grpc(parts, body, lease, visitor).await
-        } else {
-            send_http(parts, body, lease, visitor, pool.response_timeout()).await
-        };
-        match result {
-            Ok(mut response) => {
+        if attempt.is_grpc && (backend.kind, backend.dial.protocol) == (Kind::Web, Protocol::Http) {
+            lacks_grpc = true;
+            continue;
+        }
+        lacks_grpc = false;
+        let failure = match attempt.send(&backend, body).await {
+            Ok(response) => {
                 replay.commit();
-                if let ProxyBody::Http(body) = response.body_mut() {
-                    body.share = share;
-                }
-                return Ok(response);
+                let is_gateway =
+                    backend.kind == Kind::Node && !attempt.is_grpc && parts.uri.path().starts_with("/v3");
+                let body = |source| Box::new(BackendBody::new(source, replay, (lease, share), is_gateway));
+                return Ok(response.map(body).map(ProxyBody::Backend));
             }
-            Err(failure) => {
-                let upload_broke_off = match replay.progress() {
-                    Progress::Aborted => true,
-                    // Normal for a gRPC stream: the client can send until the stream ends.
-                    Progress::Coming => !streams,
-                    Progress::Complete => false,
-                };
-                note(&backend, &failure, upload_broke_off);
-                if !failure.is_certain() {
-                    let timeout = matches!(failure, Failure::Timeout(_));
-                    trouble = if timeout {
-                        Trouble::Timeout
-                    } else {
-                        Trouble::Broken
-                    };
-                    if !is_read_only(parts) || replay.progress() == Progress::Aborted {
-                        break;
-                    }
-                }
-                failed_on = Some(backend);
+            Err(failure) => failure,
+        };
+        note(&backend, &failure, &attempt);
+        if replay.progress() == Progress::Aborted && parts.version != Version::HTTP_2 {
+            let text = "the body is malformed or incomplete; a backend may have received its beginning";
+            return Ok(invalid(StatusCode::BAD_REQUEST, text));
+        }
+        if !failure.is_certain() {
+            trouble = match failure {
+                Failure::Timeout(_) => Trouble::Timeout,
+                _ => Trouble::Broken,
+            };
+            if !attempt.is_read_only || replay.progress() == Progress::Aborted {
+                break;
             }
         }
+        failed_on = Some(backend);
+    }
+    if lacks_grpc && trouble == Trouble::NotExecuted {
+        let text = "this service is announced with HTTP/1.1, which cannot carry gRPC: announce it with the protocol grpc";
+        return Ok(tonic::Status::unimplemented(text)
+            .into_http::<()>()
+            .map(|()| ProxyBody::own("")));
     }
     Err(trouble)
 }
@@ -136,54 +161,25 @@ pub(crate) fn is_read_only(parts: &Parts) -> bool {
 ///
 /// An interrupted upload does not count, because the client can cause it: by sending a body that the backend
 /// rejects, by disconnecting, or by being slow. Health checks still detect a broken backend.
-fn note(backend: &Backend, failure: &Failure, upload_broke_off: bool) {
+fn note(backend: &Backend, failure: &Failure, attempt: &Attempt<'_>) {
     tracing::debug!(backend = %backend.addr, %failure, "attempt failed");
+    let upload_broke_off = match attempt.replay.progress() {
+        Progress::Aborted => true,
+        // Normal for a gRPC stream: the client can send until the stream ends.
+        Progress::Coming => !attempt.is_grpc,
+        Progress::Complete => false,
+    };
     match failure {
         Failure::Connect(_) => backend.failed(FailureKind::Connect, failure),
-        Failure::Upload(_) => {}
-        Failure::Broken(_) | Failure::Timeout(_) if upload_broke_off => {}
-        Failure::Broken(_) | Failure::Timeout(_) => backend.failed(FailureKind::Request, failure),
         // A graceful shutdown is not a fault.
-        Failure::NotExecuted(_) => {}
+        Failure::NotExecuted(_) | Failure::Closing(_) | Failure::Upload(_) => {}
+        _ if upload_broke_off => {}
+        // A service with HTTP/2 need not understand the handshake, which uses HTTP/1.1.
+        _ if attempt.is_websocket && backend.dial.protocol == Protocol::Http2 => {}
+        Failure::Broken(_) | Failure::Timeout(_) | Failure::Reset(Reason::INTERNAL_ERROR) => {
+            backend.failed(FailureKind::Request, failure);
+        }
+        // This happens to healthy backends too.
+        Failure::Stale(_) | Failure::Reset(_) => drop(backend.counters.errors.fetch_add(1, Relaxed)),
     }
-}
-
-async fn send_grpc(
-    parts: &Parts,
-    body: ReplayBody,
-    lease: Lease,
-    visitor: &Visitor,
-) -> Result<Response<ProxyBody>, Failure> {
-    let backend = lease.backend();
-    let connection = backend.http2.connection().await?;
-    let head = headers::to_http2(parts, backend.addr, visitor);
-    let (response, count) = connection.send(head, body).await?;
-    backend.succeeded();
-    Ok(response.map(|stream| ProxyBody::Grpc(GrpcBody::new(stream, lease, count))))
-}
-
-async fn send_http(
-    parts: &Parts,
-    body: ReplayBody,
-    lease: Lease,
-    visitor: &Visitor,
-    timeout: Option<Duration>,
-) -> Result<Response<ProxyBody>, Failure> {
-    let backend = lease.backend();
-    let headers = |added: &mut Headers<'_>| {
-        headers::to_http1(parts, backend.addr, visitor, |name, value| added.add(name, value))
-    };
-    let mut response = backend.http1.send(parts, headers, body, timeout).await?;
-    // 500 and 502 are failures of the backend itself; 503 and 504 describe the cluster behind it.
-    if matches!(
-        response.status(),
-        StatusCode::INTERNAL_SERVER_ERROR | StatusCode::BAD_GATEWAY
-    ) {
-        backend.failed(FailureKind::Status, &response.status());
-    } else {
-        backend.succeeded();
-    }
-    headers::strip_hop_by_hop(response.headers_mut());
-    let is_gateway = backend.kind == Kind::Node && parts.uri.path().starts_with("/v3");
-    Ok(response.map(|body| ProxyBody::Http(HttpBody::new(body, is_gateway, lease))))
 }

@@ -1,13 +1,14 @@
 //! Rewrites the heads of requests and responses: removes headers that apply to a single connection, and tells
 //! backends the address of the client.
 
-use std::borrow::Cow;
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, HeaderName, HeaderValue, PROXY_AUTHENTICATE,
-    PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
+    PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -15,11 +16,13 @@ use http::{HeaderMap, Method, Request, Uri, Version};
 
 use crate::visitor::Visitor;
 
+pub(crate) const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+
 /// Headers that apply to a single connection (RFC 9110, 7.6.1), besides those listed in `Connection`. `Expect` is
 /// handled by the balancer: hyper sends status 100 when the body is first read.
 static HOP_BY_HOP: [HeaderName; 9] = [
     CONNECTION,
-    HeaderName::from_static("keep-alive"),
+    KEEP_ALIVE,
     HeaderName::from_static("proxy-connection"),
     HeaderName::from_static("http2-settings"),
     PROXY_AUTHENTICATE,
@@ -28,6 +31,9 @@ static HOP_BY_HOP: [HeaderName; 9] = [
     UPGRADE,
     EXPECT,
 ];
+
+/// The balancer has added these to the request, so the client cannot have them removed by listing them in `Connection`.
+const ADDED: [&str; 3] = ["cdn-loop", "traceparent", "x-request-id"];
 
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
@@ -62,12 +68,21 @@ pub(crate) fn set_timing(headers: &mut HeaderMap, took: Duration) {
     }
 }
 
-/// Whether the client wants to switch to another protocol (WebSocket, CONNECT). Upgrades to h2c do not count,
-/// because servers can ignore them.
+/// Whether this is the handshake of a WebSocket (RFC 6455, 4.1). The balancer ignores all other upgrades (RFC 9110, 7.8): with one to
+/// `h2c`, for example, a client could send requests past the routes.
 #[must_use]
-pub(crate) fn wants_upgrade(parts: &Parts) -> bool {
-    let upgrade = tokens(&parts.headers, &UPGRADE).any(|token| !token.eq_ignore_ascii_case("h2c"));
-    parts.method == Method::CONNECT || upgrade
+pub(crate) fn wants_websocket(parts: &Parts) -> bool {
+    has_token(&parts.headers, &UPGRADE, "websocket")
+        && has_token(&parts.headers, &CONNECTION, "upgrade")
+        && (&parts.method, parts.version) == (&Method::GET, Version::HTTP_11)
+}
+
+/// Whether a body has a transfer coding besides the chunks that hyper removes. The balancer cannot pass it on.
+#[must_use]
+pub(crate) fn has_other_coding(headers: &HeaderMap) -> bool {
+    let mut codings = headers.get_all(TRANSFER_ENCODING).iter();
+    let is_other = |coding: &HeaderValue| !coding.as_bytes().eq_ignore_ascii_case(b"chunked");
+    codings.next().is_some_and(is_other) || codings.next().is_some()
 }
 
 /// Whether this is gRPC. gRPC-Web does not count, because it is plain HTTP.
@@ -105,82 +120,135 @@ pub(crate) fn tokens<'a>(
         .filter(|token| !token.is_empty())
 }
 
-/// The head of a gRPC request that is sent to a node.
+/// Whether a comma-separated list has this element.
 #[must_use]
-pub(crate) fn to_http2(parts: &Parts, backend: SocketAddr, client: &Visitor) -> Request<()> {
-    let mut request = Request::new(());
-    *request.method_mut() = parts.method.clone();
-    *request.version_mut() = Version::HTTP_2;
-    *request.uri_mut() = if parts.uri.scheme().is_some() && parts.uri.authority().is_some() {
-        parts.uri.clone()
-    } else {
-        absolute(parts, backend)
-    };
-    *request.headers_mut() = parts.headers.clone();
-    // There are no connection-specific headers: HTTP/2 forbids them (RFC 9113, 8.2.2), so hyper has rejected them.
-    request.headers_mut().remove(HOST);
-    // A value from the client itself is overwritten, because it cannot be trusted.
-    request
-        .headers_mut()
-        .insert("x-forwarded-for", client.forwarded_for(parts));
-    request
+pub(crate) fn has_token(headers: &HeaderMap, name: &HeaderName, wanted: &str) -> bool {
+    tokens(headers, name).any(|token| token.eq_ignore_ascii_case(wanted))
 }
 
-fn absolute(parts: &Parts, backend: SocketAddr) -> Uri {
-    let host = parts
-        .headers
-        .get(HOST)
-        .and_then(|host| Authority::try_from(host.as_bytes()).ok());
-    let mut uri = http::uri::Parts::default();
-    uri.scheme = Some(Scheme::HTTP);
-    uri.authority = host.or_else(|| Authority::try_from(backend.to_string()).ok());
-    uri.path_and_query = Some(path(&parts.uri));
-    Uri::from_parts(uri).unwrap_or_default()
+/// A request that is passed on to a backend.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Forwarded<'a> {
+    /// The head that the client has sent.
+    pub parts: &'a Parts,
+    /// The length of the body, if the client has announced it.
+    pub length: Option<u64>,
+    pub client: &'a Visitor,
+    pub backend: SocketAddr,
 }
 
-fn path(uri: &Uri) -> PathAndQuery {
-    uri.path_and_query()
-        .cloned()
-        .unwrap_or_else(|| PathAndQuery::from_static("/"))
-}
-
-/// The headers of any other request, which is sent to a backend over HTTP/1.1. Calls `add` with the name and the value of each, except
-/// those that delimit the body.
-pub(crate) fn to_http1(
-    parts: &Parts,
-    backend: SocketAddr,
-    client: &Visitor,
-    mut add: impl FnMut(&str, &[u8]),
-) {
-    let options: Vec<&str> = tokens(&parts.headers, &CONNECTION).collect();
-    let is_option = |name: &HeaderName| {
-        options
-            .iter()
-            .any(|option| option.eq_ignore_ascii_case(name.as_str()))
-    };
-    // The host that the client sent: web apps compare it with `Origin`.
-    let mut host = parts
-        .uri
-        .authority()
-        .map(|authority| authority.as_str().as_bytes());
-    let mut cookies = Vec::new();
-    for (name, value) in &parts.headers {
-        match *name {
-            HOST => host = host.or(Some(value.as_bytes())),
-            TE | CONTENT_LENGTH => {}
-            _ if HOP_BY_HOP.contains(name) || is_option(name) || client.replaces(name) => {}
-            COOKIE => cookies.push(value.as_bytes()),
-            _ => add(name.as_str(), value.as_bytes()),
+impl Forwarded<'_> {
+    /// The head for HTTP/1.1.
+    #[must_use]
+    pub(crate) fn to_http1(self, is_websocket: bool) -> Request<()> {
+        let host = self.host();
+        let mut headers = self.headers(&host);
+        headers.insert(HOST, host);
+        if self.length.is_none() {
+            // Otherwise hyper would drop the body of a GET.
+            headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+            // Without this, hyper drops the trailers (RFC 9112, 7.1.2): some servers take them for headers.
+            headers.remove(TRAILER);
         }
+        if is_websocket {
+            headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+            headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+        }
+        self.head(Version::HTTP_11, self.path().into(), headers)
     }
-    // HTTP/2 can split the cookies into several headers, but HTTP/1.1 cannot (RFC 9113, 8.2.3).
-    if !cookies.is_empty() {
-        add("cookie", &cookies.join(&b"; "[..]));
+
+    /// The head for a service that speaks HTTP/2.
+    #[must_use]
+    pub(crate) fn to_http2(self, scheme: Scheme) -> Request<()> {
+        let host = self.host();
+        self.head(Version::HTTP_2, self.url(scheme, &host), self.headers(&host))
     }
-    let host = host.map_or_else(|| Cow::Owned(backend.to_string().into_bytes()), Cow::Borrowed);
-    add("host", &host);
-    if let Ok(host) = HeaderValue::from_bytes(&host) {
-        client.describe(parts, host, |name, value| add(name.as_str(), value.as_bytes()));
+
+    /// The head of a gRPC call to a node, which only needs the client's address.
+    #[must_use]
+    pub(crate) fn to_node(self) -> Request<()> {
+        let url = match self.parts.uri.scheme() {
+            Some(_) => self.parts.uri.clone(),
+            None => self.url(Scheme::HTTP, &self.host()),
+        };
+        // There are no connection-specific headers: HTTP/2 forbids them (RFC 9113, 8.2.2), so hyper has rejected them.
+        let mut headers = self.parts.headers.clone();
+        headers.remove(HOST);
+        headers.insert("x-forwarded-for", self.client.forwarded_for(self.parts));
+        self.head(Version::HTTP_2, url, headers)
+    }
+
+    fn head(self, version: Version, uri: Uri, headers: HeaderMap) -> Request<()> {
+        let mut request = Request::new(());
+        *request.method_mut() = self.parts.method.clone();
+        *request.version_mut() = version;
+        *request.uri_mut() = uri;
+        *request.headers_mut() = headers;
+        request
+    }
+
+    /// The host that the client has asked for: web apps compare it with `Origin`. Without one, the address of the backend.
+    fn host(self) -> HeaderValue {
+        let in_url = self.parts.uri.authority().and_then(|authority| {
+            let without_user = authority.as_str().rsplit('@').next()?;
+            HeaderValue::from_str(without_user).ok()
+        });
+        let host = in_url.or_else(|| self.parts.headers.get(HOST).cloned());
+        host.unwrap_or_else(|| self.backend.to_string().try_into().expect("visible characters"))
+    }
+
+    fn path(self) -> PathAndQuery {
+        let path = self.parts.uri.path_and_query().cloned();
+        path.unwrap_or_else(|| PathAndQuery::from_static("/"))
+    }
+
+    fn url(self, scheme: Scheme, host: &HeaderValue) -> Uri {
+        let host = Authority::try_from(host.as_bytes()).or_else(|_| self.backend.to_string().try_into());
+        let mut url = http::uri::Parts::default();
+        (url.scheme, url.authority, url.path_and_query) = (Some(scheme), host.ok(), Some(self.path()));
+        Uri::from_parts(url).unwrap_or_default()
+    }
+
+    /// The headers that are the same in both versions.
+    fn headers(self, host: &HeaderValue) -> HeaderMap {
+        let sent = &self.parts.headers;
+        let options: HashSet<HeaderName> = tokens(sent, &CONNECTION)
+            .filter(|option| !option.eq_ignore_ascii_case("keep-alive"))
+            .filter_map(|option| option.parse().ok())
+            .collect();
+        let is_option = |name: &HeaderName| options.contains(name) && !ADDED.contains(&name.as_str());
+        let mut headers = HeaderMap::with_capacity(sent.len() + 4);
+        let mut cookies = Vec::new();
+        for (name, value) in sent {
+            match *name {
+                HOST | CONTENT_LENGTH | TE => {}
+                _ if HOP_BY_HOP.contains(name) || is_option(name) || self.client.replaces(name) => {}
+                COOKIE => cookies.push(value.as_bytes()),
+                _ => drop(headers.append(name, value.clone())),
+            }
+        }
+        // HTTP/2 can split the cookies into several headers, but HTTP/1.1 and applications cannot (RFC 9113, 8.2.3).
+        if !cookies.is_empty() {
+            let joined = Bytes::from(cookies.join(&b"; "[..]));
+            headers.insert(
+                COOKIE,
+                HeaderValue::from_maybe_shared(joined).expect("made of valid values"),
+            );
+        }
+        if has_token(sent, &TE, "trailers") {
+            headers.insert(TE, HeaderValue::from_static("trailers"));
+        }
+        // Safe methods normally have no body (RFC 9110, 8.6).
+        if let Some(length) = self
+            .length
+            .filter(|length| *length > 0 || !self.parts.method.is_safe())
+        {
+            headers.insert(CONTENT_LENGTH, length.into());
+        }
+        self.client.describe(self.parts, host.clone(), |name, value| {
+            headers.append(name, value);
+        });
+        headers
     }
 }
 
@@ -198,11 +266,19 @@ mod tests {
         Visitor::new([10, 0, 0, 9].into(), false)
     }
 
+    fn forwarded<'a>(parts: &'a Parts, client: &'a Visitor) -> Forwarded<'a> {
+        Forwarded {
+            parts,
+            length: Some(0),
+            client,
+            backend: BACKEND.into(),
+        }
+    }
+
     fn http1_headers(parts: &Parts) -> Vec<String> {
-        let mut headers = Vec::new();
-        to_http1(parts, BACKEND.into(), &client(), |name, value| {
-            headers.push(format!("{name}: {}", value.escape_ascii()));
-        });
+        let request = forwarded(parts, &client()).to_http1(false);
+        let line = |(name, value): (_, &HeaderValue)| format!("{name}: {}", value.as_bytes().escape_ascii());
+        let mut headers: Vec<String> = request.headers().iter().map(line).collect();
         headers.sort();
         headers
     }
@@ -212,9 +288,10 @@ mod tests {
         let parts = parts(
             Request::get("/names?page=2")
                 .header("host", "names.example:8080")
-                .header("connection", "keep-alive, X-Private")
+                .header("connection", "keep-alive, X-Private, X-Request-ID")
+                .header("x-request-id", "7")
                 .header("x-private", "1")
-                .header("te", "trailers")
+                .header("te", "gzip, trailers")
                 .header("expect", "100-continue")
                 .header("transfer-encoding", "chunked")
                 .header("content-length", "3")
@@ -228,9 +305,11 @@ mod tests {
             [
                 "accept: */*",
                 "host: names.example:8080",
+                "te: trailers",
                 "x-forwarded-for: 10.0.0.9",
                 "x-forwarded-host: names.example:8080",
                 "x-forwarded-proto: http",
+                "x-request-id: 7",
             ]
         );
     }
@@ -255,13 +334,13 @@ mod tests {
                 .header("te", "trailers")
                 .header("x-forwarded-for", "1.1.1.1"),
         );
-        let request = to_http2(&full, BACKEND.into(), &client());
+        let request = forwarded(&full, &client()).to_node();
         assert_eq!(request.uri(), "http://cluster/etcdserverpb.KV/Put");
         assert_eq!(request.headers()["te"], "trailers");
         assert_eq!(request.headers()["x-forwarded-for"], "10.0.0.9");
         let bare = parts(Request::post("/etcdserverpb.KV/Put"));
         assert_eq!(
-            to_http2(&bare, BACKEND.into(), &client()).uri(),
+            forwarded(&bare, &client()).to_node().uri(),
             "http://10.0.0.7:3000/etcdserverpb.KV/Put"
         );
     }
@@ -282,13 +361,10 @@ mod tests {
     }
 
     #[test]
-    fn upgrades() {
-        assert!(wants_upgrade(&parts(
-            Request::get("/").header("upgrade", "websocket")
-        )));
-        assert!(!wants_upgrade(&parts(Request::get("/").header("upgrade", "h2c"))));
-        assert!(wants_upgrade(&parts(
-            Request::builder().method("CONNECT").uri("a:1")
-        )));
+    fn an_absolute_url_gives_the_host_and_the_target() {
+        let parts = parts(Request::get("http://user:secret@a.example?b").header("host", "other.example"));
+        let request = forwarded(&parts, &client()).to_http1(false);
+        assert_eq!(request.uri().to_string(), "/?b");
+        assert_eq!(request.headers()["host"], "a.example");
     }
 }

@@ -4,16 +4,18 @@
 //! share their bytes instead of copying them. If an attempt fails without being executed, the next one starts with the kept
 //! parts and continues with the rest.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Version};
 use http_body::{Body, Frame};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
+use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of bytes of a body that are kept for a retry: etcd's limit for a request is 1.5 MiB, plus some
 /// space for framing.
@@ -46,6 +48,8 @@ struct Shared<B> {
     is_http2: bool,
     /// The length of the whole body, if the client has announced it.
     length: Option<u64>,
+    /// When the last part was read.
+    received: Option<Instant>,
     /// The attempt that may read the body. Earlier ones, whose tasks may still be running, get an error.
     attempt: u32,
 }
@@ -65,6 +69,12 @@ pub(crate) enum Progress {
 #[derive(Debug)]
 pub(crate) struct Replay<B = Incoming>(Arc<Mutex<Shared<B>>>);
 
+impl<B> Clone for Replay<B> {
+    fn clone(&self) -> Self {
+        Replay(Arc::clone(&self.0))
+    }
+}
+
 /// The body of one attempt.
 #[derive(Debug)]
 pub(crate) struct ReplayBody<B = Incoming> {
@@ -79,6 +89,7 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
         let shared = Shared {
             is_http2: version == Version::HTTP_2,
             length: source.size_hint().exact(),
+            received: None,
             source,
             kept: Vec::new(),
             kept_bytes: 0,
@@ -114,10 +125,32 @@ impl<B: Body<Data = Bytes> + Unpin> Replay<B> {
         shared.progress
     }
 
+    /// Whether the client uses HTTP/2.
+    #[must_use]
+    pub(crate) fn is_http2(&self) -> bool {
+        self.0.lock().is_http2
+    }
+
+    /// Waits for something that the backend does once it has the request. `None` after `limit`, which restarts with each part of the body.
+    pub(crate) async fn within<F: Future>(&self, limit: Duration, future: F) -> Option<F::Output> {
+        let mut future = pin!(future);
+        let mut since = Instant::now();
+        loop {
+            if let Ok(output) = timeout_at(since + limit, &mut future).await {
+                return Some(output);
+            }
+            since = self.0.lock().received.filter(|received| *received > since)?;
+        }
+    }
+
     /// Declares that there will be no further attempt. The kept parts are freed once the current attempt has read
     /// them.
     pub(crate) fn commit(&self) {
-        self.0.lock().replayable = false;
+        let mut shared = self.0.lock();
+        shared.replayable = false;
+        if Arc::strong_count(&self.0) == 1 {
+            shared.forget();
+        }
     }
 }
 
@@ -126,6 +159,16 @@ impl<B> ReplayBody<B> {
     #[must_use]
     pub(crate) fn length(&self) -> Option<u64> {
         self.shared.lock().length
+    }
+}
+
+impl<B> Drop for ReplayBody<B> {
+    fn drop(&mut self) {
+        // The response can last much longer.
+        let mut shared = self.shared.lock();
+        if !shared.replayable && shared.attempt == self.attempt {
+            shared.forget();
+        }
     }
 }
 
@@ -194,6 +237,10 @@ where
         let polled = Pin::new(&mut shared.source).poll_frame(cx);
         match polled {
             Poll::Ready(Some(Ok(frame))) => {
+                shared.received = Some(Instant::now());
+                if frame.is_trailers() {
+                    shared.progress = Progress::Complete;
+                }
                 if shared.replayable {
                     shared.keep(&frame);
                     this.next = shared.kept.len();

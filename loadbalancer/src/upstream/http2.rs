@@ -1,121 +1,146 @@
-//! HTTP/2 connections to a node: a few, each opened when first needed and shared by many requests.
+//! HTTP/2 connections to a backend: a few, each opened when first needed and shared by many requests.
 //!
 //! Clients share these connections, so no client may use up their capacity. The flow-control window of a connection
-//! is therefore larger than those of all its streams together, in both directions (`kv_serve` sets the one for
-//! requests), and streams are spread so that no connection reaches the node's limit of concurrent streams.
-//!
-//! This uses the `h2` crate instead of hyper's client: a request goes from the client's task straight into the
-//! connection, without a channel and a task per request, and a stream that the node refused can be distinguished
-//! from one that broke.
+//! is therefore larger than those of all its streams together, in both directions for nodes (`kv_serve` sets the one for
+//! requests), and another connection is opened when all have reached the backend's limit of concurrent streams.
 
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use h2::client::SendRequest;
-use h2::{Reason, RecvStream, SendStream};
-use http::{Request, Response};
-use http_body::Body;
-use kv_process::panics::contained;
-use kv_proto::was_refused;
-use kv_tls::{Alpn, Heard, Stream, heard};
+use h2::{Ping, PingPong};
+use kv_tls::{Alpn, heard};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tokio_util::io::InspectReader;
 
-use super::connect::{ConnectError, Dial};
-use super::{Failure, Limits};
-use crate::replay::ReplayBody;
+use super::{ConnectError, Dial, IDLE_MAX, Limits, RACE_MAX};
+use crate::protocol::Protocol;
 
-/// Flow-control window of a stream: how much a node can send before the client has read it.
+/// Flow-control window of a stream: how much a backend can send before the client has read it.
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
-/// Streams per connection. There are enough connections that none needs more.
+/// Streams per connection, unless the backend allows fewer.
 const STREAMS_MAX: usize = 4096;
 /// Flow-control window of a connection: the maximum in HTTP/2.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 const _: () = assert!(STREAMS_MAX * (STREAM_WINDOW_BYTES as usize) < CONNECTION_WINDOW_BYTES as usize);
-/// The first bytes of a body are passed to the connection without waiting for capacity, so that the head and a
-/// small body are sent in one packet. The connection still respects the node's window.
-const EAGER_BYTES: usize = 64 << 10;
 /// Size of the send buffer for each stream.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 /// Maximum size of response headers.
 const HEADER_LIST_BYTES_MAX: u32 = 64 << 10;
-/// Interval between pings on a connection with open streams. etcd allows at most one every 5 s.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(6);
-/// If a ping is not answered in this time, the connection is closed, and its requests fail with an unknown outcome.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
-/// The same for a ping that follows a timed-out health check.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The HTTP/2 connections to one node.
+/// When a connection with open streams is pinged. If nothing at all arrives in time after that, it is closed, and its requests fail with an
+/// unknown outcome.
+#[derive(Debug, Clone, Copy)]
+struct Pings {
+    /// Interval of the regular pings, and their timeout.
+    interval: Duration,
+    timeout: Duration,
+    /// Timeout of a ping that follows a timed-out health check.
+    probe_timeout: Duration,
+    /// The least time between two pings.
+    pause: Duration,
+}
+
+/// etcd allows a ping every 5 s.
+const NODE_PINGS: Pings = Pings {
+    interval: Duration::from_secs(6),
+    timeout: Duration::from_secs(4),
+    probe_timeout: Duration::from_millis(500),
+    pause: Duration::ZERO,
+};
+/// gRPC servers close a connection with `too_many_pings` if they get more than one in five minutes, and a service may be too busy to answer
+/// at once. These are gRPC's own times.
+const SERVICE_PINGS: Pings = Pings {
+    interval: Duration::from_secs(2 * 60 * 60),
+    timeout: Duration::from_secs(20),
+    probe_timeout: Duration::from_secs(20),
+    pause: Duration::from_secs(5 * 60),
+};
+
+/// The HTTP/2 connections to one backend.
 #[derive(Debug)]
 pub(crate) struct Http2Pool {
     dial: Dial,
-    connect_timeout: Duration,
-    slots: Box<[Arc<Slot>]>,
+    pub(crate) limits: Limits,
+    open: Mutex<Vec<Open>>,
+    /// Held while connecting, so that all waiting requests share one attempt. Holds the last failure and its time.
+    connecting: tokio::sync::Mutex<Option<(ConnectError, Instant)>>,
     probe: Arc<Notify>,
 }
 
-/// A slot for one connection.
-#[derive(Debug, Default)]
-struct Slot {
-    current: Mutex<Option<Current>>,
-    /// Held while connecting, so that all waiting requests share one attempt.
-    connecting: tokio::sync::Mutex<()>,
-    attempts: AtomicU64,
-    last_error: Mutex<Option<ConnectError>>,
+/// A connection that accepts requests. Once this is dropped, it ends with its last stream.
+#[derive(Debug)]
+struct Open {
+    send: SendRequest<Bytes>,
+    state: Arc<State>,
+    /// When it got its last request.
+    used: Instant,
 }
 
-/// An open connection, and its number of streams.
-#[derive(Debug)]
-struct Current {
-    send: SendRequest<Bytes>,
-    streams: Arc<AtomicUsize>,
+/// What a connection's task shares with the pool.
+#[derive(Debug, Default)]
+struct State {
+    streams: AtomicUsize,
+    /// Set whenever something arrives.
+    is_heard: AtomicBool,
+    has_ended: AtomicBool,
 }
 
 /// A connection for sending one request.
 #[derive(Debug)]
 pub(crate) struct Http2Connection {
-    send: SendRequest<Bytes>,
-    count: StreamCount,
+    pub(super) send: SendRequest<Bytes>,
+    pub(super) count: StreamCount,
+    /// When it was taken, if it was idle until then.
+    woken: Option<Instant>,
 }
 
-/// Counts a stream on its connection until dropped. Connections without streams are not pinged.
+/// Counts a stream on its connection until dropped.
 #[derive(Debug)]
-pub(crate) struct StreamCount(Arc<AtomicUsize>);
-
-impl Slot {
-    /// The open connection. One that accepts no more requests is given up, and ends once its streams have: the node has sent
-    /// GOAWAY, or all 2^30 stream IDs have been used. Otherwise it would stay here and have the fewest streams.
-    fn connection(&self) -> Option<Http2Connection> {
-        let mut current = self.current.lock();
-        let mut connection = current.as_ref()?.take();
-        let mut context = Context::from_waker(Waker::noop());
-        if let Poll::Ready(Err(_)) = connection.send.poll_ready(&mut context) {
-            *current = None;
-            return None;
-        }
-        Some(connection)
-    }
-}
-
-impl Current {
-    fn take(&self) -> Http2Connection {
-        self.streams.fetch_add(1, Relaxed);
-        Http2Connection {
-            send: self.send.clone(),
-            count: StreamCount(Arc::clone(&self.streams)),
-        }
-    }
-}
+pub(super) struct StreamCount(Arc<State>);
 
 impl Drop for StreamCount {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Relaxed);
+        self.0.streams.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Http2Connection {
+    /// Whether the backend may have closed it for being idle.
+    pub(super) fn may_be_stale(&self) -> bool {
+        self.woken.is_some_and(|woken| woken.elapsed() < RACE_MAX)
+    }
+}
+
+impl Open {
+    fn streams(&self) -> usize {
+        self.state.streams.load(Relaxed)
+    }
+
+    fn has_room(&self) -> bool {
+        self.streams() < STREAMS_MAX.min(self.send.current_max_send_streams())
+    }
+
+    /// False if it has ended, if the backend has sent GOAWAY, or if all 2^30 stream IDs have been used.
+    fn accepts_requests(&mut self) -> bool {
+        let ready = self.send.poll_ready(&mut Context::from_waker(Waker::noop()));
+        !matches!(ready, Poll::Ready(Err(_)))
+    }
+
+    fn take(&mut self, may_close_idle: bool) -> Http2Connection {
+        self.used = Instant::now();
+        let was_idle = self.state.streams.fetch_add(1, Relaxed) == 0;
+        Http2Connection {
+            send: self.send.clone(),
+            count: StreamCount(Arc::clone(&self.state)),
+            woken: (was_idle && may_close_idle).then_some(self.used),
+        }
     }
 }
 
@@ -123,19 +148,17 @@ impl Http2Pool {
     /// A pool without connections yet.
     #[must_use]
     pub(crate) fn new(dial: Dial, limits: &Limits) -> Self {
-        let slots = limits
-            .http2_connections
-            .max(limits.in_flight_max.div_ceil(STREAMS_MAX));
         Http2Pool {
             dial,
-            connect_timeout: limits.connect_timeout,
-            slots: (0..slots).map(|_| Arc::default()).collect(),
+            limits: *limits,
+            open: Mutex::default(),
+            connecting: tokio::sync::Mutex::default(),
             probe: Arc::default(),
         }
     }
 
-    /// Pings all connections with open streams at once, because the node may be frozen. Connections without a reply
-    /// are closed: reads are then retried on another node, and writes fail with an unknown outcome.
+    /// Pings the connections with open streams, because the backend may be frozen. Those that stay silent
+    /// are closed: reads are then retried on another backend, and writes fail with an unknown outcome.
     pub(crate) fn probe(&self) {
         self.probe.notify_waiters();
     }
@@ -143,9 +166,9 @@ impl Http2Pool {
     /// Number of open connections.
     #[must_use]
     pub(crate) fn connections(&self) -> usize {
-        self.slots
-            .iter()
-            .filter(|slot| slot.current.lock().is_some())
+        let open = self.open.lock();
+        open.iter()
+            .filter(|open| !open.state.has_ended.load(Relaxed))
             .count()
     }
 
@@ -153,248 +176,121 @@ impl Http2Pool {
     ///
     /// # Errors
     /// [`ConnectError`], also if another request made the failed attempt.
-    pub(crate) async fn connection(&self) -> Result<Http2Connection, ConnectError> {
-        let slot = self.least_used();
-        if let Some(connection) = slot.connection() {
+    pub(crate) async fn connection(&self, must_be_new: bool) -> Result<Http2Connection, ConnectError> {
+        let reused = || (!must_be_new).then(|| self.least_used()).flatten();
+        if let Some(connection) = reused() {
             return Ok(connection);
         }
-        let seen = slot.attempts.load(Relaxed);
-        let _turn = slot.connecting.lock().await;
-        if let Some(connection) = slot.connection() {
+        let asked = Instant::now();
+        let mut last_failure = self.connecting.lock().await;
+        if let Some(connection) = reused() {
             return Ok(connection);
         }
-        if slot.attempts.load(Relaxed) != seen
-            && let Some(error) = *slot.last_error.lock()
-        {
+        if let Some((error, _)) = last_failure.filter(|(_, at)| *at > asked) {
             return Err(error);
         }
         // In a box, because every request would otherwise need room for this future.
-        let result = Box::pin(self.connect(slot)).await;
-        slot.attempts.fetch_add(1, Relaxed);
-        *slot.last_error.lock() = result.as_ref().err().copied();
-        result
-    }
-
-    /// The slot with the fewest streams. Always choosing it keeps all connections below [`STREAMS_MAX`].
-    fn least_used(&self) -> &Arc<Slot> {
-        let streams = |slot: &&Arc<Slot>| {
-            let current = slot.current.lock();
-            current
-                .as_ref()
-                .map_or(0, |current| current.streams.load(Relaxed))
-        };
-        self.slots
-            .iter()
-            .min_by_key(streams)
-            .expect("a pool has at least one slot")
-    }
-
-    async fn connect(&self, slot: &Arc<Slot>) -> Result<Http2Connection, ConnectError> {
-        let stream = self.dial.connect(Alpn::Http2, self.connect_timeout).await?;
-        let (stream, first) = heard(stream);
-        let mut builder = h2::client::Builder::new();
-        builder
-            .enable_push(false)
-            .initial_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            // No limit: h2 counts frames for streams that clients have cancelled as errors of the node, and never
-            // resets the count.
-            .max_local_error_reset_streams(None)
-            .max_send_buffer_size(SEND_BUFFER_BYTES)
-            .max_header_list_size(HEADER_LIST_BYTES_MAX);
-        let (send, driver) = tokio::time::timeout(self.connect_timeout, builder.handshake(stream))
-            .await
-            .map_err(|_| ConnectError::Timeout(self.connect_timeout))?
-            .map_err(|_| ConnectError::Handshake)?;
-        let streams = Arc::default();
-        let current = Current {
-            send,
-            streams: Arc::clone(&streams),
-        };
-        let connection = current.take();
-        kv_process::spawn(drive(
-            driver,
-            streams,
-            Arc::downgrade(slot),
-            Arc::clone(&self.probe),
-        ));
-        // Every node sends its settings at once, unless it hangs or rejects the balancer's certificate. A write that is sent
-        // before that would have an unknown outcome.
-        match tokio::time::timeout(self.connect_timeout, first).await {
-            Ok(Ok(Ok(()))) => {}
-            Ok(_) => return Err(ConnectError::Handshake),
-            Err(_) => return Err(ConnectError::Timeout(self.connect_timeout)),
-        }
-        *slot.current.lock() = Some(current);
+        let connected = Box::pin(self.connect()).await;
+        let mut open = connected.inspect_err(|error| *last_failure = Some((*error, Instant::now())))?;
+        let connection = open.take(false);
+        self.open.lock().push(open);
         Ok(connection)
     }
+
+    /// The connection with the fewest streams. `None` if a new one is better.
+    fn least_used(&self) -> Option<Http2Connection> {
+        let wanted = self.limits.http2_connections.max(1);
+        // Web servers close idle connections soon, and not all of them send GOAWAY first.
+        let may_close_idle = self.dial.protocol == Protocol::Http2;
+        let mut open = self.open.lock();
+        if may_close_idle || open.len() > wanted {
+            open.retain(|open| open.streams() > 0 || open.used.elapsed() < IDLE_MAX);
+        }
+        loop {
+            let at = (0..open.len()).min_by_key(|at| open[*at].streams())?;
+            if open[at].accepts_requests() {
+                let suits = open[at].streams() == 0 || (open.len() >= wanted && open[at].has_room());
+                return suits.then(|| open[at].take(may_close_idle));
+            }
+            open.remove(at);
+        }
+    }
+
+    async fn connect(&self) -> Result<Open, ConnectError> {
+        let limit = self.limits.connect_timeout;
+        let (stream, first) = heard(self.dial.connect(Alpn::Http2, limit).await?);
+        let state = Arc::<State>::default();
+        let listening = Arc::clone(&state);
+        let stream = InspectReader::new(stream, move |_| listening.is_heard.store(true, Relaxed));
+        let (send, mut connection) = timeout(limit, settings().handshake(stream))
+            .await
+            .map_err(|_| ConnectError::Timeout(limit))?
+            .map_err(|_| ConnectError::Handshake)?;
+        let ping = connection.ping_pong().expect("taken once");
+        let pings = match self.dial.protocol {
+            Protocol::Http => NODE_PINGS,
+            Protocol::Http2 | Protocol::Grpc => SERVICE_PINGS,
+        };
+        let (backend, shared, probe) = (self.dial.addr, Arc::clone(&state), Arc::clone(&self.probe));
+        kv_process::spawn(async move {
+            tokio::select! {
+                // What has arrived is read before a ping can time out.
+                biased;
+                result = connection => tracing::debug!(%backend, ?result, "connection ended"),
+                () = pings.until_silent(ping, &shared, &probe) => {
+                    tracing::warn!(%backend, "a backend stopped answering pings: connection closed");
+                }
+            }
+            shared.has_ended.store(true, Relaxed);
+        });
+        // Every server sends its settings at once, unless it hangs or rejects the balancer's certificate. A write that is sent
+        // before that would have an unknown outcome.
+        match timeout(limit, first).await {
+            Ok(Ok(Ok(()))) => Ok(Open {
+                send,
+                state,
+                used: Instant::now(),
+            }),
+            Ok(_) => Err(ConnectError::Handshake),
+            Err(_) => Err(ConnectError::Timeout(limit)),
+        }
+    }
 }
 
-/// Runs a connection until it ends, then clears its slot.
-async fn drive(
-    mut connection: h2::client::Connection<Heard<Stream>, Bytes>,
-    streams: Arc<AtomicUsize>,
-    slot: Weak<Slot>,
-    probe: Arc<Notify>,
-) {
-    let mut ping = connection.ping_pong();
-    let keepalive = async {
+fn settings() -> h2::client::Builder {
+    let mut builder = h2::client::Builder::new();
+    builder
+        .enable_push(false)
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // No limit: h2 counts frames for streams that clients have cancelled as errors of the backend, and never
+        // resets the count.
+        .max_local_error_reset_streams(None)
+        .max_send_buffer_size(SEND_BUFFER_BYTES)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX);
+    builder
+}
+
+impl Pings {
+    /// Pings a connection until it has to be given up.
+    async fn until_silent(self, mut ping: PingPong, state: &State, probe: &Notify) {
         loop {
             let limit = tokio::select! {
-                () = tokio::time::sleep(KEEPALIVE_INTERVAL) => KEEPALIVE_TIMEOUT,
-                () = probe.notified() => PROBE_TIMEOUT,
+                () = sleep(self.interval) => self.timeout,
+                () = probe.notified() => self.probe_timeout,
             };
-            let (Some(ping), true) = (&mut ping, streams.load(Relaxed) > 0) else {
-                continue;
-            };
-            let pong = tokio::time::timeout(limit, ping.ping(h2::Ping::opaque())).await;
-            if !matches!(pong, Ok(Ok(_))) {
-                return;
-            }
-        }
-    };
-    tokio::select! {
-        result = &mut connection => if let Err(error) = result {
-            tracing::debug!(%error, "connection to a node ended");
-        },
-        () = keepalive => tracing::warn!("a node stopped answering pings: connection closed"),
-    }
-    if let Some(slot) = slot.upgrade() {
-        slot.current
-            .lock()
-            .take_if(|current| Arc::ptr_eq(&current.streams, &streams));
-    }
-}
-
-impl Http2Connection {
-    /// Sends a request and waits for the head of its response. If the request body is still being sent by then, that
-    /// continues in the background.
-    ///
-    /// # Errors
-    /// [`Failure`], which says whether the node may have executed the request.
-    pub(crate) async fn send(
-        self,
-        head: Request<()>,
-        body: ReplayBody,
-    ) -> Result<(Response<RecvStream>, StreamCount), Failure> {
-        let not_executed = |e: h2::Error| Failure::NotExecuted(e.to_string());
-        let mut send = self.send;
-        let at_end = body.is_end_stream();
-        let (mut response, stream) = send.send_request(head, at_end).map_err(not_executed)?;
-
-        let mut upload = (!at_end).then_some(Upload {
-            stream,
-            body,
-            pending: None,
-            eager: EAGER_BYTES,
-        });
-        let result = poll_fn(|cx| {
-            if let Some(sending) = &mut upload
-                && sending.poll(cx).is_ready()
-            {
-                upload = None;
-            }
-            Pin::new(&mut response).poll(cx)
-        })
-        .await;
-        let response = result.map_err(sort)?;
-        if let Some(mut upload) = upload {
-            tokio::spawn(contained(poll_fn(move |cx| upload.poll(cx))));
-        }
-        Ok((response, self.count))
-    }
-}
-
-/// Decides by the error of a stream whether its request may have been executed.
-fn sort(error: h2::Error) -> Failure {
-    if was_refused(&error) {
-        Failure::NotExecuted(error.to_string())
-    } else {
-        Failure::Broken(error.to_string())
-    }
-}
-
-/// Sends the request body, as fast as the node accepts it.
-struct Upload {
-    stream: SendStream<Bytes>,
-    body: ReplayBody,
-    /// Data that is waiting for capacity, and whether it is the last.
-    pending: Option<(Bytes, bool)>,
-    /// Remainder of [`EAGER_BYTES`].
-    eager: usize,
-}
-
-impl Upload {
-    /// Ready when everything is sent, or when there is no point in sending more.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        loop {
-            if self.pending.is_some() {
-                if !ready!(self.poll_send_pending(cx)) {
-                    return Poll::Ready(());
-                }
+            if state.streams.load(Relaxed) == 0 {
                 continue;
             }
-            let frame = match Pin::new(&mut self.body).poll_frame(cx) {
-                Poll::Ready(frame) => frame,
-                // The node can end the stream before the client has sent everything.
-                Poll::Pending => return self.stream.poll_reset(cx).map(|_| ()),
-            };
-            match frame.map(|frame| frame.map(http_body::Frame::into_data)) {
-                Some(Ok(Ok(data))) => {
-                    let last = self.body.is_end_stream();
-                    // Nodes count empty frames over the life of a connection, and close it after a hundred.
-                    if data.is_empty() && !last {
-                        continue;
-                    }
-                    if let Some(left) = self.eager.checked_sub(data.len()) {
-                        self.eager = left;
-                        if self.stream.send_data(data, last).is_err() || last {
-                            return Poll::Ready(());
-                        }
-                        continue;
-                    }
-                    self.eager = 0;
-                    self.stream.reserve_capacity(data.len());
-                    self.pending = Some((data, last));
-                }
-                Some(Ok(Err(frame))) => {
-                    if let Ok(trailers) = frame.into_trailers() {
-                        let _ = self.stream.send_trailers(trailers);
-                    }
-                    return Poll::Ready(());
-                }
-                Some(Err(_)) => {
-                    self.stream.send_reset(Reason::CANCEL);
-                    return Poll::Ready(());
-                }
-                None => {
-                    let _ = self.stream.send_data(Bytes::new(), true);
-                    return Poll::Ready(());
+            state.is_heard.store(false, Relaxed);
+            // The reply of a busy backend waits behind its responses, which show just as well that it is alive.
+            let mut pong = pin!(ping.ping(Ping::opaque()));
+            while timeout(limit, &mut pong).await.is_err() {
+                if !state.is_heard.swap(false, Relaxed) {
+                    return;
                 }
             }
+            sleep(self.pause).await;
         }
-    }
-
-    /// Sends as much of the pending data as there is capacity for. Returns false if the stream has ended.
-    fn poll_send_pending(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
-        while let Some((mut data, last)) = self.pending.take() {
-            let room = self.stream.capacity();
-            if data.len() <= room || data.is_empty() {
-                return Poll::Ready(self.stream.send_data(data, last).is_ok() && !last);
-            }
-            if room > 0 {
-                let part = data.split_to(room);
-                if self.stream.send_data(part, false).is_err() {
-                    return Poll::Ready(false);
-                }
-                self.stream.reserve_capacity(data.len());
-            }
-            self.pending = Some((data, last));
-            match ready!(self.stream.poll_capacity(cx)) {
-                Some(Ok(_)) => {}
-                Some(Err(_)) | None => return Poll::Ready(false),
-            }
-        }
-        Poll::Ready(true)
     }
 }

@@ -7,17 +7,39 @@
 mod connect;
 mod http1;
 mod http2;
+mod patient;
+mod stream;
+mod tunnel;
 
 use std::time::Duration;
 
 pub(crate) use connect::{ConnectError, Dial};
-pub(crate) use http1::{Broken, Headers, Http1Body, Http1Pool};
-pub(crate) use http2::{Http2Pool, StreamCount};
+pub(crate) use http1::{Http1Connection, Http1Pool};
+pub(crate) use http2::Http2Pool;
+pub(crate) use stream::Http2Body;
+pub(crate) use tunnel::open_tunnel;
+
+/// Idle connections are not reused after this time, because the backend may be about to close them. Node.js, Apache, Uvicorn and Hypercorn
+/// do so after 5 s.
+const IDLE_MAX: Duration = Duration::from_secs(4);
+/// A connection that breaks later than this after a request was sent has not been closed for being idle.
+const RACE_MAX: Duration = Duration::from_secs(5);
+
+/// Which of the open connections a request may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reuse {
+    /// The request can be repeated if the backend is just closing the connection.
+    Any,
+    /// It cannot, so that must be unlikely.
+    Recent,
+    /// It has already met a closing connection.
+    Never,
+}
 
 /// Limits per backend.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// HTTP/2 connections to a node.
+    /// HTTP/2 connections. There are more if the backend limits the streams of each.
     pub http2_connections: usize,
     /// Maximum number of idle HTTP/1.1 connections. Those in use are limited by `in_flight_max`.
     pub http1_idle_max: usize,
@@ -25,7 +47,7 @@ pub struct Limits {
     pub in_flight_max: usize,
     /// Timeout for connecting.
     pub connect_timeout: Duration,
-    /// Timeout from an HTTP/1.1 request to the head of its response.
+    /// Timeout from a request to the head of its response, except for gRPC.
     pub response_timeout: Duration,
 }
 
@@ -47,13 +69,22 @@ pub(crate) enum Failure {
     /// No connection could be made: nothing was sent.
     #[error("{0}")]
     Connect(#[from] ConnectError),
-    /// The connection ended before the request was sent, or the backend refused the request (REFUSED_STREAM, or
-    /// GOAWAY with an earlier stream): certainly not executed.
+    /// The connection ended before the request was sent, or the backend refused the request (REFUSED_STREAM): certainly not executed.
     #[error("not executed: {0}")]
     NotExecuted(String),
+    /// The same, because the backend is closing a connection that has served before. A new one may work.
+    #[error("not executed, because the connection is closing: {0}")]
+    Closing(String),
+    /// An idle connection ended right after the request was sent. Most likely the backend had just closed it, but it may have read the
+    /// request first (RFC 9112, 9.5).
+    #[error("idle connection lost: {0}")]
+    Stale(String),
     /// The connection broke after the request, or a part of it, was sent.
     #[error("connection lost: {0}")]
     Broken(String),
+    /// The backend ended this one stream without a response. The request can be the cause, for example its deadline.
+    #[error("stream reset: {0}")]
+    Reset(h2::Reason),
     /// There is no response, and the request body was not sent completely: the backend closed the connection, or the client aborted it.
     #[error("upload interrupted: {0}")]
     Upload(String),
@@ -66,6 +97,9 @@ impl Failure {
     /// Whether the backend certainly did not execute the request.
     #[must_use]
     pub(crate) fn is_certain(&self) -> bool {
-        matches!(self, Failure::Connect(_) | Failure::NotExecuted(_))
+        matches!(
+            self,
+            Failure::Connect(_) | Failure::NotExecuted(_) | Failure::Closing(_)
+        )
     }
 }

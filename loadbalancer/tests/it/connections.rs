@@ -13,10 +13,10 @@ const GET: &str = "GET / HTTP/1.1|host: a||";
 const POST: &str = "POST / HTTP/1.1|host: a|content-length: 2||hi";
 
 /// One end of a connection. In its texts, `|` stands for a line break.
-struct Wire(TcpStream);
+pub(crate) struct Wire(pub(crate) TcpStream);
 
 impl Wire {
-    async fn send(&mut self, text: &str) {
+    pub(crate) async fn send(&mut self, text: &str) {
         self.0
             .write_all(text.replace('|', "\r\n").as_bytes())
             .await
@@ -24,7 +24,7 @@ impl Wire {
     }
 
     /// Reads up to and including `end`, or with an empty one until the connection is closed.
-    async fn until(&mut self, end: &str) -> String {
+    pub(crate) async fn until(&mut self, end: &str) -> String {
         let mut text = String::new();
         while end.is_empty() || !text.ends_with(end) {
             match timeout(PATIENCE, self.0.read_u8()).await.expect(&text) {
@@ -40,15 +40,19 @@ impl Wire {
 }
 
 /// A balancer whose only backend is played by the test.
-struct Stage {
-    rig: Rig,
+pub(crate) struct Stage {
+    pub(crate) rig: Rig,
     accepted: mpsc::UnboundedReceiver<TcpStream>,
 }
 
 impl Stage {
-    async fn new() -> Stage {
+    pub(crate) async fn new() -> Stage {
+        Stage::with(config()).await
+    }
+
+    pub(crate) async fn with(config: loadbalancer::Config) -> Stage {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let rig = Rig::start(config()).await;
+        let rig = Rig::start(config).await;
         rig.names.set("apps", [listener.local_addr().unwrap()]);
         let (accept, accepted) = mpsc::unbounded_channel();
         tokio::spawn(async move {
@@ -69,17 +73,25 @@ impl Stage {
     }
 
     /// Sends a request from a new client, and returns its end and that of the backend's next new connection.
-    async fn request(&mut self, text: &str) -> (Wire, Wire) {
+    pub(crate) async fn request(&mut self, text: &str) -> (Wire, Wire) {
+        (self.client(text).await, self.accept().await)
+    }
+
+    pub(crate) async fn client(&self, text: &str) -> Wire {
         let mut client = Wire(TcpStream::connect(self.rig.addr(Kind::Web)).await.unwrap());
         client.send(text).await;
+        client
+    }
+
+    pub(crate) async fn accept(&mut self) -> Wire {
         let backend = timeout(PATIENCE, self.accepted.recv())
             .await
             .expect("a new connection");
-        (client, Wire(backend.unwrap()))
+        Wire(backend.unwrap())
     }
 
     /// Checks that the next request gets a new connection, and its own response.
-    async fn is_served_anew(&mut self) {
+    pub(crate) async fn is_served_anew(&mut self) {
         let (mut client, mut backend) = self.request(POST).await;
         backend.until("||hi").await;
         backend.send("HTTP/1.1 201 Created|content-length: 0||").await;
@@ -109,11 +121,15 @@ async fn a_connection_is_not_reused_if_the_backend_has_sent_too_much_or_wants_to
         "HTTP/1.1 200 OK|content-length: 2||okHTTP/1.1 202 Accepted|content-length: 0||",
         "HTTP/1.1 200 OK|content-length: 2|connection: close||ok",
         "HTTP/1.0 200 OK|content-length: 2||ok",
+        "HTTP/1.1 200 OK|content-length: 2|keep-alive: timeout=0||ok",
+        "HTTP/1.1 200 OK|content-length: 99|transfer-encoding: chunked||2|ok|0||",
     ] {
         let mut stage = Stage::new().await;
         let (mut client, mut backend) = stage.request(GET).await;
+        backend.until("||").await;
         backend.send(response).await;
-        client.until("||ok").await;
+        assert_eq!(client.until("|").await, "HTTP/1.1 200 OK|");
+        client.until("|ok").await;
         stage.is_served_anew().await;
     }
 }
@@ -144,7 +160,7 @@ async fn the_rest_of_an_abandoned_response_reaches_no_other_client() {
 async fn a_response_ends_with_its_connection_only_if_it_has_no_length() {
     for (head, is_complete) in [("", true), ("transfer-encoding: chunked|", false)] {
         let mut stage = Stage::new().await;
-        let (mut client, mut backend) = stage.request("GET / HTTP/1.1|connection: close||").await;
+        let (mut client, mut backend) = stage.request("GET / HTTP/1.1|host: a|connection: close||").await;
         backend.until("||").await;
         backend.send(&format!("HTTP/1.1 200 OK|{head}|2|hi|")).await;
         client.until("hi|").await;
@@ -175,7 +191,7 @@ async fn a_client_may_send_all_of_a_large_request_before_it_reads() {
     const BYTES: usize = 32 << 20;
     let mut stage = Stage::new().await;
     let length = format!("content-length: {BYTES}||");
-    let (mut client, mut backend) = stage.request(&format!("PUT / HTTP/1.1|{length}")).await;
+    let (mut client, mut backend) = stage.request(&format!("PUT / HTTP/1.1|host: a|{length}")).await;
     backend.until("||").await;
     backend.send(&format!("HTTP/1.1 200 OK|{length}")).await;
     let (mut from_client, mut to_client) = backend.0.into_split();
@@ -205,4 +221,148 @@ async fn an_upload_that_an_http2_client_resets_stays_incomplete_and_ejects_no_ba
         assert_eq!(backend.until("").await.trim_matches('|'), "");
     }
     assert_eq!(stage.rig.pool(Kind::Web).backends[0].errors, 0);
+}
+
+const NO_CONTENT: &str = "HTTP/1.1 204 No Content||";
+
+#[tokio::test]
+async fn a_read_that_meets_a_closing_connection_gets_a_new_one() {
+    let mut stage = Stage::new().await;
+    let (mut client, mut backend) = stage.request(GET).await;
+    // More often than it takes to eject a backend.
+    for _ in 0..10 {
+        backend.until("||").await;
+        backend.send(NO_CONTENT).await;
+        assert!(client.until("||").await.starts_with("HTTP/1.1 204"));
+        client.send(GET).await;
+        // The request, or the end of the connection if the machine has stalled.
+        let _ = backend.0.read_u8().await;
+        drop(backend);
+        backend = stage.accept().await;
+    }
+    let pool = stage.rig.pool(Kind::Web);
+    assert_eq!(
+        (pool.retries, pool.backends[0].errors, pool.backends[0].requests),
+        (0, 0, 11)
+    );
+}
+
+#[tokio::test]
+async fn a_write_that_meets_a_closing_connection_is_not_repeated() {
+    let mut config = config();
+    config.thresholds.eject_after = 1;
+    let mut stage = Stage::with(config).await;
+    let (mut client, mut backend) = stage.request(POST).await;
+    backend.until("||hi").await;
+    // A write only reuses a connection at once, so a busy machine may need several.
+    loop {
+        backend.send(NO_CONTENT).await;
+        client.until("||").await;
+        client.send(POST).await;
+        let mut first = [0];
+        tokio::select! {
+            Ok(1) = backend.0.read(&mut first) => break,
+            new = stage.accept() => backend = new,
+        }
+        backend.until("||hi").await;
+    }
+    drop(backend);
+    let response = client.until("}").await;
+    assert!(
+        response.starts_with("HTTP/1.1 502") && response.contains("unknown"),
+        "{response}"
+    );
+    assert!(stage.accepted.is_empty());
+    assert_eq!(stage.rig.pool(Kind::Web).backends[0].ejections, 0);
+}
+
+#[tokio::test]
+async fn a_write_gets_no_connection_that_has_been_idle_for_a_second() {
+    let mut stage = Stage::new().await;
+    let (mut client, mut backend) = stage.request(GET).await;
+    backend.until("||").await;
+    backend.send(NO_CONTENT).await;
+    client.until("||").await;
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    stage.is_served_anew().await;
+}
+
+#[tokio::test]
+async fn invalid_requests_reach_no_backend() {
+    let stage = Stage::new().await;
+    for (request, status) in [
+        (
+            "PUT / HTTP/1.1|host: a|transfer-encoding: gzip, chunked||0||",
+            501,
+        ),
+        ("CONNECT a:1 HTTP/1.1|host: a:1||", 501),
+    ] {
+        let line = stage.client(request).await.until("|").await;
+        assert!(
+            line.starts_with(&format!("HTTP/1.1 {status} ")),
+            "{request}: {line}"
+        );
+    }
+    assert!(stage.accepted.is_empty());
+}
+
+#[tokio::test]
+async fn an_invalid_chunk_is_the_fault_of_the_client() {
+    let mut stage = Stage::new().await;
+    let (mut client, mut backend) = stage
+        .request("PUT / HTTP/1.1|host: a|transfer-encoding: chunked||1|a|")
+        .await;
+    backend.until("||1|a|").await;
+    client.send("zz|").await;
+    assert_eq!(client.until("|").await, "HTTP/1.1 400 Bad Request|");
+    assert_eq!(backend.until("").await, "");
+    assert_eq!(stage.rig.pool(Kind::Web).backends[0].errors, 0);
+}
+
+#[tokio::test]
+async fn invalid_responses_reach_no_client() {
+    for response in [
+        "SSH-2.0|",
+        "HTTP/1.1 101 Switching Protocols|connection: upgrade|upgrade: websocket||",
+        "HTTP/1.1 200 OK|content-length: 1|content-length: 2||hi",
+        "HTTP/1.1 200 OK|transfer-encoding: gzip, chunked||0||",
+    ] {
+        let mut stage = Stage::new().await;
+        let (mut client, mut backend) = stage.request(GET).await;
+        backend.until("||").await;
+        backend.send(response).await;
+        assert_eq!(client.until("|").await, "HTTP/1.1 502 Bad Gateway|", "{response}");
+        assert_eq!(stage.rig.pool(Kind::Web).backends[0].errors, 1);
+    }
+}
+
+#[tokio::test]
+async fn trailers_reach_the_client_but_not_the_backend() {
+    let mut stage = Stage::new().await;
+    let head = "GET / HTTP/1.1|host: a|te: trailers|trailer: x-forwarded-for|transfer-encoding: chunked||";
+    let (mut client, mut backend) = stage
+        .request(&format!("{head}1|a|0|x-forwarded-for: 10.0.0.1||"))
+        .await;
+    assert!(backend.until("||").await.contains("|te: trailers|"));
+    assert_eq!(backend.until("||").await, "1|a|0||");
+    backend
+        .send("HTTP/1.1 200 OK|trailer: sum|transfer-encoding: chunked||1|b|0|sum: 1||")
+        .await;
+    client.until("||").await;
+    assert_eq!(client.until("||").await, "1|b|0|sum: 1||");
+}
+
+#[tokio::test]
+async fn an_http10_client_needs_no_host_and_gets_no_chunks() {
+    let mut stage = Stage::new().await;
+    let (mut client, mut backend) = stage.request("GET / HTTP/1.0||").await;
+    let request = backend.until("||").await;
+    assert!(
+        request.starts_with("GET / HTTP/1.1|") && request.contains("|host: 127."),
+        "{request}"
+    );
+    backend
+        .send("HTTP/1.1 200 OK|transfer-encoding: chunked||2|hi|0||")
+        .await;
+    assert!(client.until("").await.ends_with("||hi"));
 }

@@ -160,20 +160,15 @@ async fn long_heads_are_refused() {
 }
 
 #[tokio::test]
-async fn upgrades_are_not_supported() {
+async fn grpc_needs_http2_on_both_sides() {
     let app = TestBackend::echo("a").await;
     let rig = Rig::apps(&[&app]).await;
-    let mut request = get("/socket");
-    request
-        .headers_mut()
-        .insert("connection", "upgrade".parse().unwrap());
-    request
-        .headers_mut()
-        .insert("upgrade", "websocket".parse().unwrap());
-    let (response, body) = rig.http1(Kind::Web, request).await;
-    assert_eq!(response.status(), 501);
-    assert!(body.contains("no protocol upgrade"), "{body}");
-    assert_eq!(app.count(), 0);
+    let reply = Http2::connect(rig.addr(Kind::Web))
+        .await
+        .call("/shop.Cart/Add", "x")
+        .await;
+    assert_eq!((reply.status.as_str(), app.count()), ("12", 0));
+    assert!(reply.message.ends_with("grpc"), "{}", reply.message);
     let mut request = http::Request::post("/etcdserverpb.KV/Put")
         .body(full("x"))
         .unwrap();

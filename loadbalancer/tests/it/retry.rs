@@ -47,7 +47,10 @@ async fn a_refused_connection_costs_nothing_but_an_attempt() {
         assert_eq!((reply.status.as_str(), reply.body.len()), ("0", 6 + body.len()));
         assert!(reply.body.ends_with(&body));
     }
-    let request = http::Request::post("/").body(full("form")).unwrap();
+    let request = http::Request::post("/")
+        .header("host", "a")
+        .body(full("form"))
+        .unwrap();
     assert_eq!(rig.http1(Kind::Web, request).await.1, "alive:form");
     assert_eq!((dead.count(), alive.count()), (0, 5));
     let shown = rig.backend(Kind::Node, dead.addr).unwrap();
@@ -159,6 +162,7 @@ async fn http_clients_are_told_that_the_outcome_is_unknown() {
     let mut statuses = Vec::new();
     for accept in ["text/html", "text/html", "application/json", "application/json"] {
         let request = http::Request::post("/")
+            .header("host", "a")
             .header("accept", accept)
             .body(full("form"))
             .unwrap();
@@ -383,7 +387,10 @@ async fn no_answer_in_time() {
     let rig = Rig::start(config).await;
     rig.names.set("apps", [app.addr]);
     rig.until_usable(Kind::Web, 1).await;
-    let request = http::Request::post("/").body(full("x")).unwrap();
+    let request = http::Request::post("/")
+        .header("host", "a")
+        .body(full("x"))
+        .unwrap();
     let (response, body) = rig.http1(Kind::Web, request).await;
     assert_eq!(response.status(), 504);
     assert!(body.contains("\"unknown\""), "{body}");
@@ -456,7 +463,7 @@ async fn a_request_does_not_go_in_circles() {
 }
 
 /// Responds to a health check, which uses HTTP/1. Returns whether this was one.
-async fn answered_check(stream: &mut TcpStream) -> bool {
+pub(crate) async fn answered_check(stream: &mut TcpStream) -> bool {
     let mut start = [0u8; 3];
     while stream.peek(&mut start).await.unwrap() < 3 {}
     if start == *b"PRI" {

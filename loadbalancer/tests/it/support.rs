@@ -157,7 +157,9 @@ async fn accept(listener: TcpListener, handler: Handler, stop: CancellationToken
         });
         let serve = async move {
             let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-            let _ = builder.serve_connection(TokioIo::new(stream), service).await;
+            let _ = builder
+                .serve_connection_with_upgrades(TokioIo::new(stream), service)
+                .await;
         };
         tokio::spawn(stop.clone().run_until_cancelled_owned(serve));
     }

@@ -8,9 +8,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use kv_tls::testing::{Authority, Pair, Wanted};
 use kv_tls::{Allowed, Alpn, ClientFiles, ClientTls, Connector, Flags, Protocols, ServerFiles, ServerTls};
 use loadbalancer::{Kind, Seed};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{Rig, TestBackend, config, full, get};
+use crate::support::{PATIENCE, Rig, TestBackend, config, full, get};
 
 const FLAGS: Flags = Flags {
     cert: "--cert",
@@ -153,6 +154,55 @@ async fn browsers_are_led_to_https() {
     let (response, _) = rig.http1(Kind::Web, get("/cart")).await;
     assert_eq!(response.status(), 308);
     assert_eq!(response.headers()["location"], "https://balancer.test/cart");
+}
+
+#[tokio::test]
+async fn a_websocket_passes_with_tls_on_both_sides() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Authority::new(dir.path(), "ca");
+    let backend = TestBackend::start(|request| async move {
+        tokio::spawn(async move {
+            let socket = TokioIo::new(hyper::upgrade::on(request).await.unwrap());
+            let (mut from, mut to) = tokio::io::split(socket);
+            tokio::io::copy(&mut from, &mut to).await.unwrap();
+            to.shutdown().await.unwrap();
+        });
+        let response = http::Response::builder()
+            .status(101)
+            .header("upgrade", "websocket");
+        response.body(full("")).unwrap()
+    })
+    .await;
+    let tls = server_tls(ca.issue("server", Wanted::default()), None);
+    let mut config = config();
+    config.backend_tls = Some(client_tls(&ca, None));
+    let web = config.web.as_mut().unwrap();
+    let url = format!("https://{}", behind_tls(&backend, tls.clone()).await);
+    (web.seeds, web.tls) = (vec![Seed::parse(&url, 1).unwrap()], Some(tls));
+    let rig = Rig::start(config).await;
+    rig.until_usable(Kind::Web, 1).await;
+
+    let stream = TcpStream::connect(rig.addr(Kind::Web)).await.unwrap();
+    let stream = client_tls(&ca, None)
+        .connect(stream, "127.0.0.1", Alpn::Http1)
+        .await;
+    let (mut from, mut to) = tokio::io::split(stream.unwrap());
+    let messages = "0123456789".repeat(100_000);
+    let sent = crate::websocket::HANDSHAKE.replace('|', "\r\n") + &messages;
+    let sending = async {
+        to.write_all(sent.as_bytes()).await?;
+        to.flush().await
+    };
+    let mut received = Vec::new();
+    let receiving = async {
+        while !received.ends_with(messages.as_bytes()) {
+            assert_ne!(from.read_buf(&mut received).await?, 0);
+        }
+        Ok(())
+    };
+    let echo = async { tokio::try_join!(sending, receiving) };
+    tokio::time::timeout(PATIENCE, echo).await.unwrap().unwrap();
+    assert!(received.starts_with(b"HTTP/1.1 101 "));
 }
 
 #[test]

@@ -1,0 +1,155 @@
+//! Sends a request to one backend, in the protocol that suits both.
+
+use std::time::Duration;
+
+use h2::Reason;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
+use http::request::Parts;
+use http::uri::Scheme;
+use http::{HeaderValue, Response, StatusCode, Version};
+
+use crate::backend::{Backend, Kind};
+use crate::body::Source;
+use crate::headers::{self, Forwarded};
+use crate::health::FailureKind;
+use crate::protocol::Protocol;
+use crate::replay::{Replay, ReplayBody};
+use crate::upstream::{Failure, Reuse, open_tunnel};
+use crate::visitor::Visitor;
+
+/// What all attempts to deliver a request have in common.
+pub(super) struct Attempt<'a> {
+    pub parts: &'a Parts,
+    pub visitor: &'a Visitor,
+    pub replay: &'a Replay,
+    pub is_grpc: bool,
+    pub is_websocket: bool,
+    pub is_read_only: bool,
+    /// The service's own timeout for the head of the response.
+    pub timeout: Option<Duration>,
+}
+
+impl Attempt<'_> {
+    /// Sends the request, and waits for the head of the response.
+    ///
+    /// Backends may close idle connections at any moment. A request that meets such a connection gets a new one, if it is safe to repeat it.
+    /// That is neither a fault of the backend nor a retry.
+    pub(super) async fn send(
+        &self,
+        backend: &Backend,
+        mut body: ReplayBody,
+    ) -> Result<Response<Source>, Failure> {
+        let is_http1 = match backend.dial.protocol {
+            Protocol::Http => !self.is_grpc,
+            Protocol::Http2 => self.is_websocket,
+            Protocol::Grpc => false,
+        };
+        let mut reuse = if self.is_read_only {
+            Reuse::Any
+        } else {
+            Reuse::Recent
+        };
+        let response = loop {
+            let result = match is_http1 {
+                true => self.over_http1(backend, body, reuse).await,
+                false => self.over_http2(backend, body, reuse).await,
+            };
+            let is_repeatable = match &result {
+                // A node only sends GOAWAY when it stops.
+                Err(Failure::Closing(_)) => is_http1 || backend.kind == Kind::Web,
+                Err(Failure::Stale(_)) => self.is_read_only,
+                _ => false,
+            };
+            match (is_repeatable && reuse != Reuse::Never).then(|| self.replay.attempt()) {
+                Some(Some(again)) => (body, reuse) = (again, Reuse::Never),
+                _ => break result?,
+            }
+        };
+        match response.status() {
+            // These are failures of the backend itself; 503 and 504 describe the cluster behind it.
+            status @ (StatusCode::INTERNAL_SERVER_ERROR | StatusCode::BAD_GATEWAY) => {
+                backend.failed(FailureKind::Status, &status);
+            }
+            _ => backend.succeeded(),
+        }
+        Ok(response)
+    }
+
+    fn forwarded(&self, backend: &Backend, body: &ReplayBody) -> Forwarded<'_> {
+        Forwarded {
+            parts: self.parts,
+            length: body.length(),
+            client: self.visitor,
+            backend: backend.addr,
+        }
+    }
+
+    async fn over_http1(
+        &self,
+        backend: &Backend,
+        body: ReplayBody,
+        reuse: Reuse,
+    ) -> Result<Response<Source>, Failure> {
+        let request = self
+            .forwarded(backend, &body)
+            .to_http1(self.is_websocket)
+            .map(|()| body);
+        let (mut response, connection) = backend
+            .http1
+            .send(request, self.replay, reuse, self.timeout)
+            .await?;
+        let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        if switches && !(self.is_websocket && headers::has_token(response.headers(), &UPGRADE, "websocket")) {
+            return Err(Failure::Broken(
+                "status 101 for a protocol that was not requested".into(),
+            ));
+        }
+        if headers::has_other_coding(response.headers()) {
+            return Err(Failure::Broken("unsupported Transfer-Encoding".into()));
+        }
+        headers::strip_hop_by_hop(response.headers_mut());
+        // The backend's version says nothing about the client's connection (RFC 9110, 2.5).
+        *response.version_mut() = Version::HTTP_11;
+        if switches {
+            // In a box, because every request would otherwise need room for this future.
+            Box::pin(open_tunnel(&mut response)).await?;
+        }
+        Ok(response.map(|body| Source::Http1(body, Some(connection))))
+    }
+
+    async fn over_http2(
+        &self,
+        backend: &Backend,
+        body: ReplayBody,
+        reuse: Reuse,
+    ) -> Result<Response<Source>, Failure> {
+        let connection = backend.http2.connection(reuse == Reuse::Never).await?;
+        let forwarded = self.forwarded(backend, &body);
+        let head = match (backend.kind, &backend.dial.tls) {
+            (Kind::Node, _) => forwarded.to_node(),
+            (Kind::Web, None) => forwarded.to_http2(Scheme::HTTP),
+            (Kind::Web, Some(_)) => forwarded.to_http2(Scheme::HTTPS),
+        };
+        let sending = connection.send(head, body);
+        if self.is_grpc {
+            // No timeout: the head of a stream may come with its first message. Calls have deadlines of their own.
+            return match sending.await {
+                Err(Failure::Reset(Reason::CANCEL)) if backend.kind == Kind::Web => {
+                    let mut response = Response::new(Source::Cancelled);
+                    let grpc = HeaderValue::from_static("application/grpc");
+                    response.headers_mut().insert(CONTENT_TYPE, grpc);
+                    Ok(response)
+                }
+                result => Ok(result?.map(Source::Grpc)),
+            };
+        }
+        let limit = self.timeout.unwrap_or(backend.http2.limits.response_timeout);
+        let response = Box::pin(self.replay.within(limit, sending)).await;
+        let mut response = response.ok_or(Failure::Timeout(limit))??;
+        headers::strip_hop_by_hop(response.headers_mut());
+        *response.version_mut() = Version::HTTP_11;
+        let length = response.headers().get(CONTENT_LENGTH);
+        let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
+        Ok(response.map(|body| Source::Http2(body, length)))
+    }
+}

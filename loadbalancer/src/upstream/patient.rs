@@ -1,0 +1,80 @@
+//! A connection to a backend on which a response can still be read after a write has failed.
+//!
+//! A backend that rejects an upload can respond and close the connection before it has read everything. Writing the rest then fails, while the
+//! response is still in the receive buffer, and hyper would give up at once. So a failed write never completes: reading finds either the
+//! response or the end of the connection.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll, Waker, ready};
+
+use kv_tls::Stream;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+#[derive(Debug)]
+pub(super) struct PatientStream {
+    pub stream: Stream,
+    /// Shared with the sender of the requests.
+    pub write_failed: Arc<AtomicBool>,
+    /// The pool counts its connections by the references to this.
+    pub _counted: Arc<()>,
+}
+
+impl PatientStream {
+    fn write<T>(
+        &mut self,
+        write: impl FnOnce(Pin<&mut Stream>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if !self.write_failed.load(Relaxed)
+            && let Ok(done) = ready!(write(Pin::new(&mut self.stream)))
+        {
+            return Poll::Ready(Ok(done));
+        }
+        self.write_failed.store(true, Relaxed);
+        Poll::Pending
+    }
+}
+
+impl AsyncRead for PatientStream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for PatientStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.get_mut().write(|stream| stream.poll_write(cx, buf))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut()
+            .write(|stream| stream.poll_write_vectored(cx, bufs))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().write(|stream| stream.poll_flush(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
+    }
+}
+
+impl Drop for PatientStream {
+    fn drop(&mut self) {
+        // Servers log an error if TLS ends without close_notify.
+        if matches!(self.stream, Stream::Tls(_)) {
+            let _ = Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! WebSockets: after the handshake, bytes are copied in both directions without being looked at.
+//!
+//! A tunnel may be silent for any time. The system notices if one of its ends has disappeared ([`kv_serve::notice_disappearance`]).
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::future::{Either, select};
+use http::header::{CONNECTION, UPGRADE};
+use http::{HeaderValue, Response};
+use hyper::body::Incoming;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use kv_serve::Upgrade;
+use kv_tls::AnyStream;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
+
+use super::Failure;
+
+/// How long one direction stays open after the other has ended.
+const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
+
+/// Makes a backend's response with status 101 join its connection to that of the client.
+///
+/// # Errors
+/// If the connection has broken.
+pub(crate) async fn open_tunnel(response: &mut Response<Incoming>) -> Result<(), Failure> {
+    let backend = hyper::upgrade::on(&mut *response).await;
+    let backend = Mutex::new(Some(backend.map_err(|error| Failure::Broken(error.to_string()))?));
+    response.extensions_mut().insert(Upgrade::new(move |client| {
+        let backend = backend.lock().take().expect("a response is sent once");
+        Box::pin(join(client, backend))
+    }));
+    let headers = response.headers_mut();
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    Ok(())
+}
+
+async fn join(client: AnyStream, backend: Upgraded) {
+    let (from_client, to_client) = split(client);
+    let (from_backend, to_backend) = split(TokioIo::new(backend));
+    let (up, down) = (
+        pin!(pass(from_client, to_backend)),
+        pin!(pass(from_backend, to_client)),
+    );
+    let rest = match select(up, down).await {
+        Either::Left(((), down)) => Either::Left(down),
+        Either::Right(((), up)) => Either::Right(up),
+    };
+    let _ = tokio::time::timeout(HALF_CLOSED_MAX, rest).await;
+}
+
+/// Copies until either side ends or fails, and passes that on.
+async fn pass(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+    if let Err(error) = copy(&mut from, &mut to).await {
+        tracing::debug!(%error, "a WebSocket broke");
+    }
+    let _ = to.shutdown().await;
+}
