@@ -350,8 +350,28 @@ fn build(image: &str, dockerfile: &str, binaries: &[&str]) {
                 .args(arguments)
                 .arg(context.path()));
             docker(&["run", "--rm", "--entrypoint", "quorate", image, "--version"]);
+            has_ca_certificates(image);
         },
     );
+}
+
+/// The program finds the CAs of the system: it only fails afterwards, because no server runs in the container.
+fn has_ca_certificates(image: &str) {
+    let output = Command::new("docker")
+        .args([
+            "run",
+            "--rm",
+            "--network",
+            "none",
+            "--entrypoint",
+            "quorate",
+            image,
+        ])
+        .args(["health", "https://127.0.0.1:2379/readyz"])
+        .output()
+        .unwrap();
+    let problem = String::from_utf8_lossy(&output.stderr).to_lowercase();
+    assert!(problem.contains("refused"), "{problem}");
 }
 
 /// Runs one step and prints how long it took.
