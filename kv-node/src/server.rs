@@ -7,10 +7,12 @@
 //! | `websocket` | calls over WebSockets |
 //! | `memory` | how much memory they may use, and memory that is reserved for a response |
 //! | `switch` | routes requests, even before the node is up |
+//! | `traced` | the span of a request |
 
 mod arriving;
 pub(crate) mod memory;
 pub(crate) mod switch;
+mod traced;
 mod unread;
 mod websocket;
 
@@ -27,7 +29,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header::CONT
 use hyper::body::Incoming;
 use kv_serve::{Clients, Listener, LocalListener, Place, Port, Room, Sender, Timing, client_of};
 use kv_tls::ServerTls;
-use quorate_trace::{Context, Span};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -36,6 +37,7 @@ use tower::Service;
 use crate::{metrics::Traffic, peer::network::member_of, urls::Listen};
 pub(crate) use arriving::Arriving;
 pub use kv_serve::Security;
+use traced::Traced;
 use unread::Unread;
 pub(crate) use websocket::SocketCall;
 
@@ -246,8 +248,7 @@ pub async fn serve<S>(
             let (mut service, memory) = (service.clone(), memory.clone());
             let (is_grpc, version) = (is_grpc(request.headers()), request.version());
             let traffic = if is_grpc { traffic(request.headers()) } else { None };
-            let parent = Context::of(request.headers());
-            let span = parent.map(|parent| Span::start(request.uri().path(), Some(parent)));
+            let traced = Traced::start(&request, is_grpc, &sender);
             async move {
                 let mut response = match place_for_head(request.headers(), client, &memory) {
                     Ok(_place) => {
@@ -258,8 +259,8 @@ pub async fn serve<S>(
                     }
                     Err(refusal) => refusal.into_http(),
                 };
-                if let Some(mut span) = span {
-                    span.answered(response.status());
+                if let Some(traced) = traced {
+                    traced.answered(&response);
                 }
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     websocket::take_over(&mut response, client, &memory);

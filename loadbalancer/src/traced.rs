@@ -1,39 +1,60 @@
 //! The span and the ID of a request on the web listener.
 
-use http::{HeaderName, HeaderValue, Request, Response};
-use quorate_trace::{Context, Span};
+use http::header::CONNECTION;
+use http::{HeaderMap, HeaderValue, Request, Response};
+use quorate_trace::{REQUEST_ID, Span, request_id};
 
 use crate::visitor::Visitor;
-
-/// Response header with the request id, which users can quote when they report a problem.
-const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// A request that has not been answered yet.
 pub(crate) struct Traced {
     span: Span,
-    id: String,
+    id: HeaderValue,
 }
 
 impl Traced {
-    /// Starts the span, and writes its context into the request for the backend.
-    pub(crate) fn start<B>(request: &mut Request<B>, _visitor: &Visitor) -> Traced {
-        let mut span = Span::start(request.method().as_str(), Context::of(request.headers()));
-        span.set("url.path", request.uri().path());
-        span.context().write(request.headers_mut());
-        let id = span.context().trace_id();
+    /// Starts the span, and writes the ID into the request for the backend.
+    ///
+    /// The ID that a request already has is kept, so that it is the same in the logs of a proxy in front and of all services that call each
+    /// other. Backends follow `traceparent` in whether they record a trace, so it is only touched if this span is recorded.
+    pub(crate) fn start<B>(request: &mut Request<B>, visitor: &Visitor) -> Traced {
+        let mut span = Span::http(request, visitor.is_secure);
+        let headers = request.headers_mut();
+        let id = request_id(headers).map_or_else(|| span.context().trace_id(), str::to_owned);
+        if span.is_recorded() {
+            span.set("client.address", visitor.ip.to_canonical());
+            span.set("quorate.request_id", &id);
+            span.context().write(headers);
+        }
+        let id = HeaderValue::try_from(id).expect("visible characters");
+        headers.insert(REQUEST_ID, id.clone());
+        keep_for_backend(headers);
         Traced { span, id }
     }
 
     /// The request ID.
     pub(crate) fn id(&self) -> &str {
-        &self.id
+        self.id.to_str().expect("visible characters")
     }
 
-    /// Ends the span, and tells the client the ID.
+    /// Ends the span, and tells the client the ID, which users can quote when they report a problem.
     pub(crate) fn answered<B>(mut self, response: &mut Response<B>) {
         self.span.answered(response.status());
-        if let Ok(id) = HeaderValue::try_from(self.id) {
-            response.headers_mut().insert(REQUEST_ID, id);
+        response.headers_mut().insert(REQUEST_ID, self.id);
+    }
+}
+
+/// Takes the ID off the list in `Connection`, with which a client could have it removed on the way to the backend.
+fn keep_for_backend(headers: &mut HeaderMap) {
+    let http::header::Entry::Occupied(mut lists) = headers.entry(CONNECTION) else {
+        return;
+    };
+    let is_id = |name: &&[u8]| name.trim_ascii().eq_ignore_ascii_case(b"x-request-id");
+    for list in lists.iter_mut() {
+        let names = list.as_bytes().split(|byte| *byte == b',');
+        if names.clone().any(|name| is_id(&name)) {
+            let others: Vec<_> = names.filter(|name| !is_id(name)).collect();
+            *list = HeaderValue::from_bytes(others.join(&b',').trim_ascii()).expect("parts of a header");
         }
     }
 }

@@ -1,1 +1,478 @@
-//! OpenTelemetry's variables.
+//! OpenTelemetry's variables, with a collector that reads spans with the protocol's own types.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use http::{HeaderMap, Request, Response};
+use http_body_util::BodyExt;
+use kv_client::{Client, Config};
+use kv_proto::etcdserverpb::RangeRequest;
+use kv_serve::{Clients, Port, Security, Timing};
+use kv_tls::{Allowed, Flags, Protocols, ServerFiles, ServerTls};
+use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
+    TraceService, TraceServiceServer,
+};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
+use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value};
+use opentelemetry_proto::tonic::trace::v1::{Span, span::SpanKind, status::StatusCode};
+use parking_lot::Mutex;
+use prost::Message;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tonic::codec::CompressionEncoding;
+use tonic::codegen::Service;
+
+use crate::harness::{Process, eventually, free_ports};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+const PARENT: &str = "00f067aa0ba902b7";
+
+fn traceparent(flags: &str) -> String {
+    format!("00-{TRACE}-{PARENT}-{flags}")
+}
+
+/// A span, with the headers and the resource of its batch.
+#[derive(Clone, Debug)]
+struct Exported {
+    headers: HeaderMap,
+    resource: Value,
+    span: Span,
+}
+
+fn object(attributes: &[KeyValue]) -> Value {
+    let value = |pair: &KeyValue| match pair.value.clone().unwrap().value.unwrap() {
+        any_value::Value::StringValue(text) => json!(text),
+        any_value::Value::IntValue(number) => json!(number),
+        other => panic!("{other:?}"),
+    };
+    attributes
+        .iter()
+        .map(|pair| (pair.key.clone(), value(pair)))
+        .collect()
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// A collector for all three protocols. It also serves as a backend, which responds with the headers that it gets.
+#[derive(Clone)]
+struct Collector {
+    address: String,
+    spans: Arc<Mutex<Vec<Exported>>>,
+}
+
+impl Collector {
+    async fn start(security: Security) -> Collector {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let collector = Collector {
+            address: listener.local_addr().unwrap().to_string(),
+            spans: Arc::default(),
+        };
+        let port = Port {
+            security,
+            clients: Clients::new(100, 100),
+            timing: Timing::default(),
+            window_bytes: 1 << 20,
+            stop: CancellationToken::new(),
+            drain_timeout: Duration::ZERO,
+        };
+        let shared = collector.clone();
+        tokio::spawn(port.serve(listener, move |_| {
+            let collector = shared.clone();
+            move |request| collector.clone().answer(request.map(Body::new))
+        }));
+        collector
+    }
+
+    async fn answer(self, request: Request<Body>) -> Response<Body> {
+        if request.uri().path().starts_with("/opentelemetry.") {
+            let mut server = TraceServiceServer::new(self).accept_compressed(CompressionEncoding::Gzip);
+            return server.call(request).await.unwrap().map(Body::new);
+        }
+        let (head, body) = request.into_parts();
+        let mut body = body.collect().await.unwrap().to_bytes().to_vec();
+        if head.uri.path() != "/v1/traces" {
+            let headers = head.headers.iter();
+            let headers: Value = headers
+                .map(|(name, value)| (name.as_str(), value.to_str().ok()))
+                .collect();
+            let status = if head.uri.path().starts_with("/fail") {
+                500
+            } else {
+                200
+            };
+            return Response::builder()
+                .status(status)
+                .body(headers.to_string().into())
+                .unwrap();
+        }
+        if head.headers.contains_key("content-encoding") {
+            let packed = std::mem::take(&mut body);
+            flate2::read::GzDecoder::new(&packed[..])
+                .read_to_end(&mut body)
+                .unwrap();
+        }
+        let batch = match head.headers["content-type"] == "application/json" {
+            true => serde_json::from_slice(&body).unwrap(),
+            false => ExportTraceServiceRequest::decode(&body[..]).unwrap(),
+        };
+        self.keep(&head.headers, batch);
+        Response::default()
+    }
+
+    fn keep(&self, headers: &HeaderMap, batch: ExportTraceServiceRequest) {
+        for group in batch.resource_spans {
+            let resource = object(&group.resource.unwrap().attributes);
+            let spans = group.scope_spans.into_iter().flat_map(|scope| scope.spans);
+            self.spans.lock().extend(spans.map(|span| Exported {
+                headers: headers.clone(),
+                resource: resource.clone(),
+                span,
+            }));
+        }
+    }
+
+    /// Waits for the first span with this attribute.
+    async fn span_with(&self, name: &str, value: &str) -> Exported {
+        eventually(&format!("a span with {name} = {value}"), WITHIN, || async {
+            let spans = self.spans.lock();
+            let found = spans.iter().find(|it| object(&it.span.attributes)[name] == value);
+            found.cloned().ok_or_else(|| format!("{spans:?}"))
+        })
+        .await
+    }
+
+    fn endpoint(&self) -> String {
+        format!("OTEL_EXPORTER_OTLP_ENDPOINT=http://{}", self.address)
+    }
+}
+
+#[tonic::async_trait]
+impl TraceService for Collector {
+    async fn export(
+        &self,
+        request: tonic::Request<ExportTraceServiceRequest>,
+    ) -> tonic::Result<tonic::Response<ExportTraceServiceResponse>> {
+        let (metadata, _, batch) = request.into_parts();
+        self.keep(&metadata.into_headers(), batch);
+        Ok(ExportTraceServiceResponse::default().into())
+    }
+}
+
+/// A node or balancer with variables.
+struct Server {
+    url: String,
+    process: Process,
+    _dir: TempDir,
+}
+
+impl Server {
+    async fn balancer(backend: &Collector, variables: &[&str]) -> Server {
+        let flags = |port: u16| {
+            format!(
+                "balancer --web-seed {} --listen-http 127.0.0.1:{port} --listen-stats 127.0.0.1:{} --listen-client 127.0.0.1:{}",
+                backend.address,
+                port + 1,
+                port + 2
+            )
+        };
+        Server::start(variables, flags).await
+    }
+
+    async fn node(variables: &[&str]) -> Server {
+        let flags = |port: u16| {
+            format!(
+                "node --data-dir data --listen-client-urls http://127.0.0.1:{port} --listen-peer-urls http://127.0.0.1:{}",
+                port + 1
+            )
+        };
+        Server::start(variables, flags).await
+    }
+
+    async fn start(variables: &[&str], flags: impl Fn(u16) -> String) -> Server {
+        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(3));
+        let mut words: Vec<String> = variables.iter().map(|&variable| variable.to_owned()).collect();
+        words.push(env!("CARGO_BIN_EXE_quorate").to_owned());
+        words.extend(flags(port).split(' ').map(|word| match word {
+            "data" => dir.path().join(word).display().to_string(),
+            _ => word.to_owned(),
+        }));
+        let server = Server {
+            url: format!("http://127.0.0.1:{port}"),
+            process: Process::start_program(Path::new("env"), "server", dir.path(), words),
+            _dir: dir,
+        };
+        eventually("a server that responds", WITHIN, || async {
+            let response = reqwest::get(format!("{}/readyz", server.url)).await;
+            let response = response.and_then(reqwest::Response::error_for_status);
+            response.map_err(|error| format!("{error}: {}", server.process.log_tail()))
+        })
+        .await;
+        server
+    }
+
+    /// The headers that the backend gets for a request with these.
+    async fn passes_on(&self, path: &str, headers: &[(&str, &str)]) -> BTreeMap<String, String> {
+        let request = reqwest::Client::new().get(format!("{}{path}", self.url));
+        let request = headers
+            .iter()
+            .fold(request, |request, (name, value)| request.header(*name, *value));
+        request.send().await.unwrap().json().await.unwrap()
+    }
+
+    async fn logs(&self, text: &str) {
+        eventually(text, WITHIN, || async {
+            let log = self.process.log();
+            if log.contains(text) { Ok(()) } else { Err(log) }
+        })
+        .await;
+    }
+
+    async fn stop(&mut self) {
+        assert!(self.process.terminate(WITHIN).await.success());
+    }
+}
+
+/// Creates certificates, and a collector that only accepts clients with one of them.
+async fn secure_collector(dir: &Path) -> Collector {
+    let made = Command::new(env!("CARGO_BIN_EXE_quorate"))
+        .arg("certs")
+        .arg(dir)
+        .output();
+    assert!(made.unwrap().status.success());
+    let tls = ServerTls::load(ServerFiles {
+        cert: dir.join("server.pem"),
+        key: dir.join("server-key.pem"),
+        trusted_ca: Some(dir.join("client-ca.pem")),
+        allowed: Allowed::default(),
+        protocols: Protocols::default(),
+        flags: Flags {
+            cert: "",
+            key: "",
+            ca: "",
+            client_auth: "",
+        },
+    });
+    Collector::start(Security::Tls(tls.unwrap())).await
+}
+
+#[tokio::test]
+async fn every_protocol_carries_headers_and_resource_over_tls() {
+    let dir = tempfile::tempdir().unwrap();
+    let backend = Collector::start(Security::Plain).await;
+    let collector = secure_collector(dir.path()).await;
+    let file = |option, name| format!("OTEL_EXPORTER_OTLP_{option}={}", dir.path().join(name).display());
+    for (protocol, content_type, encoding) in [
+        ("", "application/json", "content-encoding"),
+        ("http/protobuf", "application/x-protobuf", "content-encoding"),
+        ("grpc", "application/grpc", "grpc-encoding"),
+    ] {
+        // As `docker --env-file` passes on a file that was saved on Windows.
+        let variables = [
+            &format!("OTEL_EXPORTER_OTLP_ENDPOINT=\"https://{}\"\r", collector.address),
+            &format!("OTEL_EXPORTER_OTLP_PROTOCOL={protocol}\r"),
+            "OTEL_EXPORTER_OTLP_HEADERS='x-team=a, x-api-key=top%20secret'\r",
+            "OTEL_EXPORTER_OTLP_COMPRESSION=\"gzip\"\r",
+            "OTEL_RESOURCE_ATTRIBUTES=\"service.instance.id=a%2Cb\"\r",
+            "OTEL_SERVICE_NAME=edge\r",
+            "QUORATE_LOG_LEVEL=debug",
+            &file("CERTIFICATE", "client-ca.pem"),
+            &file("CLIENT_CERTIFICATE", "client.pem"),
+            &file("CLIENT_KEY", "client-key.pem"),
+        ];
+        let balancer = Server::balancer(&backend, &variables).await;
+        let id = &balancer.passes_on("/", &[]).await["x-request-id"];
+        let Exported {
+            headers,
+            resource,
+            span,
+        } = collector.span_with("quorate.request_id", id).await;
+        assert_eq!(&hex(&span.trace_id), id);
+        assert_eq!(headers["content-type"], content_type);
+        assert_eq!(headers[encoding], "gzip");
+        let own = headers.iter().filter(|(name, _)| name.as_str().contains("x-"));
+        let own: Value = own
+            .map(|(name, value)| (name.as_str(), value.to_str().unwrap()))
+            .collect();
+        assert_eq!(own, json!({"x-team": "a", "x-api-key": "top secret"}));
+        assert_eq!(resource["service.name"], "edge");
+        assert_eq!(resource["service.instance.id"], "a,b");
+        assert!(!balancer.process.log().contains("secret"));
+    }
+}
+
+#[tokio::test]
+async fn the_span_of_a_request_follows_the_conventions() {
+    let collector = Collector::start(Security::Plain).await;
+    let balancer = Server::balancer(&collector, &[&collector.endpoint()]).await;
+    let headers = [
+        ("traceparent", &*format!("cc-{TRACE}-{PARENT}-ff-more")),
+        ("tracestate", "vendor=1"),
+        ("user-agent", &"x".repeat(5000)),
+        ("host", "shop.example"),
+        ("x-request-id", "order-1"),
+    ];
+    let passed_on = balancer.passes_on("/fail?token=secret", &headers).await;
+    let span = collector.span_with("url.path", "/fail").await.span;
+    assert_eq!(
+        passed_on["traceparent"],
+        format!("00-{TRACE}-{}-03", hex(&span.span_id))
+    );
+    assert_eq!(
+        (&*passed_on["tracestate"], &*span.trace_state),
+        ("vendor=1", "vendor=1")
+    );
+    assert_eq!(hex(&span.parent_span_id), PARENT);
+    assert_eq!((&*span.name, span.kind()), ("GET", SpanKind::Server));
+    assert_eq!(span.status.unwrap().code(), StatusCode::Error);
+    let expected = json!({
+        "http.request.method": "GET", "url.scheme": "http", "url.path": "/fail", "url.query": "token=REDACTED",
+        "http.response.status_code": 500, "error.type": "500", "network.protocol.version": "1.1",
+        "server.address": "shop.example", "server.port": 80, "client.address": "127.0.0.1",
+        "user_agent.original": "x".repeat(1024), "quorate.request_id": "order-1",
+    });
+    assert_eq!(object(&span.attributes), expected);
+
+    // The state of an invalid context does not belong to the new trace.
+    let passed_on = balancer.passes_on("/", &[("traceparent", "x"), headers[1]]).await;
+    assert!(passed_on["traceparent"].ends_with("-01") && !passed_on.contains_key("tracestate"));
+    let unsampled = traceparent("00");
+    let passed_on = balancer.passes_on("/", &[("traceparent", &unsampled)]).await;
+    assert_eq!(passed_on["traceparent"], unsampled);
+}
+
+#[tokio::test]
+async fn backends_decide_about_traces_that_the_balancer_does_not_record() {
+    let collector = Collector::start(Security::Plain).await;
+    for variables in [
+        &[][..],
+        &[&collector.endpoint(), "OTEL_SDK_DISABLED=true"],
+        &[&collector.endpoint(), "OTEL_TRACES_EXPORTER=none"],
+        &[
+            &collector.endpoint(),
+            "OTEL_TRACES_SAMPLER=traceidratio",
+            "OTEL_TRACES_SAMPLER_ARG=0",
+        ],
+    ] {
+        let mut balancer = Server::balancer(&collector, variables).await;
+        let passed_on = balancer.passes_on("/", &[]).await;
+        assert!(passed_on.contains_key("x-request-id") && !passed_on.contains_key("traceparent"));
+        for parent in [
+            traceparent("00"),
+            traceparent("01"),
+            format!("cc-{TRACE}-{PARENT}-ff-more"),
+            "x".into(),
+        ] {
+            let passed_on = balancer
+                .passes_on("/", &[("traceparent", &parent), ("tracestate", "a=1")])
+                .await;
+            assert_eq!(
+                (&passed_on["traceparent"], &*passed_on["tracestate"]),
+                (&parent, "a=1")
+            );
+        }
+        balancer.stop().await;
+        assert!(collector.spans.lock().is_empty(), "{variables:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_records_the_calls_of_a_trace() {
+    let collector = Collector::start(Security::Plain).await;
+    let node = Server::node(&[&collector.endpoint(), "OTEL_EXPORTER_OTLP_PROTOCOL=grpc"]).await;
+    let client = Client::new(Config::new([node.url.clone()])).unwrap();
+    let read = |revision| RangeRequest {
+        key: "any".into(),
+        revision,
+        ..RangeRequest::default()
+    };
+    client.range(read(0)).await.unwrap();
+    let context = quorate_trace::Context::new();
+    quorate_trace::within(context, client.range(read(0)))
+        .await
+        .unwrap();
+    quorate_trace::within(context, client.range(read(1 << 40)))
+        .await
+        .unwrap_err();
+    for status in ["OK", "OUT_OF_RANGE"] {
+        let Exported { resource, span, .. } = collector.span_with("rpc.response.status_code", status).await;
+        assert_eq!(resource["service.name"], "quorate-node");
+        assert_eq!(hex(&span.trace_id), context.trace_id());
+        let attributes = object(&span.attributes);
+        assert_eq!(span.name, "etcdserverpb.KV/Range");
+        assert_eq!(attributes["rpc.method"], span.name);
+        assert_eq!(attributes["rpc.system.name"], "grpc");
+        assert_eq!(span.status.unwrap().code(), StatusCode::Unset);
+    }
+}
+
+#[tokio::test]
+async fn a_node_starts_whatever_the_variables_are() {
+    let closed = format!("OTEL_EXPORTER_OTLP_ENDPOINT=https://127.0.0.1:{}", free_ports(1));
+    for (variables, warning) in [
+        (
+            &["OTEL_EXPORTER_OTLP_ENDPOINT=ftp://me:secret@127.0.0.1"][..],
+            "is not a URL",
+        ),
+        (
+            &[&closed, "SSL_CERT_FILE=/dev/null", "SSL_CERT_DIR="],
+            "SSL_CERT_FILE",
+        ),
+        (
+            &[
+                &closed,
+                "OTEL_EXPORTER_OTLP_CERTIFICATE=/dev/null",
+                "OTEL_TRACES_SAMPLER=half",
+            ],
+            "OTEL_TRACES_SAMPLER has no effect",
+        ),
+    ] {
+        let log = Server::node(variables).await.process.log();
+        assert!(
+            log.contains("not exporting traces") && log.contains(warning),
+            "{log}"
+        );
+        assert!(!log.contains("secret"), "{log}");
+    }
+}
+
+#[tokio::test]
+async fn a_collector_that_fails_causes_one_warning() {
+    let backend = Collector::start(Security::Plain).await;
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for (address, timeout, problem) in [
+        (format!("127.0.0.1:{}", free_ports(1)), 10_000, "refused"),
+        (format!("{}/fail", backend.address), 10_000, "500"),
+        (
+            silent.local_addr().unwrap().to_string(),
+            20,
+            "no response within 20 ms",
+        ),
+    ] {
+        let variables = [
+            &*format!("OTEL_EXPORTER_OTLP_ENDPOINT=http://me:secret@{address}"),
+            &format!("OTEL_EXPORTER_OTLP_TIMEOUT={timeout}"),
+            "OTEL_BSP_MAX_QUEUE_SIZE=2",
+        ];
+        let mut balancer = Server::balancer(&backend, &variables).await;
+        balancer.logs(problem).await;
+        for _ in 0..20 {
+            balancer.passes_on("/", &[]).await;
+        }
+        balancer.stop().await;
+        let log = balancer.process.log();
+        assert_eq!(log.matches("cannot export traces").count(), 1, "{log}");
+        assert!(!log.contains("secret"), "{log}");
+    }
+}

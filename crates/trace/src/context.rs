@@ -3,9 +3,11 @@
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
+pub(crate) const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 /// The flag of traces that are recorded.
 const SAMPLED: u8 = 1;
+/// The flag of traces with a random ID, on which samplers of other programs rely.
+const RANDOM: u8 = 2;
 /// Length of a `traceparent` of version 0.
 const HEADER_BYTES: usize = 55;
 
@@ -14,7 +16,8 @@ const HEADER_BYTES: usize = 55;
 pub struct Context {
     pub(crate) trace: u128,
     pub(crate) span: u64,
-    pub(crate) is_sampled: bool,
+    /// Only those that we know: the others must not be passed on.
+    pub(crate) flags: u8,
 }
 
 tokio::task_local! {
@@ -38,13 +41,9 @@ impl Context {
         Context {
             // Zero is not a valid ID.
             trace: rand::random::<u128>().max(1),
-            span: Context::new_span(),
-            is_sampled: true,
+            span: rand::random::<u64>().max(1),
+            flags: SAMPLED,
         }
-    }
-
-    pub(crate) fn new_span() -> u64 {
-        rand::random::<u64>().max(1)
     }
 
     /// The context of a request, if it has exactly one that is valid.
@@ -71,10 +70,13 @@ impl Context {
     /// The value of the header `traceparent`.
     #[must_use]
     pub fn header(&self) -> String {
-        let flags = u8::from(self.is_sampled) * SAMPLED;
         let mut header = String::with_capacity(HEADER_BYTES);
         header.push_str("00");
-        for field in [&self.trace.to_be_bytes()[..], &self.span.to_be_bytes(), &[flags]] {
+        for field in [
+            &self.trace.to_be_bytes()[..],
+            &self.span.to_be_bytes(),
+            &[self.flags],
+        ] {
             header.push('-');
             push_hex(&mut header, field);
         }
@@ -90,7 +92,7 @@ impl Context {
     }
 }
 
-/// The balancer does this twice for every request, and `format!` pads each digit through a virtual call.
+/// The balancer does this for every request, and `format!` pads each digit through a virtual call.
 fn push_hex(text: &mut String, bytes: &[u8]) {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     text.extend(digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])));
@@ -115,7 +117,7 @@ fn parse(value: &str) -> Option<Context> {
     let context = Context {
         trace: u128::from_str_radix(trace, 16).ok()?,
         span: u64::from_str_radix(span, 16).ok()?,
-        is_sampled: u8::from_str_radix(flags, 16).ok()? & SAMPLED != 0,
+        flags: u8::from_str_radix(flags, 16).ok()? & (SAMPLED | RANDOM),
     };
     (version != "ff" && context.trace != 0 && context.span != 0 && is_complete).then_some(context)
 }
@@ -125,6 +127,14 @@ mod tests {
     use super::*;
 
     const ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+
+    #[test]
+    fn known_flags_are_passed_on_in_the_known_version() {
+        for (flags, kept) in [("00", "00"), ("02", "02"), ("ff", "03")] {
+            let context = parse(&format!("cc-{ID}-00f067aa0ba902b7-{flags}-more")).unwrap();
+            assert_eq!(context.header(), format!("00-{ID}-00f067aa0ba902b7-{kept}"));
+        }
+    }
 
     #[test]
     fn only_valid_contexts_are_passed_on() {

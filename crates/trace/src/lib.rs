@@ -12,11 +12,21 @@
 //! span.context().write(outgoing.headers_mut());
 //! assert_eq!(Context::of(outgoing.headers()), Some(span.context()));
 //! ```
+//!
+//! Spans and their export need the default feature `export`.
 
 mod context;
+#[cfg(feature = "export")]
+mod conventions;
+#[cfg(feature = "export")]
 mod export;
+mod request_id;
+#[cfg(feature = "export")]
 mod span;
 
 pub use context::{Context, current, within};
-pub use export::{ExportError, export, export_from_env};
+#[cfg(feature = "export")]
+pub use export::{ExportError, export, export_from_env, shutdown};
+pub use request_id::{REQUEST_ID, request_id};
+#[cfg(feature = "export")]
 pub use span::Span;

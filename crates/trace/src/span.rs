@@ -1,91 +1,141 @@
 //! Spans: what one program did for a request.
 
-use std::time::SystemTime;
+use http::HeaderMap;
+use opentelemetry::trace::{
+    Span as _, SpanContext, SpanKind, Status, TraceContextExt, TraceFlags, TraceState, Tracer,
+};
+use opentelemetry::{KeyValue, Value};
 
-use crate::context::Context;
+use crate::context::{Context, TRACESTATE};
 use crate::export;
+
+/// Every program must accept a `tracestate` of this length. A longer one is passed on, but not recorded.
+const STATE_BYTES_MAX: usize = 512;
 
 /// The time that a program spends on a request. It ends when it is dropped.
 #[derive(Debug)]
 pub struct Span {
     context: Context,
-    /// None if nothing is exported, or the trace is not recorded.
+    has_parent: bool,
+    /// None if nothing is exported, or the sampler has dropped the span.
     record: Option<Box<Record>>,
 }
 
-/// What is exported.
 #[derive(Debug)]
-pub(crate) struct Record {
-    pub(crate) context: Context,
-    pub(crate) parent: Option<u64>,
-    pub(crate) name: String,
-    pub(crate) started: SystemTime,
-    pub(crate) ended: SystemTime,
-    pub(crate) attributes: Vec<(&'static str, String)>,
-    pub(crate) is_error: bool,
+struct Record {
+    span: opentelemetry_sdk::trace::Span,
+    value_chars_max: usize,
 }
 
 impl Span {
     /// Starts a span, as part of the trace of a request, or of a new one.
     #[must_use]
     pub fn start(name: &str, parent: Option<Context>) -> Span {
-        if !export::is_enabled() || parent.is_some_and(|parent| !parent.is_sampled) {
-            // A span that is never exported must not be the parent of others.
-            return Span {
-                context: parent.unwrap_or_default(),
-                record: None,
-            };
+        Span::start_with(name, parent, TraceState::default)
+    }
+
+    /// Starts the span of a request with these headers.
+    pub(crate) fn of_request(name: &str, headers: &HeaderMap) -> Span {
+        let state = || trace_state(headers).unwrap_or_default();
+        Span::start_with(name, Context::of(headers), state)
+    }
+
+    fn start_with(name: &str, parent: Option<Context>, state: impl FnOnce() -> TraceState) -> Span {
+        let has_parent = parent.is_some();
+        let unrecorded = |context| Span {
+            context,
+            has_parent,
+            record: None,
+        };
+        let Some(pipeline) = export::pipeline() else {
+            return unrecorded(parent.unwrap_or_default());
+        };
+        let mut surrounding = opentelemetry::Context::new();
+        if let Some(Context { trace, span, flags }) = parent {
+            let remote = SpanContext::new(trace.into(), span.into(), TraceFlags::new(flags), true, state());
+            surrounding = surrounding.with_remote_span_context(remote);
         }
-        let context = match parent {
-            Some(parent) => Context {
-                span: Context::new_span(),
-                ..parent
-            },
-            None => Context::new(),
-        };
-        let started = SystemTime::now();
-        let record = Record {
-            context,
-            parent: parent.map(|parent| parent.span),
-            name: name.to_owned(),
-            started,
-            ended: started,
-            attributes: Vec::new(),
-            is_error: false,
-        };
+        let builder = pipeline.tracer.span_builder(name.to_owned());
+        let span = builder
+            .with_kind(SpanKind::Server)
+            .start_with_context(&pipeline.tracer, &surrounding);
+        if !span.is_recording() {
+            // A span that is never exported must not be the parent of others.
+            return unrecorded(parent.unwrap_or_else(|| Context {
+                flags: 0,
+                ..Context::new()
+            }));
+        }
+        let own = span.span_context();
         Span {
-            context,
-            record: Some(Box::new(record)),
+            context: Context {
+                trace: u128::from_be_bytes(own.trace_id().to_bytes()),
+                span: u64::from_be_bytes(own.span_id().to_bytes()),
+                flags: own.trace_flags().to_u8(),
+            },
+            has_parent,
+            record: Some(Box::new(Record {
+                span,
+                value_chars_max: pipeline.value_chars_max,
+            })),
         }
     }
 
-    /// The context for everything that is done during this span.
+    /// The context for everything that is done during this span. If the request has no trace and none is recorded, it is made up: see
+    /// [`Span::passed_on`].
     #[must_use]
     pub fn context(&self) -> Context {
         self.context
     }
 
-    /// Adds an attribute. Names come from OpenTelemetry's semantic conventions.
+    /// Like [`Span::context`], but `None` if the request has no trace and none is recorded. Programs that receive a context follow its
+    /// decision whether to record, so one that is made up would overrule their own samplers.
+    #[must_use]
+    pub fn passed_on(&self) -> Option<Context> {
+        (self.has_parent || self.is_recorded()).then_some(self.context)
+    }
+
+    /// Whether the span will be exported.
+    #[must_use]
+    pub fn is_recorded(&self) -> bool {
+        self.record.is_some()
+    }
+
+    /// Adds an attribute. Names come from OpenTelemetry's semantic conventions. A long value is cut off.
     pub fn set(&mut self, name: &'static str, value: impl ToString) {
         if let Some(record) = &mut self.record {
-            record.attributes.push((name, value.to_string()));
+            let value: String = value.to_string().chars().take(record.value_chars_max).collect();
+            record.span.set_attribute(KeyValue::new(name, value));
         }
     }
 
-    /// Records the status of the HTTP response.
-    pub fn answered(&mut self, status: http::StatusCode) {
-        self.set("http.response.status_code", status.as_u16());
+    pub(crate) fn set_number(&mut self, name: &'static str, value: u16) {
         if let Some(record) = &mut self.record {
-            record.is_error = status.is_server_error();
+            record
+                .span
+                .set_attribute(KeyValue::new(name, Value::I64(value.into())));
+        }
+    }
+
+    /// Marks the span as failed, with the status of the response as the type of the error.
+    pub(crate) fn fail(&mut self, status: &str) {
+        self.set("error.type", status);
+        if let Some(record) = &mut self.record {
+            record.span.set_status(Status::error(""));
         }
     }
 }
 
 impl Drop for Span {
     fn drop(&mut self) {
-        if let Some(mut record) = self.record.take() {
-            record.ended = SystemTime::now();
-            export::send(*record);
+        if let Some(record) = &mut self.record {
+            record.span.end();
         }
     }
+}
+
+fn trace_state(headers: &HeaderMap) -> Option<TraceState> {
+    let lines = headers.get_all(TRACESTATE).iter().map(|line| line.to_str().ok());
+    let state = lines.collect::<Option<Vec<_>>>()?.join(",");
+    (state.len() <= STATE_BYTES_MAX).then(|| state.parse().ok())?
 }

@@ -1,0 +1,121 @@
+//! The names and attributes of servers' spans in OpenTelemetry's semantic conventions (<https://opentelemetry.io/docs/specs/semconv/>).
+
+use http::header::{HOST, USER_AGENT};
+use http::uri::Authority;
+use http::{Request, StatusCode, Version};
+
+use crate::span::Span;
+
+/// Replaces a method that the server does not know. Collectors index names, so clients must not be able to choose them.
+const OTHER: &str = "_OTHER";
+const HTTP_METHODS: [&str; 10] = [
+    "GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "QUERY", "CONNECT", "TRACE",
+];
+/// The names of gRPC's status codes in their order, and whether each is the server's fault.
+const GRPC_CODES: [(&str, bool); 17] = [
+    ("OK", false),
+    ("CANCELLED", false),
+    ("UNKNOWN", true),
+    ("INVALID_ARGUMENT", false),
+    ("DEADLINE_EXCEEDED", true),
+    ("NOT_FOUND", false),
+    ("ALREADY_EXISTS", false),
+    ("PERMISSION_DENIED", false),
+    ("RESOURCE_EXHAUSTED", false),
+    ("FAILED_PRECONDITION", false),
+    ("ABORTED", false),
+    ("OUT_OF_RANGE", false),
+    ("UNIMPLEMENTED", true),
+    ("INTERNAL", true),
+    ("UNAVAILABLE", true),
+    ("DATA_LOSS", true),
+    ("UNAUTHENTICATED", false),
+];
+
+impl Span {
+    /// Starts the span of an HTTP request, in the trace that its headers name or in a new one. `is_secure` is whether it came over TLS.
+    #[must_use]
+    pub fn http<B>(request: &Request<B>, is_secure: bool) -> Span {
+        let method = request.method().as_str();
+        let is_known = HTTP_METHODS.contains(&method);
+        let mut span = Span::of_request(if is_known { method } else { "HTTP" }, request.headers());
+        if !span.is_recorded() {
+            return span;
+        }
+        span.set("url.path", request.uri().path());
+        span.set("url.scheme", if is_secure { "https" } else { "http" });
+        if let Some(query) = request.uri().query() {
+            span.set("url.query", without_values(query));
+        }
+        span.set("http.request.method", if is_known { method } else { OTHER });
+        if !is_known {
+            span.set("http.request.method_original", method);
+        }
+        let version = match request.version() {
+            Version::HTTP_10 => "1.0",
+            Version::HTTP_2 => "2",
+            Version::HTTP_3 => "3",
+            _ => "1.1",
+        };
+        span.set("network.protocol.version", version);
+        if let Some(agent) = request.headers().get(USER_AGENT) {
+            span.set("user_agent.original", String::from_utf8_lossy(agent.as_bytes()));
+        }
+        span.set_server(request, is_secure);
+        span
+    }
+
+    /// Records the status of the HTTP response.
+    pub fn answered(&mut self, status: StatusCode) {
+        self.set_number("http.response.status_code", status.as_u16());
+        if status.is_server_error() {
+            self.fail(status.as_str());
+        }
+    }
+
+    /// Like [`Span::http`], for a gRPC call. `is_known` is whether the server has its method.
+    #[must_use]
+    pub fn grpc<B>(request: &Request<B>, is_secure: bool, is_known: bool) -> Span {
+        let method = request.uri().path().trim_start_matches('/');
+        let mut span = Span::of_request(if is_known { method } else { "grpc" }, request.headers());
+        if !span.is_recorded() {
+            return span;
+        }
+        span.set("rpc.system.name", "grpc");
+        span.set("rpc.method", if is_known { method } else { OTHER });
+        if !is_known {
+            span.set("rpc.method_original", method);
+        }
+        span.set_server(request, is_secure);
+        span
+    }
+
+    /// Records the status of the gRPC call, given as the number in `grpc-status`.
+    pub fn answered_grpc(&mut self, code: u8) {
+        let known = GRPC_CODES.get(usize::from(code)).copied();
+        let (name, is_error) = known.unwrap_or(("UNKNOWN", true));
+        self.set("rpc.response.status_code", name);
+        if is_error {
+            self.fail(name);
+        }
+    }
+
+    /// Records the host and port that the client asked for.
+    fn set_server<B>(&mut self, request: &Request<B>, is_secure: bool) {
+        let host = || Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok();
+        if let Some(server) = request.uri().authority().cloned().or_else(host) {
+            self.set("server.address", server.host().trim_matches(['[', ']']));
+            let usual = if is_secure { 443 } else { 80 };
+            self.set_number("server.port", server.port_u16().unwrap_or(usual));
+        }
+    }
+}
+
+/// A query with only the names of its parameters. Any value may be a secret, and collectors often belong to somebody else.
+fn without_values(query: &str) -> String {
+    let parameters = query.split('&').map(|parameter| match parameter.split_once('=') {
+        Some((name, _)) => format!("{name}=REDACTED"),
+        None => "REDACTED".to_owned(),
+    });
+    parameters.collect::<Vec<_>>().join("&")
+}

@@ -1,0 +1,149 @@
+//! OpenTelemetry's exporter on our connections, which use the same TLS as all others.
+//!
+//! The exporter adds the headers from the variables as they were written, after any that it is given. So the clean ones replace them last.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::HeaderMap;
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE, USER_AGENT};
+use kv_tls::{Alpn, ClientTls, Connector};
+use opentelemetry_http::hyper::HyperClient;
+use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
+use opentelemetry_otlp::{
+    Compression, ExporterBuildError, Protocol, SpanExporter, WithExportConfig, WithHttpConfig,
+    WithTonicConfig,
+};
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::OTelSdkError;
+use opentelemetry_sdk::trace::{SpanData, SpanExporter as _};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tonic::metadata::MetadataMap;
+use tonic::transport::Endpoint;
+
+use super::settings::Collector;
+
+/// Why the last HTTP request got no response. The exporter only reports that there was none.
+type Cause = Arc<Mutex<Option<String>>>;
+
+#[derive(Debug)]
+pub(super) struct Exporter {
+    otlp: SpanExporter,
+    runtime: Handle,
+    timeout: Duration,
+    cause: Cause,
+}
+
+impl Exporter {
+    pub(super) fn new(
+        collector: &Collector,
+        tls: Option<ClientTls>,
+        runtime: &Handle,
+    ) -> Result<Exporter, ExporterBuildError> {
+        let _entered = runtime.enter();
+        let cause = Cause::default();
+        let connector = |alpn| Connector {
+            tls,
+            alpn,
+            server_name: None,
+        };
+        let otlp = match collector.protocol {
+            Protocol::Grpc => over_grpc(collector, connector(Alpn::Http2)),
+            _ => over_http(collector, connector(Alpn::Http1), cause.clone()),
+        };
+        Ok(Exporter {
+            otlp: otlp?,
+            runtime: runtime.clone(),
+            timeout: collector.timeout,
+            cause,
+        })
+    }
+
+    pub(super) fn set_resource(&mut self, resource: &Resource) {
+        self.otlp.set_resource(resource);
+    }
+
+    /// Blocks until the collector has the spans, or returns why it may not have them.
+    pub(super) fn send(&self, spans: Vec<SpanData>) -> Result<(), String> {
+        let sent = async { tokio::time::timeout(self.timeout, self.otlp.export(spans)).await };
+        let (outcome, cause) = (self.runtime.block_on(sent), self.cause.lock().take());
+        match outcome {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(OTelSdkError::InternalFailure(problem))) => Err(cause.unwrap_or(problem)),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err(format!("no response within {} ms", self.timeout.as_millis())),
+        }
+    }
+}
+
+fn over_grpc(collector: &Collector, connector: Connector) -> Result<SpanExporter, ExporterBuildError> {
+    let channel = Endpoint::from(collector.url.clone())
+        .connect_timeout(collector.timeout)
+        // A connection to a machine that has vanished would otherwise be used until TCP gives up. gRPC's servers allow no more pings.
+        .http2_keep_alive_interval(Duration::from_secs(300))
+        .connect_with_connector_lazy(connector);
+    let metadata = MetadataMap::from_headers(collector.headers.clone());
+    let mut builder = SpanExporter::builder()
+        .with_tonic()
+        .with_channel(channel)
+        .with_timeout(collector.timeout)
+        .with_interceptor(move |mut request: tonic::Request<()>| {
+            *request.metadata_mut() = metadata.clone();
+            Ok(request)
+        });
+    if collector.is_compressed {
+        builder = builder.with_compression(Compression::Gzip);
+    }
+    builder.build()
+}
+
+fn over_http(
+    collector: &Collector,
+    connector: Connector,
+    cause: Cause,
+) -> Result<SpanExporter, ExporterBuildError> {
+    let client = Client {
+        // `Exporter::send` has the timeout, which includes retries.
+        hyper: HyperClient::new(connector, Duration::MAX, None),
+        headers: collector.headers.clone(),
+        cause,
+    };
+    let mut builder = SpanExporter::builder()
+        .with_http()
+        .with_http_client(client)
+        .with_protocol(collector.protocol)
+        .with_endpoint(collector.url.to_string())
+        .with_timeout(collector.timeout);
+    if collector.is_compressed {
+        builder = builder.with_compression(Compression::Gzip);
+    }
+    builder.build()
+}
+
+#[derive(Debug)]
+struct Client {
+    hyper: HyperClient<Connector>,
+    headers: HeaderMap,
+    cause: Cause,
+}
+
+#[async_trait::async_trait]
+impl HttpClient for Client {
+    async fn send_bytes(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let given = std::mem::replace(request.headers_mut(), self.headers.clone());
+        for name in [CONTENT_TYPE, CONTENT_ENCODING, USER_AGENT] {
+            if let Some(value) = given.get(&name) {
+                request.headers_mut().entry(name).or_insert_with(|| value.clone());
+            }
+        }
+        let response = self.hyper.send_bytes(request).await;
+        *self.cause.lock() = response.as_ref().err().map(|error| root_cause(error.as_ref()));
+        response
+    }
+}
+
+fn root_cause(error: &(dyn Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
+}

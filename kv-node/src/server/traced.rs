@@ -1,0 +1,47 @@
+//! The span of a request. A node starts no traces: most of its requests are heartbeats, probes and renewals of leases.
+
+use http::{Request, Response};
+use kv_proto::{Kind, Method};
+use kv_serve::Sender;
+use quorate_trace::{Context, Span};
+
+/// A recorded request whose response has not begun yet.
+pub(super) struct Traced {
+    span: Span,
+    protocol: Protocol,
+}
+
+enum Protocol {
+    Http,
+    Grpc { is_unary: bool },
+}
+
+impl Traced {
+    /// Starts the span, if the request belongs to a trace that is recorded.
+    pub(super) fn start<B>(request: &Request<B>, is_grpc: bool, sender: &Sender) -> Option<Traced> {
+        Context::of(request.headers())?;
+        let (mut span, protocol) = if is_grpc {
+            let method = Method::of_path(request.uri().path());
+            let is_unary = method.is_some_and(|method| method.kind() == Kind::Unary);
+            let span = Span::grpc(request, sender.is_secure, method.is_some());
+            (span, Protocol::Grpc { is_unary })
+        } else {
+            (Span::http(request, sender.is_secure), Protocol::Http)
+        };
+        span.set("client.address", sender.address.ip().to_canonical());
+        span.is_recorded().then_some(Traced { span, protocol })
+    }
+
+    /// Ends the span. That of a stream only covers its opening, because a watch can last for months.
+    pub(super) fn answered<B>(mut self, response: &Response<B>) {
+        let Protocol::Grpc { is_unary } = self.protocol else {
+            return self.span.answered(response.status());
+        };
+        // A call that fails before its first message has its status in the head, and a unary call has only one message.
+        let status = response.headers().get("grpc-status");
+        let code = status.and_then(|code| code.to_str().ok()?.parse().ok());
+        if let Some(code) = code.or(is_unary.then_some(0)) {
+            self.span.answered_grpc(code);
+        }
+    }
+}
