@@ -10,9 +10,11 @@ use std::path::Path;
 use clap::{Arg, Command, CommandFactory, Parser, Subcommand};
 use kv_node::cli::like_etcd;
 use kv_process::{errln, outln, settings};
+use loadbalancer::commands;
 
 use crate::{
     certs, demo, health,
+    services::{self, WithClient},
     usage::{self, Usage},
     variables,
 };
@@ -47,6 +49,13 @@ pub(crate) enum OwnCommand {
     Recover(kv_node::recover::Args),
     /// Run the load balancer
     Balancer(Server<loadbalancer::cli::Args>),
+    /// Run any HTTP or gRPC server, and announce it to the balancers
+    #[command(after_help = services::ANNOUNCE_HELP, mut_arg("write_out", |flag| flag.hide(true)))]
+    Announce(Server<WithClient<commands::announce::Args>>),
+    /// List the announced services, their instances and their health
+    #[command(after_help = services::SERVICES_HELP)]
+    #[command(mut_arg("write_out", |flag| flag.help("Output format: table or json [default: table]").hide_possible_values(true)))]
+    Services(WithClient<commands::ProbeArgs>),
     /// Run the web app
     Web(Server<webapp::cli::Args>),
     /// Inject faults into a cluster under load, and check its guarantees
@@ -75,6 +84,8 @@ pub(crate) struct Server<A: clap::Args> {
 
 /// The command that accepts etcd's command lines.
 pub(crate) const NODE: &str = "node";
+/// Our commands that have the client's global flags.
+const WITH_CLIENT_FLAGS: [&str; 2] = ["announce", "services"];
 /// Names of links to this program, and the commands that they run.
 const LINKS: [(&str, &str); 4] = [
     ("etcd", NODE),
@@ -112,8 +123,11 @@ pub(crate) enum Invocation {
 
 /// Parses this process's arguments. Prints help and errors, and then exits.
 pub(crate) fn parse() -> Invocation {
-    let arguments = arguments();
+    let mut arguments = arguments();
     let is_client = is_called(&arguments, CLIENT);
+    if !is_client {
+        put_command_first(&mut arguments);
+    }
     if !is_client && is_own(arguments.get(1)) {
         let mut warnings = Vec::new();
         let command = parse_own(&arguments, &mut warnings);
@@ -129,6 +143,20 @@ pub(crate) fn parse() -> Invocation {
             }
         }
         Err(error) => usage::exit(&command(), &error),
+    }
+}
+
+/// Moves a command of [`WITH_CLIENT_FLAGS`] to the front. As with the client's commands, these flags can come before it.
+fn put_command_first(arguments: &mut [OsString]) {
+    let is_command = |at: &usize| {
+        WITH_CLIENT_FLAGS.iter().any(|name| arguments[*at] == *name)
+            // The word could also be a value, or a key.
+            && kv_cli::command(PROGRAM)
+                .try_get_matches_from(&arguments[..*at])
+                .is_ok_and(|before| before.subcommand().is_none())
+    };
+    if let Some(at) = (2..arguments.len()).find(is_command) {
+        arguments[1..=at].rotate_right(1);
     }
 }
 
@@ -271,6 +299,27 @@ mod tests {
         );
         assert!(!help.contains("kv-client"), "{help}");
         assert!(whole().render_help().to_string().contains("7 outcome unknown"));
+    }
+
+    #[test]
+    fn the_clients_flags_can_come_before_our_commands_that_have_them() {
+        let moved = |line: &str| {
+            let mut words: Vec<_> = line.split(' ').map(OsString::from).collect();
+            put_command_first(&mut words);
+            words.join(" ".as_ref())
+        };
+        assert_eq!(
+            moved("q --user services -w json services"),
+            "q services --user services -w json"
+        );
+        for line in [
+            "q get services",
+            "q -w json get services",
+            "q announce services",
+            "q",
+        ] {
+            assert_eq!(moved(line), line);
+        }
     }
 
     #[test]

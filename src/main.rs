@@ -11,6 +11,7 @@ mod demo;
 mod health;
 mod http_get;
 mod logging;
+mod services;
 mod usage;
 mod variables;
 
@@ -25,6 +26,9 @@ use cli::{Invocation, OwnCommand, Server};
 use usage::Usage;
 
 fn main() -> ExitCode {
+    if let Some(code) = loadbalancer::commands::announce::run_helper() {
+        return code;
+    }
     let invocation = cli::parse();
     let threads = match &invocation {
         Invocation::Own(command, _) => worker_threads(command),
@@ -46,6 +50,8 @@ fn worker_threads(command: &OwnCommand) -> Option<usize> {
             1 => Some(0),
             threads => Some(threads),
         },
+        // One runs beside every instance of a service, and it mostly waits.
+        OwnCommand::Announce(_) => Some(0),
         _ => None,
     }
 }
@@ -61,9 +67,9 @@ async fn execute(invocation: Invocation) -> anyhow::Result<ExitCode> {
 }
 
 async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitCode> {
-    // Caught first, so that no signal is lost. `recover` asks for confirmation, and there Ctrl-C has to end it.
+    // Caught first, so that no signal is lost. The others can prompt for a confirmation or a password, and there Ctrl-C has to end them.
     let caught = match command {
-        OwnCommand::Recover(_) => None,
+        OwnCommand::Recover(_) | OwnCommand::Announce(_) | OwnCommand::Services(_) => None,
         _ => Some(lifeline::shutdown()?),
     };
     let shutdown = async move {
@@ -74,7 +80,7 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
     };
     if !matches!(
         command,
-        OwnCommand::Node(_) | OwnCommand::Balancer(_) | OwnCommand::Web(_)
+        OwnCommand::Node(_) | OwnCommand::Balancer(_) | OwnCommand::Web(_) | OwnCommand::Announce(_)
     ) {
         warnings.iter().for_each(|warning| errln!("warning: {warning}"));
     }
@@ -97,6 +103,11 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
             quorate_trace::export_from_env("quorate-web")?;
             webapp::cli::run(args, Box::pin(shutdown)).await?;
         }
+        OwnCommand::Announce(Server { args, log_level }) => {
+            start_log(&log_level, identity, &LogArgs::default(), warnings)?;
+            return services::announce(args).await;
+        }
+        OwnCommand::Services(args) => return services::list(args).await,
         OwnCommand::Certs(args) => certs::run(&args)?,
         OwnCommand::Chaos(args) => {
             return Ok(quorate_chaos::cli::run(args, Box::pin(or_unread(shutdown))).await);

@@ -1,0 +1,168 @@
+//! The flags of `quorate announce`, and the announcement that follows from them.
+
+use std::ffi::OsString;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use kv_client::Announcement;
+use kv_proto::mvccpb::KeyValue;
+
+use crate::commands::probe::{ProbeArgs, time};
+use crate::seed::Seed;
+use crate::services::{self, Instance};
+
+/// Arguments of `quorate announce`.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Args {
+    /// The name of the service
+    #[arg(value_name = "NAME", value_parser = service)]
+    service: String,
+    /// Where balancers reach this instance, such as http://10.0.0.7:8000
+    #[arg(long, value_name = "URL")]
+    #[allow(rustdoc::bare_urls)] // This text is for a terminal.
+    address: String,
+    /// The paths under which clients reach the service, such as / or /admin; without one, it is not public
+    #[arg(long = "path", value_name = "PATH", value_delimiter = ',')]
+    paths: Vec<String>,
+    /// The path of the health check, which must have a status of 2xx [default: /readyz or /health, if it has one]
+    #[arg(long, value_name = "PATH")]
+    health: Option<String>,
+    /// What the instance speaks; gRPC is checked with its health service [default: http]
+    #[arg(long, value_parser = ["http", "http2", "grpc"])]
+    protocol: Option<String>,
+    /// The name of this instance for people [default: this machine's name and the port]
+    #[arg(long, value_name = "INSTANCE")]
+    name: Option<String>,
+    /// How long balancers wait for a response [default: their --response-timeout]
+    #[arg(long, value_name = "TIME")]
+    timeout: Option<String>,
+    /// How long requests can take to finish before the command is asked to stop
+    // With the default, some of the 10 s that Docker grants a container are left for the command.
+    #[arg(long, value_name = "TIME", default_value = "8s", value_parser = time)]
+    pub(super) drain_timeout: Duration,
+    /// The command that runs the instance, with its arguments
+    #[arg(last = true)]
+    pub(super) command: Vec<OsString>,
+    #[command(flatten)]
+    pub(super) probe: ProbeArgs,
+}
+
+fn service(text: &str) -> Result<String, &'static str> {
+    let name = kv_process::settings::clean(text);
+    let name = services::is_name(name).then(|| name.to_owned());
+    name.ok_or("use letters, digits, '-', '.' and '_'")
+}
+
+/// Why the flags do not describe an instance.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Invalid {
+    /// Balancers would ignore the announcement, or a part of it.
+    #[error("cannot announce this: {0}")]
+    Announcement(String),
+    /// The address stands for all interfaces.
+    #[error(
+        "--address {0} is where a server listens, not where others reach it: use a name or an address of this machine, \
+         such as http://{1}:{port}, or http://127.0.0.1:{port} if the balancer runs here",
+        port = .0.port
+    )]
+    Unspecified(Seed, String),
+    /// A certificate cannot be used.
+    #[error(transparent)]
+    Tls(#[from] kv_tls::TlsError),
+}
+
+impl Args {
+    /// The announcement of an instance on `host`, and what balancers read in it.
+    pub(super) fn announcement(&self, host: &str) -> Result<(Announcement, Seed, Instance), Invalid> {
+        let instance = kv_client::Instance {
+            address: self.address.clone(),
+            host: host.to_owned(),
+            paths: self.paths.clone(),
+            timeout: self.timeout.clone(),
+        };
+        let mut announcement = Announcement::new(&self.service, instance);
+        if let Some(path) = &self.health {
+            announcement = announcement.health(path);
+        }
+        if let Some(protocol) = &self.protocol {
+            announcement = announcement.protocol(protocol);
+        }
+        let (seed, _) = read(&announcement)?;
+        if seed.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
+            return Err(Invalid::Unspecified(seed, host.to_owned()));
+        }
+        // The host alone would not tell instances on one machine apart.
+        let name = self
+            .name
+            .clone()
+            .unwrap_or_else(|| format!("{host}:{}", seed.port));
+        let announcement = announcement.name(name);
+        let (seed, instance) = read(&announcement)?;
+        Ok((announcement, seed, instance))
+    }
+}
+
+/// Reads an announcement as a balancer does, except that a field without effect is an error.
+fn read(announcement: &Announcement) -> Result<(Seed, Instance), Invalid> {
+    let kv = KeyValue {
+        key: announcement.key().to_owned().into(),
+        value: announcement.value(),
+        ..KeyValue::default()
+    };
+    let instance = services::parse(&kv).map_err(|error| Invalid::Announcement(error.to_string()))?;
+    if !instance.ignored.is_empty() {
+        return Err(Invalid::Announcement(instance.ignored.join("; ")));
+    }
+    let seed = instance.seed.clone().expect("only reservations have no address");
+    Ok((seed, instance))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches};
+
+    use super::*;
+
+    fn value(line: &str) -> Result<String, String> {
+        let command = Args::augment_args(clap::Command::new("announce").no_binary_name(true));
+        let matches = command.try_get_matches_from(line.split(' '));
+        let args = Args::from_arg_matches(&matches.map_err(|error| error.to_string())?).unwrap();
+        let (announcement, ..) = args.announcement("box").map_err(|error| error.to_string())?;
+        Ok(String::from_utf8(announcement.value().into()).unwrap())
+    }
+
+    #[test]
+    fn flags_become_fields() {
+        assert_eq!(
+            value("web --address http://a:1 -- serve --path /other").unwrap(),
+            r#"{"address":"http://a:1","host":"box","name":"box:1"}"#
+        );
+        assert_eq!(
+            value(
+                "web --address a --path /a,/b --path /c --timeout 5s --name w1 --health /up --protocol http2"
+            )
+            .unwrap(),
+            r#"{"address":"a","host":"box","path":["/a","/b","/c"],"timeout":"5s","name":"w1","health":"/up","protocol":"http2"}"#
+        );
+    }
+
+    #[test]
+    fn what_a_balancer_would_ignore_is_refused() {
+        for (line, cause) in [
+            ("a/b --address a:1", "use letters"),
+            ("web --address a:1/app", "more than a host and a port"),
+            ("web --address a:0", "not a port"),
+            ("web --address http://0.0.0.0:8000", "such as http://box:8000"),
+            ("web --address [::]:8000", "where a server listens"),
+            ("web --address a:1 --path admin", "not a valid path"),
+            ("web --address a:1 --timeout 5", "not a valid timeout"),
+            ("web --address a:1 --health up", "health"),
+            ("web --address a:1 --health /up --protocol grpc", "health"),
+            ("web --address a:1 --name a\nb", "name"),
+        ] {
+            let error = value(line).unwrap_err();
+            assert!(error.contains(cause), "{line}: {error}");
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! The process of the command, and those that it starts.
+//!
+//! Two things cannot be done between `fork` and `exec` without unsafe code, so this program runs itself as a helper for each:
+//!
+//! - The *launcher* starts a session, and then becomes the command. Ctrl-C in a terminal therefore reaches only `quorate announce`. With
+//!   just a process group of its own, the command would be suspended when it reads from the terminal.
+//! - The *guard* ends the command's processes when its standard input is closed, which happens even if `quorate announce` gets SIGKILL.
+//!   Otherwise they would keep the port from the next start.
+
+use std::ffi::OsString;
+use std::io::{self, PipeWriter};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode, Stdio};
+use std::time::{Duration, Instant};
+
+use kv_process::{child::EXIT_WITH_PARENT, errln, plain::Plain};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus};
+use tokio::signal::unix::{self, SignalKind};
+
+/// The first arguments of the helpers.
+const LAUNCH: &str = "__launch";
+const GUARD: &str = "__guard";
+/// Variables that are not for the command. That of the user can include the password.
+const WITHHELD: [&str; 3] = ["ETCDCTL_USER", "ETCDCTL_PASSWORD", EXIT_WITH_PARENT];
+/// How long the processes that are left over have between SIGTERM and SIGKILL.
+const KILL_AFTER: Duration = Duration::from_secs(10);
+/// Pause between two looks at whether they have ended.
+const PAUSE: Duration = Duration::from_millis(20);
+/// Exit codes, as in a shell.
+const NOT_EXECUTABLE: u8 = 126;
+const NOT_FOUND: u8 = 127;
+const SIGNALED: i32 = 128;
+
+/// The running command.
+pub(super) struct Child {
+    /// Also the ID of its process group.
+    pid: Pid,
+    code: Option<u8>,
+    endings: unix::Signal,
+    _guard: PipeWriter,
+}
+
+impl Child {
+    /// Starts the command, with the standard input, output and error of this process.
+    pub(super) fn start(words: &[OsString]) -> io::Result<Child> {
+        let endings = unix::signal(SignalKind::child())?;
+        // Orphans of the command then become children of this process, as they do if it is the first one of a container. So no other
+        // process has to reap them before their group is empty. Without that, `end` may only take longer.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+        let (lifeline, guard) = io::pipe()?;
+        let pid = Pid::from_child(&helper(LAUNCH)?.args(words).spawn()?);
+        helper(GUARD)?
+            .arg(pid.as_raw_nonzero().to_string())
+            .stdin(lifeline)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .spawn()
+            .inspect_err(|_| drop(signal_group(pid, Signal::KILL)))?;
+        Ok(Child {
+            pid,
+            code: None,
+            endings,
+            _guard: guard,
+        })
+    }
+
+    /// Waits until the command has ended, and returns its exit code. Reaps orphans in the meantime. Cancel-safe.
+    pub(super) async fn ended(&mut self) -> u8 {
+        loop {
+            self.reap();
+            if let Some(code) = self.code {
+                return code;
+            }
+            self.endings.recv().await;
+        }
+    }
+
+    fn reap(&mut self) {
+        while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
+            if pid == self.pid {
+                let code = exit_code(status);
+                tracing::info!(code, "the command has ended");
+                self.code = Some(code);
+            }
+        }
+    }
+
+    /// Sends a signal to the command's own process.
+    pub(super) fn signal(&self, signal: Signal) {
+        // Once it has been reaped, its ID may belong to another process. Until then, only missing permission can be an error.
+        if self.code.is_none()
+            && let Err(error) = rustix::process::kill_process(self.pid, signal)
+        {
+            tracing::warn!(%error, "cannot pass on a signal");
+        }
+    }
+
+    /// Sends a signal to the command and to the processes that it has started.
+    pub(super) fn signal_all(&self, signal: Signal) {
+        let _ = signal_group(self.pid, signal);
+    }
+
+    /// Ends the command, if it still runs, and the processes that it has started.
+    pub(super) async fn end(mut self) {
+        let ending = tokio::task::spawn_blocking(move || end_group(self.pid, || self.reap()));
+        // It cannot be cancelled, and a panic ends the process.
+        let _ = ending.await;
+    }
+}
+
+fn helper(role: &str) -> io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg(role);
+    for name in WITHHELD {
+        command.env_remove(name);
+    }
+    Ok(command)
+}
+
+fn exit_code(status: WaitStatus) -> u8 {
+    let signaled = status.terminating_signal().map(|signal| SIGNALED + signal);
+    let code = status.exit_status().or(signaled);
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
+}
+
+/// Fails if all of its processes have ended.
+fn signal_group(leader: Pid, signal: Signal) -> io::Result<()> {
+    // The group does not exist until the launcher has created it.
+    let sent = rustix::process::kill_process_group(leader, signal);
+    Ok(sent.or_else(|_| rustix::process::kill_process(leader, signal))?)
+}
+
+/// Asks all processes of a group to end, and kills those that do not. A process counts until it has been reaped.
+fn end_group(leader: Pid, mut reap: impl FnMut()) {
+    let deadline = Instant::now() + KILL_AFTER;
+    let mut is_left = signal_group(leader, Signal::TERM).is_ok();
+    while is_left && Instant::now() < deadline {
+        std::thread::sleep(PAUSE);
+        reap();
+        is_left = rustix::process::test_kill_process_group(leader).is_ok();
+    }
+    if is_left {
+        tracing::warn!("killing the processes of the command that have not ended within {KILL_AFTER:?}");
+        let _ = signal_group(leader, Signal::KILL);
+    }
+}
+
+/// If `quorate announce` has started this process as one of its helpers, does that job and returns the exit code.
+#[must_use]
+pub fn run_helper() -> Option<ExitCode> {
+    let mut words = std::env::args_os().skip(1);
+    let (role, subject) = (words.next()?, words.next()?);
+    if role == LAUNCH {
+        return Some(launch(Command::new(subject).args(words)));
+    }
+    if role != GUARD {
+        return None;
+    }
+    // To the system, group 1 means every process.
+    let leader = subject.to_str()?.parse().ok().filter(|pid| *pid > 1);
+    let leader = Pid::from_raw(leader?)?;
+    let _ = io::copy(&mut io::stdin(), &mut io::sink());
+    end_group(leader, || ());
+    Some(ExitCode::SUCCESS)
+}
+
+/// Returns only if the command cannot be run.
+fn launch(command: &mut Command) -> ExitCode {
+    let error = match rustix::process::setsid() {
+        Ok(_) => command.exec(),
+        Err(error) => error.into(),
+    };
+    errln!(
+        "error: {} cannot be run: {error}",
+        Plain(command.get_program().display())
+    );
+    if error.kind() != io::ErrorKind::NotFound {
+        return NOT_EXECUTABLE.into();
+    }
+    errln!("hint: check the name of the command, and pass its arguments as separate words");
+    NOT_FOUND.into()
+}

@@ -1,0 +1,79 @@
+//! Waits until an instance that has been withdrawn has answered its requests.
+//!
+//! Requests do not pass through this process, and many servers drop theirs on SIGTERM. But a balancer closes its connections to a
+//! withdrawn instance once they are idle, and Linux lists the connections of a port.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+/// Time for the balancers to learn of the withdrawal. It usually takes them milliseconds.
+const NOTICED_WITHIN: Duration = Duration::from_secs(1);
+/// Pause between two looks at the connections.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The states of sockets, as in the kernel's `tcp_states.h`.
+const ESTABLISHED: &str = "01";
+const SYN_RECV: &str = "03";
+const LISTEN: &str = "0A";
+
+/// Waits until `port` has no connections, but no longer than `limit`. If they cannot be seen, it waits that long.
+pub(super) async fn wait(port: u16, limit: Duration) {
+    tracing::info!("waiting up to {limit:?} for requests to finish; a second signal skips this");
+    let mut open = None;
+    let drained = async {
+        sleep(NOTICED_WITHIN).await;
+        loop {
+            let before = std::mem::replace(&mut open, connections(&sockets().await, port));
+            // Twice, because the kernel can skip a socket while others come and go.
+            if (before, open) == (Some(0), Some(0)) {
+                return;
+            }
+            sleep(PAUSE).await;
+        }
+    };
+    if timeout(limit, drained).await.is_err()
+        && let Some(open @ 1..) = open
+    {
+        tracing::info!(open, "some connections have outlasted --drain-timeout");
+    }
+}
+
+/// The TCP sockets of this network namespace, one per line. Empty on other systems than Linux.
+async fn sockets() -> String {
+    let read = |path| async move { tokio::fs::read_to_string(path).await.unwrap_or_default() };
+    read("/proc/net/tcp").await + &read("/proc/net/tcp6").await
+}
+
+/// How many clients are connected to `port`. `None` if it is not among the sockets, for example because it is forwarded to a container.
+fn connections(sockets: &str, port: u16) -> Option<usize> {
+    let port = format!(":{port:04X}");
+    let states = sockets.lines().filter_map(|line| {
+        let mut columns = line.split_whitespace();
+        let (local, state) = (columns.nth(1)?, columns.nth(1)?);
+        local.ends_with(&port).then_some(state)
+    });
+    let states: Vec<&str> = states.collect();
+    let open = states
+        .iter()
+        .filter(|state| [ESTABLISHED, SYN_RECV].contains(state));
+    states.contains(&LISTEN).then(|| open.count())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_open_connections_to_the_port_count() {
+        let sockets = "  sl  local_address rem_address   st tx_queue rx_queue
+   0: 00000000:1F40 00000000:0000 0A 00000000:00000000
+   1: 0100007F:1F40 0100007F:C350 01 00000000:00000000
+   2: 0100007F:C350 0100007F:1F40 01 00000000:00000000
+   3: 0100007F:1F40 0100007F:C351 06 00000000:00000000
+   0: 00000000000000000000000000000000:0050 00000000000000000000000000000000:0000 0A 00000000:00000000";
+        assert_eq!(connections(sockets, 8000), Some(1));
+        assert_eq!(connections(sockets, 80), Some(0));
+        assert_eq!(connections(sockets, 50_000), None);
+        assert_eq!(connections("", 80), None);
+    }
+}

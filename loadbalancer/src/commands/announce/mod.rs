@@ -1,0 +1,175 @@
+//! `quorate announce`: runs a server that knows nothing of the store, and announces it to the balancers while it runs.
+//!
+//! To stop without losing a request, the order matters: withdraw the announcement, wait until the balancers have let go (`drain`), and
+//! only then ask the server to stop. So the server must not get a stop signal by any other way (`child`).
+
+mod args;
+mod child;
+mod drain;
+mod signals;
+
+use std::ffi::OsString;
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+use kv_client::{Announcement, Client};
+use kv_process::child::Signal;
+use tokio::time::{Instant, sleep};
+
+pub use self::args::{Args, Invalid};
+use self::child::Child;
+pub use self::child::run_helper;
+use self::signals::Signals;
+use super::probe::{Probe, url};
+use crate::seed::Seed;
+use crate::services::Instance;
+
+/// Pause between two checks of an instance that has not been healthy yet.
+const CHECK_PAUSE: Duration = Duration::from_millis(200);
+/// When such an instance causes the first warning.
+const WARN_AFTER: Duration = Duration::from_secs(5);
+/// Time between further warnings.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// Why `quorate announce` has failed. Its command no longer runs.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// The store has refused the announcement.
+    #[error(transparent)]
+    Refused(#[from] kv_client::Error),
+    /// Signals cannot be caught, or no process can be started.
+    #[error("cannot supervise the command")]
+    System(#[from] io::Error),
+}
+
+/// An instance that is ready to be run and announced.
+#[derive(Debug)]
+pub struct Announcer {
+    announcement: Announcement,
+    seed: Seed,
+    instance: Instance,
+    probe: Probe,
+    command: Vec<OsString>,
+    drain_timeout: Duration,
+}
+
+impl Announcer {
+    /// Checks the arguments. Nothing is started or sent.
+    ///
+    /// # Errors
+    /// [`Invalid`].
+    pub fn new(args: Args) -> Result<Announcer, Invalid> {
+        let system = rustix::system::uname();
+        let (announcement, seed, instance) = args.announcement(&system.nodename().to_string_lossy())?;
+        Ok(Announcer {
+            announcement,
+            seed,
+            instance,
+            probe: Probe::new(args.probe)?,
+            command: args.command,
+            drain_timeout: args.drain_timeout,
+        })
+    }
+
+    /// Runs until the command has ended or, without one, until this process is asked to stop. Returns the exit code.
+    ///
+    /// The program must call [`run_helper`] when it starts, and have no other child processes.
+    ///
+    /// # Errors
+    /// [`Failure`].
+    pub async fn run(self, client: Client) -> Result<u8, Failure> {
+        let mut signals = Signals::listen()?;
+        if self.command.is_empty() {
+            self.announce(client, signals.end()).await?;
+            return Ok(0);
+        }
+        let mut child = Child::start(&self.command)?;
+        let code = self.supervise(client, &mut child, &mut signals).await;
+        child.end().await;
+        Ok(code?)
+    }
+
+    async fn supervise(
+        &self,
+        client: Client,
+        child: &mut Child,
+        signals: &mut Signals,
+    ) -> Result<u8, kv_client::Error> {
+        let mut event = None;
+        let until_event = async { event = Some(next_event(child, signals).await) };
+        let has_served = self.announce(client, until_event).await?;
+        if has_served && matches!(event, Some(Event::Stop(_))) {
+            tokio::select! {
+                () = drain::wait(self.seed.port, self.drain_timeout) => {}
+                sooner = next_event(child, signals) => event = Some(sooner),
+            }
+        }
+        if let Some(Event::Stop(signal)) = event {
+            tracing::info!("asking the command to stop");
+            match signal {
+                // As a terminal does: a shell does not act on it until its own command has ended.
+                Signal::INT => child.signal_all(signal),
+                // A server with workers stops them in its own order.
+                _ => child.signal(signal),
+            }
+        }
+        loop {
+            match next_event(child, signals).await {
+                Event::Stop(signal) => child.signal_all(signal),
+                Event::Ended(code) => return Ok(code),
+            }
+        }
+    }
+
+    /// Announces the instance from when it is healthy until `stop` resolves. Returns whether it has been healthy.
+    ///
+    /// From then on its health is for the balancers to judge, which need to know the instance to show that it is down.
+    async fn announce(
+        &self,
+        client: Client,
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<bool, kv_client::Error> {
+        let mut stop = pin!(stop);
+        tokio::select! {
+            () = &mut stop => return Ok(false),
+            () = self.until_healthy() => {}
+        }
+        Box::pin(self.announcement.try_keep(client, stop)).await?;
+        Ok(true)
+    }
+
+    async fn until_healthy(&self) {
+        let mut warn_at = Instant::now() + WARN_AFTER;
+        while let Err(check) = self.probe.check(&self.seed, &self.instance).await {
+            if Instant::now() >= warn_at {
+                warn_at = Instant::now() + WARN_EVERY;
+                let address = url(&self.seed);
+                tracing::warn!(
+                    "not announced yet, because {address} does not pass its health check: {check}"
+                );
+            }
+            sleep(CHECK_PAUSE).await;
+        }
+    }
+}
+
+enum Event {
+    /// This process is asked to stop.
+    Stop(Signal),
+    /// The command has ended with this exit code.
+    Ended(u8),
+}
+
+/// Passes on all other signals in the meantime. Cancel-safe.
+async fn next_event(child: &mut Child, signals: &mut Signals) -> Event {
+    loop {
+        tokio::select! {
+            code = child.ended() => return Event::Ended(code),
+            signal = signals.next() => match signal {
+                Signal::TERM | Signal::INT => return Event::Stop(signal),
+                _ => child.signal(signal),
+            },
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Checks an announced instance once, by the balancer's rule.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use kv_tls::{Allowed, ClientFiles, ClientTls, Flags, TlsError};
+
+use crate::check;
+use crate::resolve::{Resolve, SystemResolver};
+use crate::seed::Seed;
+use crate::services::Instance;
+use crate::upstream::Dial;
+
+/// How many addresses of a host name are tried.
+const ADDRESSES_MAX: usize = 4;
+
+/// Flags for health checks, named as those of the balancer.
+#[derive(Debug, Clone, clap::Args)]
+#[command(next_help_heading = "Health checks")]
+pub struct ProbeArgs {
+    /// A check that takes longer has failed
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = time)]
+    check_timeout: Duration,
+    /// CA certificates for verifying instances with https:// addresses [default: the system's]
+    #[arg(long, value_name = "FILE", env = "QUORATE_BACKEND_CACERT")]
+    backend_cacert: Option<PathBuf>,
+    /// Certificate to present to instances
+    #[arg(long, value_name = "FILE", env = "QUORATE_BACKEND_CERT")]
+    backend_cert: Option<PathBuf>,
+    /// Private key for --backend-cert
+    #[arg(long, value_name = "FILE", env = "QUORATE_BACKEND_KEY")]
+    backend_key: Option<PathBuf>,
+}
+
+pub(super) fn time(text: &str) -> Result<Duration, &'static str> {
+    kv_process::duration::parse(text).ok_or("expected a time with a unit, such as 500ms or 2s")
+}
+
+/// Checks instances.
+#[derive(Debug)]
+pub struct Probe {
+    timeout: Duration,
+    /// An error matters only to instances with TLS: a machine need not have CA certificates.
+    tls: Result<ClientTls, TlsError>,
+}
+
+impl Probe {
+    /// Loads the certificates.
+    ///
+    /// # Errors
+    /// If a flag names a file that cannot be used.
+    pub fn new(args: ProbeArgs) -> Result<Probe, TlsError> {
+        let files = ClientFiles {
+            ca: args.backend_cacert,
+            allowed: Allowed::default(),
+            cert: args.backend_cert,
+            key: args.backend_key,
+            insecure_skip_verify: false,
+            flags: Flags {
+                cert: "--backend-cert",
+                key: "--backend-key",
+                ca: "--backend-cacert",
+                client_auth: "",
+            },
+        };
+        let has_files = files.ca.is_some() || files.cert.is_some() || files.key.is_some();
+        let tls = match ClientTls::load(files) {
+            Err(error) if has_files => return Err(error),
+            tls => tls,
+        };
+        let timeout = args.check_timeout;
+        Ok(Probe { timeout, tls })
+    }
+
+    /// What the check of the instance at `seed` has found, as an error unless it is healthy.
+    ///
+    /// One healthy address of a host name is enough, as it is for the balancer: many servers listen on only one of those of `localhost`.
+    pub(super) async fn check(&self, seed: &Seed, instance: &Instance) -> Result<String, String> {
+        let tls = match (&self.tls, seed.tls) {
+            (_, false) => None,
+            (Ok(tls), true) => Some((tls.clone(), seed.host.clone())),
+            (Err(error), true) => return Err(error.to_string()),
+        };
+        let addrs = SystemResolver.resolve(&seed.host, seed.port).await;
+        let addrs = addrs.map_err(|error| format!("cannot resolve {}: {error}", seed.host))?;
+        let check = |addr| {
+            let (tls, protocol) = (tls.clone(), instance.protocol);
+            async move {
+                let dial = Dial { addr, tls, protocol };
+                Box::pin(check::once(&dial, instance.health.as_ref(), self.timeout)).await
+            }
+        };
+        let mut checks: FuturesUnordered<_> = addrs.into_iter().take(ADDRESSES_MAX).map(check).collect();
+        // The last failure says most, because an address on which nothing listens fails first.
+        let mut failure = format!("{} has no address", seed.host);
+        while let Some(check) = checks.next().await {
+            if check.good {
+                return Ok(check.text);
+            }
+            failure = check.text;
+        }
+        Err(failure)
+    }
+}
+
+/// The address of an instance, with its scheme.
+pub(super) fn url(seed: &Seed) -> String {
+    match seed.tls {
+        true => seed.to_string(),
+        false => format!("http://{seed}"),
+    }
+}

@@ -1,0 +1,132 @@
+//! `quorate announce` and `quorate services`: the balancer's commands, with the flags, tables and errors of the client's.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, anyhow};
+use kv_cli::{GlobalArgs, WriteOut, extension};
+use kv_process::{errln, output::print, plain};
+use loadbalancer::commands::announce::{self, Announcer, Failure};
+use loadbalancer::commands::services::{self, KEYS_MAX, Listing, Service};
+use loadbalancer::commands::{Probe, ProbeArgs};
+
+use crate::usage::Usage;
+
+pub(crate) const ANNOUNCE_HELP: &str = "\
+Starts COMMAND, and announces it once it passes the balancer's health check. The announcement is restored whenever it is lost, and \
+withdrawn when the command ends. Without COMMAND, announces a server that is already running, until interrupted.
+
+On SIGTERM or Ctrl-C, withdraws the announcement, lets requests finish, and then passes the signal on. SIGHUP, SIGQUIT, SIGUSR1, \
+SIGUSR2 and SIGWINCH are passed on at once.
+
+Exits with the command's exit code, or 128 plus the signal that ended it. Otherwise 1 if the store refuses the announcement, 2 for \
+invalid flags, and 126 or 127 if the command cannot be run.
+
+Example:
+  quorate announce shop --address http://10.0.0.7:8000 --path / -- gunicorn --bind 10.0.0.7:8000 shop:app";
+
+pub(crate) const SERVICES_HELP: &str = "\
+Checks each instance from this machine, by the balancer's rule. Prints a table, or JSON with -w json. The exit code is 0 even if \
+instances are down; the others are those of the client's commands.";
+
+/// The arguments of a command, with the flags that the client's commands have.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WithClient<A: clap::Args> {
+    #[command(flatten)]
+    args: A,
+    #[command(flatten)]
+    global: GlobalArgs,
+}
+
+pub(crate) async fn announce(
+    WithClient { args, mut global }: WithClient<announce::Args>,
+) -> anyhow::Result<ExitCode> {
+    let announcer = Announcer::new(args).map_err(|error| Usage(error.into()))?;
+    let client = match extension::client(&mut global) {
+        Ok(client) => client,
+        Err(exit) => return Ok(exit.into()),
+    };
+    match Box::pin(announcer.run(client)).await {
+        Ok(code) => Ok(code.into()),
+        Err(Failure::Refused(error)) => Ok(extension::report(&global, error).into()),
+        Err(failure) => Err(failure.into()),
+    }
+}
+
+pub(crate) async fn list(WithClient { args, mut global }: WithClient<ProbeArgs>) -> anyhow::Result<ExitCode> {
+    if matches!(global.write_out, Some(WriteOut::Fields | WriteOut::Protobuf)) {
+        return Err(Usage(anyhow!("--write-out: this command supports table and json")).into());
+    }
+    let probe = Probe::new(args).map_err(|error| Usage(error.into()))?;
+    let client = match extension::client(&mut global) {
+        Ok(client) => client,
+        Err(exit) => return Ok(exit.into()),
+    };
+    let listing = match Box::pin(services::list(&client, &probe)).await {
+        Ok(listing) => listing,
+        Err(error) => return Ok(extension::report(&global, error).into()),
+    };
+    let text = match global.write_out {
+        Some(WriteOut::Json) => plain::json(&serde_json::to_string(&listing)?) + "\n",
+        _ => tables(&listing),
+    };
+    print(text).context("cannot write to standard output")?;
+    if listing.more {
+        errln!("warning: only the first {KEYS_MAX} keys below services/ are listed");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn tables(listing: &Listing) -> String {
+    let mut text = match listing.services.is_empty() {
+        true => "no services are announced\n".to_owned(),
+        false => extension::table(
+            ["SERVICE", "INSTANCE", "ADDRESS", "PATHS", "HEALTH", "CHECK"],
+            listing.services.iter().flat_map(rows),
+        ),
+    };
+    let instances = listing.services.iter().flat_map(|service| &service.instances);
+    let warnings = instances.flat_map(|instance| {
+        let row = |warning: &String| [instance.key.clone(), warning.clone()];
+        instance.warnings.iter().map(row)
+    });
+    let rejected = listing.rejected.iter();
+    let rejected = rejected.map(|rejected| [rejected.key.clone(), format!("rejected: {}", rejected.reason)]);
+    let problems: Vec<_> = rejected.chain(warnings).collect();
+    if !problems.is_empty() {
+        text = text + "\n" + &extension::table(["KEY", "PROBLEM"], problems);
+    }
+    text
+}
+
+fn rows(service: &Service) -> Vec<[String; 6]> {
+    let mut rows = Vec::new();
+    if !service.reserved.is_empty() || service.instances.is_empty() {
+        let paths = paths(service.reserved.iter());
+        rows.push([&service.name, "(reserved)", "", &paths, "", ""].map(str::to_owned));
+    }
+    for instance in &service.instances {
+        let (name, paths) = (service.name.as_str(), paths(instance.paths.iter()));
+        let health = if instance.healthy { "up" } else { "down" };
+        rows.push(
+            [
+                name,
+                &instance.name,
+                &instance.address,
+                &paths,
+                health,
+                &instance.check,
+            ]
+            .map(str::to_owned),
+        );
+    }
+    rows
+}
+
+/// The first few paths. All rows are as wide as the widest.
+fn paths<'a>(all: impl ExactSizeIterator<Item = &'a String>) -> String {
+    const SHOWN_MAX: usize = 6;
+    let more = all.len().saturating_sub(SHOWN_MAX);
+    let mut words: Vec<String> = all.take(SHOWN_MAX).cloned().collect();
+    words.extend((more > 0).then(|| format!("and {more} more")));
+    words.join(" ")
+}
