@@ -1,1 +1,6 @@
-//! `quorate announce` and `quorate services`.
+//! `quorate announce` and `quorate services`, with real servers in Python.
+
+mod guide;
+mod losses;
+mod process;
+mod rig;

@@ -102,6 +102,13 @@ impl Observer {
         }
     }
 
+    async fn list_services(&mut self) {
+        let announcement = format!(r#"{{"address": "{}"}}"#, free_address());
+        self.node.put("services/web/1", &announcement).await;
+        self.node.put("services/web/2", "invalid").await;
+        self.run("services", "", "").await;
+    }
+
     async fn change_members(&mut self) {
         let urls = format!("--peer-urls http://{}", free_address());
         let added = self.run("member add", &format!("new --learner {urls}"), "").await;
@@ -149,6 +156,7 @@ async fn fields_of_commands_remain() {
     observer.run("txn", "", TRANSACTION).await;
     observer.run_all(MAINTENANCE, &lease["ID"]).await;
     observer.run_all(ACCOUNTS, &Value::Null).await;
+    observer.list_services().await;
     observer.change_members().await;
     observer.ask_unusual_endpoints().await;
     check(Kind::CommandFields, &observer.entries).unwrap();

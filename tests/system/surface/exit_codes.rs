@@ -35,6 +35,27 @@ const CASES: &[(&str, &str)] = &[
     ("lease keep-alive: no such lease", "lease keep-alive 7 --once"),
     ("lease revoke: no such lease", "lease revoke 7"),
     ("lock: its command exits with 42", "lock name -- sh -c 'exit 42'"),
+    (
+        "announce: its command exits with 42",
+        "announce name --address {nobody} -- sh -c 'exit 42'",
+    ),
+    (
+        "announce: its command is killed",
+        "announce name --address {nobody} -- sh -c 'kill -KILL $$'",
+    ),
+    (
+        "announce: no such command",
+        "announce name --address {nobody} -- ./missing",
+    ),
+    (
+        "announce: invalid path",
+        "announce name --address {nobody} --path relative -- true",
+    ),
+    ("services: done", "services"),
+    (
+        "services: no endpoint reachable",
+        "services --endpoints {nobody} --dial-timeout 10ms",
+    ),
     ("health: healthy", "health http://{node}/version --timeout 60"),
     ("health: not reachable", "health http://{nobody}/readyz"),
     ("node: unknown flag", "node --unknown"),

@@ -1,0 +1,197 @@
+//! A store, and the programs that announce themselves in it.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use kv_client::{Client, Config, prefix_end};
+use kv_process::child::NodeFlags;
+use kv_proto::etcdserverpb::RangeRequest;
+use kv_proto::mvccpb::KeyValue;
+use serde_json::Value;
+
+use crate::harness::{Browser, Process, eventually, free_ports, peers};
+
+/// Timeout for everything. Nothing here is about speed, and the machine may be overloaded.
+pub(super) const WITHIN: Duration = Duration::from_secs(90);
+/// The folder with the Python programs.
+pub(super) const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/announce");
+
+pub(super) struct Rig {
+    pub(super) nodes: Vec<Process>,
+    pub(super) urls: Vec<String>,
+    pub(super) client: Client,
+    /// The folder with `python` and `gunicorn`.
+    pub(super) bin: PathBuf,
+    // The last field, because the processes must end before their data are deleted.
+    dir: tempfile::TempDir,
+}
+
+pub(super) fn url(port: u16) -> String {
+    format!("http://127.0.0.1:{port}")
+}
+
+impl Rig {
+    /// Starts a store. `None` if the test is skipped.
+    pub(super) async fn start(nodes: u16) -> Option<Rig> {
+        let bin = peers()?;
+        let (dir, first) = (tempfile::tempdir().unwrap(), free_ports(2 * nodes));
+        let urls: Vec<_> = (0..nodes).map(|at| url(first + at)).collect();
+        let members: Vec<_> = (0..nodes)
+            .map(|at| (format!("n{at}"), url(first + nodes + at)))
+            .collect();
+        let node = |((name, peer_url), client_url): (&(String, String), &String)| {
+            let flags = NodeFlags {
+                name,
+                data_dir: &dir.path().join(name),
+                client_url,
+                peer_url,
+                members: &members,
+                is_added: false,
+            };
+            Process::start(
+                name,
+                dir.path(),
+                [vec!["node".to_owned()], flags.arguments()].concat(),
+            )
+        };
+        let rig = Rig {
+            nodes: members.iter().zip(&urls).map(node).collect(),
+            client: Client::new(Config::new(&urls)).unwrap(),
+            urls,
+            bin,
+            dir,
+        };
+        rig.announced(0).await;
+        Some(rig)
+    }
+
+    pub(super) fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Runs a script in the folder of the test. It finds `quorate`, Python's programs, and the store.
+    pub(super) fn script(&self, name: &str, script: &str) -> Process {
+        let quorate = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().unwrap();
+        let quoted = |path: &Path| kv_process::shell::word(path);
+        let script = format!(
+            "cd {}\nexport PATH={}:{}:$PATH PYTHONPATH={} PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1\n\
+             export ETCDCTL_ENDPOINTS={} no_proxy='*'\n{script}",
+            quoted(self.dir()),
+            quoted(quorate),
+            quoted(&self.bin),
+            quoted(Path::new(PROGRAMS)),
+            self.urls.join(","),
+        );
+        Process::start_program(Path::new("bash"), name, self.dir(), vec!["-c".to_owned(), script])
+    }
+
+    /// The output of a script that must succeed.
+    pub(super) async fn output(&self, script: &str) -> String {
+        let mut process = self.script(&format!("script-{:x}", rand::random::<u64>()), script);
+        assert!(process.wait_for_exit(WITHIN).await.success(), "{script}");
+        process.log()
+    }
+
+    /// Runs `quorate announce` for the service `app` on a new port, which `rest` knows as `$port`.
+    pub(super) fn announce(&self, rest: &str) -> (Process, u16) {
+        self.announce_as("app", rest)
+    }
+
+    pub(super) fn announce_as(&self, service: &str, rest: &str) -> (Process, u16) {
+        let port = free_ports(1);
+        let script = format!(
+            "port={port}; exec quorate announce {service} --address {} {rest}",
+            url(port)
+        );
+        (self.script(&format!("{service}-{port}"), &script), port)
+    }
+
+    /// Starts a balancer, and returns it with its port for HTTP.
+    pub(super) fn balancer(&self) -> (Process, u16) {
+        let port = free_ports(3);
+        let [http, client, stats] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", port + at));
+        let script = format!(
+            "exec quorate balancer --seed $ETCDCTL_ENDPOINTS --web-routes --check-timeout 30s \
+             --listen-http {http} --listen-client {client} --listen-stats {stats}"
+        );
+        (self.script("balancer", &script), port)
+    }
+
+    /// Waits until there are so many keys below `services/`, and returns them.
+    pub(super) async fn announced(&self, count: usize) -> Vec<KeyValue> {
+        self.keys_when(&format!("{count} announcements"), |kvs| kvs.len() == count)
+            .await
+    }
+
+    pub(super) async fn keys_when(
+        &self,
+        what: &str,
+        is_right: impl Fn(&[KeyValue]) -> bool,
+    ) -> Vec<KeyValue> {
+        eventually(what, WITHIN, || async {
+            let request = RangeRequest {
+                key: "services/".into(),
+                range_end: prefix_end(b"services/"),
+                ..RangeRequest::default()
+            };
+            let kvs = self
+                .client
+                .range(request)
+                .await
+                .map_err(|error| error.to_string())?
+                .kvs;
+            if is_right(&kvs) {
+                Ok(kvs)
+            } else {
+                Err(format!("{kvs:?}"))
+            }
+        })
+        .await
+    }
+
+    /// The output of `quorate services -w json`.
+    pub(super) async fn services(&self) -> Value {
+        serde_json::from_str(&self.output("quorate -w json services --check-timeout 60s").await).unwrap()
+    }
+}
+
+/// Waits until a process has printed this text.
+pub(super) async fn prints(process: &Process, text: &str) {
+    eventually(text, WITHIN, || async {
+        let log = process.log();
+        if log.contains(text) { Ok(()) } else { Err(log) }
+    })
+    .await;
+}
+
+pub(super) async fn exit_code(process: &mut Process) -> Option<i32> {
+    process.wait_for_exit(WITHIN).await.code()
+}
+
+/// The body of a successful response.
+pub(super) async fn get(port: u16, path: &str) -> Result<String, String> {
+    match Browser::new(url(port)).page(path).await? {
+        (200, body) => Ok(body),
+        (status, body) => Err(format!("status {status}: {body}")),
+    }
+}
+
+/// Waits until each of these instances has answered through the balancer. Their responses contain their ports.
+pub(super) async fn all_answer(balancer: u16, path: &str, ports: &[u16]) {
+    let waiting = parking_lot::Mutex::new(ports.to_vec());
+    eventually("responses from all instances", WITHIN, || async {
+        let body = get(balancer, path).await?;
+        let mut waiting = waiting.lock();
+        waiting.retain(|port| !body.contains(&port.to_string()));
+        if waiting.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("none from {waiting:?}"))
+        }
+    })
+    .await;
+}
+
+pub(super) async fn is_listening(port: u16) -> bool {
+    tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_ok()
+}

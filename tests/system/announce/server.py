@@ -1,0 +1,32 @@
+"""A server that does nothing to stop gracefully. Usage: python -m server PORT"""
+
+import os
+import signal
+import sys
+import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self):
+        if self.path == "/slow":
+            print("a slow request has begun")
+            while not os.path.exists("finish"):
+                time.sleep(0.02)
+        is_ready = self.path != "/ready" or os.path.exists("ready")
+        body = sys.argv[1].encode()
+        self.send_response(200 if is_ready else 503)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *args):
+        pass
+
+
+signal.signal(signal.SIGINT, signal.SIG_DFL)
+for passed_on in (signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
+    signal.signal(passed_on, lambda number, _: os.write(1, f"got {signal.Signals(number).name}\n".encode()))
+ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
