@@ -22,15 +22,10 @@ RUN mkdir -p /out/data \
        else cargo build --profile dist --locked --bin quorate && cp target/dist/quorate /out/quorate; fi \
     && chmod 0755 /out/quorate
 
-# Debian's small image has no CA certificates. Only their bundle is copied, because the package depends on OpenSSL.
-FROM debian:bookworm-slim AS certificates
-ARG PREBUILT=
-LABEL quorate-builder=${PREBUILT:-source}
-RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
-    || { apt-get update && apt-get install -y --no-install-recommends ca-certificates; }
-
 FROM debian:bookworm-slim
-COPY --from=certificates /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+# For https URLs with public certificates. Debian's image lacks the package; that of scripts/base-images has it.
+RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
+    || { apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*; }
 COPY --from=builder /out/quorate /usr/local/bin/quorate
 # Owned by the user that runs the servers. New volumes that are mounted here get the same owner.
 COPY --from=builder --chown=10001:10001 /out/data /var/lib/quorate

@@ -17,15 +17,10 @@ RUN mkdir -p /out/bin /out/data /out/secrets \
        else cargo build --release --locked -p quorate -p example-shop -p example-library \
             && cp target/release/quorate target/release/shop target/release/library /out/bin/; fi
 
-# Debian's small image has no CA certificates. Only their bundle is copied, because the package depends on OpenSSL.
-FROM debian:bookworm-slim AS certificates
-ARG PREBUILT=
-LABEL quorate-builder=${PREBUILT:-source}
-RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
-    || { apt-get update && apt-get install -y --no-install-recommends ca-certificates; }
-
 FROM debian:bookworm-slim
-COPY --from=certificates /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+# For https URLs with public certificates. Debian's image lacks the package; that of scripts/base-images has it.
+RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
+    || { apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*; }
 COPY --from=builder /out/bin/ /usr/local/bin/
 COPY --chown=10001:10001 examples/library/public/ /usr/local/share/library/
 # Volumes that are mounted here belong to the user that runs the services.
