@@ -22,7 +22,7 @@ Exits with the command's exit code, or 128 plus the signal that ended it. Otherw
 invalid flags, and 126 or 127 if the command cannot be run.
 
 Example:
-  quorate announce shop --address http://10.0.0.7:8000 --path / -- gunicorn --bind 10.0.0.7:8000 shop:app";
+  quorate announce shop --address http://127.0.0.1:8000 --path / -- gunicorn shop:app";
 
 pub(crate) const SERVICES_HELP: &str = "\
 Checks each instance from this machine, by the balancer's rule. Prints a table, or JSON with -w json. The exit code is 0 even if \

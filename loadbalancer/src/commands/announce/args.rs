@@ -67,6 +67,9 @@ pub enum Invalid {
         port = .0.port
     )]
     Unspecified(Seed, String),
+    /// The address is only a number, which resolvers would read as an IP address.
+    #[error("--address {0} has no host: use a URL such as http://127.0.0.1:{0}")]
+    OnlyPort(String),
     /// A certificate cannot be used.
     #[error(transparent)]
     Tls(#[from] kv_tls::TlsError),
@@ -92,11 +95,12 @@ impl Args {
         if seed.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
             return Err(Invalid::Unspecified(seed, host.to_owned()));
         }
+        if seed.host.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Err(Invalid::OnlyPort(seed.host));
+        }
         // The host alone would not tell instances on one machine apart.
-        let name = self
-            .name
-            .clone()
-            .unwrap_or_else(|| format!("{host}:{}", seed.port));
+        let name = self.name.clone().filter(|name| !name.is_empty());
+        let name = name.unwrap_or_else(|| format!("{host}:{}", seed.port));
         let announcement = announcement.name(name);
         let (seed, instance) = read(&announcement)?;
         Ok((announcement, seed, instance))
@@ -135,7 +139,7 @@ mod tests {
     #[test]
     fn flags_become_fields() {
         assert_eq!(
-            value("web --address http://a:1 -- serve --path /other").unwrap(),
+            value("web --address http://a:1 --name= -- serve --path /other").unwrap(),
             r#"{"address":"http://a:1","host":"box","name":"box:1"}"#
         );
         assert_eq!(
@@ -152,6 +156,7 @@ mod tests {
         for (line, cause) in [
             ("a/b --address a:1", "use letters"),
             ("web --address a:1/app", "more than a host and a port"),
+            ("web --address 8000", "such as http://127.0.0.1:8000"),
             ("web --address a:0", "not a port"),
             ("web --address http://0.0.0.0:8000", "such as http://box:8000"),
             ("web --address [::]:8000", "where a server listens"),
