@@ -4,3 +4,4 @@ mod guide;
 mod losses;
 mod process;
 mod rig;
+mod serving;

@@ -75,7 +75,7 @@ impl Rig {
         let quoted = |path: &Path| kv_process::shell::word(path);
         let script = format!(
             "cd {}\nexport PATH={}:{}:$PATH PYTHONPATH={} PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1\n\
-             export ETCDCTL_ENDPOINTS={} no_proxy='*'\n{script}",
+             export HOME=$PWD ETCDCTL_ENDPOINTS={} no_proxy='*'\n{script}",
             quoted(self.dir()),
             quoted(quorate),
             quoted(&self.bin),
