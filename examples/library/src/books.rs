@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `POST /books` `{"title", "author", "copies"}` | 201 and the book |
 //! | `GET /books`, `GET /books/{id}` | `{"book_id", "title", "author", "copies", "available"}` |
+//! | `GET /books?q=austen+emma` | the books that have all these words in their title or author |
 //! | `PUT /books/{id}/loans/{loan}/reserved` | 204: reserves a copy for ten minutes |
 //! | `PUT /books/{id}/loans/{loan}/lent` | 204: lends the reserved copy |
 //! | `PUT /books/{id}/loans/{loan}/returned` | 204: takes it back |
@@ -13,23 +14,29 @@
 //! Copies have numbers. A copy is taken as long as there is a document with its number, and documents are created only if there is none,
 //! so two users never get the same copy. The document of a reservation belongs to a lease, with which it disappears.
 
-use axum::extract::{Path, State};
+use std::collections::HashMap;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
 use axum::routing::{get, put};
 use axum::{Json, Router};
 use example_service::{Input, Problem, new_id};
 use http::{HeaderMap, StatusCode, header::AUTHORIZATION};
 use kv_client::{Client, Document, DocumentError, Documents};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::neighbours::authorization;
 use crate::rules::Stage;
+use crate::search::Search;
 
 /// How long a copy is reserved.
 const RESERVED_S: i64 = 10 * 60;
 /// The most copies of a book.
 const COPIES_MAX: u32 = 100;
 /// The most books that a list contains.
-const LIST_MAX: u32 = 1000;
+const LIST_MAX: usize = 1000;
+/// The number of documents that are read at a time.
+const PAGE: u32 = 1000;
 
 /// Title, author and copies of the sample books.
 const SAMPLES: [(&str, &str, u32); 6] = [
@@ -62,7 +69,7 @@ impl Book {
     fn check(&self) -> Result<(), Problem> {
         for (field, text) in [("title", &self.title), ("author", &self.author)] {
             if text.trim().is_empty() || text.chars().count() > 200 {
-                return Err(Problem::invalid(field, "expected up to 200 characters"));
+                return Err(Problem::invalid(field, "expected 1 to 200 characters"));
             }
         }
         if !(1..=COPIES_MAX).contains(&self.copies) {
@@ -94,6 +101,22 @@ struct View {
     #[serde(flatten)]
     book: Book,
     available: usize,
+}
+
+impl View {
+    fn new(book: Document<Book>, taken: usize) -> View {
+        View {
+            available: (book.value.copies as usize).saturating_sub(taken),
+            book_id: book.name,
+            book: book.value,
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct Filter {
+    #[serde(default)]
+    q: String,
 }
 
 impl Books {
@@ -211,11 +234,43 @@ impl Books {
 
     async fn view(&self, book: Document<Book>) -> Result<View, Problem> {
         let taken = self.holders(&book.name).await?.len();
-        Ok(View {
-            available: (book.value.copies as usize).saturating_sub(taken),
-            book_id: book.name,
-            book: book.value,
-        })
+        Ok(View::new(book, taken))
+    }
+
+    /// The first books that a search finds, the oldest first.
+    async fn find(&self, search: &Search) -> Result<Vec<View>, Problem> {
+        let is_found = |book: &Book| search.matches(&[&book.title, &book.author]);
+        let found = select(&self.books, is_found, LIST_MAX).await?;
+        // All at once: a request for each book would take seconds.
+        let holders = select(&self.copies, |_| true, usize::MAX).await?;
+        let mut taken = HashMap::new();
+        for (book, _copy) in holders.iter().filter_map(|holder| holder.name.split_once('/')) {
+            *taken.entry(book).or_default() += 1;
+        }
+        let view = |book: Document<Book>| {
+            let taken = taken.get(book.name.as_str()).copied().unwrap_or(0);
+            View::new(book, taken)
+        };
+        Ok(found.into_iter().map(view).collect())
+    }
+}
+
+/// Reads documents page by page, until it has `limit` of those that are wanted.
+async fn select<T: Serialize + DeserializeOwned>(
+    documents: &Documents<T>,
+    is_wanted: impl Fn(&T) -> bool,
+    limit: usize,
+) -> Result<Vec<Document<T>>, Problem> {
+    let (mut selected, mut after) = (Vec::new(), None);
+    loop {
+        let page = documents.list(after.as_deref(), PAGE).await?;
+        let is_last = page.len() < PAGE as usize;
+        after = page.last().map(|last| last.name.clone());
+        let wanted = page.into_iter().filter(|document| is_wanted(&document.value));
+        selected.extend(wanted.take(limit - selected.len()));
+        if is_last || selected.len() == limit {
+            return Ok(selected);
+        }
     }
 }
 
@@ -228,12 +283,12 @@ async fn add(
     Ok((StatusCode::CREATED, Json(books.view(added).await?)))
 }
 
-async fn list(State(books): State<Books>) -> Result<Json<Vec<View>>, Problem> {
-    let mut views = Vec::new();
-    for book in books.books.list(None, LIST_MAX).await? {
-        views.push(books.view(book).await?);
-    }
-    Ok(Json(views))
+async fn list(
+    State(books): State<Books>,
+    filter: Result<Query<Filter>, QueryRejection>,
+) -> Result<Json<Vec<View>>, Problem> {
+    let Query(Filter { q }) = filter.map_err(|_| Problem::invalid("q", "expected one search"))?;
+    books.find(&Search::new(&q)?).await.map(Json)
 }
 
 async fn show(State(books): State<Books>, Path(id): Path<String>) -> Result<Json<View>, Problem> {

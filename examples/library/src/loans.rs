@@ -2,7 +2,7 @@
 //!
 //! | request | response |
 //! | --- | --- |
-//! | `POST /loans` `{"user_id", "book_id"}` | 201 `{"loan_id", "user_id", "book_id", "due_at", "stage"}` |
+//! | `POST /loans` `{"user_id", "book_id"}` | 201 `{"loan_id", "user_id", "book_id", "due_at", "stage", "overdue"}` |
 //! | `GET /loans/{user}` | the user's loans |
 //! | `DELETE /loans/{user}/{book}` | returns the book |
 //! | `GET /loans/overdue` | loans of all users that should have been returned |
@@ -17,7 +17,7 @@ use chrono::{TimeDelta, Utc};
 use example_service::{Input, Problem, new_id, retry};
 use http::StatusCode;
 use kv_client::{Client, Document, Documents};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::neighbours::Neighbours;
 use crate::rules::{Loan, Stage, admit, conclude, hand_in};
@@ -30,6 +30,22 @@ const LIST_MAX: u32 = 10_000;
 struct Wish {
     user_id: String,
     book_id: String,
+}
+
+/// A loan as clients see it.
+#[derive(Serialize)]
+struct View {
+    #[serde(flatten)]
+    loan: Loan,
+    /// By the clock of the service, so that all clients agree.
+    overdue: bool,
+}
+
+impl From<Loan> for View {
+    fn from(loan: Loan) -> View {
+        let overdue = loan.due_at <= Utc::now();
+        View { loan, overdue }
+    }
 }
 
 /// The loans.
@@ -138,7 +154,7 @@ impl Loans {
 async fn borrow(
     State(service): State<Loans>,
     Input(Wish { user_id, book_id }): Input<Wish>,
-) -> Result<(StatusCode, Json<Loan>), Problem> {
+) -> Result<(StatusCode, Json<View>), Problem> {
     for (field, id) in [("user_id", &user_id), ("book_id", &book_id)] {
         if !(1..=64).contains(&id.len()) {
             return Err(Problem::invalid(field, "expected an ID"));
@@ -158,16 +174,16 @@ async fn borrow(
         return Err(Problem::new(StatusCode::CONFLICT, message));
     }
     loan.stage = Stage::Lent;
-    Ok((StatusCode::CREATED, Json(loan)))
+    Ok((StatusCode::CREATED, Json(loan.into())))
 }
 
-async fn list(State(service): State<Loans>, Path(user): Path<String>) -> Result<Json<Vec<Loan>>, Problem> {
+async fn list(State(service): State<Loans>, Path(user): Path<String>) -> Result<Json<Vec<View>>, Problem> {
     Ok(Json(lent(service.loans.get(&user).await?).collect()))
 }
 
-async fn overdue(State(service): State<Loans>) -> Result<Json<Vec<Loan>>, Problem> {
+async fn overdue(State(service): State<Loans>) -> Result<Json<Vec<View>>, Problem> {
     let all = lent(service.loans.list(None, LIST_MAX).await?);
-    Ok(Json(all.filter(|loan| loan.due_at <= Utc::now()).collect()))
+    Ok(Json(all.filter(|loan| loan.overdue).collect()))
 }
 
 async fn give_back(
@@ -181,7 +197,7 @@ async fn give_back(
 }
 
 /// Clients only see loans that have a copy.
-fn lent(users: impl IntoIterator<Item = Document<Vec<Loan>>>) -> impl Iterator<Item = Loan> {
+fn lent(users: impl IntoIterator<Item = Document<Vec<Loan>>>) -> impl Iterator<Item = View> {
     let all = users.into_iter().flat_map(|own| own.value);
-    all.filter(|loan| loan.stage == Stage::Lent)
+    all.filter(|loan| loan.stage == Stage::Lent).map(View::from)
 }

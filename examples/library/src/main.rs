@@ -13,6 +13,7 @@ mod books;
 mod loans;
 mod neighbours;
 mod rules;
+mod search;
 mod users;
 
 use clap::{Parser, Subcommand};

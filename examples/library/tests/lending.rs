@@ -18,6 +18,9 @@ use serde_json::{Value, json};
 #[path = "../../../tests/harness/programs.rs"]
 mod programs;
 
+#[path = "lending/page.rs"]
+mod page;
+
 const WITHIN: Duration = Duration::from_secs(60);
 
 struct Library {
@@ -29,8 +32,8 @@ struct Library {
 }
 
 impl Library {
-    /// Starts a store, a balancer, and these parts of the library.
-    async fn open(parts: &[&str]) -> Library {
+    /// Starts a store, a balancer, and these parts of the library, which lends books for so many days.
+    async fn open(parts: &[&str], days: u32) -> Library {
         let library = Path::new(env!("CARGO_BIN_EXE_library"));
         let quorate = programs::beside(library, "quorate");
         // The demo uses ports up to 61 above the first.
@@ -39,11 +42,12 @@ impl Library {
         let flags = ["demo", "--no-web-apps", "--ephemeral", "--nodes=1"];
         let mut arguments = flags.map(str::to_owned).to_vec();
         arguments.push(format!("--base-port={port}"));
+        arguments.push(format!("--web-files=/={}/public", env!("CARGO_MANIFEST_DIR")));
         for part in parts {
             let days = if ["all", "loans"].contains(part) {
-                "--days 0"
+                format!("--days {days}")
             } else {
-                ""
+                String::new()
             };
             let store = format!("--store http://127.0.0.1:{port}");
             arguments.push(format!(
@@ -247,6 +251,7 @@ async fn lends(library: &Library) {
     // Books are lent for no days here.
     let (_, overdue) = library.send("GET", "/loans/overdue", Value::Null).await;
     assert_eq!(overdue, loans);
+    assert_eq!(loans[0]["overdue"], true);
     // The copy that she did not get is not left reserved.
     let refused = answers.iter().position(|(status, _)| *status == 409).unwrap();
     assert_eq!(library.available(&books[1 + refused]).await, 1);
@@ -260,16 +265,45 @@ async fn lends(library: &Library) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_program_lends_books() {
-    lends(&Library::open(&["all"]).await).await;
+    lends(&Library::open(&["all"], 0).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_services_lend_books() {
-    let library = Library::open(&["users", "books", "loans"]).await;
+    let library = Library::open(&["users", "books", "loans"], 0).await;
     lends(&library).await;
     let book = library.add_book("Persuasion").await;
     reserves(&library, &book).await;
     finishes_what_was_interrupted(&library, &book).await;
+}
+
+/// A list has the first 1,000 books, but a search covers all of them, and so does the count of the copies that are taken.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_search_finds_books_beyond_the_list() {
+    let library = Library::open(&["all"], 14).await;
+    let documents: Documents<Value> = Documents::new(&library.store, "library/");
+    let numbers: Vec<u32> = (0..1050).collect();
+    for some in numbers.chunks(50) {
+        let puts = some.iter().flat_map(|number| {
+            let book = json!({"title": format!("Volume {number:04}"), "author": "Émile Zola", "copies": 3});
+            let holder = json!({"loan_id": "any", "is_lent": true});
+            [
+                documents.put(&format!("books/{number:04}"), &book).unwrap(),
+                documents.put(&format!("copies/{number:04}/1"), &holder).unwrap(),
+            ]
+        });
+        library.store.change_if(vec![], puts.collect()).await.unwrap();
+    }
+    let find = async |query: &str| library.send("GET", &format!("/books{query}"), Value::Null).await;
+    for (query, count) in [("", 1000), ("?q=", 1000), ("?q=zola", 1000), ("?q=austen", 0)] {
+        assert_eq!(find(query).await.1.as_array().unwrap().len(), count, "{query}");
+    }
+    let last = json!({"book_id": "1049", "title": "Volume 1049", "author": "Émile Zola", "copies": 3, "available": 2});
+    assert_eq!(find("?q=emile+1049").await, (200, json!([last])));
+    for query in ["?q=a&q=b".to_owned(), format!("?q={}", "a".repeat(402))] {
+        let (status, problem) = find(&query).await;
+        assert_eq!((status, &problem["field"]), (422, &json!("q")), "{problem}");
+    }
 }
 
 /// What the steps of the README must have led to.

@@ -1,0 +1,137 @@
+// Draws the page from what is known. Titles and names are only ever set as text.
+
+import { names } from "./api.js";
+
+/** The most books that the service lists. */
+const LIST_MAX = 1000;
+/** Number of overdue loans that are shown. */
+export const OVERDUE_MAX = 20;
+const DAY_MS = 86_400_000;
+
+export const find = (selector) => document.querySelector(selector);
+const copyOf = (template) => find(template).content.firstElementChild.cloneNode(true);
+const counted = (count, one, many = `${one}s`) => `${count.toLocaleString("en")} ${count === 1 ? one : many}`;
+
+/** A user's text within a sentence, whose order it cannot change even if it is written from right to left. */
+export const isolated = (text) => `\u2068${text}\u2069`;
+export const titleOf = (loan) => names.books.get(loan.book_id) ?? "A book";
+
+/** Screen readers read a text again whenever it is set. */
+function say(element, text) {
+  if (element.textContent !== text) element.textContent = text;
+}
+
+/** Keeps one row for each item, in their order. Rows stay in place, because one that is replaced or moved loses the focus. */
+function keep(list, items, idOf, template, update) {
+  const wanted = new Set(items.map(idOf));
+  const rows = new Map([...list.children].map((row) => [row.dataset.id, row]));
+  for (const [id, row] of rows) {
+    if (wanted.has(id)) continue;
+    if (row.contains(document.activeElement)) list.closest("section").focus({ preventScroll: true });
+    row.remove();
+  }
+  let next = list.firstElementChild;
+  for (const item of items) {
+    const row = rows.get(idOf(item)) ?? copyOf(template);
+    row.dataset.id = idOf(item);
+    if (row === next) next = next.nextElementSibling;
+    else list.insertBefore(row, next);
+    update(row, item);
+  }
+}
+
+const date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
+const relative = new Intl.RelativeTimeFormat("en", { numeric: "auto" });
+const midnight = (time) => new Date(time).setHours(0, 0, 0, 0);
+
+export const dueDate = (loan) => date.format(new Date(loan.due_at));
+
+/** `Due in 14 days, 9 Jan 2027`, or `Overdue: was due yesterday, 25 Dec 2026` */
+function due(loan) {
+  // Rounded, because a day on which the clocks change has 23 or 25 hours.
+  const days = Math.round((midnight(loan.due_at) - midnight(Date.now())) / DAY_MS);
+  return `${loan.overdue ? "Overdue: was due" : "Due"} ${relative.format(days, "day")}, ${dueDate(loan).replaceAll(" ", "\u00a0")}`;
+}
+
+/** The same book always has the same colour. */
+const hue = (text) => [...text].reduce((sum, char) => (sum * 31 + char.codePointAt(0)) % 360, 0);
+
+function drawBook(row, book, loan) {
+  const [cover, state, button] = [".cover", ".state", "button"].map((part) => row.querySelector(part));
+  cover.style.setProperty("--hue", hue(book.title));
+  cover.dataset.initial = book.title.replace(/^(the|an?) /i, "").match(/[\p{L}\p{N}]/u)?.[0] ?? "";
+  say(row.querySelector("h3 bdi"), book.title);
+  say(row.querySelector(".author bdi"), book.author);
+  const shelf = book.available ? `${book.available} of ${book.copies} available` : "No copy available";
+  say(state, !loan ? shelf : loan.overdue ? "Your copy is overdue" : `Yours until ${dueDate(loan)}`);
+  state.className = `state ${loan?.overdue ? "bad" : loan ? "good" : ""}`;
+  say(button, loan ? "Return" : "Borrow");
+  button.className = loan ? "quiet" : "";
+  button.ariaLabel = `${button.textContent} ${book.title}`;
+  // Unlike a disabled button, this one keeps the focus when somebody else takes the last copy.
+  button.ariaDisabled = String(!loan && !book.available);
+}
+
+function drawBooks({ books, searched, shown, loans }) {
+  const loanOf = (book) => loans?.find((loan) => loan.book_id === book.book_id);
+  keep(find(".books"), books?.slice(0, shown) ?? [], (book) => book.book_id, "#book", (row, book) => drawBook(row, book, loanOf(book)));
+  const count = books?.length ?? 0;
+  const total = searched ? counted(count, "match", "matches") : counted(count, "book");
+  say(find("#count"), !books ? "" : count < LIST_MAX ? total : `The first ${total}: search to find the others`);
+  find("#more").hidden = count <= shown;
+  find("#no-books").hidden = count > 0;
+  find("#show-all").hidden = !searched;
+  const none = searched ? `No book matches “${isolated(searched)}”.` : "There are no books yet. Add the first one.";
+  say(find("#no-books p"), books ? none : "The books have not been loaded yet.");
+}
+
+function drawLoans(section, loans, note, isOwn) {
+  keep(section.querySelector("ul"), loans, (loan) => loan.loan_id, "#loan", (row, loan) => {
+    const [state, button] = [".state", "button"].map((part) => row.querySelector(part));
+    say(row.querySelector(".title bdi"), titleOf(loan));
+    say(row.querySelector(".name"), isOwn ? "" : (names.users.get(loan.user_id) ?? "A user"));
+    say(state, due(loan));
+    state.className = `state ${loan.overdue ? "bad" : ""}`;
+    button.hidden = !isOwn;
+    button.ariaLabel = `Return ${titleOf(loan)}`;
+  });
+  say(section.lastElementChild, note);
+}
+
+function aboutLoans({ users, user, loans }) {
+  if (users?.length === 0) return "Add a user to borrow books.";
+  if (!user || !loans) return "The loans have not been loaded yet.";
+  return loans.length ? "" : "You have no books at the moment.";
+}
+
+function drawUsers({ user }) {
+  const select = find("#user");
+  // Users are never removed. Replacing the options would close the list while somebody is choosing.
+  if (select.length !== names.users.size) {
+    const sorted = [...names.users].sort(([, a], [, b]) => a.localeCompare(b));
+    select.replaceChildren(...sorted.map(([id, name]) => new Option(name, id)));
+  }
+  if (select.value !== user) select.value = user;
+  select.hidden = find("#user-label").hidden = !select.length;
+}
+
+export function draw(state) {
+  drawUsers(state);
+  drawBooks(state);
+  drawLoans(find("#own"), state.loans ?? [], aboutLoans(state), true);
+  const overdue = state.overdue ?? [];
+  const rest = overdue.length - OVERDUE_MAX;
+  drawLoans(find("#overdue"), overdue.slice(0, OVERDUE_MAX), rest > 0 ? `and ${counted(rest, "more loan")}` : "", false);
+  find("#overdue").hidden = !overdue.length;
+  const problems = [...new Set(state.problems.values())].join(" ");
+  say(find("#problems"), problems && `${problems} What you see may be out of date; the page keeps trying.`);
+}
+
+/** Says how an action ended, until the next one. `kind` is `good`, `warn` or `bad`. */
+export function tell(text, kind) {
+  const outcome = copyOf("#outcome");
+  outcome.className = kind;
+  outcome.firstChild.textContent = text;
+  outcome.lastChild.onclick = () => outcome.remove();
+  find("#message").replaceChildren(outcome);
+}

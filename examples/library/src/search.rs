@@ -1,0 +1,70 @@
+//! Finds books by words, as people type them.
+
+use example_service::Problem;
+use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
+
+/// The longest search: a whole title and its author.
+const CHARS_MAX: usize = 401;
+
+/// Words that must all occur, in any order. Without any, everything matches.
+#[derive(Debug)]
+pub(crate) struct Search(Vec<String>);
+
+impl Search {
+    pub(crate) fn new(text: &str) -> Result<Search, Problem> {
+        if text.chars().count() > CHARS_MAX {
+            let message = format!("a search can have up to {CHARS_MAX} characters");
+            return Err(Problem::invalid("q", message));
+        }
+        let words = folded(text);
+        Ok(Search(words.split_whitespace().map(str::to_owned).collect()))
+    }
+
+    /// Whether each word is part of one of these texts.
+    pub(crate) fn matches(&self, texts: &[&str]) -> bool {
+        let text = folded(&texts.join(" "));
+        self.0.iter().all(|word| text.contains(word))
+    }
+}
+
+/// A text without case and accents, and with spaces for punctuation: phones type `’` where keyboards type `'`.
+fn folded(text: &str) -> String {
+    let letters = text.nfkd().filter(|c| !is_combining_mark(*c));
+    // By way of capitals, `ß` becomes `ss`, and both forms of sigma become one.
+    let letters = letters.flat_map(char::to_uppercase).flat_map(char::to_lowercase);
+    letters
+        .map(|c| if c.is_alphanumeric() { c } else { ' ' })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_are_found_as_people_type_them() {
+        for (typed, title, author, is_found) in [
+            ("", "Emma", "Jane Austen", true),
+            (" AUSTEN,  emm ", "Emma", "Jane Austen", true),
+            ("austen persuasion", "Emma", "Jane Austen", false),
+            ("emmajane", "Emma", "Jane Austen", false),
+            ("bronte", "Villette", "Charlotte Brontë", true),
+            ("Bronte\u{308}", "Villette", "Charlotte Brontë", true),
+            ("moby dick", "Moby-Dick", "Herman Melville", true),
+            ("gulliver’s", "Gulliver's Travels", "Jonathan Swift", true),
+            ("strasse", "Einbahnstraße", "Walter Benjamin", true),
+            ("ΟΔΥΣ", "Οδύσσεια", "Όμηρος", true),
+            ("源氏", "源氏物語", "紫式部", true),
+        ] {
+            let search = Search::new(typed).unwrap();
+            assert_eq!(search.matches(&[title, author]), is_found, "{typed}");
+        }
+    }
+
+    #[test]
+    fn a_search_has_a_limit() {
+        assert!(Search::new(&"ä".repeat(CHARS_MAX)).is_ok());
+        let problem = Search::new(&"a".repeat(CHARS_MAX + 1)).unwrap_err();
+        assert_eq!(problem.field.as_deref(), Some("q"));
+    }
+}
