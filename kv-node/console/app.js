@@ -8,12 +8,14 @@ import * as holders from "./holders.js";
 import * as keys from "./keys.js";
 import * as lesson from "./lesson.js";
 import * as members from "./members.js";
+import * as services from "./services.js";
 import * as users from "./users.js";
 
 const PAGES = [
   ["", "Cluster", cluster],
   ["keys", "Keys", keys],
   ["leases", "Leases & locks", holders],
+  ["services", "Services", services],
   ["members", "Members", members],
   ["users", "Users", users],
   ["backups", "Backups", backups],

@@ -183,7 +183,7 @@ function picture(svg, app, report) {
   keep(dots, members, (member) => member.id, dot, (element, member) => {
     const { x, y } = at.get(member.id);
     put(element, "transform", `translate(${x} ${y})`);
-    put(element, "class", `dot ${member.role}${isOut(member) ? " out" : ""}${["no_leader", "stalled"].includes(member.health) ? " lost" : ""}`);
+    put(element, "class", `dot ${member.role}${isOut(member) ? " out" : ""}${member.health === "no_leader" ? " lost" : ""}${member.health === "stalled" ? " stalled" : ""}`);
     say(element.children[1], member.name || "new");
     say(element.children[2], word(member));
   });
@@ -304,7 +304,7 @@ function remarks(member, report, age, fault) {
     const since = member.silent_for_ms ? ` for ${silence(member)}` : "";
     notes.push(member.id === report.reported_by ? `The leader has not heard from it${since}.` : `Unreachable${since}.`);
   }
-  if (member.health === "stalled") notes.push("It responds, but stores no entries.");
+  if (member.health === "stalled") notes.push("It responds, but stores no new entries.");
   if (member.node && age > OLD_MS) notes.push(`Figures from ${ago(age)}.`);
   if (member.next && !member.next.startsWith("stays")) notes.push(`It ${member.next}.`);
   if (member.voted_for_leader !== null && member.role !== "leader") {

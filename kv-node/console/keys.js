@@ -209,14 +209,16 @@ export function open(root, app, prefix) {
   }
 
   function go(next) {
-    [folder, search.value] = [next, ""];
+    folder = next.slice(0, next.lastIndexOf("/") + 1);
+    // The address may name a key, or the beginning of one.
+    search.value = next === folder ? "" : next;
     if (folder !== shown) {
       list.replaceChildren();
       put(list, "data-empty", "Loading …");
       more.hidden = true;
     }
     path();
-    load();
+    load().then(() => next !== folder && rows.some(({ name }) => name === next) && choose(utf8.encode(next)));
     if (live.firstChild.checked) follow({ target: live.firstChild });
   }
 
@@ -224,7 +226,8 @@ export function open(root, app, prefix) {
   return { go, update, leave: () => [watching, recalling, opened].forEach((one) => one?.abort()) };
 }
 
-const link = (path) => `#/keys/${path.split("/").map(encodeURIComponent).join("/")}`;
+/** The address of a folder, which ends with a slash, or of a key. */
+export const link = (path) => `#/keys/${path.split("/").map(encodeURIComponent).join("/")}`;
 
 /** All keys that begin with a text. */
 const rangeOf = (prefix) => (prefix ? { key: encode(prefix), range_end: prefixEnd(prefix) } : { key: "AA==", range_end: "AA==" });

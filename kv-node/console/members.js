@@ -2,7 +2,7 @@
 
 import { etcd, request } from "./api.js";
 import { health } from "./cluster.js";
-import { action, command, endpoints, h, keep, say } from "./dom.js";
+import { action, command, endpoints, h, keep, put, say } from "./dom.js";
 import { variable } from "./shell.js";
 
 const ADD = "quorate member add NAME --peer-urls URL";
@@ -33,6 +33,9 @@ function settings(name, { member, members }) {
 
 /** Whether a member leads or follows at the moment, if that is known. Its role says whether it has a vote. */
 const state = ({ role, health }) => (role === "leader" ? "leader" : ["healthy", "catching_up", "stalled"].includes(health) ? "follower" : "–");
+
+/** The colour of a member's health, as on its card on the first page. */
+const tone = ({ health }) => (health === "healthy" ? null : ["silent", "stalled"].includes(health) ? "bad" : "warn");
 
 export function open(root, app) {
   const rows = h("tbody", {});
@@ -82,6 +85,7 @@ export function open(root, app) {
     const name = member.name || id;
     const cells = [name, member.role === "learner" ? "learner" : "voter", state(member), health(member), [...member.client_urls, ...member.peer_urls].join(" "), member.next ?? ""];
     cells.forEach((value, at) => say(row.children[at], value));
+    put(row.children[COLUMNS.indexOf("Health")], "class", tone(member));
     row.children[cells.length - 1].hidden = planned.hidden;
     // What the buttons depend on. Otherwise they stay, so that they do not disappear under the pointer.
     const canLead = member.role === "voter" && !["silent", "stalled", "unstarted"].includes(member.health);

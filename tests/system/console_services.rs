@@ -1,1 +1,249 @@
-//! The console's page Services.
+//! The console's page Services, in a real browser.
+
+use std::time::Duration;
+
+use kv_client::Client;
+use kv_proto::authpb::{Permission, permission::Type};
+use kv_proto::etcdserverpb::{
+    AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, DeleteRangeRequest, PutRequest,
+    RequestOp, request_op::Request as Op,
+};
+use quorate_browser::Browser;
+use serde_json::{Value, json};
+
+use crate::harness::{Process, eventually, single_node};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const MARKUP: &str = "<img src=x onerror=alert(1)>";
+/// Each service with its paths and instances. The time of a lease is left out, because it passes.
+const SERVICES: &str = "const texts = (parent, part) => [...parent.querySelectorAll(part)].map((it) => it.textContent.replace(/^\\d+ min/, 'N min'));
+    return [...document.querySelectorAll('.services tbody tr')].map((row) => [
+        row.querySelector('.service').textContent,
+        texts(row, '.paths li'),
+        [...row.querySelectorAll('.instance')].map((instance) => texts(instance, '[data-title]').join(' | ')),
+    ])";
+
+/// A node, and a browser that shows its page.
+struct Page {
+    browser: Browser,
+    client: Client,
+    url: String,
+    _node: Process,
+    _dir: tempfile::TempDir,
+}
+
+impl Page {
+    async fn open() -> Page {
+        let dir = tempfile::tempdir().unwrap();
+        let (node, client) = single_node(dir.path()).await;
+        let address = eventually("the node's URL", WITHIN, || async {
+            let mut members = client.member_list(true).await.unwrap().members;
+            members[0].client_ur_ls.pop().ok_or("not published".to_owned())
+        })
+        .await;
+        let url = format!("{address}/console/#/services");
+        let browser = Browser::open(1280, true).await;
+        browser.go(&url).await;
+        Page {
+            browser,
+            client,
+            url,
+            _node: node,
+            _dir: dir,
+        }
+    }
+
+    async fn put(&self, name: &str, value: impl Into<Vec<u8>>, lease: i64) {
+        self.client.put(put(name, value, lease)).await.unwrap();
+    }
+
+    /// Waits until a script returns this.
+    async fn shows(&self, script: &str, expected: Value) {
+        eventually("the page", WITHIN, || async {
+            match self.browser.run(script).await {
+                shown if shown == expected => Ok(()),
+                shown => Err(format!("it shows {shown}, not {expected}")),
+            }
+        })
+        .await;
+    }
+
+    async fn search(&self, text: &str) {
+        let typed = json!({ "text": text });
+        self.browser.act("//input[@type='search']", "value", typed).await;
+    }
+}
+
+fn put(name: &str, value: impl Into<Vec<u8>>, lease: i64) -> PutRequest {
+    PutRequest {
+        key: format!("services/{name}").into(),
+        value: value.into().into(),
+        lease,
+        ..PutRequest::default()
+    }
+}
+
+async fn follows_instances(page: &Page) {
+    let lease = page.client.lease_grant(3600, 0).await.unwrap().id;
+    let named = r#"{"address": "http://a:1", "name": "web-10", "host": "a", "path": ["/", "/admin/"], "health": "/up"}"#;
+    page.put("web/a", named, lease).await;
+    let saved_by_windows = "\u{feff}{\"address\": \"b:2\", \"host\": \"web-2\", \"path\": \"/\"}\r\n";
+    let utf16 = saved_by_windows.encode_utf16().flat_map(u16::to_le_bytes);
+    page.put("web/b", utf16.collect::<Vec<_>>(), 0).await;
+    page.put("web", r#"{"path": "/admin"}"#, 0).await;
+    let grpc = r#"{"address": "https://[::1]:3", "protocol": "grpc"}"#;
+    page.put("search/a", grpc, lease).await;
+    let by_hand = "web-2 | b:2 | http | default | none, never expires";
+    let search = "https://[::1]:3 | https://[::1]:3 | grpc | default | N min of 60 min left";
+    let web = [by_hand, "web-10 | http://a:1 | http | /up | N min of 60 min left"];
+    let paths = ["/", "/admin reserved"];
+    let expected = json!([["search", [], [search]], ["web", paths, web]]);
+    page.shows(SERVICES, expected).await;
+
+    page.browser.press("web-10").await;
+    page.browser.finds("//h2[.='services/web/a']").await;
+    page.browser.press("Services").await;
+    page.browser.press("reserved").await;
+    page.browser.finds("//h2[.='services/web']").await;
+    page.browser.press("Services").await;
+
+    page.browser.sees("web-10").await;
+    page.client.lease_revoke(lease).await.unwrap();
+    page.shows(SERVICES, json!([["web", paths, [by_hand]]])).await;
+    page.put("web/b", r#"{"address": "c:3"}"#, 0).await;
+    page.browser.sees("c:3").await;
+    let last = DeleteRangeRequest {
+        key: "services/web/b".into(),
+        ..DeleteRangeRequest::default()
+    };
+    page.client.delete_range(last).await.unwrap();
+    page.shows(SERVICES, json!([["web", ["/admin reserved"], []]]))
+        .await;
+}
+
+async fn explains_mistakes(page: &Page) {
+    let mistakes = [
+        ("a b/1", r#"{"address": "a:1"}"#, "The key must have the form"),
+        ("bad", r#"{"address": "a:1"}"#, "This key reserves paths"),
+        ("bad/1", "http://a:1", "must be a JSON object"),
+        ("bad/2", "null", "must be a JSON object"),
+        ("bad/3", r#"{"url": "a:1"}"#, "The address is missing"),
+        (
+            "bad/4",
+            r#"{"address": "javascript:alert(1)"}"#,
+            "a host and a port",
+        ),
+        (
+            "bad/5",
+            r#"{"address": "http://ann:secret@a"}"#,
+            "a host and a port",
+        ),
+        ("bad/6", r#"{"address": 3000}"#, "a host and a port"),
+        (
+            "bad/7",
+            r#"{"address": "a:1", "path": "admin"}"#,
+            "begin with a slash",
+        ),
+        ("bad/8", r#"{"address": "a:1", "path": ["/a/*"]}"#, "no wildcards"),
+        (MARKUP, "{}", "The key must have the form"),
+    ];
+    for (name, value, _) in mistakes {
+        page.put(name, value, 0).await;
+    }
+    let long = format!("{MARKUP}{}", "W".repeat(5000));
+    let odd = json!({"address": "javascript:1", "name": long, "health": format!("/{long}")});
+    page.put(&format!("odd/{MARKUP}"), odd.to_string(), 0).await;
+    for (name, _, reason) in mistakes {
+        let row = format!("//li[a='services/{name}'][contains(span, '{reason}')]");
+        page.browser.finds(&row).await;
+    }
+    page.browser.sees(&format!("{MARKUP}WWW")).await;
+    page.browser.resize(360, 800).await;
+    let harm = "const { scrollWidth, clientWidth } = document.documentElement;
+        const foreign = document.querySelectorAll('main img, main a:not([href^=\"#/keys/\"])');
+        return [foreign.length, document.body.textContent.includes('secret'), scrollWidth - clientWidth]";
+    assert_eq!(page.browser.run(harm).await, json!([0, false, 0]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn announcements_are_shown_as_they_come_and_go() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let page = Page::open().await;
+    let begin = "//*[@class='card'][not(@hidden)]//code[contains(., ' announce NAME --address URL')]";
+    page.browser.finds(begin).await;
+    follows_instances(&page).await;
+    explains_mistakes(&page).await;
+}
+
+/// Enables authentication. The user `ann` may only read `services/web/`.
+async fn restrict(client: &Client) {
+    let role = AuthRoleAddRequest { name: "ann".into() };
+    client.role_add(role).await.unwrap();
+    let permission = Permission {
+        perm_type: Type::Read.into(),
+        key: "services/web/".into(),
+        range_end: "services/web0".into(),
+    };
+    client.role_grant_permission("ann", permission).await.unwrap();
+    for name in ["root", "ann"] {
+        let user = AuthUserAddRequest {
+            name: name.into(),
+            password: "secret".into(),
+            ..AuthUserAddRequest::default()
+        };
+        client.user_add(user).await.unwrap();
+        let (user, role) = (name.into(), name.into());
+        let grant = AuthUserGrantRoleRequest { user, role };
+        client.user_grant_role(grant).await.unwrap();
+    }
+    client.auth_enable().await.unwrap();
+}
+
+/// The search leads to a service behind thousands of other keys, and to the only one that a user may read.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let page = Page::open().await;
+    let browser = &page.browser;
+    for service in 0..25 {
+        let instance = |number| {
+            let name = format!("many-{service:02}/{number}");
+            let value = format!(r#"{{"address": "host-{service}-{number}:80"}}"#);
+            let request = Some(Op::RequestPut(put(&name, value, 0)));
+            RequestOp { request }
+        };
+        let instances = (0..100).map(instance).collect();
+        page.client.change_if(vec![], instances).await.unwrap();
+    }
+    let lease = page.client.lease_grant(3600, 0).await.unwrap().id;
+    page.put("web/a", r#"{"address": "a:1"}"#, lease).await;
+    browser.sees("the first 2,000 of 2,501 keys").await;
+    browser.press("Show all 100").await;
+    browser.sees("host-0-99:80").await;
+    let web = json!([["web", [], ["a:1 | a:1 | http | default | N min of 60 min left"]]]);
+    page.search("we").await;
+    page.shows(SERVICES, web.clone()).await;
+
+    restrict(&page.client).await;
+    // Another page, so that the console is loaded again.
+    browser.go("about:blank").await;
+    browser.go(&page.url).await;
+    for (field, text) in [("name", "ann"), ("password", "secret")] {
+        let path = format!("//dialog//input[@name='{field}']");
+        browser.act(&path, "value", json!({ "text": text })).await;
+    }
+    browser.type_keys(quorate_browser::ENTER).await;
+    browser.sees("You may not read these keys").await;
+    let is_empty = "return document.querySelector('.empty').checkVisibility()";
+    assert_eq!(
+        browser.run(is_empty).await,
+        false,
+        "it claims that there are none"
+    );
+    page.search("web/").await;
+    page.shows(SERVICES, web).await;
+}

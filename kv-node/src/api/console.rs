@@ -39,6 +39,8 @@ const FILES: &[(&str, &str, &str)] = files![
     "diff.js": "text/javascript",
     "history.js": "text/javascript",
     "holders.js": "text/javascript",
+    "services.js": "text/javascript",
+    "announcements.js": "text/javascript",
     "members.js": "text/javascript",
     "users.js": "text/javascript",
     "backups.js": "text/javascript",

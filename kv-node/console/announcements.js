@@ -1,0 +1,89 @@
+// What the keys below `services/` say. The balancer has the full rules (loadbalancer/src/services): only plain mistakes are found here.
+
+import { decodeBytes, nameOf } from "./api.js";
+
+export const PREFIX = "services/";
+const SERVICE = /^[A-Za-z0-9._-]+$/;
+const PATH = /^\/[^*\s]*$/;
+const EXAMPLE = '{"address": "http://10.0.0.7:3000"}';
+/** The encodings that a byte order mark can name, by its first byte. */
+const MARKED = { 0xff: "utf-16le", 0xfe: "utf-16be" };
+
+const trimmed = (value) => (typeof value === "string" ? value.trim() : "");
+const pathsOf = ({ path }) => (Array.isArray(path) ? path : path === undefined || path === null ? [] : [path]);
+
+/** The fields of a value, or null if it is not a JSON object. */
+function fieldsOf(value) {
+  try {
+    const fields = JSON.parse(new TextDecoder(MARKED[value[0]] ?? "utf-8").decode(value));
+    return typeof fields === "object" && !Array.isArray(fields) ? fields : null;
+  } catch {
+    return null;
+  }
+}
+
+/** What is wrong with an address, or null. It is not quoted, because it may contain a password. */
+function addressMistake(address) {
+  if (address === undefined || address === null) return "The address is missing.";
+  const isPlain = /^(https?:\/\/)?([\w.%-]+(:\+?\d+)?|\[[\w.:%-]+\](:\+?\d+)?|[\da-f]*:[\da-f]*:[\da-f:.]*)\/*$/i.test(trimmed(address));
+  return isPlain ? null : 'The address must be a host and a port, such as "http://10.0.0.7:3000", without a path or a user.';
+}
+
+/** Why a key is neither an announcement nor a reservation, or null. */
+function mistake(service, isInstance, fields) {
+  if (!SERVICE.test(service)) return "The key must have the form services/NAME/INSTANCE, with only letters, digits, dots, - and _ in NAME.";
+  if (!fields) return `The value must be a JSON object such as ${EXAMPLE}.`;
+  if (!pathsOf(fields).every((path) => PATH.test(trimmed(path)))) return 'A path must begin with a slash, such as "/admin", and contain no wildcards or spaces.';
+  if (isInstance) return addressMistake(fields.address);
+  return (fields.address ?? null) === null ? null : `This key reserves paths. An address belongs in a key below ${PREFIX}${service}/.`;
+}
+
+/** A key with its value, as etcd's JSON has them: an instance, a reservation, or something with a `mistake`. */
+function entry(kv) {
+  const bytes = decodeBytes(kv.key);
+  const key = nameOf(bytes);
+  const [service, ...rest] = key.slice(PREFIX.length).split("/");
+  const fields = fieldsOf(decodeBytes(kv.value));
+  const common = { id: `${kv.key} ${kv.mod_revision}`, key, service, lease: kv.lease ?? null };
+  const isUtf8 = new TextEncoder().encode(key).length === bytes.length;
+  const found = isUtf8 ? mistake(service, rest.length > 0, fields) : "The key must be UTF-8.";
+  // The page Keys cannot search for other keys, so their link leads to a folder.
+  const target = isUtf8 && !/[\r\n]/.test(key) ? key : SERVICE.test(service) ? `${PREFIX}${service}/` : PREFIX;
+  if (found) return { ...common, target, mistake: found };
+  const address = trimmed(fields.address);
+  return {
+    ...common,
+    target,
+    address,
+    name: trimmed(fields.name) || trimmed(fields.host) || address,
+    protocol: trimmed(fields.protocol) || "http",
+    health: trimmed(fields.health),
+    // `/admin/` is the same path as `/admin`.
+    paths: pathsOf(fields).map((path) => path.trim().replace(/(?<=.)\/$/, "")),
+  };
+}
+
+/** So that `web-2` comes before `web-10`. */
+const { compare } = new Intl.Collator("en", { numeric: true });
+const byName = (a, b) => compare(a.name, b.name);
+
+function service(name, entries) {
+  const reservation = entries.find((one) => !one.address) ?? null;
+  const instances = entries.filter((one) => one.address).sort(byName);
+  const reserved = new Set(reservation?.paths);
+  const announced = new Set(instances.flatMap((one) => one.paths));
+  const paths = [...new Set([...reserved, ...announced])].sort().map((path) => ({ path, isReserved: reserved.has(path) }));
+  return { name, reservation, instances, paths };
+}
+
+/** Sorts keys into `services`, each with its reservation, instances and paths, and those that are `rejected`. */
+export function overview(kvs) {
+  const entries = kvs.map(entry);
+  const groups = new Map();
+  for (const one of entries.filter((one) => !one.mistake)) {
+    if (!groups.has(one.service)) groups.set(one.service, []);
+    groups.get(one.service).push(one);
+  }
+  const services = [...groups].map(([name, group]) => service(name, group));
+  return { services: services.sort(byName), rejected: entries.filter((one) => one.mistake) };
+}

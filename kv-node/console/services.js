@@ -1,0 +1,210 @@
+// The services that are announced in the store. A node never contacts an announced address, so their health is not known here.
+
+import { overview, PREFIX } from "./announcements.js";
+import { decodeBytes, encode, encodeBytes, etcd, leaseId, prefixEnd, reason, visible } from "./api.js";
+import { command, empty, h, keep, number, put, say, span } from "./dom.js";
+import { link } from "./keys.js";
+
+/** Interval at which the page asks for changes. */
+const REFRESH_MS = 2000;
+/** Number of keys that are read, and how many of them at a time. */
+const KEYS_MAX = 2000;
+const PAGE = 100;
+/** No further page is read once the values are this long in base64: 6 MiB. */
+const VALUES_MAX = 8 << 20;
+/** Number of leases whose time is read in one round. Each takes a request, so only those in the window are read. */
+const LEASES_MAX = 50;
+/** Number of instances of a service that are shown before somebody asks for all. */
+const INSTANCES = 10;
+/** Number of paths of a service, of rejected keys, and of characters of a text that are shown. */
+const PATHS_MAX = 12;
+const REJECTED_MAX = 50;
+const CHARS_MAX = 200;
+
+const COLUMNS = ["Instance", "Address", "Protocol", "Health path", "Lease"];
+const ANNOUNCE = "quorate announce NAME --address URL --path /x -- COMMAND";
+const DENIED = `You may not read these keys. Ask for read permission for the prefix ${PREFIX}, or search for a service that you may read, such as web/.`;
+
+const shown = (text) => visible(text.length > CHARS_MAX ? `${text.slice(0, CHARS_MAX)}…` : text);
+const counted = (count, what) => `${number(count)} ${what}${count === 1 ? "" : "s"}`;
+
+// --- Reading ---------------------------------------------------------------------------------------------------------
+
+const rangeOf = (prefix) => ({ key: encode(prefix), range_end: prefixEnd(prefix) });
+
+/** The first keys with a prefix, all at one revision, and the `count` of all of them. */
+async function read(prefix) {
+  const range = { ...rangeOf(prefix), limit: PAGE };
+  let page = await etcd("kv/range", range);
+  const list = { prefix, kvs: [], count: Number(page.count ?? 0), revision: Number(page.header.revision) };
+  for (let length = 0; ; ) {
+    const { kvs = [], more } = page;
+    list.kvs.push(...kvs);
+    length += kvs.reduce((sum, { value = "" }) => sum + value.length, 0);
+    if (!more || list.kvs.length >= KEYS_MAX || length >= VALUES_MAX) return list;
+    const next = encodeBytes([...decodeBytes(kvs.at(-1).key), 0]);
+    page = await etcd("kv/range", { ...range, key: next, revision: list.revision });
+  }
+}
+
+/** Whether nothing was written or deleted since a list was read. Unlike a watch, this takes none of the browser's few connections. */
+async function isCurrent({ prefix, count, revision }) {
+  const since = await etcd("kv/range", { ...rangeOf(prefix), min_mod_revision: revision + 1, limit: 1, keys_only: true });
+  // After a restore, the revision may be an earlier one.
+  return !since.kvs && Number(since.count ?? 0) === count && Number(since.header.revision) >= revision;
+}
+
+/** The time left of the leases in the window, by ID. It is not counted down: short leases, which are renewed all the time, would seem to end. */
+async function leasesInView(root) {
+  const isInView = (cell) => {
+    const { top, bottom } = cell.getBoundingClientRect();
+    return bottom > 0 && top < 2 * innerHeight;
+  };
+  const ids = new Set([...root.querySelectorAll("[data-lease]")].filter(isInView).map((cell) => cell.dataset.lease));
+  const left = async (ID) => {
+    const { TTL = 0, grantedTTL } = await etcd("lease/timetolive", { ID });
+    return [ID, TTL < 0 ? "ended" : `${span(TTL * 1000)} of ${span(grantedTTL * 1000)} left`];
+  };
+  return new Map(await Promise.all([...ids].slice(0, LEASES_MAX).map(left)));
+}
+
+// --- Rows ------------------------------------------------------------------------------------------------------------
+
+const keyLink = ({ key, target }, text) => h("a", { href: link(target), title: shown(key) }, shown(text));
+
+function instanceRow(instance) {
+  const { name, address, protocol, health, lease } = instance;
+  const cells = [
+    keyLink(instance, name),
+    // Not a link: anybody who may announce a service chooses it.
+    h("code", {}, shown(address)),
+    shown(protocol),
+    health ? h("code", {}, shown(health)) : h("span", { class: "soft" }, "default"),
+    lease
+      ? h("span", { "data-lease": lease, title: `Lease ${leaseId(lease)}` })
+      : h("span", { class: "warn", title: "Nothing removes this key when the instance stops." }, "none, never expires"),
+  ];
+  return h("li", { class: "instance" }, cells.map((cell, at) => h("span", { "data-title": COLUMNS[at] }, cell)));
+}
+
+function serviceRow({ name }) {
+  const row = h(
+    "tr",
+    {},
+    h("td", {}, h("a", { href: link(`${PREFIX}${name}/`), class: "service" }, shown(name)), h("p", { class: "soft" })),
+    h("td", {}, h("ul", { class: "paths" }), h("p", { class: "soft" })),
+    h("td", {}, h("ul", { class: "instances" }), h("p", { class: "warn" }, "No instance is announced."), h("button", { type: "button", class: "quiet" })),
+  );
+  row.querySelector("button").addEventListener("click", () => {
+    row.isOpen = !row.isOpen;
+    updateService(row, row.service);
+  });
+  return row;
+}
+
+function updateService(row, service) {
+  const { reservation, instances, paths } = (row.service = service);
+  const [[, count], [pathList, aboutPaths], [instanceList, none, more]] = [...row.children].map((cell) => cell.children);
+  say(count, counted(instances.length, "instance"));
+  const pathRow = ({ path, isReserved }) => h("li", {}, h("code", {}, shown(path)), isReserved ? [" ", keyLink(reservation, "reserved")] : []);
+  keep(pathList, paths.slice(0, PATHS_MAX), ({ path, isReserved }) => `${isReserved} ${path}`, pathRow, () => {});
+  say(aboutPaths, paths.length > PATHS_MAX ? `and ${number(paths.length - PATHS_MAX)} more` : paths.length ? "" : "no path");
+  keep(instanceList, row.isOpen ? instances : instances.slice(0, INSTANCES), ({ id }) => id, instanceRow, () => {});
+  none.hidden = instances.length > 0;
+  more.hidden = instances.length <= INSTANCES;
+  say(more, row.isOpen ? "Show fewer" : `Show all ${number(instances.length)}`);
+}
+
+const rejectedRow = (one) => h("li", {}, keyLink(one, one.key), h("span", {}, shown(one.mistake)));
+
+// --- The page --------------------------------------------------------------------------------------------------------
+
+function layout(root, search) {
+  const parts = {
+    summary: h("p", { class: "soft" }, "Loading …"),
+    problem: h("p", { class: "bad", role: "status", hidden: true }),
+    partial: h("p", { class: "warn", hidden: true }),
+    rows: h("tbody", {}),
+    aboutRejected: h("span", { class: "soft" }),
+    rejectedRows: h("ul", { class: "plain" }),
+    begin: h("div", { class: "card", hidden: true }, empty("No service is announced", ["This starts a program and announces it while it runs: ", command(ANNOUNCE)])),
+  };
+  const titles = h("tr", {}, h("th", {}, "Service"), h("th", {}, "Paths"), h("th", {}, h("div", { class: "instance" }, COLUMNS.map((title) => h("span", {}, title)))));
+  parts.table = h("section", { class: "card services", hidden: true }, h("table", {}, h("thead", {}, titles), parts.rows));
+  parts.rejected = h("section", { class: "card rejected", hidden: true }, h("h2", {}, "Rejected announcements ", parts.aboutRejected), parts.rejectedRows);
+  parts.content = h("div", { class: "stack" }, parts.begin, parts.table, parts.rejected);
+  root.append(
+    h("header", { class: "state" }, h("h1", {}, "Services"), parts.summary),
+    h("p", { class: "soft" }, "This is what programs have announced. Only a balancer knows which instances it accepts and finds healthy: see its page (port 8404 by default), or run ", command("quorate services")),
+    h("div", { class: "toolbar" }, search),
+    parts.problem,
+    parts.partial,
+    parts.content,
+  );
+  return parts;
+}
+
+function draw(parts, { prefix, kvs, count }) {
+  const { services, rejected } = overview(kvs);
+  const instances = services.reduce((sum, service) => sum + service.instances.length, 0);
+  const others = rejected.length ? `, ${counted(rejected.length, "rejected announcement")}` : "";
+  const isUnmatched = !count && prefix !== PREFIX;
+  say(parts.summary, isUnmatched ? `No key begins with ${shown(prefix)}` : `${counted(services.length, "service")} with ${counted(instances, "instance")}${others}`);
+  say(parts.partial, `This page shows the first ${number(kvs.length)} of ${number(count)} keys. Search for a service to see the others.`);
+  parts.partial.hidden = kvs.length === count;
+  parts.begin.hidden = services.length > 0 || prefix !== PREFIX || kvs.length < count;
+  parts.table.hidden = !services.length;
+  keep(parts.rows, services, ({ name }) => name, serviceRow, updateService);
+  parts.rejected.hidden = !rejected.length;
+  say(parts.aboutRejected, rejected.length > REJECTED_MAX ? `the first ${REJECTED_MAX} of ${number(rejected.length)}` : String(rejected.length));
+  keep(parts.rejectedRows, rejected.slice(0, REJECTED_MAX), ({ id }) => id, rejectedRow, () => {});
+}
+
+export function open(root) {
+  /** Ends the pause between two rounds. */
+  let wake = () => {};
+  const search = h("input", { type: "search", placeholder: "Services that begin with …", "aria-label": "Search by prefix", oninput: () => wake() });
+  const parts = layout(root, search);
+  let [list, leases, isOpen] = [null, new Map(), true];
+
+  /** Some people type the whole key. */
+  const wanted = () => PREFIX + search.value.trim().replace(/^services\//, "");
+
+  async function load(prefix) {
+    if (list?.prefix !== prefix || !(await isCurrent(list))) draw(parts, (list = await read(prefix)));
+    drawLeases();
+    leases = await leasesInView(parts.rows);
+  }
+
+  function drawLeases() {
+    for (const cell of parts.rows.querySelectorAll("[data-lease]")) say(cell, leases.get(cell.dataset.lease) ?? "held");
+  }
+
+  async function round(prefix) {
+    let problem = null;
+    try {
+      await load(prefix);
+    } catch (error) {
+      problem = error.status === 403 ? DENIED : reason(error);
+      // Without a leader, nobody knows how long they last.
+      leases = new Map();
+      if (error.status === 403 || list?.prefix !== prefix) list = null;
+    }
+    say(parts.problem, problem ?? "");
+    parts.problem.hidden = !problem;
+    parts.summary.hidden = parts.content.hidden = !list;
+    parts.partial.hidden ||= !list;
+    put(parts.content, "class", problem ? "stack stale" : "stack");
+    drawLeases();
+  }
+
+  async function repeat() {
+    while (isOpen) {
+      const prefix = wanted();
+      if (!document.hidden) await round(prefix);
+      if (prefix === wanted() && isOpen) await new Promise((done) => setTimeout((wake = done), REFRESH_MS));
+    }
+  }
+  repeat();
+  return { leave: () => (isOpen = false) };
+}
