@@ -44,13 +44,14 @@ const date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
 const relative = new Intl.RelativeTimeFormat("en", { numeric: "auto" });
 const midnight = (time) => new Date(time).setHours(0, 0, 0, 0);
 
-export const dueDate = (loan) => date.format(new Date(loan.due_at));
+export const dueDate = (loan) => date.format(new Date(loan.due_at)).replaceAll(" ", "\u00a0");
 
-/** `Due in 14 days, 9 Jan 2027`, or `Overdue: was due yesterday, 25 Dec 2026` */
+/** `Due in 14 days, 9 Jan 2027`, or `Overdue since 25 Dec 2026` */
 function due(loan) {
+  if (loan.overdue) return `Overdue since ${dueDate(loan)}`;
   // Rounded, because a day on which the clocks change has 23 or 25 hours.
   const days = Math.round((midnight(loan.due_at) - midnight(Date.now())) / DAY_MS);
-  return `${loan.overdue ? "Overdue: was due" : "Due"} ${relative.format(days, "day")}, ${dueDate(loan).replaceAll(" ", "\u00a0")}`;
+  return `Due ${relative.format(days, "day")}, ${dueDate(loan)}`;
 }
 
 /** The same book always has the same colour. */

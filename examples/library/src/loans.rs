@@ -169,7 +169,12 @@ async fn borrow(
         stage: Stage::Reserved,
     };
     let mut loan = service.begin(new).await?;
-    if !service.finish(&loan).await? {
+    // The loan is stored by now, so an error does not mean that it has failed.
+    let has_copy = service.finish(&loan).await.map_err(|_| {
+        let message = "the loan has begun, and may be finished later: check your loans in a moment";
+        Problem::new(StatusCode::GATEWAY_TIMEOUT, message)
+    });
+    if !has_copy? {
         let message = "the reservation has ended: try again";
         return Err(Problem::new(StatusCode::CONFLICT, message));
     }

@@ -5,6 +5,8 @@ use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
 
 /// The longest search: a whole title and its author.
 const CHARS_MAX: usize = 401;
+/// What people leave out or type in several ways. Other signs, as in `C++`, count.
+const PUNCTUATION: &str = ".,:;!?()'‘’\"“”„«»-‐–—";
 
 /// Words that must all occur, in any order. Without any, everything matches.
 #[derive(Debug)]
@@ -33,7 +35,7 @@ fn folded(text: &str) -> String {
     // By way of capitals, `ß` becomes `ss`, and both forms of sigma become one.
     let letters = letters.flat_map(char::to_uppercase).flat_map(char::to_lowercase);
     letters
-        .map(|c| if c.is_alphanumeric() { c } else { ' ' })
+        .map(|c| if PUNCTUATION.contains(c) { ' ' } else { c })
         .collect()
 }
 
@@ -54,6 +56,7 @@ mod tests {
             ("gulliver’s", "Gulliver's Travels", "Jonathan Swift", true),
             ("strasse", "Einbahnstraße", "Walter Benjamin", true),
             ("ΟΔΥΣ", "Οδύσσεια", "Όμηρος", true),
+            ("c++", "Walden", "H. Chester", false),
             ("源氏", "源氏物語", "紫式部", true),
         ] {
             let search = Search::new(typed).unwrap();

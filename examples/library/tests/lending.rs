@@ -200,6 +200,33 @@ async fn finishes_what_was_interrupted(library: &Library, unreserved: &str) {
     assert_eq!(library.available(&reserved).await, 0);
 }
 
+/// The books become unreachable between the two steps of a loan. That is not reported as a failure, because the loan is finished later.
+async fn does_not_deny_an_unfinished_loan(library: &Library) {
+    let ida = library.add("/users", json!({"name": "Ida"})).await;
+    let book = library.add_book("Erewhon").await;
+    assert_eq!(library.reserve(&book, "d").await, 204);
+    let documents: Documents<Value> = Documents::new(&library.store, "");
+    let elsewhere = json!({"path": "/books"});
+    documents.create("services/other", elsewhere).await.unwrap();
+    let started = Instant::now();
+    while library.send("GET", "/books", Value::Null).await.0 == 200 {
+        assert!(started.elapsed() < WITHIN, "the books stay reachable");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let begun = json!([{"loan_id": "d", "user_id": ida, "book_id": book, "due_at": "2100-01-01T00:00:00Z", "stage": "reserved"}]);
+    let key = format!("library/loans/{ida}");
+    documents.create(&key, begun).await.unwrap();
+    let (status, error) = library.borrow(&ida, &book).await;
+    assert!(status == 504 && error.contains("finished later"), "{error}");
+
+    let freed = vec![documents.remove("services/other")];
+    library.store.change_if(vec![], freed).await.unwrap();
+    while documents.get(&key).await.unwrap().unwrap().value[0]["stage"] != "lent" {
+        assert!(started.elapsed() < WITHIN, "the loan stays unfinished");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 /// Visitors can neither take a copy without a loan, nor free one that is lent.
 async fn copies_need_loans(library: &Library, loan: &Value, free: &str) {
     let (id, lent) = (
@@ -275,6 +302,7 @@ async fn three_services_lend_books() {
     let book = library.add_book("Persuasion").await;
     reserves(&library, &book).await;
     finishes_what_was_interrupted(&library, &book).await;
+    does_not_deny_an_unfinished_loan(&library).await;
 }
 
 /// A list has the first 1,000 books, but a search covers all of them, and so does the count of the copies that are taken.

@@ -65,7 +65,7 @@ async fn knows_what_is_overdue(library: &Library, browser: &Browser) {
     let mut of_ada = loans.list(None, 1).await.unwrap().remove(0);
     of_ada.value[0]["due_at"] = json!(chrono::Utc::now() - chrono::TimeDelta::days(3));
     loans.update(of_ada).await.unwrap();
-    shows(browser, "own", "Overdue: was due").await;
+    shows(browser, "own", "Overdue since").await;
 
     browser.press("Add a user").await;
     browser.fill("New user", &[("name", MARKUP)]).await;
