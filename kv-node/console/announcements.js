@@ -5,6 +5,7 @@ import { decodeBytes, nameOf } from "./api.js";
 export const PREFIX = "services/";
 const SERVICE = /^[A-Za-z0-9._-]+$/;
 const PATH = /^\/[^*\s]*$/;
+const PROTOCOLS = ["http", "http2", "grpc"];
 const EXAMPLE = '{"address": "http://10.0.0.7:3000"}';
 /** The encodings that a byte order mark can name, by its first byte. */
 const MARKED = { 0xff: "utf-16le", 0xfe: "utf-16be" };
@@ -38,6 +39,18 @@ function mistake(service, isInstance, fields) {
   return (fields.address ?? null) === null ? null : `This key reserves paths. An address belongs in a key below ${PREFIX}${service}/.`;
 }
 
+/** The protocol and the health path that take effect. Mistakes in them leave the announcement valid, and cause `warnings`. */
+function checked(fields) {
+  const named = trimmed(fields.protocol).toLowerCase();
+  const protocol = PROTOCOLS.includes(named) ? named : "http";
+  const health = protocol !== "grpc" && trimmed(fields.health).startsWith("/") ? trimmed(fields.health) : "";
+  const warnings = [
+    fields.protocol && protocol !== named && "The field protocol has no effect: use http, http2 or grpc.",
+    fields.health && !health && `The field health has no effect: ${protocol === "grpc" ? "gRPC has its own health service" : "use a path such as /healthz"}.`,
+  ];
+  return { protocol, health, warnings: warnings.filter(Boolean) };
+}
+
 /** A key with its value, as etcd's JSON has them: an instance, a reservation, or something with a `mistake`. */
 function entry(kv) {
   const bytes = decodeBytes(kv.key);
@@ -56,8 +69,7 @@ function entry(kv) {
     target,
     address,
     name: trimmed(fields.name) || trimmed(fields.host) || address,
-    protocol: trimmed(fields.protocol) || "http",
-    health: trimmed(fields.health),
+    ...checked(fields),
     // `/admin/` is the same path as `/admin`.
     paths: pathsOf(fields).map((path) => path.trim().replace(/(?<=.)\/$/, "")),
   };

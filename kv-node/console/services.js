@@ -73,18 +73,19 @@ async function leasesInView(root) {
 const keyLink = ({ key, target }, text) => h("a", { href: link(target), title: shown(key) }, shown(text));
 
 function instanceRow(instance) {
-  const { name, address, protocol, health, lease } = instance;
+  const { name, address, protocol, health, lease, warnings } = instance;
   const cells = [
     keyLink(instance, name),
     // Not a link: anybody who may announce a service chooses it.
     h("code", {}, shown(address)),
-    shown(protocol),
+    protocol,
     health ? h("code", {}, shown(health)) : h("span", { class: "soft" }, "default"),
     lease
       ? h("span", { "data-lease": lease, title: `Lease ${leaseId(lease)}` })
       : h("span", { class: "warn", title: "Nothing removes this key when the instance stops." }, "none, never expires"),
   ];
-  return h("li", { class: "instance" }, cells.map((cell, at) => h("span", { "data-title": COLUMNS[at] }, cell)));
+  const notes = warnings.map((text) => h("p", { class: "warn" }, text));
+  return h("li", { class: "instance" }, cells.map((cell, at) => h("span", { "data-title": COLUMNS[at] }, cell)), notes);
 }
 
 function serviceRow({ name }) {

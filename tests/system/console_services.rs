@@ -91,7 +91,7 @@ async fn follows_instances(page: &Page) {
     let utf16 = saved_by_windows.encode_utf16().flat_map(u16::to_le_bytes);
     page.put("web/b", utf16.collect::<Vec<_>>(), 0).await;
     page.put("web", r#"{"path": "/admin"}"#, 0).await;
-    let grpc = r#"{"address": "https://[::1]:3", "protocol": "grpc"}"#;
+    let grpc = r#"{"address": "https://[::1]:3", "protocol": "gRPC"}"#;
     page.put("search/a", grpc, lease).await;
     let by_hand = "web-2 | b:2 | http | default | none, never expires";
     let search = "https://[::1]:3 | https://[::1]:3 | grpc | default | N min of 60 min left";
@@ -158,6 +158,10 @@ async fn explains_mistakes(page: &Page) {
         page.browser.finds(&row).await;
     }
     page.browser.sees(&format!("{MARKUP}WWW")).await;
+    let unusable = r#"{"address": "a:1", "protocol": "ws", "health": "healthz"}"#;
+    page.put("odd/2", unusable, 0).await;
+    page.browser.sees("The field protocol has no effect").await;
+    page.browser.sees("The field health has no effect").await;
     page.browser.resize(360, 800).await;
     let harm = "const { scrollWidth, clientWidth } = document.documentElement;
         const foreign = document.querySelectorAll('main img, main a:not([href^=\"#/keys/\"])');
