@@ -149,7 +149,7 @@ impl Trouble {
                 Http::BAD_REQUEST,
                 Code::InvalidArgument,
                 "not_executed",
-                "a request needs a path that begins with a slash, and a single host without a user name",
+                "a request needs a path that begins with a slash, and a single valid Host header",
             ),
             (Trouble::AmbiguousPath, _) => row(
                 Http::BAD_REQUEST,

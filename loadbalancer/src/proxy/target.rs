@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::header::HOST;
 use http::request::Parts;
-use http::{Method, Uri};
+use http::{Method, Uri, Version};
 
 use super::path;
 use crate::answer::Trouble;
@@ -24,9 +24,7 @@ pub(super) fn routed_path(uri: &Uri) -> &str {
 /// If the target is invalid, or if a backend could take it for another one.
 pub(super) fn normalize(request: &mut Parts, routes: &Routes) -> Result<(), Trouble> {
     let uri = &request.uri;
-    let mut hosts = request.headers.get_all(HOST).iter();
-    let has_two_hosts = hosts.next().is_some_and(|first| hosts.any(|host| host != first));
-    if has_two_hosts || uri.authority().is_some_and(|host| host.as_str().contains('@')) {
+    if !has_valid_host(request) {
         return Err(Trouble::BadTarget);
     }
     if !uri.path().starts_with('/') {
@@ -43,6 +41,23 @@ pub(super) fn normalize(request: &mut Parts, routes: &Routes) -> Result<(), Trou
         request.uri = with_path(uri, &path).ok_or(Trouble::BadTarget)?;
     }
     Ok(())
+}
+
+/// Whether the request names a single host, which backends cannot read differently. Only HTTP/1.1 requires one.
+fn has_valid_host(request: &Parts) -> bool {
+    // The characters of RFC 3986, 3.2.2 and 3.2.3. `Authority` would copy the text, and accept a user name.
+    let is_valid = |host: &[u8]| {
+        host.iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".:-_[]~%!$&'()*+,;=".contains(byte))
+    };
+    let mut lines = request.headers.get_all(HOST).iter();
+    let in_target = request.uri.authority().map(|host| host.as_str().as_bytes());
+    let is_header_valid = match (lines.next(), lines.next()) {
+        (None, _) => request.version != Version::HTTP_11 || in_target.is_some(),
+        (Some(host), None) => is_valid(host.as_bytes()),
+        (Some(_), Some(_)) => false,
+    };
+    is_header_valid && in_target.is_none_or(is_valid)
 }
 
 fn with_path(uri: &Uri, path: &str) -> Option<Uri> {

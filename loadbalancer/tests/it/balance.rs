@@ -108,6 +108,7 @@ async fn bodies_longer_than_any_buffer_pass_unchanged() {
         .unwrap();
     tokio::spawn(connection);
     let request = Request::post("/x")
+        .header("host", "a")
         .body(StreamBody::new(chunks()).boxed_unsync())
         .unwrap();
     let response = send.send_request(request).await.unwrap();
@@ -210,7 +211,10 @@ async fn head_and_empty_answers() {
     let rig = Rig::apps(&[&app]).await;
     for _ in 0..5 {
         let (response, body) = rig
-            .http1(Kind::Web, Request::head("/").body(full("")).unwrap())
+            .http1(
+                Kind::Web,
+                Request::head("/").header("host", "a").body(full("")).unwrap(),
+            )
             .await;
         assert_eq!(
             (response.headers()["content-length"].to_str().unwrap(), &body[..]),

@@ -49,10 +49,12 @@ async fn paths_are_normalized_before_they_are_routed() {
 #[tokio::test]
 async fn targets_that_servers_read_differently_are_refused() {
     let (rig, backend, _folder) = start().await;
-    let mut two_hosts = get("/");
-    two_hosts
-        .headers_mut()
-        .append("host", "other.test".parse().unwrap());
+    let with_hosts = |hosts: &[&str]| {
+        let request = hosts
+            .iter()
+            .fold(Request::get("/"), |request, host| request.header("host", *host));
+        request.body(full("")).unwrap()
+    };
     for (request, cause) in [
         (get("/public/..%2Finternal/a"), "ambiguous"),
         (get("/public/..\\internal/a"), "ambiguous"),
@@ -60,8 +62,10 @@ async fn targets_that_servers_read_differently_are_refused() {
         (get("/internal%2fa"), "ambiguous"),
         (get("*"), "begins with a slash"),
         (get("balancer.test:80"), "begins with a slash"),
-        (get("http://ann@balancer.test/"), "without a user name"),
-        (two_hosts, "a single host"),
+        (get("http://ann@balancer.test/"), "Host"),
+        (with_hosts(&[]), "Host"),
+        (with_hosts(&["a.test", "b.test"]), "Host"),
+        (with_hosts(&["a.test/b"]), "Host"),
     ] {
         let target = request.uri().clone();
         let (response, text) = rig.http1(Kind::Web, request).await;
