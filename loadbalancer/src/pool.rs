@@ -17,7 +17,7 @@ use kv_client::Circuit;
 use kv_serve::Clients;
 
 use crate::answer::Trouble;
-use crate::backend::{Backend, Kind, Lease};
+use crate::backend::{Backend, Kind, Lease, Suspicion};
 use crate::budget::RetryBudget;
 use crate::headers::accepts_html;
 use crate::health::State;
@@ -297,7 +297,7 @@ impl Picker<'_> {
             let mut choice = usable;
             // If the usable backends are full, their load must not move to the unhealthy ones.
             if choice == 0 && !full {
-                choice = self.mask(|backend| backend.is_last_resort());
+                choice = self.last_resorts();
                 if choice != 0 {
                     self.pool.totals.all_down_picks.fetch_add(1, Relaxed);
                 }
@@ -319,6 +319,15 @@ impl Picker<'_> {
                 None => full = true,
             }
         }
+    }
+
+    /// The least suspect of the backends that can be tried if none is usable.
+    fn last_resorts(&self) -> u64 {
+        let at_most = |most| self.mask(|backend| backend.is_last_resort() && backend.suspicion() <= most);
+        let mut masks = [Suspicion::None, Suspicion::Silent, Suspicion::Failing]
+            .into_iter()
+            .map(at_most);
+        masks.find(|mask| *mask != 0).unwrap_or(0)
     }
 
     fn mask(&self, wanted: impl Fn(&Backend) -> bool) -> u64 {
