@@ -38,8 +38,14 @@ pub(crate) enum Trouble {
     AmbiguousPath,
     /// It has already passed through this balancer.
     Loop,
-    /// It asks for a protocol upgrade, which the balancer does not support.
-    Upgrade,
+    /// It asks for a tunnel.
+    Connect,
+    /// Its body is malformed or ends early: the outcome is unknown.
+    BadBody,
+    /// Its body has a transfer coding that cannot be passed on.
+    Coding,
+    /// gRPC for a service that speaks only HTTP/1.1.
+    NoGrpc,
     /// gRPC over HTTP/1.
     GrpcOverHttp1,
 }
@@ -163,11 +169,29 @@ impl Trouble {
                 "not_executed",
                 "the address of a backend leads back to the balancer",
             ),
-            (Trouble::Upgrade, _) => row(
+            (Trouble::Connect, _) => row(
                 Http::NOT_IMPLEMENTED,
                 Code::Unimplemented,
                 "not_executed",
-                "the balancer forwards only HTTP: no protocol upgrades, no CONNECT",
+                "the balancer does not open tunnels with CONNECT",
+            ),
+            (Trouble::BadBody, _) => row(
+                Http::BAD_REQUEST,
+                Code::InvalidArgument,
+                "unknown",
+                "the body is malformed or incomplete: a backend may have received its beginning",
+            ),
+            (Trouble::Coding, _) => row(
+                Http::NOT_IMPLEMENTED,
+                Code::Unimplemented,
+                "not_executed",
+                "the only Transfer-Encoding is chunked",
+            ),
+            (Trouble::NoGrpc, _) => row(
+                Http::NOT_IMPLEMENTED,
+                Code::Unimplemented,
+                "not_executed",
+                "this service is announced with HTTP/1.1, which cannot carry gRPC: announce it with the protocol grpc",
             ),
             (Trouble::GrpcOverHttp1, _) => row(
                 Http::HTTP_VERSION_NOT_SUPPORTED,
@@ -230,7 +254,7 @@ fn page(row: &Row) -> String {
         StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => "No response",
         StatusCode::SERVICE_UNAVAILABLE => "Temporarily unavailable",
         StatusCode::NOT_FOUND => "Not found",
-        StatusCode::BAD_REQUEST => "Invalid address",
+        StatusCode::BAD_REQUEST => "Invalid request",
         _ => "Not supported",
     };
     let advice = if row.outcome == "unknown" {
@@ -277,7 +301,7 @@ mod tests {
         Trouble::Broken,
         Trouble::Timeout,
         Trouble::Full,
-        Trouble::Upgrade,
+        Trouble::Connect,
         Trouble::GrpcOverHttp1,
     ];
 
@@ -302,7 +326,7 @@ mod tests {
                 "Broken grpc=14 http=502",
                 "Timeout grpc=14 http=504",
                 "Full grpc=8 http=503",
-                "Upgrade grpc=12 http=501",
+                "Connect grpc=12 http=501",
                 "GrpcOverHttp1 grpc=13 http=505",
             ]
         );

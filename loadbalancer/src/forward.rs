@@ -9,12 +9,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use h2::Reason;
 use http::request::Parts;
-use http::{Method, Response, StatusCode, Version};
+use http::{Method, Response, Version};
 use hyper::body::Incoming;
 use kv_proto::Method as Rpc;
 
 use crate::access_log::Served;
-use crate::answer::{Style, Trouble, answer, own};
+use crate::answer::{Style, Trouble, answer};
 use crate::backend::{Backend, Kind};
 use crate::body::{BackendBody, ProxyBody};
 use crate::headers;
@@ -38,20 +38,13 @@ const READ_ONLY: [Rpc; 4] = [Rpc::Range, Rpc::Status, Rpc::HashKV, Rpc::MemberLi
 /// The response to a request that cannot be forwarded to any backend.
 pub(crate) fn refusal(parts: &Parts, kind: Kind, style: Style) -> Option<Response<ProxyBody>> {
     if parts.method == Method::CONNECT {
-        return Some(answer(Trouble::Upgrade, kind, style));
+        return Some(answer(Trouble::Connect, kind, style));
     }
     if headers::has_other_coding(&parts.headers) {
-        return Some(invalid(
-            StatusCode::NOT_IMPLEMENTED,
-            "the only Transfer-Encoding is chunked",
-        ));
+        return Some(answer(Trouble::Coding, kind, style));
     }
     (style == Style::Grpc && parts.version != Version::HTTP_2)
         .then(|| answer(Trouble::GrpcOverHttp1, kind, Style::Json))
-}
-
-fn invalid(status: StatusCode, text: &str) -> Response<ProxyBody> {
-    own(status, "text/plain; charset=utf-8", format!("{text}\n"))
 }
 
 /// Tries one backend after the other. `served` tells which one was the last, also after an error.
@@ -118,8 +111,7 @@ pub(crate) async fn deliver(
         };
         note(&backend, &failure, &attempt);
         if replay.progress() == Progress::Aborted && parts.version != Version::HTTP_2 {
-            let text = "the body is malformed or incomplete; a backend may have received its beginning";
-            return Ok(invalid(StatusCode::BAD_REQUEST, text));
+            return Err(Trouble::BadBody);
         }
         if !failure.is_certain() {
             trouble = match failure {
@@ -133,10 +125,7 @@ pub(crate) async fn deliver(
         failed_on = Some(backend);
     }
     if lacks_grpc && trouble == Trouble::NotExecuted {
-        let text = "this service is announced with HTTP/1.1, which cannot carry gRPC: announce it with the protocol grpc";
-        return Ok(tonic::Status::unimplemented(text)
-            .into_http::<()>()
-            .map(|()| ProxyBody::own("")));
+        return Err(Trouble::NoGrpc);
     }
     Err(trouble)
 }

@@ -125,7 +125,7 @@ impl Slot<'_> {
 
     /// Records that the service has not answered.
     pub(crate) fn failed(mut self, trouble: Trouble) {
-        self.invalidates &= matches!(trouble, Trouble::Broken | Trouble::Timeout);
+        self.invalidates &= matches!(trouble, Trouble::Broken | Trouble::Timeout | Trouble::BadBody);
     }
 
     fn record<B>(&self, response: &Response<B>) -> Option<Recording> {
