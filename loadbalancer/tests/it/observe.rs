@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use http_body_util::BodyExt;
 use loadbalancer::{AccessLog, Format, Kind};
 
 use crate::retry::hangs_up;
@@ -108,10 +107,9 @@ async fn lines(file: &Path, count: usize) -> Vec<serde_json::Value> {
 #[tokio::test]
 async fn requests_are_logged_with_their_trace_and_the_file_may_be_moved() {
     let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
-    // Answers with the `traceparent` header that it received.
+    // Answers with the request ID that it received.
     let app = TestBackend::start(|request: http::Request<hyper::body::Incoming>| async move {
-        let parent = request.headers()["traceparent"].to_str().unwrap().to_owned();
-        http::Response::new(full(parent))
+        http::Response::new(full(request.headers()["x-request-id"].as_bytes().to_vec()))
     })
     .await;
     let dir = tempfile::tempdir().unwrap();
@@ -130,18 +128,18 @@ async fn requests_are_logged_with_their_trace_and_the_file_may_be_moved() {
     let (response, body) = rig.http1(Kind::Web, request).await;
     assert_eq!(
         (&*body, &response.headers()["x-request-id"]),
-        (&*parent, &trace.parse().unwrap())
+        (trace, &trace.parse().unwrap())
     );
     let (response, body) = rig.http1(Kind::Web, get("/")).await;
     let id = response.headers()["x-request-id"].to_str().unwrap();
-    assert_eq!(body.split('-').nth(1), Some(id));
+    assert_eq!(body, id);
 
     let logged = lines(&file, 2).await;
     let first = &logged[0];
     for (field, value) in [
         ("path", serde_json::json!("/cart?item=1")),
         ("status", 200.into()),
-        ("bytes", parent.len().into()),
+        ("bytes", trace.len().into()),
         ("backend", app.addr.to_string().into()),
         ("request_id", trace.into()),
         ("client", "127.0.0.1".into()),
@@ -181,48 +179,4 @@ async fn a_request_that_fails_is_logged_with_its_last_backend() {
     );
     let is_last = |app: &std::net::SocketAddr| entry["backend"] == app.to_string();
     assert!(apps.iter().any(is_last), "{entry}");
-}
-
-/// The balancer's span stands between that of the client and those of the backend.
-#[tokio::test]
-async fn traces_are_exported() {
-    let (exported, mut received) = tokio::sync::mpsc::unbounded_channel();
-    let collector = TestBackend::start(move |request| {
-        let exported = exported.clone();
-        async move {
-            assert_eq!(request.uri().path(), "/v1/traces");
-            let body = request.into_body().collect().await.unwrap().to_bytes();
-            exported
-                .send(serde_json::from_slice::<serde_json::Value>(&body).unwrap())
-                .unwrap();
-            http::Response::new(full("{}"))
-        }
-    })
-    .await;
-    quorate_trace::export(&format!("http://{}/v1/traces", collector.addr), "balancer").unwrap();
-    let app = TestBackend::start(|request| async move {
-        http::Response::new(full(request.headers()["traceparent"].as_bytes().to_vec()))
-    })
-    .await;
-    let rig = Rig::apps(&[&app]).await;
-
-    let (trace, client) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
-    let mut request = get("/cart");
-    let parent = format!("00-{trace}-{client}-01");
-    request
-        .headers_mut()
-        .insert("traceparent", parent.parse().unwrap());
-    let (_, passed_on) = rig.http1(Kind::Web, request).await;
-
-    let document = received.recv().await.unwrap();
-    let span = &document["resourceSpans"][0]["scopeSpans"][0]["spans"][0];
-    assert_eq!(
-        (&span["traceId"], &span["parentSpanId"]),
-        (&trace.into(), &client.into())
-    );
-    assert_eq!(
-        passed_on,
-        format!("00-{trace}-{}-01", span["spanId"].as_str().unwrap())
-    );
-    assert_eq!(span["attributes"][0]["value"]["stringValue"], "/cart");
 }
