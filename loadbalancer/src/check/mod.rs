@@ -38,7 +38,6 @@ pub struct CheckTiming {
 }
 
 /// Checks a web backend once.
-#[allow(dead_code, reason = "for the commands")]
 pub(crate) async fn once(dial: &Dial, health: Option<&HealthPath>, timeout: Duration) -> LastCheck {
     Probe::new(Kind::Web, dial.clone(), health).run(timeout).await
 }

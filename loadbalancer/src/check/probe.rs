@@ -17,6 +17,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use kv_tls::{Alpn, Heard, Stream, heard};
 use tokio::time::timeout_at;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::Code;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
 
 use crate::backend::{Kind, LastCheck};
 use crate::protocol::Protocol;
@@ -78,17 +82,24 @@ impl Probe {
 
     pub(super) async fn run(&mut self, timeout: Duration) -> LastCheck {
         let started = Instant::now();
-        let (good, text, ended) = match self.ask_http(started + timeout).await {
-            Ok(Some(answer)) => {
-                let (good, text) = self.judge(&answer);
-                (good, text, answer.at)
+        let (good, text, ended) = if self.dial.protocol == Protocol::Grpc {
+            let verdict = tokio::time::timeout(timeout, ask_grpc(&self.dial, timeout)).await;
+            let (good, text) =
+                verdict.unwrap_or_else(|_| (false, format!("gRPC: no response within {timeout:?}")));
+            (good, text, Instant::now())
+        } else {
+            match self.ask_http(started + timeout).await {
+                Ok(Some(answer)) => {
+                    let (good, text) = self.judge(&answer);
+                    (good, text, answer.at)
+                }
+                Ok(None) => (
+                    false,
+                    format!("{}: no response within {timeout:?}", self.path),
+                    Instant::now(),
+                ),
+                Err(error) => (false, error.to_string(), Instant::now()),
             }
-            Ok(None) => (
-                false,
-                format!("{}: no response within {timeout:?}", self.path),
-                Instant::now(),
-            ),
-            Err(error) => (false, error.to_string(), Instant::now()),
         };
         LastCheck {
             good,
@@ -201,6 +212,46 @@ impl Probe {
 
 /// Drives a connection until it is dropped.
 type Connection = AbortOnDropHandle<hyper::Result<()>>;
+
+/// Asks gRPC's health service about the server as a whole.
+async fn ask_grpc(dial: &Dial, timeout: Duration) -> (bool, String) {
+    // The caller's timeout must come first: it tells a silent server from one that fails.
+    let Some(channel) = dial.channel(timeout * 2) else {
+        return (false, "gRPC: the address does not form a URL".to_owned());
+    };
+    match HealthClient::new(channel)
+        .check(HealthCheckRequest::default())
+        .await
+    {
+        Ok(response) => {
+            let status = response.get_ref().status();
+            (
+                status == ServingStatus::Serving,
+                format!("gRPC {}", status.as_str_name()),
+            )
+        }
+        Err(status) => judge_grpc(&status),
+    }
+}
+
+fn judge_grpc(status: &tonic::Status) -> (bool, String) {
+    // A status with a source was made up by the client.
+    let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    match (causes.last(), status.code()) {
+        (Some(cause), _) => (false, format!("no gRPC response: {cause}")),
+        (None, Code::Unimplemented | Code::NotFound) => {
+            (true, "responds, but has no health service".to_owned())
+        }
+        (None, Code::Unauthenticated | Code::PermissionDenied) => (
+            true,
+            "responds, but its health service requires a login".to_owned(),
+        ),
+        (None, code) => (
+            false,
+            format!("gRPC {code:?}: {}", summary(status.message().as_bytes())),
+        ),
+    }
+}
 
 /// The line that says most, shortened for display: the first failed check of `/readyz`, or else the first line that is not
 /// empty.
