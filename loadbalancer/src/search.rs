@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -16,7 +16,7 @@ use crate::pool::Pool;
 use crate::resolve::Resolve;
 use crate::routes::{Keeper, Open, Routes};
 use crate::seed::Seed;
-use crate::services::{self, Announced, SERVICES};
+use crate::services::{self, Announced, Change, Rejections, SERVICES};
 
 /// Interval between samples of the request rates.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,6 +31,12 @@ pub(crate) struct Search {
     pub tasks: TaskTracker,
 }
 
+/// What the pools of one listener share.
+struct Shared {
+    checks: Arc<Checks>,
+    rejections: Arc<Rejections>,
+}
+
 impl Search {
     /// Starts discovery for a listener: for its pool, and for services with a path.
     pub(crate) fn begin(
@@ -40,33 +46,44 @@ impl Search {
         routes: &Arc<Routes>,
         stop: &CancellationToken,
     ) {
-        let prefix = found_by.service.map(|service| format!("{SERVICES}{service}/"));
-        let instances = self.follow(prefix, stop);
-        let checks = Checks::new(pool.kind, self.config.check);
-        self.keep(pool, found_by.seeds, instances, &checks, stop);
+        let shared = Shared {
+            checks: Checks::new(pool.kind, self.config.check),
+            rejections: Arc::clone(routes.rejections()),
+        };
+        let (all, instances) = watch::channel(Announced::new());
+        if let Some(service) = found_by.service {
+            let changes = self.follow(format!("{SERVICES}{service}/"), &shared, stop);
+            self.tasks.spawn(services::collect(changes, all));
+        }
+        self.keep(pool, found_by.seeds, instances, &shared, stop);
         if found_by.has_routes {
-            let announced = self.follow(Some(SERVICES.to_owned()), stop);
-            let keeper = Keeper::new(Arc::clone(routes), self.clone().opener(checks));
-            self.tasks.spawn(keeper.run(announced, stop.clone()));
+            let changes = self.follow(SERVICES.to_owned(), &shared, stop);
+            let keeper = Keeper::new(Arc::clone(routes), self.clone().opener(shared));
+            self.tasks.spawn(keeper.run(changes));
         }
     }
 
-    /// Follows the announcements below a prefix. Without a prefix, there are none.
-    fn follow(&self, prefix: Option<String>, stop: &CancellationToken) -> watch::Receiver<Announced> {
-        let (announced, found) = watch::channel(Announced::new());
-        if let Some((prefix, client)) = prefix.zip(self.config.store.clone()) {
-            self.tasks
-                .spawn(services::follow(client, prefix, announced, stop.clone()));
+    /// Follows the announcements below a prefix. The channel is closed when `stop` is cancelled, or at once without a store.
+    fn follow(
+        &self,
+        prefix: String,
+        shared: &Shared,
+        stop: &CancellationToken,
+    ) -> mpsc::Receiver<Vec<Change>> {
+        let (found, changes) = mpsc::channel(1);
+        if let Some(client) = self.config.store.clone() {
+            let follow = services::follow(client, prefix, Arc::clone(&shared.rejections), found);
+            self.tasks.spawn(stop.clone().run_until_cancelled_owned(follow));
         }
-        found
+        changes
     }
 
     /// Returns the function that creates pools for services with a path.
-    fn opener(self, checks: Arc<Checks>) -> Open {
+    fn opener(self, shared: Shared) -> Open {
         Box::new(move |stop| {
             let pool = Arc::new(Pool::of_service(self.config.route_in_flight_max));
             let (announced, found) = watch::channel(Announced::new());
-            self.keep(&pool, Vec::new(), found, &checks, &stop);
+            self.keep(&pool, Vec::new(), found, &shared, &stop);
             (pool, announced)
         })
     }
@@ -77,14 +94,15 @@ impl Search {
         pool: &Arc<Pool>,
         seeds: Vec<Seed>,
         instances: watch::Receiver<Announced>,
-        checks: &Arc<Checks>,
+        shared: &Shared,
         stop: &CancellationToken,
     ) {
         let config = DiscoveryConfig {
             seeds,
             interval: self.config.discovery_interval,
             drain_timeout: self.config.drain_timeout,
-            checks: Arc::clone(checks),
+            checks: Arc::clone(&shared.checks),
+            rejections: Arc::clone(&shared.rejections),
             thresholds: self.config.thresholds,
             limits: self.config.limits,
             instances,

@@ -99,7 +99,7 @@ impl fmt::Display for HealthPath {
 /// A text that names no [`Protocol`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0:?} is not a protocol: use http, http2 or grpc (for TLS, begin the address with https://)")]
-pub(crate) struct InvalidProtocol(String);
+struct InvalidProtocol(String);
 
 /// The name of a protocol in announcements.
 #[must_use]
@@ -112,7 +112,7 @@ pub(crate) fn protocol_name(protocol: Protocol) -> &'static str {
 }
 
 /// Reads the name of a protocol, in any case.
-pub(crate) fn parse_protocol(text: &str) -> Result<Protocol, InvalidProtocol> {
+fn parse_protocol(text: &str) -> Result<Protocol, InvalidProtocol> {
     [Protocol::Http, Protocol::Http2, Protocol::Grpc]
         .into_iter()
         .find(|protocol| protocol_name(*protocol).eq_ignore_ascii_case(text.trim()))

@@ -72,17 +72,19 @@ pub(crate) fn is_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(is_valid)
 }
 
+/// The service that a key belongs to, if it names a valid one.
+pub(super) fn service_of(key: &str) -> Option<&str> {
+    key.strip_prefix(SERVICES)?
+        .split('/')
+        .next()
+        .filter(|name| is_name(name))
+}
+
 /// Reads a key and its value.
 pub(crate) fn parse(kv: &KeyValue) -> Result<Instance, ParseError> {
     let key = std::str::from_utf8(&kv.key).map_err(|_| ParseError::Key)?;
-    let name = key.strip_prefix(SERVICES).unwrap_or_default();
-    let (service, is_instance) = match name.split_once('/') {
-        Some((service, _)) => (service, true),
-        None => (name, false),
-    };
-    if !is_name(service) {
-        return Err(ParseError::Key);
-    }
+    let service = service_of(key).ok_or(ParseError::Key)?;
+    let is_instance = key.len() > SERVICES.len() + service.len();
     let fields = Fields::parse(&kv.value)?;
     let seed = match (is_instance, fields.address) {
         (true, Some(address)) => Some(locate(&address)?),

@@ -10,16 +10,20 @@
 //! list, so a wrong advertised address does no harm. Only nodes of one cluster get requests: see
 //! [`crate::cluster`].
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+mod names;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use kv_tls::ClientTls;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
+use self::names::Names;
 use crate::backend::{Backend, Kind};
 use crate::check::{self, Checks};
 use crate::cluster::Cluster;
@@ -29,7 +33,7 @@ use crate::members::{Member, MemberSource, is_own, is_reachable};
 use crate::pool::{BACKENDS_MAX, Pool};
 use crate::resolve::Resolve;
 use crate::seed::Seed;
-use crate::services::{Announced, HealthPath, Instance};
+use crate::services::{Announced, HealthPath, Instance, Part, Rejection, Rejections};
 use crate::upstream::{Dial, Limits};
 
 /// How a pool finds and checks its backends.
@@ -49,12 +53,22 @@ pub(crate) struct DiscoveryConfig {
     pub limits: Limits,
     /// Announced instances, used in addition to the seeds.
     pub instances: watch::Receiver<Announced>,
+    /// Where announced addresses that cannot be used are reported.
+    pub rejections: Arc<Rejections>,
     /// TLS for connections to backends.
     pub tls: Option<ClientTls>,
     /// Credentials for querying nodes.
     pub login: Arc<Login>,
     /// The balancer's own listeners, which are never backends.
     pub own: Vec<SocketAddr>,
+}
+
+impl DiscoveryConfig {
+    fn reject(&self, (key, instance): &Announcement, reason: &str) -> Rejection {
+        let key = String::from_utf8_lossy(key);
+        self.rejections
+            .report(Part::Address, Some(&instance.service), key, reason)
+    }
 }
 
 /// How an address was found.
@@ -82,8 +96,20 @@ impl std::fmt::Display for Origin {
 struct Found {
     origin: Origin,
     dial: Dial,
-    name: Option<String>,
-    health: Option<HealthPath>,
+    announcement: Option<Announcement>,
+}
+
+/// A key and what it says.
+type Announcement = (Bytes, Arc<Instance>);
+
+impl Found {
+    fn name(&self) -> Option<String> {
+        self.announcement.as_ref()?.1.name.clone()
+    }
+
+    fn health(&self) -> Option<&HealthPath> {
+        self.announcement.as_ref()?.1.health.as_ref()
+    }
 }
 
 type Wanted = BTreeMap<SocketAddr, Found>;
@@ -106,17 +132,16 @@ impl Drop for Entry {
 pub(crate) struct Discovery {
     config: DiscoveryConfig,
     pool: Arc<Pool>,
-    resolver: Arc<dyn Resolve>,
+    names: Names,
     changed: Arc<Notify>,
-    /// The last successful result for each name.
-    resolved: HashMap<Seed, Vec<SocketAddr>>,
-    failing: BTreeSet<Seed>,
+    /// Announcements that the last look has rejected.
+    rejected: Vec<Rejection>,
     /// Seeds that cannot be backends. The reason has been logged.
     refused: BTreeSet<Seed>,
     members: Vec<Member>,
     source: Option<MemberSource>,
     entries: BTreeMap<SocketAddr, Entry>,
-    /// How many addresses were ignored because there are too many.
+    /// How many addresses of seeds and members were ignored because there are too many.
     ignored: usize,
     cluster: Arc<Cluster>,
 }
@@ -128,10 +153,9 @@ impl Discovery {
         Discovery {
             config,
             pool,
-            resolver,
+            names: Names::new(resolver),
             changed: Arc::new(Notify::new()),
-            resolved: HashMap::new(),
-            failing: BTreeSet::new(),
+            rejected: Vec::new(),
             refused: BTreeSet::new(),
             members: Vec::new(),
             source: None,
@@ -178,35 +202,69 @@ impl Discovery {
 
     /// Resolves the names and fetches the member list once.
     async fn look(&mut self) {
-        let mut wanted = BTreeMap::new();
-        let seeds = self.config.seeds.clone();
-        let mut announced: Vec<Instance> = self.config.instances.borrow().values().cloned().collect();
-        // The key of an instance that has crashed can outlast the start of its successor at the same address.
-        announced.sort_by_key(|instance| std::cmp::Reverse(instance.since));
-        let instances = announced
-            .iter()
-            .filter_map(|it| Some((it.seed.as_ref()?, Some(it))));
-        let listed: Vec<_> = seeds.iter().map(|seed| (seed, None)).chain(instances).collect();
-        for &(seed, instance) in &listed {
-            let origin = instance.map_or(Origin::Seed, |_| Origin::Announcement);
-            for addr in self.resolve(seed).await {
-                if let Some(why) = self.refusal(addr, seed) {
-                    if self.refused.insert(seed.clone()) {
-                        tracing::warn!(%seed, why, "backend ignored");
-                    }
-                    continue;
-                }
-                wanted
-                    .entry(addr)
-                    .or_insert_with(|| self.found(addr, seed, origin, instance));
-            }
-        }
+        let announced = self.config.instances.borrow().clone();
+        let hosts: BTreeSet<Seed> = announced.values().filter_map(|it| it.seed.clone()).collect();
+        let listed: BTreeSet<Seed> = self.config.seeds.iter().chain(&hosts).cloned().collect();
+        self.names.resolve(listed.clone(), &hosts).await;
+        // Held until the new ones are reported, so that a cause that remains does not look new.
+        let _previous = std::mem::take(&mut self.rejected);
+        let mut wanted = Wanted::new();
+        self.add_seeds(&mut wanted);
+        self.add_instances(&mut wanted, announced);
         if self.pool.kind == Kind::Node {
             self.ask_members().await;
             self.add_members(&mut wanted).await;
         }
-        self.forget(listed.iter().map(|(seed, _)| *seed).collect());
+        let urls = self.members.iter().flat_map(|member| &member.urls);
+        self.names.retain(&urls.chain(&listed).collect());
         self.reconcile(wanted);
+    }
+
+    fn add_seeds(&mut self, wanted: &mut Wanted) {
+        for seed in &self.config.seeds {
+            for &addr in self.names.addresses(seed).unwrap_or_default() {
+                match self.refusal(addr, seed) {
+                    None => drop(
+                        wanted
+                            .entry(addr)
+                            .or_insert_with(|| self.found(addr, seed, Origin::Seed, None)),
+                    ),
+                    Some(why) if self.refused.insert(seed.clone()) => {
+                        tracing::warn!(%seed, why, "backend ignored")
+                    }
+                    Some(_) => {}
+                }
+            }
+        }
+    }
+
+    fn add_instances(&mut self, wanted: &mut Wanted, announced: Announced) {
+        let mut announced = Vec::from_iter(announced);
+        // The key of an instance that has crashed can outlast the start of its successor at the same address.
+        announced.sort_by_key(|(_, instance)| std::cmp::Reverse(instance.since));
+        for announcement in &announced {
+            let Some(seed) = &announcement.1.seed else {
+                continue;
+            };
+            let addrs = self.names.addresses(seed).unwrap_or_else(|error| {
+                let reason = format!("cannot resolve the name {}: {error}", seed.host);
+                self.rejected.push(self.config.reject(announcement, &reason));
+                &[]
+            });
+            for &addr in addrs {
+                if let Some(why) = self.refusal(addr, seed) {
+                    self.rejected.push(self.config.reject(announcement, why));
+                    continue;
+                }
+                let found = || self.found(addr, seed, Origin::Announcement, Some(announcement.clone()));
+                // If a seed leads to the same address, the announcement still supplies the name and the health path.
+                let found = wanted.entry(addr).or_insert_with(found);
+                if found.announcement.is_none() {
+                    found.dial.protocol = announcement.1.protocol;
+                    found.announcement = Some(announcement.clone());
+                }
+            }
+        }
     }
 
     /// The reason why an address cannot be a backend, if any.
@@ -218,24 +276,6 @@ impl Discovery {
         } else {
             None
         }
-    }
-
-    /// Resolves a name. If that fails, returns the previous addresses.
-    async fn resolve(&mut self, seed: &Seed) -> Vec<SocketAddr> {
-        match self.resolver.resolve(&seed.host, seed.port).await {
-            Ok(addrs) => {
-                if self.failing.remove(seed) {
-                    tracing::info!(%seed, "name resolved again");
-                }
-                self.resolved.insert(seed.clone(), addrs);
-            }
-            Err(error) => {
-                if self.failing.insert(seed.clone()) {
-                    tracing::warn!(%seed, %error, "cannot resolve the name");
-                }
-            }
-        }
-        self.resolved.get(seed).cloned().unwrap_or_default()
     }
 
     async fn ask_members(&mut self) {
@@ -280,29 +320,23 @@ impl Discovery {
             backend.member_id().filter(|_| !backend.is_barred())
         };
         let known: BTreeSet<u64> = seeds.iter().filter_map(by_seed).collect();
-        for member in self.members.clone() {
-            if known.contains(&member.id) {
-                continue;
-            }
-            let speaks_tls = self.config.tls.is_some();
-            for url in member.urls.iter().filter(|url| !url.tls || speaks_tls) {
-                for addr in self.resolve(url).await {
-                    if is_reachable(addr, on_loopback, &self.config.own) {
-                        let found = self.found(addr, url, Origin::Member(member.id), None);
-                        wanted.entry(addr).or_insert(found);
-                    }
+        let speaks_tls = self.config.tls.is_some();
+        let unknown = self.members.iter().filter(|member| !known.contains(&member.id));
+        let urls: Vec<(u64, Seed)> = unknown
+            .flat_map(|member| member.urls.iter().map(|url| (member.id, url.clone())))
+            .filter(|(_, url)| !url.tls || speaks_tls)
+            .collect();
+        let names = urls.iter().map(|(_, url)| url.clone()).collect();
+        self.names.resolve(names, &BTreeSet::new()).await;
+        for (id, url) in &urls {
+            for &addr in self.names.addresses(url).unwrap_or_default() {
+                if is_reachable(addr, on_loopback, &self.config.own) {
+                    wanted
+                        .entry(addr)
+                        .or_insert_with(|| self.found(addr, url, Origin::Member(*id), None));
                 }
             }
         }
-    }
-
-    /// Removes names that are no longer in use.
-    fn forget(&mut self, listed: Vec<&Seed>) {
-        let urls = self.members.iter().flat_map(|member| &member.urls);
-        let names: BTreeSet<&Seed> = urls.chain(listed).collect();
-        self.resolved.retain(|seed, _| names.contains(seed));
-        self.failing.retain(|seed| names.contains(seed));
-        self.refused.retain(|seed| names.contains(seed));
     }
 
     /// Adds and removes entries to match the wanted addresses.
@@ -338,7 +372,15 @@ impl Discovery {
             match self.entries.contains_key(&addr) {
                 true => self.update(found),
                 false if self.entries.len() < BACKENDS_MAX => self.add(found),
-                false => ignored += 1,
+                false => match &found.announcement {
+                    Some(announcement) => {
+                        let reason = format!(
+                            "the service has reached the limit of {BACKENDS_MAX} addresses for a path"
+                        );
+                        self.rejected.push(self.config.reject(announcement, &reason));
+                    }
+                    None => ignored += 1,
+                },
             }
         }
         // This runs every second.
@@ -353,17 +395,25 @@ impl Discovery {
     }
 
     /// Describes an address that was found under a name. With TLS, its certificate must be valid for that name.
-    fn found(&self, addr: SocketAddr, by: &Seed, origin: Origin, instance: Option<&Instance>) -> Found {
+    fn found(
+        &self,
+        addr: SocketAddr,
+        by: &Seed,
+        origin: Origin,
+        announcement: Option<Announcement>,
+    ) -> Found {
         let tls = self.config.tls.clone().filter(|_| by.tls);
         Found {
             origin,
             dial: Dial {
                 addr,
                 tls: tls.map(|tls| (tls, by.host.clone())),
-                protocol: instance.map(|instance| instance.protocol).unwrap_or_default(),
+                protocol: announcement
+                    .as_ref()
+                    .map(|(_, it)| it.protocol)
+                    .unwrap_or_default(),
             },
-            name: instance.and_then(|instance| instance.name.clone()),
-            health: instance.and_then(|instance| instance.health.clone()),
+            announcement,
         }
     }
 
@@ -377,11 +427,11 @@ impl Discovery {
             &self.config.limits,
         );
         let check = self.check(&backend, &found);
-        backend.set_name(found.name);
+        backend.set_name(found.name());
         let entry = Entry {
             backend,
             origin: found.origin,
-            health: found.health,
+            health: found.health().cloned(),
             check,
             unlisted_since: None,
         };
@@ -393,13 +443,13 @@ impl Discovery {
         let Some(mut entry) = self.entries.remove(&found.dial.addr) else {
             return;
         };
-        if entry.health != found.health {
+        if entry.health.as_ref() != found.health() {
             let check = self.check(&entry.backend, &found);
             std::mem::replace(&mut entry.check, check).abort();
-            entry.health = found.health;
+            entry.health = found.health().cloned();
         }
-        if found.origin == Origin::Announcement {
-            entry.backend.set_name(found.name);
+        if found.announcement.is_some() {
+            entry.backend.set_name(found.name());
         }
         self.entries.insert(found.dial.addr, entry);
     }
@@ -408,7 +458,7 @@ impl Discovery {
     fn check(&self, backend: &Arc<Backend>, found: &Found) -> AbortHandle {
         let watch = check::watch(
             Arc::clone(backend),
-            self.config.checks.subscribe(&backend.dial, found.health.as_ref()),
+            self.config.checks.subscribe(&backend.dial, found.health()),
             found.origin == Origin::Seed,
             Arc::clone(&self.cluster),
             self.config.checks.timing,

@@ -1,0 +1,73 @@
+//! The addresses of the names that a pool uses. If a name cannot be resolved, its previous addresses remain in use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures::StreamExt;
+
+use crate::resolve::Resolve;
+use crate::seed::Seed;
+
+/// Number of names that are resolved at the same time, so that those without an answer do not add up their timeouts.
+const LOOKUPS_MAX: usize = 16;
+
+pub(super) struct Names {
+    resolver: Arc<dyn Resolve>,
+    /// The last successful result for each name.
+    resolved: BTreeMap<Seed, Vec<SocketAddr>>,
+    /// The errors of the names whose last lookup failed.
+    failing: BTreeMap<Seed, String>,
+}
+
+impl Names {
+    pub(super) fn new(resolver: Arc<dyn Resolve>) -> Names {
+        Names {
+            resolver,
+            resolved: BTreeMap::new(),
+            failing: BTreeMap::new(),
+        }
+    }
+
+    /// Resolves names again. The caller reports those in `announced` that have never been resolved.
+    pub(super) async fn resolve(&mut self, names: BTreeSet<Seed>, announced: &BTreeSet<Seed>) {
+        let resolver = Arc::clone(&self.resolver);
+        let lookups = futures::stream::iter(names).map(move |seed| {
+            let resolver = Arc::clone(&resolver);
+            async move { (resolver.resolve(&seed.host, seed.port).await, seed) }
+        });
+        let mut results = lookups.buffer_unordered(LOOKUPS_MAX);
+        while let Some((result, seed)) = results.next().await {
+            match result {
+                Ok(addrs) => {
+                    if self.failing.remove(&seed).is_some() {
+                        tracing::info!(%seed, "name resolved again");
+                    }
+                    self.resolved.insert(seed, addrs);
+                }
+                Err(error) => {
+                    let is_reported = announced.contains(&seed) && !self.resolved.contains_key(&seed);
+                    if !is_reported && !self.failing.contains_key(&seed) {
+                        tracing::warn!(%seed, %error, "cannot resolve the name");
+                    }
+                    self.failing.insert(seed, error.to_string());
+                }
+            }
+        }
+    }
+
+    /// The addresses of a name, or the error if it has never been resolved.
+    pub(super) fn addresses(&self, seed: &Seed) -> Result<&[SocketAddr], &str> {
+        match (self.resolved.get(seed), self.failing.get(seed)) {
+            (Some(addrs), _) => Ok(addrs),
+            (None, Some(error)) => Err(error),
+            (None, None) => Ok(&[]),
+        }
+    }
+
+    /// Forgets the names that are no longer in use.
+    pub(super) fn retain(&mut self, used: &BTreeSet<&Seed>) {
+        self.resolved.retain(|seed, _| used.contains(seed));
+        self.failing.retain(|seed, _| used.contains(seed));
+    }
+}

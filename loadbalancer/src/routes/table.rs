@@ -1,0 +1,114 @@
+//! Finds what answers a request. The longest path that covers it wins.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+use arc_swap::ArcSwap;
+
+use super::path::{Path, covering};
+use crate::files::Files;
+use crate::pool::Pool;
+use crate::services::Rejections;
+
+/// A path and the service that it belongs to.
+#[derive(Debug, Clone)]
+pub(crate) struct Route {
+    /// The path.
+    pub path: Path,
+    /// The service.
+    pub service: String,
+    /// Its instances.
+    pub pool: Arc<Pool>,
+}
+
+/// The routes of one listener.
+#[derive(Debug)]
+pub(crate) struct Routes {
+    table: ArcSwap<BTreeMap<Path, Route>>,
+    /// Static files, longest path first.
+    files: Vec<Arc<Files>>,
+    /// Backends for requests that match no path.
+    rest: Option<Arc<Pool>>,
+    /// Whether the announcements are still to be read for the first time.
+    is_loading: AtomicBool,
+    rejections: Arc<Rejections>,
+}
+
+/// What answers a request.
+#[derive(Debug, Clone)]
+pub(crate) enum Target {
+    /// The instances of a service.
+    Pool(Arc<Pool>),
+    /// Static files.
+    Files(Arc<Files>),
+}
+
+impl Routes {
+    /// Starts without paths: all requests go to `rest`.
+    #[must_use]
+    pub(crate) fn new(files: Vec<Files>, rest: Option<Arc<Pool>>) -> Routes {
+        let mut files: Vec<Arc<Files>> = files.into_iter().map(Arc::new).collect();
+        files.sort_by_key(|files| Reverse(files.path.as_str().len()));
+        Routes {
+            table: ArcSwap::default(),
+            files,
+            rest,
+            is_loading: AtomicBool::new(false),
+            rejections: Arc::default(),
+        }
+    }
+
+    /// What answers a request for this path. Static files win against a service with the same path.
+    #[must_use]
+    pub(crate) fn find(&self, path: &str) -> Option<Target> {
+        let table = self.table.load();
+        let route = covering(path).find_map(|path| table.get(path));
+        let files = self.files.iter().find(|files| files.path.covers(path));
+        match (route, files) {
+            (Some(route), Some(files)) if route.path.as_str().len() > files.path.as_str().len() => {
+                Some(Target::Pool(Arc::clone(&route.pool)))
+            }
+            (_, Some(files)) => Some(Target::Files(Arc::clone(files))),
+            (Some(route), None) => Some(Target::Pool(Arc::clone(&route.pool))),
+            (None, None) => self.rest.clone().map(Target::Pool),
+        }
+    }
+
+    /// Whether the paths of services are not known yet. Until then, any path may exist.
+    #[must_use]
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is_loading.load(SeqCst)
+    }
+
+    /// Whether there are backends for requests that match no path.
+    #[must_use]
+    pub(crate) fn has_rest(&self) -> bool {
+        self.rest.is_some()
+    }
+
+    /// The paths of services, longest path first.
+    #[must_use]
+    pub(crate) fn table(&self) -> Vec<Route> {
+        let mut table: Vec<Route> = self.table.load().values().cloned().collect();
+        table.sort_by_key(|route| Reverse(route.path.as_str().len()));
+        table
+    }
+
+    /// What is wrong with the announcements that this listener follows.
+    #[must_use]
+    pub(crate) fn rejections(&self) -> &Arc<Rejections> {
+        &self.rejections
+    }
+
+    pub(super) fn set_loading(&self, is_loading: bool) {
+        self.is_loading.store(is_loading, SeqCst);
+    }
+
+    /// Replaces the paths of services.
+    pub(super) fn publish(&self, routes: impl Iterator<Item = Route>) {
+        let table = routes.map(|route| (route.path.clone(), route)).collect();
+        self.table.store(Arc::new(table));
+    }
+}
