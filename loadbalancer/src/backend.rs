@@ -204,7 +204,6 @@ impl Backend {
 
     /// Its name for people: that of the instance, or of the member.
     #[must_use]
-    #[allow(dead_code, reason = "for the page")]
     pub(crate) fn name(&self) -> Option<String> {
         self.name.lock().clone()
     }

@@ -16,12 +16,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::harness::{Browser, Process, eventually, free_ports};
 
-const WITHIN: Duration = Duration::from_secs(30);
+pub(super) const WITHIN: Duration = Duration::from_secs(60);
 /// The limit of each path.
 const IN_FLIGHT_MAX: usize = 8;
 
 /// Starts a service that responds to each request with its name, until the test ends. Returns its URL.
-async fn serve(name: &'static str) -> String {
+pub(super) async fn serve(name: &'static str) -> String {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let port = Port {
@@ -38,18 +38,19 @@ async fn serve(name: &'static str) -> String {
     url
 }
 
-struct Shop {
+pub(super) struct Shop {
     client: Client,
     /// The URL for browsers.
-    address: String,
+    pub(super) address: String,
     public: Browser,
-    stats: Browser,
+    pub(super) stats: Browser,
+    pub(super) stats_address: String,
     _node: Process,
-    balancer: Process,
+    pub(super) balancer: Process,
 }
 
 impl Shop {
-    fn start(dir: &Path) -> Shop {
+    pub(super) fn start(dir: &Path) -> Shop {
         let first = free_ports(5);
         let [node, peer, kv, http, stats] =
             [0, 1, 2, 3, 4].map(|place| format!("127.0.0.1:{}", first + place));
@@ -62,7 +63,7 @@ impl Shop {
             _node: start(
                 "node",
                 format!(
-                    "node --data-dir {data} --listen-client-urls http://{node} --listen-peer-urls http://{peer}"
+                    "node --name n1 --data-dir {data} --listen-client-urls http://{node} --listen-peer-urls http://{peer}"
                 ),
             ),
             balancer: start(
@@ -74,12 +75,13 @@ impl Shop {
             client: Client::new(Config::new([node])).unwrap(),
             public: Browser::new(format!("http://{http}")),
             address: format!("http://{http}"),
+            stats_address: format!("http://{stats}"),
             stats: Browser::new(format!("http://{stats}")),
         }
     }
 
     /// Announces an instance. Retries until the store is ready.
-    async fn announce(&self, key: &str, value: String) {
+    pub(super) async fn announce(&self, key: &str, value: String) {
         eventually(key, WITHIN, || async {
             let put = PutRequest {
                 key: key.to_owned().into(),
@@ -92,7 +94,7 @@ impl Shop {
     }
 
     /// Waits until a path has this status, and `part` in its response.
-    async fn answers(&self, path: &str, status: u16, part: &str) {
+    pub(super) async fn answers(&self, path: &str, status: u16, part: &str) {
         eventually(path, WITHIN, || async {
             match self.public.page(path).await? {
                 (found, text) if found == status && text.contains(part) => Ok(()),

@@ -1,1 +1,251 @@
 //! Announcements, and what the balancer shows of them.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use quorate_browser::Browser;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+
+use super::routes::{Shop, WITHIN, serve};
+use crate::harness::{Process, eventually, free_ports, peers};
+
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/services");
+
+impl Shop {
+    async fn put(&self, key: &str, value: Value) {
+        self.announce(&format!("services/{key}"), value.to_string()).await;
+    }
+
+    async fn pools(&self) -> Result<Vec<Value>, String> {
+        let (_, json) = self.stats.page("/stats.json").await?;
+        let mut stats: Value = serde_json::from_str(&json).unwrap();
+        Ok(serde_json::from_value(stats["pools"].take()).unwrap())
+    }
+
+    /// Waits until the only instance of a service has this state, and its last check begins with this text.
+    async fn checks(&self, service: &str, state: &str, text: &str) {
+        eventually(service, WITHIN, || async {
+            let pools = self.pools().await?;
+            let pool = pools
+                .iter()
+                .find(|pool| pool["service"] == service)
+                .ok_or("no route")?;
+            let backend = &pool["backends"][0];
+            match backend["last_check"]["text"].as_str() {
+                Some(found) if found.starts_with(text) && backend["state"] == state => Ok(()),
+                _ => Err(backend.to_string()),
+            }
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn real_servers_are_checked_as_they_are_announced() {
+    let Some(bin) = peers() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let shop = Shop::start(dir.path());
+    let first = free_ports(6);
+    let [uvicorn, hypercorn, serving, stopping, plain, nobody] =
+        [0, 1, 2, 3, 4, 5].map(|place| format!("127.0.0.1:{}", first + place));
+    // With -B, Python writes nothing beside the scripts.
+    let python = |name: &str, args: &[&str]| {
+        let args = ["-B"].iter().chain(args).map(ToString::to_string).collect();
+        Process::start_program(&bin.join("python"), name, dir.path(), args)
+    };
+    let site = format!("{SCRIPTS}/django_site.py:asgi");
+    let _servers = [
+        python(
+            "uvicorn",
+            &[
+                "-m",
+                "uvicorn",
+                "--port",
+                &first.to_string(),
+                "--app-dir",
+                SCRIPTS,
+                "django_site:asgi",
+            ],
+        ),
+        python(
+            "hypercorn",
+            &["-m", "hypercorn", "--workers", "0", "--bind", &hypercorn, &site],
+        ),
+        python(
+            "grpc",
+            &[&format!("{SCRIPTS}/grpc_servers.py"), &serving, &stopping, &plain],
+        ),
+    ];
+    // Each line changes the same announcement.
+    for (address, protocol, health, state, text) in [
+        (&uvicorn, "http", "", "up", "responds: /readyz 400"),
+        (&uvicorn, "http", "/healthz", "down", "/healthz 400 Bad Request"),
+        (&uvicorn, "http", "/up", "up", "/up 200"),
+        (&uvicorn, "http2", "/up", "down", "no HTTP/2 response"),
+        (&hypercorn, "http2", "/up", "up", "/up 200"),
+        (&serving, "grpc", "", "up", "gRPC SERVING"),
+        (&stopping, "grpc", "", "down", "gRPC NOT_SERVING"),
+        (&plain, "grpc", "", "up", "responds, but has no health service"),
+        (
+            &nobody,
+            "grpc",
+            "",
+            "down",
+            "no gRPC response: Connection refused",
+        ),
+    ] {
+        let value = json!({"address": address, "path": "/", "protocol": protocol, "health": health});
+        shop.put("site/1", value).await;
+        shop.checks("site", state, text).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_paths_of_a_service_share_the_checks_of_an_instance() {
+    let dir = tempfile::tempdir().unwrap();
+    let shop = Shop::start(dir.path());
+    let received = Arc::new(AtomicU64::new(0));
+    let counter = Arc::clone(&received);
+    let service = axum::Router::new().fallback(async move || counter.fetch_add(1, SeqCst).to_string());
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(axum::serve(listener, service).into_future());
+    let paths: Vec<String> = (0..100).map(|at| format!("/p{at}")).collect();
+    shop.put("many/1", json!({"address": address, "path": paths}))
+        .await;
+    eventually("three checks on every path", WITHIN, || async {
+        let pools = shop.pools().await?;
+        let is_checked =
+            |pool: &&Value| pool["service"] == "many" && pool["backends"][0]["checks"].as_u64() >= Some(3);
+        let checked = pools.iter().filter(is_checked).count();
+        (checked == paths.len())
+            .then_some(())
+            .ok_or(format!("{checked} paths"))
+    })
+    .await;
+    assert!(received.load(SeqCst) < 100, "{received:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_rejection_is_listed_and_logged_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let shop = Shop::start(dir.path());
+    let url = serve("shop").await;
+    shop.put("shop/1", json!({"address": url, "path": "/", "name": "shop-1"}))
+        .await;
+    shop.answers("/", 200, "shop").await;
+    // A label of more than 63 bytes is refused without a question to a name server.
+    let unknown = "a".repeat(64);
+    let mistakes = [
+        (
+            "late",
+            json!({"address": url, "path": "/"}),
+            "the path belongs to the service shop",
+        ),
+        (
+            "loop",
+            json!({"address": shop.address, "path": ["/a", "/b"]}),
+            "the address belongs to this balancer",
+        ),
+        (
+            "secure",
+            json!({"address": "https://127.0.0.1:1", "path": "/c"}),
+            "requires --backend-cacert",
+        ),
+        (
+            "unknown",
+            json!({"address": unknown, "path": ["/d", "/e"]}),
+            "cannot resolve the name",
+        ),
+        (
+            "slow",
+            json!({"address": url, "timeout": "soon"}),
+            "is not a valid timeout",
+        ),
+        ("typo", json!({"address": url, "helth": "/up"}), "did you mean"),
+    ];
+    for instance in 1..=2 {
+        for (service, value, _) in &mistakes {
+            shop.put(&format!("{service}/{instance}"), value.clone()).await;
+        }
+    }
+    let listed = async |count: u64| {
+        eventually("the rejections", WITHIN, || async {
+            let rejected = shop.pools().await?[1]["rejected_announcements"].clone();
+            (rejected["count"] == count)
+                .then(|| rejected.clone())
+                .ok_or(rejected.to_string())
+        })
+        .await
+    };
+    // Once this has arrived, so has everything before it.
+    shop.put("last/1", json!({"address": url, "path": "/last"})).await;
+    shop.checks("last", "up", "").await;
+    let (rejected, log) = (listed(9).await, shop.balancer.log());
+    for (service, _, reason) in &mistakes {
+        let mut causes = rejected["causes"].as_array().unwrap().iter();
+        let cause = causes.find(|cause| cause["service"] == *service).unwrap();
+        assert!(cause["reason"].as_str().unwrap().contains(reason), "{cause}");
+        assert_eq!(log.matches(reason).count(), 1, "{reason}: {log}");
+    }
+    let (_, metrics) = shop.stats.page("/metrics").await.unwrap();
+    for part in [
+        r#"quorate_lb_rejected_announcements{pool="web"} 9"#,
+        r#"name="shop-1"} 1"#,
+    ] {
+        assert!(metrics.contains(part), "{part}: {metrics}");
+    }
+    shop.put("secure/1", json!({"address": url, "path": "/c"})).await;
+    listed(8).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_page_has_a_live_row_for_each_service() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let shop = Shop::start(dir.path());
+    let (first, second) = (serve("1").await, serve("2").await);
+    let instance = |url: &str, name: &str| json!({"address": url, "path": ["/", "/cart"], "name": name});
+    shop.put("shop/a", instance(&first, "storefront-1")).await;
+    shop.answers("/", 200, "1").await;
+    let browser = Browser::open(1280, true).await;
+    browser.go(&shop.stats_address).await;
+    browser
+        .finds("//section[h2[contains(., 'Storage nodes')]]//th[bdi = 'n1']")
+        .await;
+    browser.sees("storefront-1").await;
+    browser.tab_to("shop").await;
+
+    shop.put("shop/a", instance(&first, "renamed")).await;
+    shop.put("shop/b", instance(&second, "<i>second</i>")).await;
+    shop.put("late/a", json!({"address": first, "path": "<i>"})).await;
+    let row = "//table[@class='services']/tbody[count(tr) = 1]/tr";
+    browser
+        .finds(&format!(
+            "{row}[contains(., '2 of 2 up')][.//bdi = 'renamed'][.//bdi = '<i>second</i>']"
+        ))
+        .await;
+    browser.sees(r#""<i>" is not a valid path"#).await;
+    assert_eq!(
+        browser.run("return document.activeElement.textContent").await,
+        "shop"
+    );
+    browser.resize(360, 700).await;
+    assert_eq!(
+        browser
+            .run("return document.documentElement.scrollWidth <= 360")
+            .await,
+        true
+    );
+
+    browser.press("shop").await;
+    browser.finds("//table[@class='paths']//th[code = '/cart']").await;
+    shop.put("shop/a", instance(&first, "once more")).await;
+    browser
+        .finds("//table[@class='backends']//th[bdi = 'once more']")
+        .await;
+}

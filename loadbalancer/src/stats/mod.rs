@@ -5,7 +5,9 @@
 mod html;
 mod json;
 mod prometheus;
+mod service;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,6 +25,7 @@ use crate::body::ProxyBody;
 use crate::health::State;
 use crate::pool::Pool;
 use crate::routes::Routes;
+use crate::services::Summary;
 
 /// How long a new balancer waits for backends of every kind before it is ready. Then one kind is enough.
 const COMPLETE_WITHIN: Duration = Duration::from_secs(30);
@@ -102,6 +105,11 @@ pub struct PoolSnapshot {
     pub usable: usize,
     /// The backends.
     pub backends: Vec<BackendSnapshot>,
+    /// The names of the backends that have one, by address.
+    names: BTreeMap<String, String>,
+    /// What is wrong with the announcements. Only the web listener follows any.
+    #[serde(rename = "rejected_announcements", skip_serializing_if = "Option::is_none")]
+    rejections: Option<Summary>,
     /// Whether it can have backends. False if the listener serves only services with a path.
     #[serde(skip)]
     has_backends: bool,
@@ -109,6 +117,12 @@ pub struct PoolSnapshot {
     is_secure: bool,
     #[serde(skip)]
     duration: ([u64; crate::histogram::BOUNDS_US.len() + 1], u64),
+}
+
+impl PoolSnapshot {
+    fn path(&self) -> Option<&str> {
+        self.route.as_ref().map(|route| route.path.as_str())
+    }
 }
 
 /// A service that has a path.
@@ -223,7 +237,7 @@ impl Stats {
             "/" | "/stats" => own(
                 StatusCode::OK,
                 "text/html; charset=utf-8",
-                html::page(&self.snapshot(), origin::host(uri, headers)),
+                html::page(&self.snapshot(), origin::host(uri, headers), chosen_service(uri)),
             ),
             "/style.css" => own(StatusCode::OK, "text/css", STYLE.into()),
             "/live.js" => own(StatusCode::OK, "text/javascript", SCRIPT.into()),
@@ -270,11 +284,19 @@ impl Stats {
     }
 }
 
+/// The service whose page is requested. Names need no percent-encoding.
+fn chosen_service(uri: &Uri) -> Option<&str> {
+    uri.query()?
+        .split('&')
+        .find_map(|pair| pair.strip_prefix("service="))
+}
+
 /// The pool of a listener, followed by those of its services.
 fn listener_snapshot(listener: &StatsPool) -> Vec<PoolSnapshot> {
     let own = PoolSnapshot {
         has_backends: listener.routes.has_rest(),
         is_secure: listener.is_secure,
+        rejections: (listener.pool.kind == Kind::Web).then(|| listener.routes.rejections().summary()),
         ..pool_snapshot(&listener.pool, listener.listen)
     };
     let routes = listener.routes.table();
@@ -291,6 +313,7 @@ fn listener_snapshot(listener: &StatsPool) -> Vec<PoolSnapshot> {
 fn pool_snapshot(pool: &Pool, listen: SocketAddr) -> PoolSnapshot {
     let totals = &pool.totals;
     let clients = pool.visitors.as_ref();
+    let backends = pool.backends();
     PoolSnapshot {
         kind: pool.kind,
         route: None,
@@ -315,7 +338,12 @@ fn pool_snapshot(pool: &Pool, listen: SocketAddr) -> PoolSnapshot {
         usable: pool.usable(),
         has_backends: true,
         is_secure: false,
-        backends: pool.backends().iter().map(|b| backend_snapshot(b)).collect(),
+        names: backends
+            .iter()
+            .filter_map(|it| Some((it.addr.to_string(), it.name()?)))
+            .collect(),
+        rejections: None,
+        backends: backends.iter().map(|b| backend_snapshot(b)).collect(),
         duration: totals.duration.cumulative(),
     }
 }

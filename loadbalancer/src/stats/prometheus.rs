@@ -14,7 +14,7 @@ use crate::histogram::BOUNDS_US;
 type PoolValue = fn(&PoolSnapshot) -> Option<u64>;
 type BackendValue = fn(&BackendSnapshot) -> u64;
 
-const POOL: [(&str, &str, &str, PoolValue); 13] = [
+const POOL: [(&str, &str, &str, PoolValue); 14] = [
     ("client_connections", "gauge", "Open client connections.", |p| {
         Some(p.clients.as_ref()?.connections as u64)
     }),
@@ -81,6 +81,12 @@ const POOL: [(&str, &str, &str, PoolValue); 13] = [
     ("usable_backends", "gauge", "Usable backends.", |p| {
         p.has_backends.then_some(p.usable as u64)
     }),
+    (
+        "rejected_announcements",
+        "gauge",
+        "Announced keys, addresses and paths that are ignored.",
+        |p| Some(p.rejections.as_ref()?.count as u64),
+    ),
 ];
 
 const BACKEND: [(&str, &str, &str, BackendValue); 12] = [
@@ -171,6 +177,15 @@ pub(super) fn text(snapshot: &Snapshot) -> String {
             }
         }
     }
+    let name = begin(
+        &mut out,
+        "backend_info",
+        "gauge",
+        "The name of the backend, if it has one.",
+    );
+    for pool in &snapshot.pools {
+        names(&mut out, &name, pool);
+    }
     let help = "Time to the head of the response, in seconds.";
     let name = begin(&mut out, "request_duration_seconds", "histogram", help);
     for pool in &snapshot.pools {
@@ -179,12 +194,29 @@ pub(super) fn text(snapshot: &Snapshot) -> String {
     out
 }
 
-fn labels(pool: &PoolSnapshot, backend: Option<&BackendSnapshot>) -> LabelSet {
+/// Names have a metric of their own, because another label would start new series of the others.
+fn names(out: &mut String, metric: &str, pool: &PoolSnapshot) {
+    for (address, name) in &pool.names {
+        let mut labels = pool_labels(pool);
+        labels.extend([
+            Label::new("backend", address.clone()),
+            Label::new("name", name.clone()),
+        ]);
+        line(out, metric, None, &label_set(labels), 1);
+    }
+}
+
+fn pool_labels(pool: &PoolSnapshot) -> Vec<Label> {
     let mut labels = vec![Label::new("pool", pool.kind.as_str())];
     if let Some(route) = &pool.route {
         labels.push(Label::new("service", route.service.clone()));
         labels.push(Label::new("route", route.path.clone()));
     }
+    labels
+}
+
+fn labels(pool: &PoolSnapshot, backend: Option<&BackendSnapshot>) -> LabelSet {
+    let mut labels = pool_labels(pool);
     if let Some(backend) = backend {
         labels.push(Label::new("backend", backend.address.clone()));
     }

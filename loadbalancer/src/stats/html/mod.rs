@@ -1,0 +1,262 @@
+//! The stats page. A small script updates it; without scripts, the browser reloads it.
+//!
+//! The overview has one row for each service. `?service=NAME` shows the instances and paths of one.
+
+mod tables;
+mod text;
+
+use std::fmt::Write as _;
+
+use self::text::{Text, grouped, span};
+use super::service::{Service, services};
+use super::{PoolSnapshot, Snapshot};
+use crate::backend::Kind;
+
+/// Seconds between reloads.
+const REFRESH_S: u32 = 2;
+
+/// Renders the page. `visited` is the host name with which the browser reached it.
+pub(super) fn page(snapshot: &Snapshot, visited: &str, service: Option<&str>) -> String {
+    let mut out = String::with_capacity(16 << 10);
+    let host = Text(&snapshot.host);
+    let _ = write!(
+        out,
+        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
+         <meta name=\"viewport\" content=\"width=device-width\">\
+         <noscript><meta http-equiv=\"refresh\" content=\"{REFRESH_S}\"></noscript>\
+         <title>Quorate balancer</title><link rel=\"stylesheet\" href=\"/style.css\">\
+         <script src=\"/live.js\" defer></script></head>\n<body><main>\
+         <header><h1>Balancer</h1><p>on {host} · {} · up {}</p></header>\n",
+        snapshot.version,
+        span(snapshot.uptime_s * 1000),
+    );
+    if snapshot.draining {
+        out.push_str(
+            "<p class=\"notice\">Draining: no new connections are accepted, and the balancer will stop soon.</p>\n",
+        );
+    }
+    match service {
+        None => overview(&mut out, snapshot, visited),
+        Some(name) => one_service(&mut out, snapshot, name),
+    }
+    out.push_str(
+        "<footer><a href=\"/stats.json\">stats.json</a> <a href=\"/metrics\">metrics</a> \
+         <a href=\"/readyz\">readyz</a></footer></main></body></html>\n",
+    );
+    out
+}
+
+/// The address of the cluster's console, through this balancer.
+fn console(snapshot: &Snapshot, visited: &str) -> Option<String> {
+    let nodes = snapshot.pools.iter().find(|pool| pool.kind == Kind::Node)?;
+    let port = nodes.listen.rsplit(':').next()?;
+    let scheme = if nodes.is_secure { "https" } else { "http" };
+    Some(format!("{scheme}://{visited}:{port}/console/"))
+}
+
+fn overview(out: &mut String, snapshot: &Snapshot, visited: &str) {
+    out.push_str("<nav>");
+    if let Some(console) = console(snapshot, visited) {
+        let _ = write!(
+            out,
+            "<a href=\"{}\">See the cluster behind it</a> ",
+            Text(&console)
+        );
+    }
+    let rejected = snapshot.pools.iter().filter_map(|pool| pool.rejections.as_ref());
+    let count: usize = rejected.clone().map(|summary| summary.count).sum();
+    if count > 0 {
+        let _ = write!(
+            out,
+            "<a class=\"bad\" href=\"#rejected\">Rejected announcements: {}</a>",
+            grouped(count as u64)
+        );
+    }
+    out.push_str("</nav>\n");
+    let services = services(&snapshot.pools);
+    for pool in snapshot.pools.iter().filter(|pool| pool.route.is_none()) {
+        if pool.has_backends {
+            listener(out, pool);
+        }
+        if pool.kind == Kind::Web && !(pool.has_backends && services.is_empty()) {
+            let _ = write!(
+                out,
+                "<section><h2>Services <small>on {}</small></h2>\n<dl>",
+                pool.listen
+            );
+            if !pool.has_backends {
+                clients(out, pool);
+            }
+            out.push_str("</dl>\n");
+            match services.is_empty() {
+                true => out.push_str("<p>No service has announced a path yet.</p>"),
+                false => tables::services(out, services.iter().map(|(name, it)| (*name, it))),
+            }
+            out.push_str("</section>\n");
+        }
+    }
+    for summary in rejected.filter(|summary| !summary.causes.is_empty()) {
+        out.push_str("<section id=\"rejected\"><h2>Rejected announcements</h2>\n");
+        tables::rejections(out, summary);
+        out.push_str("</section>\n");
+    }
+}
+
+/// The backends of a listener itself: the nodes, or the web apps that get all requests without a path.
+fn listener(out: &mut String, pool: &PoolSnapshot) {
+    let (title, what) = match pool.kind {
+        Kind::Node => ("Storage nodes", "node"),
+        Kind::Web => ("Web apps", "instance"),
+    };
+    let _ = write!(
+        out,
+        "<section><h2>{title} <small>on {}</small></h2>\n<dl>",
+        pool.listen
+    );
+    let (usable, all) = (pool.usable, pool.backends.len());
+    figure(out, "usable", &format!("{usable} of {all}"), usable == 0);
+    if pool.circuit != "closed" {
+        figure(out, "circuit", pool.circuit, true);
+    }
+    for (name, value) in [
+        ("requests", pool.requests),
+        ("retries", pool.retries),
+        ("not delivered", pool.undelivered),
+        ("outcome unknown", pool.broken),
+    ] {
+        figure(out, name, &grouped(value), false);
+    }
+    clients(out, pool);
+    out.push_str("</dl>\n");
+    if pool.backends.is_empty() {
+        out.push_str("<p class=\"notice\">No backends found yet. Check that the names resolve, or that the service has been announced.</p>");
+    } else {
+        tables::instances(out, what, &Service::new(vec![pool]).instances);
+    }
+    out.push_str("</section>\n");
+}
+
+fn clients(out: &mut String, pool: &PoolSnapshot) {
+    let Some(clients) = &pool.clients else { return };
+    figure(
+        out,
+        "client connections",
+        &grouped(clients.connections as u64),
+        false,
+    );
+    figure(
+        out,
+        "rejected",
+        &grouped(pool.rejected + clients.connections_rejected),
+        false,
+    );
+}
+
+fn figure(out: &mut String, name: &str, value: &str, is_bad: bool) {
+    let class = if is_bad { " class=\"bad\"" } else { "" };
+    let _ = write!(out, "<div><dt>{name}</dt><dd{class}>{value}</dd></div>");
+}
+
+fn one_service(out: &mut String, snapshot: &Snapshot, name: &str) {
+    let _ = writeln!(
+        out,
+        "<nav><a href=\"/\">All services</a></nav>\n<section><h2>{}</h2>",
+        Text(name)
+    );
+    let is_own = |pool: &&PoolSnapshot| pool.route.as_ref().is_some_and(|route| route.service == name);
+    let service = Service::new(snapshot.pools.iter().filter(is_own).collect());
+    if service.pools.is_empty() {
+        return out.push_str("<p class=\"notice\">This service has no path at the moment.</p></section>\n");
+    }
+    out.push_str("<dl>");
+    let up = format!("{} of {}", service.up(), service.instances.len());
+    figure(out, "up", &up, service.up() == 0);
+    for (name, value) in tables::COUNTERS {
+        figure(out, name, &grouped(service.sum(value)), false);
+    }
+    out.push_str("</dl>\n");
+    match service.instances.is_empty() {
+        true => out.push_str("<p class=\"notice\">It has no instances.</p>"),
+        false => tables::instances(out, "instance", &service.instances),
+    }
+    out.push_str("</section>\n<section><h2>Paths</h2>\n");
+    tables::paths(out, &service.pools);
+    out.push_str("</section>\n");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+    use std::time::{Duration, Instant};
+
+    use super::*;
+    use crate::backend::{Backend, LastCheck};
+    use crate::health::{FailureKind, Thresholds};
+    use crate::pool::Pool;
+    use crate::stats::{RouteSnapshot, pool_snapshot};
+    use crate::upstream::Limits;
+
+    /// The path of a service with one instance, which has had three requests.
+    fn route(path: &str, is_ejected: bool) -> PoolSnapshot {
+        let addr = SocketAddr::from(([10, 0, 0, 1], 3000));
+        let backend = Backend::new(
+            addr.into(),
+            Kind::Web,
+            Thresholds {
+                eject_base: Duration::from_secs(30),
+                ..Thresholds::default()
+            },
+            &Limits::default(),
+        );
+        backend.set_name(Some("<b>\u{202e}web".to_owned()));
+        backend.checked(LastCheck {
+            good: true,
+            text: "<script>&".to_owned(),
+            latency: Duration::ZERO,
+            at: Instant::now(),
+        });
+        backend.history.lock().sample(3);
+        if is_ejected {
+            backend.failed(FailureKind::Connect, &"refused");
+        }
+        let pool = Pool::of_service(1);
+        pool.publish(vec![backend]);
+        PoolSnapshot {
+            route: Some(RouteSnapshot {
+                path: path.to_owned(),
+                service: "web".to_owned(),
+            }),
+            ..pool_snapshot(&pool, addr)
+        }
+    }
+
+    #[test]
+    fn the_paths_of_a_service_are_added_up_and_texts_stay_text() {
+        let listener = PoolSnapshot {
+            has_backends: false,
+            ..pool_snapshot(&Pool::of_service(1), SocketAddr::from(([127, 0, 0, 1], 80)))
+        };
+        let snapshot = Snapshot {
+            host: String::new(),
+            version: "1.2.3",
+            uptime_s: 0,
+            draining: false,
+            pools: vec![listener, route("/a", false), route("/b", true)],
+        };
+        let overview = page(&snapshot, "localhost", None);
+        assert_eq!(overview.matches("<th scope=\"row\"").count(), 1, "{overview}");
+        let details = page(&snapshot, "localhost", Some("web"));
+        for (page, parts) in [
+            (overview, ["0 of 1 up", "</bdi> ejected", "circuit open"]),
+            (details, ["10.0.0.1:3000", "state ejected", "for <code>/b</code>"]),
+        ] {
+            for part in parts
+                .into_iter()
+                .chain(["6/s", r"&lt;b&gt;\u202eweb", "&lt;script&gt;&amp;"])
+            {
+                assert!(page.contains(part), "{part}: {page}");
+            }
+        }
+        assert!(!page(&snapshot, "localhost", Some("<b>")).contains("<b>"));
+    }
+}

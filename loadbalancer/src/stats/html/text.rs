@@ -1,0 +1,103 @@
+//! Texts and figures as the page shows them.
+
+use std::fmt::{self, Write as _};
+
+use kv_process::plain::{Plain, is_control};
+
+use crate::history;
+
+/// Width and height of the chart of requests per second, in pixels.
+const CURVE: (u32, u32) = (120, 24);
+
+/// Untrusted text, escaped for HTML.
+pub(super) struct Text<'a>(pub &'a str);
+
+impl fmt::Display for Text<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for c in self.0.chars() {
+            match c {
+                '&' => f.write_str("&amp;")?,
+                '<' => f.write_str("&lt;")?,
+                '>' => f.write_str("&gt;")?,
+                '"' => f.write_str("&quot;")?,
+                '\'' => f.write_str("&#39;")?,
+                c if is_control(c) => write!(f, "{}", Plain(c))?,
+                c => f.write_char(c)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A chart of the last minute, newest on the right, followed by the value of the last second.
+pub(super) fn curve(out: &mut String, per_second: &[u32]) {
+    let (width, height) = CURVE;
+    let top = per_second.iter().copied().max().unwrap_or(0).max(1);
+    let _ = write!(
+        out,
+        "<span class=\"rate\"><svg preserveAspectRatio=\"none\" width=\"{width}\" height=\"{height}\" viewBox=\"0 0 {width} {height}\" aria-hidden=\"true\">\
+         <polyline points=\""
+    );
+    let step = f64::from(width) / (history::SECONDS - 1) as f64;
+    let first = history::SECONDS.saturating_sub(per_second.len());
+    for (i, value) in per_second.iter().enumerate() {
+        let x = (first + i) as f64 * step;
+        let y = f64::from(height - 1) - f64::from(*value) / f64::from(top) * f64::from(height - 2);
+        let _ = write!(out, "{x:.1},{y:.1} ");
+    }
+    let last = per_second.last().copied().unwrap_or(0);
+    let _ = write!(
+        out,
+        "\"/></svg><small>{}/s</small></span>",
+        grouped(u64::from(last))
+    );
+}
+
+/// A number with thin spaces between groups of three digits.
+pub(super) fn grouped(n: u64) -> String {
+    let digits = n.to_string();
+    let mut out = String::with_capacity(digits.len() + digits.len() / 3 * 3);
+    for (i, digit) in digits.chars().enumerate() {
+        if i > 0 && (digits.len() - i).is_multiple_of(3) {
+            out.push('\u{202f}');
+        }
+        out.push(digit);
+    }
+    out
+}
+
+/// A time span in a suitable unit.
+pub(super) fn span(ms: u64) -> String {
+    match ms / 1000 {
+        0 => "now".into(),
+        s @ 1..=119 => format!("{s} s"),
+        s @ 120..=7199 => format!("{} min", s / 60),
+        s @ 7200..=172_799 => format!("{} h", s / 3600),
+        s => format!("{} d", s / 86_400),
+    }
+}
+
+pub(super) fn latency(us: u64) -> String {
+    if us < 1000 {
+        format!("{us} µs")
+    } else {
+        format!("{}.{} ms", us / 1000, us % 1000 / 100)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn figures() {
+        assert_eq!(grouped(0), "0");
+        assert_eq!(grouped(1_234_567), "1\u{202f}234\u{202f}567");
+        assert_eq!(grouped(123), "123");
+        assert_eq!(
+            ["now", "5 s", "2 min", "2 h", "3 d"],
+            [900, 5_000, 120_000, 7_300_000, 260_000_000].map(span)[..]
+        );
+        assert_eq!([latency(80), latency(1_250)], ["80 µs", "1.2 ms"]);
+    }
+}

@@ -1,0 +1,20 @@
+"""A Django site that knows nothing about the balancer. Only /up is answered for any Host."""
+
+from django.conf import settings
+from django.core.asgi import get_asgi_application
+from django.http import HttpResponse
+from django.urls import path
+
+
+def up(get_response):
+    return lambda request: HttpResponse("up") if request.path == "/up" else get_response(request)
+
+
+settings.configure(
+    ALLOWED_HOSTS=["shop.example.com"],
+    MIDDLEWARE=[f"{__name__}.up", "django.middleware.common.CommonMiddleware"],
+    ROOT_URLCONF=__name__,
+    SECRET_KEY="test",
+)
+urlpatterns = [path("", lambda _: HttpResponse("home"))]
+asgi = get_asgi_application()
