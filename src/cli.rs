@@ -48,7 +48,7 @@ pub(crate) enum OwnCommand {
     /// Create a new cluster from the data of a cluster that lost its quorum
     Recover(kv_node::recover::Args),
     /// Run the load balancer
-    Balancer(Server<loadbalancer::cli::Args>),
+    Balancer(Server<loadbalancer::cli::Flags>),
     /// Run any HTTP or gRPC server, and announce it to the balancers
     #[command(after_help = services::ANNOUNCE_HELP, mut_arg("write_out", |flag| flag.hide(true)))]
     Announce(Server<WithClient<commands::announce::Args>>),

@@ -34,7 +34,9 @@ fn main() -> ExitCode {
         Invocation::Own(command, _) => worker_threads(command),
         Invocation::Client(_) => None,
     };
-    kv_process::run(threads, execute(invocation))
+    let outcome = kv_process::run(threads, execute(invocation));
+    quorate_trace::shutdown();
+    outcome
         .context("cannot start the runtime")
         .flatten()
         .unwrap_or_else(|error| usage::report(&cli::command(), &error))
@@ -96,7 +98,7 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
         OwnCommand::Balancer(Server { args, log_level }) => {
             start_log(&log_level, identity, &LogArgs::default(), warnings)?;
             quorate_trace::export_from_env("quorate-balancer")?;
-            loadbalancer::run(args, Box::pin(shutdown)).await?;
+            args.run(Box::pin(shutdown)).await?;
         }
         OwnCommand::Web(Server { args, log_level }) => {
             start_log(&log_level, identity, &LogArgs::default(), warnings)?;
