@@ -453,7 +453,7 @@ async fn a_collector_that_fails_causes_one_warning() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     for (address, timeout, problem) in [
         (format!("127.0.0.1:{}", free_ports(1)), 10_000, "refused"),
-        (format!("{}/fail", backend.address), 10_000, "500"),
+        (format!("{}/fail", backend.address), 10_000, "status code: 500"),
         (
             silent.local_addr().unwrap().to_string(),
             20,
@@ -466,13 +466,42 @@ async fn a_collector_that_fails_causes_one_warning() {
             "OTEL_BSP_MAX_QUEUE_SIZE=2",
         ];
         let mut balancer = Server::balancer(&backend, &variables).await;
-        balancer.logs(problem).await;
+        balancer.logs("cannot export traces").await;
         for _ in 0..20 {
             balancer.passes_on("/", &[]).await;
         }
         balancer.stop().await;
         let log = balancer.process.log();
-        assert_eq!(log.matches("cannot export traces").count(), 1, "{log}");
+        let warnings: Vec<_> = log
+            .lines()
+            .filter(|line| line.contains("cannot export traces"))
+            .collect();
+        assert!(matches!(warnings[..], [only] if only.contains(problem)), "{log}");
         assert!(!log.contains("secret"), "{log}");
     }
+}
+
+#[tokio::test]
+async fn the_last_spans_are_sent_at_the_end_unless_that_takes_too_long() {
+    let collector = Collector::start(Security::Plain).await;
+    let never = "OTEL_BSP_SCHEDULE_DELAY=86400000";
+    let mut balancer = Server::balancer(&collector, &[&collector.endpoint(), never]).await;
+    balancer.passes_on("/last", &[]).await;
+    assert!(collector.spans.lock().is_empty());
+    balancer.stop().await;
+    collector.span_with("url.path", "/last").await;
+
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!(
+        "OTEL_EXPORTER_OTLP_ENDPOINT=http://{}",
+        silent.local_addr().unwrap()
+    );
+    let variables = [
+        &endpoint,
+        "OTEL_EXPORTER_OTLP_TIMEOUT=0",
+        "OTEL_BSP_EXPORT_TIMEOUT=0",
+    ];
+    let mut balancer = Server::balancer(&collector, &variables).await;
+    balancer.stop().await;
+    balancer.logs("the last spans may be lost").await;
 }
