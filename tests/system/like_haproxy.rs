@@ -1,1 +1,0 @@
-//! The same requests through HAProxy and through the balancer.

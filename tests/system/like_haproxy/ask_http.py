@@ -1,0 +1,189 @@
+"""Sends HTTP requests, valid and invalid ones, and prints what came back for each as JSON. Usage: ask_http.py PORT"""
+
+import hashlib
+import json
+import socket
+import sys
+from http.client import HTTPException, HTTPResponse
+
+import h2.config
+import h2.connection
+import h2.events
+import h2.exceptions
+
+PATIENCE = 60
+HOST = "Host: shop.example:8080"
+CHUNKED = "Transfer-Encoding: chunked"
+CHUNKS = b"3\r\none\r\n3;note=1\r\ntwo\r\n0\r\n"
+LARGE = bytes(range(256)) * 12_000
+# Headers that differ each time or between connections, and the one that only the balancer adds.
+UNCOMPARED = {"date", "connection", "keep-alive", "content-length", "transfer-encoding", "x-request-id", "via"}
+
+
+def connect():
+    return socket.create_connection(("127.0.0.1", int(sys.argv[1])), PATIENCE)
+
+
+def message(line, *headers, body=b"", version="1.1"):
+    return "\r\n".join([f"{line} HTTP/{version}", *headers, "", ""]).encode("latin-1") + body
+
+
+def with_length(line, body, *headers):
+    return message(line, HOST, f"Content-Length: {len(body)}", *headers, body=body)
+
+
+def describe(status, headers, body):
+    headers = [(name.lower(), value) for name, value in headers]
+    if "server" not in dict(headers):
+        return f"the proxy responds with {status}"
+    shown = {}
+    for name, value in headers:
+        if name not in UNCOMPARED:
+            shown.setdefault(name, []).append(value)
+    is_json = body and ("content-type", "application/json") in headers
+    return {"status": status, "headers": shown, "body": json.loads(body) if is_json else [len(body), hashlib.sha256(body).hexdigest()[:16]]}
+
+
+class Responses:
+    """Reads one response after the other from a socket. http.client would drop what it has read ahead."""
+
+    def __init__(self, connection):
+        self.file = connection.makefile("rb")
+
+    def makefile(self, _mode):
+        return self
+
+    def __getattr__(self, name):
+        return getattr(self.file, name)
+
+    def close(self):
+        pass
+
+    def next(self, method="GET"):
+        try:
+            response = HTTPResponse(self, method=method)
+            response.begin()
+            return describe(response.status, response.getheaders(), response.read())
+        except (HTTPException, ConnectionError):
+            return "incomplete"
+
+
+def ask(*requests):
+    with connect() as connection:
+        connection.sendall(b"".join(requests))
+        responses = Responses(connection)
+        answers = [responses.next(request.split()[0].decode()) for request in requests]
+        return answers if len(answers) > 1 else answers[0]
+
+
+def expect_continue():
+    with connect() as connection:
+        connection.sendall(message("POST /app/echo", HOST, "Content-Length: 4", "Expect: 100-continue"))
+        responses = Responses(connection)
+        interim = responses.readline().split()[1].decode()
+        while responses.readline().strip():
+            pass
+        connection.sendall(b"body")
+        return [interim, responses.next()["body"]["body"]]
+
+
+def length_of_head():
+    with connect() as connection:
+        connection.sendall(message("HEAD /app/large", HOST))
+        response = HTTPResponse(connection, method="HEAD")
+        response.begin()
+        return response.getheader("content-length")
+
+
+def events_of(client, data):
+    try:
+        return client.receive_data(data) if data else [h2.events.ConnectionTerminated()]
+    except h2.exceptions.InvalidBodyLengthError:
+        return [h2.events.ConnectionTerminated()]
+
+
+def ask_http2(method, path, *headers, body=b""):
+    client = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="latin-1"))
+    client.initiate_connection()
+    pseudo = [(":method", method), (":scheme", "http"), (":authority", "shop.example:8080"), (":path", path)]
+    client.send_headers(1, [*pseudo, *headers], end_stream=not body)
+    if body:
+        client.send_data(1, body, end_stream=True)
+    head, received = [], b""
+    with connect() as connection:
+        while True:
+            connection.sendall(client.data_to_send())
+            for event in events_of(client, connection.recv(1 << 16)):
+                if isinstance(event, h2.events.ResponseReceived):
+                    head = event.headers
+                elif isinstance(event, h2.events.DataReceived):
+                    received += event.data
+                    client.acknowledge_received_data(event.flow_controlled_length, 1)
+                elif isinstance(event, h2.events.StreamEnded):
+                    return describe(int(head[0][1]), head[1:], received)
+                elif isinstance(event, (h2.events.StreamReset, h2.events.ConnectionTerminated)):
+                    return "incomplete"
+
+
+def get(target, *headers):
+    return ask(message(f"GET {target}", HOST, *headers))
+
+
+def requests():
+    for method in "GET", "HEAD", "OPTIONS", "DELETE", "POST", "PROPFIND":
+        yield f"{method} without a body", ask(message(f"{method} /app/echo", HOST))
+    for method in "GET", "POST", "PUT", "PATCH":
+        yield f"{method} with a body", ask(with_length(f"{method} /app/echo", b"body"))
+    yield "an empty body", ask(with_length("POST /app/echo", b""))
+    yield "a large body", ask(with_length("PUT /app/echo", LARGE))
+    yield "a chunked body", ask(message("POST /app/echo", HOST, CHUNKED, body=CHUNKS + b"\r\n"))
+    yield "GET with a chunked body", ask(message("GET /app/echo", HOST, CHUNKED, body=CHUNKS + b"\r\n"))
+    yield "Expect", expect_continue()
+    yield "a query", get("/app/echo?a=1&a=2&b=%2F+%20&c=../..&d[]=|")
+    yield "encoded characters in the path", get("/app/echo/a%2Fb/%C3%A4%20;v=1/")
+    yield "dots in names", get("/app/echo/.well-known/a..b/...")
+    yield "repeated headers", get("/app/echo", "Accept: text/html", "Accept: */*;q=0.1", "X-Empty:")
+    yield "a header that is not ASCII", get("/app/echo", "X-Name: gr\xf6\xdfer")
+    yield "a long header", get("/app/echo", "Cookie: a=" + "x" * 7000)
+    yield "credentials", get("/app/echo", "Authorization: Basic YTpi")
+    yield "a forged origin", get("/app/echo", "X-Forwarded-For: 10.1.1.1", "X-Forwarded-Proto: https", "Forwarded: for=10.1.1.1")
+    yield "a header named in Connection", get("/app/echo", "Connection: x-hop", "X-Hop: 1")
+    yield "an offer of h2c", get("/app/echo", "Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AAMAAABk")
+    yield "pipelining", ask(*(with_length(f"POST /app/echo/{number}", b"x" * number) for number in range(3)))
+    yield "HTTP/1.0", ask(message("GET /app/echo", HOST, version="1.0"))
+    yield "HTTP/1.0 and a stream", ask(message("GET /app/stream", HOST, version="1.0"))
+
+
+def responses():
+    for status in 201, 204, 301, 304, 401, 404, 429, 503:
+        # The second request shows that nothing of the first response was left on either connection.
+        yield f"status {status}", ask(message(f"GET /app/status/{status}", HOST), message("GET /app/cookies", HOST))
+    for page in "stream", "large", "gzip", "range":
+        yield f"the page {page}", get(f"/app/{page}")
+    yield "HEAD tells the length", length_of_head()
+    yield "a stream that breaks off", get("/app/broken")
+    yield "a body that is shorter than its length", get("/app/broken/100")
+
+
+def invalid_requests():
+    yield "no Host", ask(message("GET /app/echo"))
+    yield "two hosts", get("/app/echo", "Host: other.example")
+    yield "two lengths", ask(with_length("POST /app/echo", b"body", "Content-Length: 3"))
+    yield "a length with a sign", ask(message("POST /app/echo", HOST, "Content-Length: +4", body=b"body"))
+    yield "a length and chunks", ask(message("POST /app/echo", HOST, "Content-Length: 3", CHUNKED, body=CHUNKS + b"\r\n"))
+    yield "an unknown transfer coding", ask(message("POST /app/echo", HOST, "Transfer-Encoding: rot13, chunked", body=CHUNKS + b"\r\n"))
+    yield "an invalid chunk", ask(message("POST /app/echo", HOST, CHUNKED, body=b"zz\r\none\r\n0\r\n\r\n"))
+    yield "a space before a colon", get("/app/echo", "X-Name : 1")
+    yield "a zero byte in a header", get("/app/echo", "X-Name: a\0b")
+    yield "a space in the target", get("/app/echo a")
+
+
+def over_http2():
+    yield "HTTP/2: GET", ask_http2("GET", "/app/echo?a=1")
+    yield "HTTP/2: POST", ask_http2("POST", "/app/echo", body=b"body")
+    yield "HTTP/2: cookies", ask_http2("GET", "/app/echo", ("cookie", "a=1"), ("cookie", "b=2"))
+    for page in "cookies", "stream", "large", "status/204", "broken", "broken/100":
+        yield f"HTTP/2: the page {page}", ask_http2("GET", f"/app/{page}")
+
+
+print(json.dumps({name: answer for group in (requests, responses, invalid_requests, over_http2) for name, answer in group()}))

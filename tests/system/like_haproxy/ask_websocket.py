@@ -1,0 +1,42 @@
+"""Uses WebSockets, and prints the outcome of each use as JSON. Usage: ask_websocket.py PORT"""
+
+import json
+import sys
+
+from websockets.exceptions import ConnectionClosed, InvalidStatus
+from websockets.sync.client import connect
+
+PATIENCE = 60
+
+
+def outcome(use, path="chat", **options):
+    try:
+        with connect(f"ws://127.0.0.1:{sys.argv[1]}/app/{path}", proxy=None, open_timeout=PATIENCE, max_size=None, **options) as socket:
+            return [socket.recv(PATIENCE), use(socket)]
+    except InvalidStatus as error:
+        return error.response.status_code
+    except ConnectionClosed as error:
+        return str(error)
+
+
+def echoes(*messages):
+    def use(socket):
+        echoed = []
+        for message in messages:
+            socket.send(message)
+            echoed.append(socket.recv(PATIENCE) == message)
+        return echoed
+
+    return use
+
+
+USES = {
+    "text": outcome(echoes("größer", "")),
+    "a large message": outcome(echoes(bytes(range(256)) * 12_000), compression=None),
+    "compression": outcome(lambda socket: socket.response.headers.get("sec-websocket-extensions")),
+    "a subprotocol": outcome(lambda socket: socket.subprotocol, subprotocols=["one", "two"]),
+    "a ping": outcome(lambda socket: socket.ping().wait(PATIENCE)),
+    "the server closes": outcome(echoes("bye")),
+    "the server refuses": outcome(echoes(), path="refused"),
+}
+print(json.dumps(USES))
