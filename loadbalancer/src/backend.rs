@@ -186,7 +186,6 @@ impl Backend {
 
     /// What speaks against it as a last resort.
     #[must_use]
-    #[allow(dead_code, reason = "for the pool")]
     pub(crate) fn suspicion(&self) -> Suspicion {
         match self.health.lock().circuit(Instant::now()) {
             Circuit::Open => Suspicion::Failing,
