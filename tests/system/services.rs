@@ -223,6 +223,8 @@ async fn the_page_has_a_live_row_for_each_service() {
     shop.put("shop/a", instance(&first, "renamed")).await;
     shop.put("shop/b", instance(&second, "<i>second</i>")).await;
     shop.put("late/a", json!({"address": first, "path": "<i>"})).await;
+    shop.put("internal/a", json!({"address": first})).await;
+    browser.sees("Announced without a path: internal").await;
     let row = "//table[@class='services']/tbody[count(tr) = 1]/tr";
     browser
         .finds(&format!(
@@ -234,6 +236,9 @@ async fn the_page_has_a_live_row_for_each_service() {
         browser.run("return document.activeElement.textContent").await,
         "shop"
     );
+    shop.put("internal/a", json!({"address": first, "path": "/open"}))
+        .await;
+    browser.finds("//body[not(contains(., 'without a path'))]").await;
     browser.resize(360, 700).await;
     assert_eq!(
         browser

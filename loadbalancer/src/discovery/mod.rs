@@ -448,7 +448,7 @@ impl Discovery {
             std::mem::replace(&mut entry.check, check).abort();
             entry.health = found.health().cloned();
         }
-        if found.announcement.is_some() {
+        if self.pool.kind == Kind::Web {
             entry.backend.set_name(found.name());
         }
         self.entries.insert(found.dial.addr, entry);

@@ -93,6 +93,7 @@ impl Keeper {
         let mut named = BTreeSet::new();
         for change in changes {
             self.claims.apply(change);
+            self.routes.count_pathless(change);
             named.extend(change.old.iter().chain(&change.new).flat_map(|it| &it.paths));
         }
         let is_expired = |held: &Held| held.unclaimed_since.is_some_and(|since| now - since >= KEPT);

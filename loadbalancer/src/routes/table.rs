@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 
 use super::path::{Path, covering};
 use crate::files::Files;
 use crate::pool::Pool;
-use crate::services::Rejections;
+use crate::services::{Change, Instance, Rejections};
 
 /// A path and the service that it belongs to.
 #[derive(Debug, Clone)]
@@ -34,6 +35,8 @@ pub(crate) struct Routes {
     /// Whether the announcements are still to be read for the first time.
     is_loading: AtomicBool,
     rejections: Arc<Rejections>,
+    /// Number of instances without a path, by service.
+    pathless: Mutex<BTreeMap<String, usize>>,
 }
 
 /// What answers a request.
@@ -57,6 +60,7 @@ impl Routes {
             rest,
             is_loading: AtomicBool::new(false),
             rejections: Arc::default(),
+            pathless: Mutex::default(),
         }
     }
 
@@ -100,6 +104,26 @@ impl Routes {
     #[must_use]
     pub(crate) fn rejections(&self) -> &Arc<Rejections> {
         &self.rejections
+    }
+
+    /// The services that have instances without a path: internal ones, or those whose path was forgotten.
+    #[must_use]
+    pub(crate) fn pathless(&self) -> Vec<String> {
+        self.pathless.lock().keys().cloned().collect()
+    }
+
+    pub(super) fn count_pathless(&self, Change { old, new, .. }: &Change) {
+        let is_pathless = |it: &&Instance| it.seed.is_some() && it.paths.is_empty();
+        let mut counts = self.pathless.lock();
+        if let Some(new) = new.as_deref().filter(is_pathless) {
+            *counts.entry(new.service.clone()).or_default() += 1;
+        }
+        if let Some(old) = old.as_deref().filter(is_pathless) {
+            match counts.get_mut(&old.service) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => drop(counts.remove(&old.service)),
+            }
+        }
     }
 
     pub(super) fn set_loading(&self, is_loading: bool) {

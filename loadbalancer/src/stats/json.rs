@@ -1,6 +1,6 @@
 //! The snapshot as JSON.
 
-use super::Snapshot;
+use super::snapshot::Snapshot;
 
 /// Renders the document.
 pub(super) fn document(snapshot: &Snapshot) -> String {

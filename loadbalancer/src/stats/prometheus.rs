@@ -6,7 +6,7 @@ use metrics::{Key, Label};
 use metrics_exporter_prometheus::LabelSet;
 use metrics_exporter_prometheus::formatting::{write_help_line, write_metric_line, write_type_line};
 
-use super::{BackendSnapshot, PoolSnapshot, Snapshot};
+use super::snapshot::{BackendSnapshot, PoolSnapshot, Snapshot};
 use crate::health::State;
 use crate::histogram::BOUNDS_US;
 
@@ -269,7 +269,7 @@ mod tests {
     use crate::backend::{Backend, Kind};
     use crate::health::Thresholds;
     use crate::pool::Pool;
-    use crate::stats::{RouteSnapshot, pool_snapshot};
+    use crate::stats::snapshot::{RouteSnapshot, pool_snapshot};
     use crate::upstream::Limits;
 
     /// The metrics page, if this pool belongs to a service with a path.

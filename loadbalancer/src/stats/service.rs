@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{BackendSnapshot, CheckSnapshot, PoolSnapshot};
+use super::snapshot::{BackendSnapshot, CheckSnapshot, PoolSnapshot};
 use crate::health::State;
 
 /// The pools of one service, or the pool of a listener.

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 
 use self::text::{Text, grouped, span};
 use super::service::{Service, services};
-use super::{PoolSnapshot, Snapshot};
+use super::snapshot::{PoolSnapshot, Snapshot};
 use crate::backend::Kind;
 
 /// Seconds between reloads.
@@ -92,6 +92,7 @@ fn overview(out: &mut String, snapshot: &Snapshot, visited: &str) {
                 true => out.push_str("<p>No service has announced a path yet.</p>"),
                 false => tables::services(out, services.iter().map(|(name, it)| (*name, it))),
             }
+            tables::pathless(out, &pool.pathless);
             out.push_str("</section>\n");
         }
     }
@@ -193,7 +194,7 @@ mod tests {
     use crate::backend::{Backend, LastCheck};
     use crate::health::{FailureKind, Thresholds};
     use crate::pool::Pool;
-    use crate::stats::{RouteSnapshot, pool_snapshot};
+    use crate::stats::snapshot::{RouteSnapshot, pool_snapshot};
     use crate::upstream::Limits;
 
     /// The path of a service with one instance, which has had three requests.

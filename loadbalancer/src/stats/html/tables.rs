@@ -6,11 +6,13 @@ use super::text::{Text, curve, grouped, latency, span};
 use crate::health::State;
 use crate::services::{Listed, Part, Summary};
 use crate::stats::service::{Instance, Service};
-use crate::stats::{CheckSnapshot, PoolSnapshot};
+use crate::stats::snapshot::{CheckSnapshot, PoolSnapshot};
 
 /// Number of paths and of instances that the row of a service names. Its own page has all.
 const PATHS_SHOWN: usize = 4;
 const INSTANCES_SHOWN: usize = 8;
+/// Number of services without a path that are named.
+const PATHLESS_SHOWN: usize = 20;
 
 /// A column of counters.
 type Column<T> = (&'static str, fn(&T) -> u64);
@@ -164,6 +166,21 @@ fn names(out: &mut String, instances: &[Instance<'_>]) {
         out.push_str("</span> ");
     }
     more(out, instances.len().saturating_sub(INSTANCES_SHOWN));
+}
+
+/// The services that have no row, because no requests are routed to them.
+pub(super) fn pathless(out: &mut String, services: &[String]) {
+    if services.is_empty() {
+        return;
+    }
+    let shown = services[..services.len().min(PATHLESS_SHOWN)].join(", ");
+    let _ = write!(
+        out,
+        "<p><small>Announced without a path: {} </small>",
+        Text(&shown)
+    );
+    more(out, services.len().saturating_sub(PATHLESS_SHOWN));
+    out.push_str("</p>");
 }
 
 fn more(out: &mut String, count: usize) {

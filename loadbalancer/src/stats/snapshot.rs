@@ -1,0 +1,259 @@
+//! The state of a balancer at one point in time.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use kv_client::Circuit;
+use kv_serve::Clients;
+
+use crate::backend::{Backend, Kind};
+use crate::health::State;
+use crate::pool::Pool;
+use crate::routes::Routes;
+use crate::services::Summary;
+
+/// A client listener, with its pool and the services that have a path.
+#[derive(Debug)]
+pub(crate) struct StatsPool {
+    /// The pool.
+    pub pool: Arc<Pool>,
+    /// Where clients connect.
+    pub listen: SocketAddr,
+    /// The services.
+    pub routes: Arc<Routes>,
+    /// Whether clients use TLS.
+    pub is_secure: bool,
+}
+
+/// The state of a balancer at one point in time.
+#[derive(Debug, serde::Serialize)]
+pub struct Snapshot {
+    /// The balancer's host name.
+    pub host: String,
+    /// Its version.
+    pub version: &'static str,
+    /// Seconds since it started.
+    pub uptime_s: u64,
+    /// Whether it is shutting down.
+    pub draining: bool,
+    /// Its pools.
+    pub pools: Vec<PoolSnapshot>,
+}
+
+/// The state of a pool at one point in time.
+#[derive(Debug, serde::Serialize)]
+pub struct PoolSnapshot {
+    /// Nodes or web apps.
+    pub kind: Kind,
+    /// The service and its path, if it has one.
+    #[serde(flatten)]
+    pub route: Option<RouteSnapshot>,
+    /// Where clients connect.
+    pub listen: String,
+    /// Clients of the listener. `None` for a service with a path, which shares them with others.
+    #[serde(flatten)]
+    pub clients: Option<ClientsSnapshot>,
+    /// Requests from clients.
+    pub requests: u64,
+    /// Those that were answered from the cache.
+    pub cached: u64,
+    /// Retries on another backend.
+    pub retries: u64,
+    /// Requests that were not retried because too many had failed.
+    pub retries_denied: u64,
+    /// The circuit to the service as a whole: `closed`, `open` or `half open`.
+    pub circuit: &'static str,
+    /// Requests that the balancer answered with "not executed".
+    pub undelivered: u64,
+    /// Requests that the balancer answered with "outcome unknown".
+    pub broken: u64,
+    /// Requests rejected because of a limit.
+    pub rejected: u64,
+    /// Requests sent although no backend was up.
+    pub all_down_picks: u64,
+    /// Number of usable backends.
+    pub usable: usize,
+    /// The backends.
+    pub backends: Vec<BackendSnapshot>,
+    /// The names of the backends that have one, by address.
+    pub(super) names: BTreeMap<String, String>,
+    /// What is wrong with the announcements. Only the web listener follows any.
+    #[serde(rename = "rejected_announcements", skip_serializing_if = "Option::is_none")]
+    pub(super) rejections: Option<Summary>,
+    /// The services that have instances without a path.
+    #[serde(skip)]
+    pub(super) pathless: Vec<String>,
+    /// Whether it can have backends. False if the listener serves only services with a path.
+    #[serde(skip)]
+    pub(super) has_backends: bool,
+    #[serde(skip)]
+    pub(super) is_secure: bool,
+    #[serde(skip)]
+    pub(super) duration: ([u64; crate::histogram::BOUNDS_US.len() + 1], u64),
+}
+
+impl PoolSnapshot {
+    pub(super) fn path(&self) -> Option<&str> {
+        self.route.as_ref().map(|route| route.path.as_str())
+    }
+}
+
+/// A service that has a path.
+#[derive(Debug, serde::Serialize)]
+pub struct RouteSnapshot {
+    /// The path.
+    #[serde(rename = "route")]
+    pub path: String,
+    /// The service.
+    pub service: String,
+}
+
+/// The clients of a listener at one point in time.
+#[derive(Debug, serde::Serialize)]
+pub struct ClientsSnapshot {
+    /// Open connections.
+    pub connections: usize,
+    /// Rejected connections.
+    pub connections_rejected: u64,
+}
+
+/// The state of a backend at one point in time.
+#[derive(Debug, serde::Serialize)]
+pub struct BackendSnapshot {
+    /// Its address.
+    pub address: String,
+    /// Its member id in hexadecimal, as etcd's tools print it.
+    pub member_id: Option<String>,
+    /// Its cluster's id in hexadecimal.
+    pub cluster_id: Option<String>,
+    /// Its state.
+    pub state: State,
+    /// How long it has been in this state.
+    pub since_ms: u64,
+    /// Attempts to send it a request.
+    pub requests: u64,
+    /// Requests in flight.
+    pub in_flight: usize,
+    /// Failed attempts.
+    pub errors: u64,
+    /// Failed attempts that were retried on another backend.
+    pub retries: u64,
+    /// Times it was ejected.
+    pub ejections: u64,
+    /// Open connections to it, except those of health checks.
+    pub connections: usize,
+    /// Health checks.
+    pub checks: u64,
+    /// Failed health checks.
+    pub checks_failed: u64,
+    /// The last health check.
+    pub last_check: Option<CheckSnapshot>,
+    /// Requests in each of the last 60 seconds, oldest first.
+    pub requests_per_second: Vec<u32>,
+}
+
+/// The result of a health check.
+#[derive(Debug, serde::Serialize)]
+pub struct CheckSnapshot {
+    /// Whether it succeeded.
+    pub good: bool,
+    /// The response or the error.
+    pub text: String,
+    /// How long it took.
+    pub latency_us: u64,
+    /// Time since it ended.
+    pub age_ms: u64,
+}
+
+/// The pool of a listener, followed by those of its services.
+pub(super) fn listener_snapshot(listener: &StatsPool) -> Vec<PoolSnapshot> {
+    let own = PoolSnapshot {
+        has_backends: listener.routes.has_rest(),
+        is_secure: listener.is_secure,
+        pathless: listener.routes.pathless(),
+        rejections: (listener.pool.kind == Kind::Web).then(|| listener.routes.rejections().summary()),
+        ..pool_snapshot(&listener.pool, listener.listen)
+    };
+    let routes = listener.routes.table();
+    let services = routes.iter().map(|route| PoolSnapshot {
+        route: Some(RouteSnapshot {
+            path: route.path.to_string(),
+            service: route.service.clone(),
+        }),
+        ..pool_snapshot(&route.pool, listener.listen)
+    });
+    std::iter::once(own).chain(services).collect()
+}
+
+pub(super) fn pool_snapshot(pool: &Pool, listen: SocketAddr) -> PoolSnapshot {
+    let totals = &pool.totals;
+    let clients = pool.visitors.as_ref();
+    let backends = pool.backends();
+    PoolSnapshot {
+        kind: pool.kind,
+        route: None,
+        listen: listen.to_string(),
+        clients: clients.map(|clients| ClientsSnapshot {
+            connections: clients.connections(),
+            connections_rejected: clients.connections_refused(),
+        }),
+        requests: totals.requests.load(Relaxed),
+        retries: totals.retries.load(Relaxed),
+        retries_denied: totals.retries_denied.load(Relaxed),
+        cached: totals.cached.load(Relaxed),
+        circuit: match pool.circuit() {
+            Circuit::Closed => "closed",
+            Circuit::Open => "open",
+            Circuit::HalfOpen => "half open",
+        },
+        undelivered: totals.undelivered.load(Relaxed),
+        broken: totals.broken.load(Relaxed),
+        rejected: totals.rejected.load(Relaxed) + clients.map_or(0, Clients::requests_refused),
+        all_down_picks: totals.all_down_picks.load(Relaxed),
+        usable: pool.usable(),
+        has_backends: true,
+        is_secure: false,
+        names: backends
+            .iter()
+            .filter_map(|it| Some((it.addr.to_string(), it.name()?)))
+            .collect(),
+        rejections: None,
+        pathless: Vec::new(),
+        backends: backends.iter().map(|b| backend_snapshot(b)).collect(),
+        duration: totals.duration.cumulative(),
+    }
+}
+
+fn backend_snapshot(backend: &Backend) -> BackendSnapshot {
+    let (state, since) = backend.state();
+    let counters = &backend.counters;
+    BackendSnapshot {
+        address: backend.addr.to_string(),
+        member_id: backend.member_id().map(|id| format!("{id:x}")),
+        cluster_id: backend.cluster_id().map(|id| format!("{id:x}")),
+        state,
+        since_ms: ms(since.elapsed()),
+        requests: counters.requests.load(Relaxed),
+        in_flight: backend.in_flight(),
+        errors: counters.errors.load(Relaxed),
+        retries: counters.retries.load(Relaxed),
+        ejections: counters.ejections.load(Relaxed),
+        connections: backend.http2.connections() + backend.http1.connections(),
+        checks: counters.checks.load(Relaxed),
+        checks_failed: counters.checks_failed.load(Relaxed),
+        last_check: backend.last_check().map(|check| CheckSnapshot {
+            good: check.good,
+            text: check.text,
+            latency_us: u64::try_from(check.latency.as_micros()).unwrap_or(u64::MAX),
+            age_ms: ms(check.at.elapsed()),
+        }),
+        requests_per_second: backend.history.lock().per_second(),
+    }
+}
+
+fn ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
