@@ -52,7 +52,7 @@ const fn switch(name: &'static str, fine: &'static [&'static str], otherwise: Un
 const OFF: &[&str] = &["false"];
 const ON: &[&str] = &["true"];
 const ENGINE: Unsupported = Unsupported::NoEffect("the store has no such setting");
-const KEEPALIVE: Unsupported = Unsupported::NoEffect("idle connections are probed every 10 s");
+const KEEPALIVE: Unsupported = Unsupported::NoEffect("idle connections are probed after 30 s");
 const DISCOVERY: Unsupported = Unsupported::Refused("use --join NAME and --bootstrap-expect N instead");
 const V2: Unsupported = Unsupported::Refused("there is no v2 API");
 const V2_API: Unsupported =
