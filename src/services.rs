@@ -6,7 +6,7 @@ use anyhow::{Context, anyhow};
 use kv_cli::{GlobalArgs, WriteOut, extension};
 use kv_process::{errln, output::print, plain};
 use loadbalancer::commands::announce::{self, Announcer, Failure};
-use loadbalancer::commands::services::{self, KEYS_MAX, Listing, Service};
+use loadbalancer::commands::services::{self, KEYS_MAX, Listing, Problem, Service};
 use loadbalancer::commands::{Probe, ProbeArgs};
 
 use crate::usage::Usage;
@@ -84,13 +84,9 @@ fn tables(listing: &Listing) -> String {
             listing.services.iter().flat_map(rows),
         ),
     };
-    let instances = listing.services.iter().flat_map(|service| &service.instances);
-    let warnings = instances.flat_map(|instance| {
-        let row = |warning: &String| [instance.key.clone(), warning.clone()];
-        instance.warnings.iter().map(row)
-    });
-    let rejected = listing.rejected.iter();
-    let rejected = rejected.map(|rejected| [rejected.key.clone(), format!("rejected: {}", rejected.reason)]);
+    let row = |problem: &Problem, prefix| [problem.key.clone(), format!("{prefix}{}", problem.reason)];
+    let rejected = listing.rejected.iter().map(|problem| row(problem, "rejected: "));
+    let warnings = listing.warnings.iter().map(|problem| row(problem, ""));
     let problems: Vec<_> = rejected.chain(warnings).collect();
     if !problems.is_empty() {
         text = text + "\n" + &extension::table(["KEY", "PROBLEM"], problems);

@@ -1,7 +1,9 @@
 //! `quorate services`: what is announced, and whether it is healthy.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::{StreamExt, stream};
 use kv_client::{Client, Error, prefix_end};
 use kv_proto::etcdserverpb::RangeRequest;
@@ -9,7 +11,8 @@ use kv_proto::mvccpb::KeyValue;
 use serde::Serialize;
 
 use super::probe::{Probe, url};
-use crate::services::{self, SERVICES};
+use crate::routes;
+use crate::services::{self, Announced, SERVICES};
 
 /// How many keys are listed.
 pub const KEYS_MAX: u32 = 1 << 16;
@@ -23,7 +26,9 @@ pub struct Listing {
     /// The services, by name.
     pub services: Vec<Service>,
     /// The keys that balancers ignore.
-    pub rejected: Vec<Rejected>,
+    pub rejected: Vec<Problem>,
+    /// The fields and paths that have no effect, in keys that otherwise do.
+    pub warnings: Vec<Problem>,
     /// Whether there are more than [`KEYS_MAX`] keys.
     pub more: bool,
 }
@@ -58,18 +63,23 @@ pub struct Instance {
     pub healthy: bool,
     /// What the check has found.
     pub check: String,
-    /// The parts of its announcement that have no effect.
-    pub warnings: Vec<String>,
 }
 
-/// A key that is neither an announcement nor a reservation.
+/// Something that is wrong with a key.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
-pub struct Rejected {
+pub struct Problem {
     /// The key.
     pub key: String,
     /// What is wrong with it.
     pub reason: String,
+}
+
+impl Problem {
+    fn new((key, reason): (Bytes, String)) -> Problem {
+        let key = String::from_utf8_lossy(&key).into_owned();
+        Problem { key, reason }
+    }
 }
 
 /// Reads the announcements, and checks every instance from this machine.
@@ -108,34 +118,43 @@ pub async fn list(client: &Client, probe: &Probe) -> Result<Listing, Error> {
     Ok(Listing {
         services: services.into_iter().map(finish).collect(),
         rejected,
+        warnings: warnings(&valid),
         more: read.more,
     })
 }
 
-fn parse(kvs: &[KeyValue]) -> (Vec<(String, services::Instance)>, Vec<Rejected>) {
-    let (mut valid, mut rejected) = (Vec::new(), Vec::new());
+fn parse(kvs: &[KeyValue]) -> (Announced, Vec<Problem>) {
+    let (mut valid, mut rejected) = (Announced::new(), Vec::new());
     for kv in kvs {
-        let key = String::from_utf8_lossy(&kv.key).into_owned();
-        match services::parse(kv).map_err(|error| error.to_string()) {
-            Ok(announced) => valid.push((key, announced)),
-            Err(reason) => rejected.push(Rejected { key, reason }),
+        let key = kv.key.clone();
+        match services::parse(kv) {
+            Ok(announced) => drop(valid.insert(key, Arc::new(announced))),
+            Err(error) => rejected.push(Problem::new((key, error.to_string()))),
         }
     }
     (valid, rejected)
 }
 
+fn warnings(valid: &Announced) -> Vec<Problem> {
+    let mut all = routes::refused(valid);
+    for (key, announced) in valid {
+        all.extend(announced.ignored.iter().map(|why| (key.clone(), why.clone())));
+    }
+    all.sort();
+    all.into_iter().map(Problem::new).collect()
+}
+
 /// `None` for a reservation.
-async fn check(probe: &Probe, key: &str, announced: &services::Instance) -> Option<Instance> {
+async fn check(probe: &Probe, key: &[u8], announced: &services::Instance) -> Option<Instance> {
     let seed = announced.seed.as_ref()?;
     let checked = probe.check(seed, announced).await;
     Some(Instance {
         name: announced.name.clone().unwrap_or_else(|| seed.to_string()),
-        key: key.to_owned(),
+        key: String::from_utf8_lossy(key).into_owned(),
         address: url(seed),
         protocol: services::protocol_name(announced.protocol),
         paths: announced.paths.iter().map(ToString::to_string).collect(),
         healthy: checked.is_ok(),
         check: checked.unwrap_or_else(|failure| failure),
-        warnings: announced.ignored.clone(),
     })
 }

@@ -117,7 +117,6 @@ impl Claims {
 }
 
 /// The claims that a balancer would refuse if it started now: the key of each, and the reason.
-#[allow(dead_code, reason = "for the commands")]
 pub(crate) fn refused(announced: &Announced) -> Vec<(Bytes, String)> {
     let mut claims = Claims::default();
     for (key, instance) in announced {

@@ -8,7 +8,6 @@ mod keeper;
 mod path;
 mod table;
 
-#[allow(unused_imports, reason = "for the commands")]
 pub(crate) use self::claims::refused;
 pub(crate) use self::keeper::{Keeper, Open};
 pub(crate) use self::path::{InvalidPath, Path};

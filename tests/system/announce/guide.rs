@@ -89,6 +89,7 @@ async fn the_list_says_what_is_wrong() {
         r#"set -e
         quorate put services/app '{{"path": "/a"}}'
         quorate put services/app/2 '{{"address": "{nobody}", "name": "app-2", "timout": "5s"}}'
+        quorate put services/other '{{"path": "/b"}}'
         quorate put $'services/app/\e[2J' '{{"path": "/a"}}'"#
     ))
     .await;
@@ -109,8 +110,13 @@ async fn the_list_says_what_is_wrong() {
     assert_eq!(rows[3][..5], ["app", "app-2", &nobody, "", "down"]);
     assert!(rows[3][5].contains("connection refused"), "{tables}");
     assert_eq!(
-        rows[5],
+        rows[6],
         [r"services/app/\x1b[2J", "rejected: the address is missing"]
     );
-    assert!(rows[6][1].contains(r#"did you mean "timeout"?"#), "{tables}");
+    for warning in [
+        r#"did you mean "timeout"?"#,
+        "the path /b is reserved for the service other",
+    ] {
+        assert!(rows[7..].iter().any(|row| row[1].contains(warning)), "{tables}");
+    }
 }

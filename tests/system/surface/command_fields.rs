@@ -103,7 +103,7 @@ impl Observer {
     }
 
     async fn list_services(&mut self) {
-        let announcement = format!(r#"{{"address": "{}"}}"#, free_address());
+        let announcement = format!(r#"{{"address": "{}", "unknown": 1}}"#, free_address());
         self.node.put("services/web/1", &announcement).await;
         self.node.put("services/web/2", "invalid").await;
         self.run("services", "", "").await;
