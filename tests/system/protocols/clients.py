@@ -1,0 +1,141 @@
+"""Uses the services through the balancer. Usage: clients.py WEB-ADDRESS CLIENT-ADDRESS STATS-ADDRESS"""
+
+import collections
+import contextlib
+import http.client
+import json
+import sys
+import time
+
+import grpc
+from websockets.exceptions import InvalidStatus
+from websockets.sync.client import connect
+
+WEB, NODES, STATS = sys.argv[1:]
+PATIENCE = 60
+channel = grpc.insecure_channel(WEB, [("grpc.enable_http_proxy", 0), ("grpc.enable_retries", 0)])
+
+
+def ask(path, method="GET", body=None, headers=None, address=WEB):
+    with contextlib.closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as connection:
+        connection.request(method, path, body, headers or {})
+        response = connection.getresponse()
+        return response.status, response.read()
+
+
+def socket(url):
+    return connect(url, proxy=None, open_timeout=PATIENCE)
+
+
+def failure(call):
+    try:
+        call()
+    except grpc.RpcError as error:
+        return error
+    raise AssertionError("the call succeeded")
+
+
+def metric(name):
+    lines = ask("/metrics", address=STATS)[1].decode().splitlines()
+    values = [float(line.split()[-1]) for line in lines if f"_{name}{{" in line]
+    return sum(values) if values else None
+
+
+def until(name, value):
+    deadline = time.monotonic() + PATIENCE
+    while (found := metric(name)) != value:
+        assert time.monotonic() < deadline, (name, found)
+        time.sleep(0.05)
+
+
+def http1_clients_reach_an_http2_service():
+    status, body = ask("/app/page", headers={"Host": "shop.test", "X-Forwarded-For": "10.0.0.1", "Connection": "x-hop", "X-Hop": "1"})
+    seen = json.loads(body)
+    assert (status, seen["version"], seen["host"], seen["x-forwarded-for"]) == (200, "2", "shop.test", "127.0.0.1"), seen
+    assert "x-hop" not in seen, seen
+    assert ask("/app/page", "HEAD") == (200, b"")
+    for body in bytes(3_000_000), iter([bytes(1_000_000)] * 3):
+        assert json.loads(ask("/app/page", "POST", body)[1])["size"] == 3_000_000
+
+
+def a_response_that_breaks_off_does_not_look_complete():
+    with contextlib.suppress(http.client.HTTPException, ConnectionError):
+        status, _ = ask("/app/broken")
+        assert status == 502, status
+
+
+def the_response_timeout_applies_to_http2_but_not_to_grpc():
+    assert ask("/slow/late", "POST")[0] == 504
+    assert list(channel.stream_stream("/test.Rpc/Echo")(iter([b"wait"]), timeout=PATIENCE)) == [b"wait"]
+
+
+def calls_of_one_connection_are_balanced_and_survive_goaway():
+    served, end = collections.Counter(), time.monotonic() + 2.5
+    while time.monotonic() < end or served.total() < 20:
+        served[channel.unary_unary("/test.Rpc/Who")(b"", timeout=PATIENCE)] += 1
+    assert len(served) == 2 and min(served.values()) > served.total() / 3, served
+
+
+def paused_streams_delay_no_others():
+    paused = [channel.unary_stream("/test.Rpc/Flood")(b"", timeout=PATIENCE) for _ in range(20)]
+    for stream in paused:
+        next(stream)
+    messages = [bytes([number]) * 200_000 for number in range(10)]
+    assert list(channel.stream_stream("/test.Rpc/Echo")(iter(messages), timeout=PATIENCE)) == messages
+    for stream in paused:
+        stream.cancel()
+
+
+def a_deadline_is_reported_as_such():
+    calls = [channel.unary_unary("/test.Rpc/Hang").future(b"", timeout=0.3) for _ in range(20)]
+    codes = {call.code() for call in calls}
+    assert codes == {grpc.StatusCode.DEADLINE_EXCEEDED}, codes
+
+
+def a_call_to_a_plain_service_is_told_the_cause():
+    error = failure(lambda: channel.unary_unary("/plain/Who")(b"", timeout=PATIENCE))
+    assert error.code() == grpc.StatusCode.UNIMPLEMENTED and "protocol grpc" in error.details(), error
+
+
+def websockets_count_towards_the_share_of_their_client():
+    with contextlib.ExitStack() as stack:
+        sockets = [stack.enter_context(socket(f"ws://{WEB}/app/chat")) for _ in range(32)]
+        try:
+            stack.enter_context(socket(f"ws://{WEB}/app/chat"))
+            raise AssertionError("more than half of the limit")
+        except InvalidStatus as error:
+            assert error.response.status_code == 503
+        for number, chat in enumerate(sockets):
+            chat.send(str(number))
+            assert chat.recv(PATIENCE) == str(number)
+
+
+def the_gateway_of_the_nodes_accepts_websockets():
+    with socket(f"ws://{NODES}/v3/watch") as watch:
+        watch.send(json.dumps({"create_request": {"key": "YQ=="}}))
+        assert json.loads(watch.recv(PATIENCE))["result"]["created"]
+
+
+def a_stream_whose_service_dies_ends_with_a_status():
+    error = failure(lambda: list(channel.stream_stream("/test.Rpc/Echo")(iter([b"die"]), timeout=PATIENCE)))
+    assert error.code() == grpc.StatusCode.UNAVAILABLE and "may have been executed" in error.details(), error
+
+
+# The node and five instances.
+until("backend_up", 6)
+for check in [
+    http1_clients_reach_an_http2_service,
+    the_response_timeout_applies_to_http2_but_not_to_grpc,
+    calls_of_one_connection_are_balanced_and_survive_goaway,
+    paused_streams_delay_no_others,
+    a_deadline_is_reported_as_such,
+    a_call_to_a_plain_service_is_told_the_cause,
+    websockets_count_towards_the_share_of_their_client,
+    the_gateway_of_the_nodes_accepts_websockets,
+    a_response_that_breaks_off_does_not_look_complete,
+]:
+    print(check.__name__, flush=True)
+    check()
+    until("backend_in_flight", 0)
+assert metric("ejections_total") == 0
+a_stream_whose_service_dies_ends_with_a_status()
