@@ -11,7 +11,6 @@ use h2::Reason;
 use http::request::Parts;
 use http::{Method, Response, Version};
 use hyper::body::Incoming;
-use kv_proto::Method as Rpc;
 
 use crate::access_log::Served;
 use crate::answer::{Style, Trouble, answer};
@@ -28,12 +27,10 @@ use crate::visitor::Visitor;
 mod attempt;
 
 use attempt::Attempt;
+pub(crate) use attempt::is_read_only;
 
 /// Maximum number of backends tried per request.
 const ATTEMPTS_MAX: usize = 5;
-
-/// Calls that change nothing, although they are POST requests.
-const READ_ONLY: [Rpc; 4] = [Rpc::Range, Rpc::Status, Rpc::HashKV, Rpc::MemberList];
 
 /// The response to a request that cannot be forwarded to any backend.
 pub(crate) fn refusal(parts: &Parts, kind: Kind, style: Style) -> Option<Response<ProxyBody>> {
@@ -59,20 +56,11 @@ pub(crate) async fn deliver(
     let replay = Replay::new(body, parts.version);
     let mut picker = pool.picker_for(parts);
     let share = pool.admit(visitor.ip)?;
-    let attempt = Attempt {
-        parts,
-        visitor,
-        replay: &replay,
-        is_grpc: style == Style::Grpc,
-        is_websocket: headers::wants_websocket(parts) && replay.progress() == Progress::Complete,
-        is_read_only: is_read_only(parts),
-        timeout: pool.response_timeout(),
-    };
+    let attempt = Attempt::new(parts, visitor, &replay, style, pool.response_timeout());
     // The error to report if no further attempt succeeds.
     let mut trouble = Trouble::NotExecuted;
     let mut failed_on: Option<Arc<Backend>> = None;
     let mut retries = 0;
-    let mut lacks_grpc = false;
     for _ in 0..ATTEMPTS_MAX {
         let Some(body) = replay.attempt() else { break };
         if failed_on.is_some() && !pool.retries.spend() {
@@ -95,10 +83,13 @@ pub(crate) async fn deliver(
             retries,
         });
         if attempt.is_grpc && (backend.kind, backend.dial.protocol) == (Kind::Web, Protocol::Http) {
-            lacks_grpc = true;
+            trouble = if trouble == Trouble::NotExecuted {
+                Trouble::NoGrpc
+            } else {
+                trouble
+            };
             continue;
         }
-        lacks_grpc = false;
         let failure = match attempt.send(&backend, body).await {
             Ok(response) => {
                 replay.commit();
@@ -124,26 +115,7 @@ pub(crate) async fn deliver(
         }
         failed_on = Some(backend);
     }
-    if lacks_grpc && trouble == Trouble::NotExecuted {
-        return Err(Trouble::NoGrpc);
-    }
     Err(trouble)
-}
-
-/// Whether the request only reads, so that it can safely be executed twice.
-pub(crate) fn is_read_only(parts: &Parts) -> bool {
-    match parts.method {
-        Method::GET | Method::HEAD | Method::OPTIONS => true,
-        Method::POST => {
-            let path = parts.uri.path();
-            let in_gateway = |rpc: &Rpc| {
-                path.strip_prefix("/v3/")
-                    .is_some_and(|path| rpc.gateway_paths().contains(&path))
-            };
-            READ_ONLY.iter().any(|rpc| rpc.path() == path || in_gateway(rpc))
-        }
-        _ => false,
-    }
 }
 
 /// Records a failed attempt in the backend's health.

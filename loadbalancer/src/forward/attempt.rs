@@ -6,30 +6,69 @@ use h2::Reason;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
 use http::request::Parts;
 use http::uri::Scheme;
-use http::{HeaderValue, Response, StatusCode, Version};
+use http::{HeaderValue, Method, Response, StatusCode, Version};
+use kv_proto::Method as Rpc;
 
+use crate::answer::Style;
 use crate::backend::{Backend, Kind};
 use crate::body::Source;
 use crate::headers::{self, Forwarded};
 use crate::health::FailureKind;
 use crate::protocol::Protocol;
-use crate::replay::{Replay, ReplayBody};
+use crate::replay::{Progress, Replay, ReplayBody};
 use crate::upstream::{Failure, Reuse, open_tunnel};
 use crate::visitor::Visitor;
 
+/// Calls that change nothing, although they are POST requests.
+const READ_ONLY: [Rpc; 4] = [Rpc::Range, Rpc::Status, Rpc::HashKV, Rpc::MemberList];
+
+/// Whether the request only reads, so that it can safely be executed twice.
+pub(crate) fn is_read_only(parts: &Parts) -> bool {
+    match parts.method {
+        Method::GET | Method::HEAD | Method::OPTIONS => true,
+        Method::POST => {
+            let path = parts.uri.path();
+            let in_gateway = |rpc: &Rpc| {
+                path.strip_prefix("/v3/")
+                    .is_some_and(|path| rpc.gateway_paths().contains(&path))
+            };
+            READ_ONLY.iter().any(|rpc| rpc.path() == path || in_gateway(rpc))
+        }
+        _ => false,
+    }
+}
+
 /// What all attempts to deliver a request have in common.
 pub(super) struct Attempt<'a> {
-    pub parts: &'a Parts,
-    pub visitor: &'a Visitor,
+    parts: &'a Parts,
+    visitor: &'a Visitor,
     pub replay: &'a Replay,
     pub is_grpc: bool,
     pub is_websocket: bool,
     pub is_read_only: bool,
     /// The service's own timeout for the head of the response.
-    pub timeout: Option<Duration>,
+    timeout: Option<Duration>,
 }
 
-impl Attempt<'_> {
+impl<'a> Attempt<'a> {
+    pub(super) fn new(
+        parts: &'a Parts,
+        visitor: &'a Visitor,
+        replay: &'a Replay,
+        style: Style,
+        timeout: Option<Duration>,
+    ) -> Self {
+        Attempt {
+            parts,
+            visitor,
+            replay,
+            is_grpc: style == Style::Grpc,
+            is_websocket: headers::wants_websocket(parts) && replay.progress() == Progress::Complete,
+            is_read_only: is_read_only(parts),
+            timeout,
+        }
+    }
+
     /// Sends the request, and waits for the head of the response.
     ///
     /// Backends may close idle connections at any moment. A request that meets such a connection gets a new one, if it is safe to repeat it.

@@ -79,6 +79,7 @@ pub(crate) struct Http2Pool {
 struct Open {
     send: SendRequest<Bytes>,
     state: Arc<State>,
+    opened: Instant,
     /// When it got its last request.
     used: Instant,
 }
@@ -177,11 +178,14 @@ impl Http2Pool {
     /// # Errors
     /// [`ConnectError`], also if another request made the failed attempt.
     pub(crate) async fn connection(&self, must_be_new: bool) -> Result<Http2Connection, ConnectError> {
-        let reused = || (!must_be_new).then(|| self.least_used()).flatten();
+        let asked = Instant::now();
+        let reused = || match must_be_new {
+            true => self.opened_after(asked),
+            false => self.least_used(),
+        };
         if let Some(connection) = reused() {
             return Ok(connection);
         }
-        let asked = Instant::now();
         let mut last_failure = self.connecting.lock().await;
         if let Some(connection) = reused() {
             return Ok(connection);
@@ -195,6 +199,15 @@ impl Http2Pool {
         let connection = open.take(false);
         self.open.lock().push(open);
         Ok(connection)
+    }
+
+    /// All the requests that a closing connection has turned away share its successor.
+    fn opened_after(&self, time: Instant) -> Option<Http2Connection> {
+        let mut open = self.open.lock();
+        let newest = open
+            .last_mut()
+            .filter(|newest| newest.opened > time && newest.has_room())?;
+        Some(newest.take(false))
     }
 
     /// The connection with the fewest streams. `None` if a new one is better.
@@ -249,6 +262,7 @@ impl Http2Pool {
             Ok(Ok(Ok(()))) => Ok(Open {
                 send,
                 state,
+                opened: Instant::now(),
                 used: Instant::now(),
             }),
             Ok(_) => Err(ConnectError::Handshake),
