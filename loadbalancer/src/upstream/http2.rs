@@ -29,6 +29,8 @@ const STREAMS_MAX: usize = 4096;
 /// Flow-control window of a connection: the maximum in HTTP/2.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 const _: () = assert!(STREAMS_MAX * (STREAM_WINDOW_BYTES as usize) < CONNECTION_WINDOW_BYTES as usize);
+/// Requests per connection to a web server, as in nginx. After one more, Hypercorn closes the connection with all requests in progress.
+const WEB_REQUESTS_MAX: usize = 1000;
 /// Size of the send buffer for each stream.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 /// Maximum size of response headers.
@@ -79,6 +81,7 @@ pub(crate) struct Http2Pool {
 struct Open {
     send: SendRequest<Bytes>,
     state: Arc<State>,
+    requests_left: usize,
     opened: Instant,
     /// When it got its last request.
     used: Instant,
@@ -128,14 +131,15 @@ impl Open {
         self.streams() < STREAMS_MAX.min(self.send.current_max_send_streams())
     }
 
-    /// False if it has ended, if the backend has sent GOAWAY, or if all 2^30 stream IDs have been used.
+    /// False if it has ended, if the backend has sent GOAWAY, or if it has used up its requests or its 2^30 stream IDs.
     fn accepts_requests(&mut self) -> bool {
         let ready = self.send.poll_ready(&mut Context::from_waker(Waker::noop()));
-        !matches!(ready, Poll::Ready(Err(_)))
+        self.requests_left > 0 && !matches!(ready, Poll::Ready(Err(_)))
     }
 
     fn take(&mut self, may_close_idle: bool) -> Http2Connection {
         self.used = Instant::now();
+        self.requests_left -= 1;
         let was_idle = self.state.streams.fetch_add(1, Relaxed) == 0;
         Http2Connection {
             send: self.send.clone(),
@@ -207,7 +211,7 @@ impl Http2Pool {
         let newest = open
             .last_mut()
             .filter(|newest| newest.opened > time && newest.has_room())?;
-        Some(newest.take(false))
+        newest.accepts_requests().then(|| newest.take(false))
     }
 
     /// The connection with the fewest streams. `None` if a new one is better.
@@ -262,6 +266,10 @@ impl Http2Pool {
             Ok(Ok(Ok(()))) => Ok(Open {
                 send,
                 state,
+                requests_left: match self.dial.protocol {
+                    Protocol::Http2 => WEB_REQUESTS_MAX,
+                    Protocol::Http | Protocol::Grpc => usize::MAX,
+                },
                 opened: Instant::now(),
                 used: Instant::now(),
             }),

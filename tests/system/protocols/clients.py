@@ -58,6 +58,11 @@ def http1_clients_reach_an_http2_service():
         assert json.loads(ask("/app/page", "POST", body)[1])["size"] == 3_000_000
 
 
+def no_request_is_lost_to_hypercorns_limit_of_1000_per_connection():
+    statuses = collections.Counter(ask("/app/page", "POST")[0] for _ in range(1010))
+    assert statuses == {200: 1010}, statuses
+
+
 def a_response_that_breaks_off_does_not_look_complete():
     with contextlib.suppress(http.client.HTTPException, ConnectionError):
         status, _ = ask("/app/broken")
@@ -125,6 +130,7 @@ def a_stream_whose_service_dies_ends_with_a_status():
 until("backend_up", 6)
 for check in [
     http1_clients_reach_an_http2_service,
+    no_request_is_lost_to_hypercorns_limit_of_1000_per_connection,
     the_response_timeout_applies_to_http2_but_not_to_grpc,
     calls_of_one_connection_are_balanced_and_survive_goaway,
     paused_streams_delay_no_others,
