@@ -17,8 +17,9 @@ use super::data::DataDir;
 use super::plan::{self, ChildSpec, Role};
 use crate::http_get::get;
 
-/// Pause between two readiness probes.
-const PROBE_INTERVAL: Duration = Duration::from_millis(25);
+/// Pause between two readiness probes. It grows with the wait, so that probes do not slow down a start on a busy machine.
+const PROBE_PAUSE_MIN: Duration = Duration::from_millis(25);
+const PROBE_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// A probe that takes longer counts as "not ready".
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before a dead child is restarted. It doubles with each death, from the first value up to the second.
@@ -290,11 +291,12 @@ async fn stopping(stop: &mut watch::Receiver<Stop>, least: Stop) {
 /// Completes when the URL has responded with a wanted status.
 pub(super) async fn responds(url: Option<&str>, tls: Option<&ClientTls>, is_wanted: fn(StatusCode) -> bool) {
     let Some(url) = url else { return };
+    let started = Instant::now();
     loop {
         let answer = get(url, tls.cloned(), PROBE_TIMEOUT).await;
         if answer.is_ok_and(|(status, _)| is_wanted(status)) {
             return;
         }
-        tokio::time::sleep(PROBE_INTERVAL).await;
+        tokio::time::sleep((started.elapsed() / 20).clamp(PROBE_PAUSE_MIN, PROBE_PAUSE_MAX)).await;
     }
 }
