@@ -125,7 +125,7 @@ async fn the_paths_of_a_service_share_the_checks_of_an_instance() {
             .ok_or(format!("{checked} paths"))
     })
     .await;
-    assert!(received.load(SeqCst) < 100, "{received:?}");
+    assert!(received.load(SeqCst) < 3 * paths.len() as u64, "{received:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
