@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use h2::Reason;
 use http::request::Parts;
-use http::{Method, Response, Version};
+use http::{Method, Response, StatusCode, Version};
 use hyper::body::Incoming;
 
 use crate::access_log::Served;
-use crate::answer::{Style, Trouble, answer};
+use crate::answer::{Style, Trouble, answer, own};
 use crate::backend::{Backend, Kind};
 use crate::body::{BackendBody, ProxyBody};
 use crate::headers;
@@ -98,6 +98,10 @@ pub(crate) async fn deliver(
                 let body = |source| Box::new(BackendBody::new(source, replay, (lease, share), is_gateway));
                 return Ok(response.map(body).map(ProxyBody::Backend));
             }
+            Err(failure @ Failure::TooLarge) => {
+                let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+                return Ok(own(status, "text/plain", format!("{failure}\n")));
+            }
             Err(failure) => failure,
         };
         note(&backend, &failure, &attempt);
@@ -133,7 +137,7 @@ fn note(backend: &Backend, failure: &Failure, attempt: &Attempt<'_>) {
     match failure {
         Failure::Connect(_) => backend.failed(FailureKind::Connect, failure),
         // A graceful shutdown is not a fault.
-        Failure::NotExecuted(_) | Failure::Closing(_) | Failure::Upload(_) => {}
+        Failure::NotExecuted(_) | Failure::Closing(_) | Failure::Upload(_) | Failure::TooLarge => {}
         _ if upload_broke_off => {}
         // A service with HTTP/2 need not understand the handshake, which uses HTTP/1.1.
         _ if attempt.is_websocket && backend.dial.protocol == Protocol::Http2 => {}

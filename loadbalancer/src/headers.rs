@@ -126,6 +126,28 @@ pub(crate) fn has_token(headers: &HeaderMap, name: &HeaderName, wanted: &str) ->
     tokens(headers, name).any(|token| token.eq_ignore_ascii_case(wanted))
 }
 
+/// Whether the head is too large for a service with HTTP/2. Above 64 KiB, servers may close the connection, which all clients share.
+#[must_use]
+pub(crate) fn is_too_large(head: &Request<()>) -> bool {
+    const BYTES_MAX: usize = 60 << 10;
+    // As in RFC 9113, 6.5.2.
+    let fields = head
+        .headers()
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + 32);
+    let url = head.uri();
+    let rest = [
+        url.host(),
+        Some(url.path()),
+        url.query(),
+        Some(head.method().as_str()),
+    ];
+    fields
+        .chain(rest.into_iter().flatten().map(str::len))
+        .sum::<usize>()
+        > BYTES_MAX
+}
+
 /// A request that is passed on to a backend.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Forwarded<'a> {
@@ -161,7 +183,15 @@ impl Forwarded<'_> {
     #[must_use]
     pub(crate) fn to_http2(self, scheme: Scheme) -> Request<()> {
         let host = self.host();
-        self.head(Version::HTTP_2, self.url(scheme, &host), self.headers(&host))
+        let mut headers = self.headers(&host);
+        // Some servers close the whole connection if a value begins or ends with a space (RFC 9113, 8.2.1).
+        for value in headers
+            .values_mut()
+            .filter(|value| value.as_bytes().trim_ascii().len() < value.len())
+        {
+            *value = HeaderValue::from_bytes(value.as_bytes().trim_ascii()).expect("part of a valid value");
+        }
+        self.head(Version::HTTP_2, self.url(scheme, &host), headers)
     }
 
     /// The head of a gRPC call to a node, which only needs the client's address.
@@ -358,6 +388,13 @@ mod tests {
             headers.insert("content-type", HeaderValue::from_static(value));
             assert_eq!(is_grpc(&headers), expected, "{value}");
         }
+    }
+
+    #[test]
+    fn http2_services_get_values_without_outer_spaces() {
+        let parts = parts(Request::get("http://a.example/").header("x-name", " a b\t"));
+        let request = forwarded(&parts, &client()).to_http2(Scheme::HTTP);
+        assert_eq!(request.headers()["x-name"], "a b");
     }
 
     #[test]

@@ -162,13 +162,16 @@ impl<'a> Attempt<'a> {
         body: ReplayBody,
         reuse: Reuse,
     ) -> Result<Response<Source>, Failure> {
-        let connection = backend.http2.connection(reuse == Reuse::Never).await?;
         let forwarded = self.forwarded(backend, &body);
         let head = match (backend.kind, &backend.dial.tls) {
             (Kind::Node, _) => forwarded.to_node(),
             (Kind::Web, None) => forwarded.to_http2(Scheme::HTTP),
             (Kind::Web, Some(_)) => forwarded.to_http2(Scheme::HTTPS),
         };
+        if backend.kind == Kind::Web && headers::is_too_large(&head) {
+            return Err(Failure::TooLarge);
+        }
+        let connection = backend.http2.connection(reuse == Reuse::Never).await?;
         let sending = connection.send(head, body);
         if self.is_grpc {
             // No timeout: the head of a stream may come with its first message. Calls have deadlines of their own.

@@ -75,6 +75,9 @@ pub(crate) enum Failure {
     /// The same, because the backend is closing a connection that has served before. A new one may work.
     #[error("not executed, because the connection is closing: {0}")]
     Closing(String),
+    /// The request was not sent, because its head would endanger the connection.
+    #[error("the head of the request is too large for this service")]
+    TooLarge,
     /// An idle connection ended right after the request was sent. Most likely the backend had just closed it, but it may have read the
     /// request first (RFC 9112, 9.5).
     #[error("idle connection lost: {0}")]
@@ -99,7 +102,7 @@ impl Failure {
     pub(crate) fn is_certain(&self) -> bool {
         matches!(
             self,
-            Failure::Connect(_) | Failure::NotExecuted(_) | Failure::Closing(_)
+            Failure::Connect(_) | Failure::NotExecuted(_) | Failure::Closing(_) | Failure::TooLarge
         )
     }
 }

@@ -53,6 +53,7 @@ def http1_clients_reach_an_http2_service():
     seen = json.loads(body)
     assert (status, seen["version"], seen["host"], seen["x-forwarded-for"]) == (200, "2", "shop.test", "127.0.0.1"), seen
     assert "x-hop" not in seen, seen
+    assert [ask("/app/page", headers={"X-Long": "a" * size})[0] for size in (55_000, 65_000)] == [200, 431]
     assert ask("/app/page", "HEAD") == (200, b"")
     for body in bytes(3_000_000), iter([bytes(1_000_000)] * 3):
         assert json.loads(ask("/app/page", "POST", body)[1])["size"] == 3_000_000
