@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use h2::{Reason, RecvStream, SendStream};
 use http::{Request, Response};
 use http_body::{Body, Frame};
@@ -65,19 +66,14 @@ impl Http2Connection {
             true => Failure::Closing(error.to_string()),
             false => Failure::NotExecuted(error.to_string()),
         })?;
-        let mut upload = (!at_end).then_some(Upload {
-            stream,
-            body,
-            pending: None,
-            eager: EAGER_BYTES,
-        });
+        let mut upload = (!at_end).then(|| upload(stream, body).map(drop).boxed());
         let result = poll_fn(|cx| {
-            upload.take_if(|upload| upload.poll(cx).is_ready());
+            upload.take_if(|upload| upload.poll_unpin(cx).is_ready());
             Pin::new(&mut response).poll(cx)
         })
         .await;
         let response = result.map_err(|error| sort(&error, self.may_be_stale()))?;
-        let upload = upload.map(|mut upload| tokio::spawn(contained(poll_fn(move |cx| upload.poll(cx)))));
+        let upload = upload.map(|upload| tokio::spawn(contained(upload)));
         Ok(response.map(|stream| Http2Body {
             stream,
             _upload: upload.map(AbortOnDropHandle::new),
@@ -99,86 +95,36 @@ fn sort(error: &h2::Error, may_be_stale: bool) -> Failure {
 }
 
 /// Sends the request body, as fast as the backend accepts it.
-struct Upload {
-    stream: SendStream<Bytes>,
-    body: ReplayBody,
-    /// Data that is waiting for capacity, and whether it is the last.
-    pending: Option<(Bytes, bool)>,
-    /// Remainder of [`EAGER_BYTES`].
-    eager: usize,
-}
-
-impl Upload {
-    /// Ready when everything is sent, or when there is no point in sending more.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        loop {
-            if self.pending.is_some() {
-                if !ready!(self.poll_send_pending(cx)) {
-                    return Poll::Ready(());
-                }
-                continue;
-            }
-            let frame = match Pin::new(&mut self.body).poll_frame(cx) {
-                Poll::Ready(frame) => frame,
-                // The backend can end the stream before the client has sent everything.
-                Poll::Pending => return self.stream.poll_reset(cx).map(|_| ()),
-            };
-            match frame.map(|frame| frame.map(Frame::into_data)) {
-                Some(Ok(Ok(data))) => {
-                    let last = self.body.is_end_stream();
-                    // Nodes count empty frames over the life of a connection, and close it after a hundred.
-                    if data.is_empty() && !last {
-                        continue;
-                    }
-                    if let Some(left) = self.eager.checked_sub(data.len()) {
-                        self.eager = left;
-                        if self.stream.send_data(data, last).is_err() || last {
-                            return Poll::Ready(());
-                        }
-                        continue;
-                    }
-                    self.eager = 0;
-                    self.stream.reserve_capacity(data.len());
-                    self.pending = Some((data, last));
-                }
-                Some(Ok(Err(frame))) => {
-                    if let Ok(trailers) = frame.into_trailers() {
-                        let _ = self.stream.send_trailers(trailers);
-                    }
-                    return Poll::Ready(());
-                }
-                Some(Err(_)) => {
-                    self.stream.send_reset(Reason::CANCEL);
-                    return Poll::Ready(());
-                }
-                None => {
-                    let _ = self.stream.send_data(Bytes::new(), true);
-                    return Poll::Ready(());
-                }
+async fn upload(mut stream: SendStream<Bytes>, mut body: ReplayBody) -> Option<()> {
+    let mut bytes = 0;
+    loop {
+        let frame = poll_fn(|cx| match Pin::new(&mut body).poll_frame(cx) {
+            // The backend can end the stream before the client has sent everything.
+            Poll::Pending => stream.poll_reset(cx).map(|_| None),
+            ready => ready.map(Some),
+        });
+        let data = match frame.await?.map(|frame| frame.map(Frame::into_data)) {
+            Some(Ok(Ok(data))) => data,
+            Some(Ok(Err(frame))) => return stream.send_trailers(frame.into_trailers().ok()?).ok(),
+            Some(Err(_)) => break,
+            None => return stream.send_data(Bytes::new(), true).ok(),
+        };
+        bytes += data.len();
+        // h2 buffers whatever it gets, so this waits until the earlier parts have been sent.
+        if bytes > EAGER_BYTES && !data.is_empty() {
+            stream.reserve_capacity(1);
+            while stream.capacity() == 0 {
+                poll_fn(|cx| stream.poll_capacity(cx)).await?.ok()?;
             }
         }
-    }
-
-    /// Sends as much of the pending data as there is capacity for. Returns false if the stream has ended.
-    fn poll_send_pending(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
-        while let Some((mut data, last)) = self.pending.take() {
-            let room = self.stream.capacity();
-            if data.len() <= room || data.is_empty() {
-                return Poll::Ready(self.stream.send_data(data, last).is_ok() && !last);
-            }
-            if room > 0 {
-                let part = data.split_to(room);
-                if self.stream.send_data(part, false).is_err() {
-                    return Poll::Ready(false);
-                }
-                self.stream.reserve_capacity(data.len());
-            }
-            self.pending = Some((data, last));
-            match ready!(self.stream.poll_capacity(cx)) {
-                Some(Ok(_)) => {}
-                Some(Err(_)) | None => return Poll::Ready(false),
-            }
+        if body.is_end_stream() {
+            return stream.send_data(data, true).ok();
         }
-        Poll::Ready(true)
+        // Nodes count empty frames over the life of a connection, and close it after a hundred.
+        if !data.is_empty() {
+            stream.send_data(data, false).ok()?;
+        }
     }
+    stream.send_reset(Reason::CANCEL);
+    None
 }
