@@ -13,6 +13,8 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use kv_tls::{Alpn, Connector};
 
+use crate::RequestId;
+
 /// The largest response in bytes.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
@@ -45,7 +47,7 @@ impl Http {
         Request::builder().method(method).uri(url)
     }
 
-    /// Sends a request, with JSON unless the body is empty. It belongs to the same trace as the request that this task is working on.
+    /// Sends a request, with JSON unless the body is empty. It has the trace and the ID of the request that this task is working on.
     ///
     /// # Errors
     /// With the URL of the server, if there is no complete response in time. The server may have done its work or not.
@@ -54,6 +56,9 @@ impl Http {
         let mut request = request.body(Full::from(body))?;
         if let Some(trace) = quorate_trace::current() {
             trace.write(request.headers_mut());
+        }
+        if let Some(id) = RequestId::current() {
+            id.write(request.headers_mut());
         }
         let answer = async {
             let (head, body) = self.client.request(request).await?.into_parts();

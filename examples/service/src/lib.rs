@@ -1,4 +1,4 @@
-//! What the services of the examples have in common: flags, errors as JSON, and the life of a service from start to end.
+//! What the services of the examples have in common: flags, logs, errors as JSON, and the life of a service from start to end.
 //!
 //! A service connects to the store, listens on a port, and announces its address in the store. The balancer finds it there.
 //!
@@ -16,14 +16,20 @@
 mod http;
 mod id;
 mod input;
+mod layers;
+mod logging;
 mod password;
 mod problem;
+mod request_id;
 mod service;
 
 pub use http::Http;
 pub use id::{new_id, new_secret};
 pub use input::{BODY_BYTES_MAX, Input};
 pub use kv_process::settings::parse;
+pub use layers::observe;
+pub use logging::{LogArgs, log};
 pub use password::read_password;
 pub use problem::Problem;
-pub use service::{Args, Service, log, retry};
+pub use request_id::RequestId;
+pub use service::{Args, Service, retry};

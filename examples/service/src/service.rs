@@ -3,21 +3,19 @@
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use axum::extract::{DefaultBodyLimit, Request};
-use axum::middleware::{self, Next};
-use axum::response::Response;
-use axum::{Router, routing::get};
-use kv_client::{Client, Config, Credentials, Documents, Instance, Mirror};
-use quorate_trace::{Context, Span};
+use axum::extract::{DefaultBodyLimit, State};
+use axum::{Router, middleware, routing::get};
+use http::StatusCode;
+use kv_client::{Announcement, Client, Config, Credentials, Documents, Instance, Mirror};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::level_filters::LevelFilter;
 
 use crate::BODY_BYTES_MAX;
+use crate::layers::{json_errors, observe};
 
 /// How long requests in progress may take when the service stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,6 +25,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const LEAVE_PAUSE: Duration = Duration::from_millis(500);
 /// Pause before something that has failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The longest pause before a service asks again whether it can log in.
+const LOGIN_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// Flags of every service.
 #[derive(Clone, Debug, clap::Args)]
@@ -66,11 +66,6 @@ pub struct Args {
         default_value = "localhost"
     )]
     pub host: String,
-}
-
-/// Logs to standard error: everything important, or what `RUST_LOG` selects.
-pub fn log() {
-    kv_process::log(kv_process::log_filter_of_env(LevelFilter::INFO));
 }
 
 /// Repeats something until it succeeds, and logs why it has not yet.
@@ -126,13 +121,41 @@ impl Service {
             listen: args.listen,
             loading: TaskTracker::new(),
         };
-        quorate_trace::export_from_env(name)?;
+        if let Err(error) = quorate_trace::export_from_env(name) {
+            tracing::warn!(%error, "traces are not exported");
+        }
         let (stopping, stop) = (kv_process::lifeline::shutdown()?, service.stop.clone());
         tokio::spawn(async move {
             stopping.await;
             stop.cancel();
         });
         Ok(service)
+    }
+
+    /// Waits until the store has enabled authentication and has logged this service in, or until the process is asked to stop.
+    ///
+    /// A service that began before that would have to log in later, within what is left of its leases. Passwords are checked slowly
+    /// and one at a time, so on a busy machine it would lose them.
+    pub async fn wait_for_login(&self) {
+        let started = Instant::now();
+        let logged_in = async {
+            while retry("log in", || self.store.token()).await.is_none() {
+                // Otherwise the client remembers that it needs no token.
+                self.store.give_up_token();
+                // The slower the machine, the less of it is spent on asking.
+                let pause = (started.elapsed() / 5).clamp(RETRY_PAUSE, LOGIN_PAUSE_MAX);
+                tokio::time::sleep(pause).await;
+            }
+        };
+        self.stop.run_until_cancelled(logged_in).await;
+    }
+
+    /// The name on the balancer's page, such as `storefront-1`. The host of a container is only a number.
+    fn instance_name(&self) -> String {
+        match self.host.contains(self.name) {
+            true => self.host.clone(),
+            false => format!("{}-{}", self.name, self.host),
+        }
     }
 
     /// Keeps a copy of documents in memory. The service announces itself only after it has read them: a restarted instance would
@@ -145,6 +168,16 @@ impl Service {
         let mut first = mirror.clone();
         self.loading.spawn(async move { first.changed().await });
         mirror
+    }
+
+    /// Like [`Service::serve`], for a service that programs call: unknown paths, wrong methods and malformed queries are answered with
+    /// a [`Problem`](crate::Problem) too.
+    ///
+    /// # Errors
+    /// If the address is in use.
+    pub async fn serve_api(self, paths: &[&str], router: Router) -> anyhow::Result<()> {
+        let router = router.layer(middleware::from_fn(json_errors));
+        self.serve(paths, router).await
     }
 
     /// Serves HTTP until the process is asked to stop, and then finishes requests in progress. The balancer passes requests
@@ -172,10 +205,14 @@ impl Service {
             timeout: Some(format!("{}s", self.response_timeout.as_secs())),
         };
         tracing::info!(service = self.name, address = instance.address, "serving");
+        let announcement = Announcement::new(self.name, instance)
+            .name(self.instance_name())
+            .health("/readyz");
         let router = router
-            .route("/readyz", get(async || "ok\n"))
             .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-            .layer(middleware::from_fn(trace));
+            .layer(middleware::from_fn(observe))
+            // After the layers, so that health checks are neither traced nor logged.
+            .route("/readyz", get(readiness).with_state(self.loading.clone()));
 
         // First the announcement is withdrawn, so that the balancer sends nothing more. Then the
         // port is closed.
@@ -183,7 +220,7 @@ impl Service {
         let leaving = async move {
             self.loading.close();
             if stop.run_until_cancelled(self.loading.wait()).await.is_some() {
-                instance.announce(self.store, self.name, stop.cancelled()).await;
+                announcement.keep(self.store, stop.cancelled()).await;
             }
             tokio::time::sleep(LEAVE_PAUSE).await;
         };
@@ -199,13 +236,12 @@ impl Service {
     }
 }
 
-/// Records what the service does for a request, and lets the requests that it sends belong to the same trace.
-async fn trace(request: Request, next: Next) -> Response {
-    let mut span = Span::start(request.method().as_str(), Context::of(request.headers()));
-    span.set("url.path", request.uri().path());
-    let response = quorate_trace::within(span.context(), next.run(request)).await;
-    span.answered(response.status());
-    response
+/// Kubernetes stops an old instance once its replacement is ready, so that must have read its documents by then.
+async fn readiness(State(loading): State<TaskTracker>) -> (StatusCode, &'static str) {
+    match loading.is_empty() {
+        true => (StatusCode::OK, "ok\n"),
+        false => (StatusCode::SERVICE_UNAVAILABLE, "reading from the store\n"),
+    }
 }
 
 fn login(secrets: &Path, name: &str) -> anyhow::Result<Credentials> {

@@ -1,0 +1,51 @@
+//! The ID that connects what all services log for one request.
+
+use std::fmt;
+
+use http::{HeaderMap, HeaderValue};
+use quorate_trace::REQUEST_ID;
+use serde::{Deserialize, Serialize};
+use tracing::Instrument;
+
+tokio::task_local! {
+    static CURRENT: RequestId;
+}
+
+/// The ID of a request, from its header `x-request-id`. Store it with work that is done later, and do that work in [`RequestId::scope`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestId(String);
+
+impl RequestId {
+    /// The ID of the request that this task is working on.
+    pub fn current() -> Option<RequestId> {
+        CURRENT.try_with(RequestId::clone).ok()
+    }
+
+    /// Runs work for a request. What it logs has the ID, and so have the requests that it sends with [`Http`](crate::Http).
+    pub async fn scope<F: Future>(id: Option<RequestId>, work: F) -> F::Output {
+        let Some(id) = id else {
+            return work.await;
+        };
+        // At this level, text logs show the span whichever level they are limited to.
+        let span = tracing::error_span!("request", %id);
+        CURRENT.scope(id, work.instrument(span)).await
+    }
+
+    /// The ID in the headers, or a new one for a request that has not passed the balancer.
+    pub(crate) fn of(headers: &HeaderMap) -> RequestId {
+        let given = quorate_trace::request_id(headers);
+        RequestId(given.map_or_else(crate::new_secret, str::to_owned))
+    }
+
+    pub(crate) fn write(&self, headers: &mut HeaderMap) {
+        if let Ok(id) = HeaderValue::from_str(&self.0) {
+            headers.insert(REQUEST_ID, id);
+        }
+    }
+}
+
+impl fmt::Display for RequestId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
