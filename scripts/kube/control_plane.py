@@ -12,6 +12,8 @@ from .processes import HOST, Failure, Processes
 CALL_SECONDS_MAX = 70
 # With the default of 5 minutes, a run would end before the first compaction.
 COMPACTION_INTERVAL = "90s"
+# The check of the shop would wait for the default of 15 s.
+AUTOSCALER_INTERVAL = "1s"
 
 
 class ControlPlane:
@@ -37,7 +39,8 @@ class ControlPlane:
         self.wait_until_ready()
         # These two exit when they cannot renew their leases for 10 s.
         plugins = self._kubeadm.folder / "volume-plugins"
-        self._start("kube-controller-manager", {"secure-port": 0, "flex-volume-plugin-dir": plugins}, is_supervised=True)
+        flags = {"secure-port": 0, "flex-volume-plugin-dir": plugins, "horizontal-pod-autoscaler-sync-period": AUTOSCALER_INTERVAL}
+        self._start("kube-controller-manager", flags, is_supervised=True)
         self._start("kube-scheduler", {"secure-port": 0}, is_supervised=True)
 
     def wait_until_ready(self) -> None:

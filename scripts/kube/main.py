@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from . import preflight, programs, trial
+from . import preflight, programs, shop, trial
 from .faults import FAULTS, Fault
 from .processes import Failure, exit_on_signals, say
 from .store import Kind
@@ -91,6 +91,8 @@ def _compare(kinds: list[Kind], kubernetes: Path, faults: list[Fault], pods: int
         for kind in kinds:
             with trial.cluster_on(kind, kubernetes) as cluster:
                 columns[kind.title] = trial.run(cluster, faults, pods)
+                if kind.name == "quorate":
+                    shop.check(cluster.plane, cluster.processes, kubernetes)
     finally:
         # A failure of a later store does not cost the results of the earlier ones.
         if columns:

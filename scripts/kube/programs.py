@@ -12,16 +12,16 @@ ETCD_PACKAGE = "3.5.30-2"
 
 
 def kubernetes() -> Path:
-    """The folder with kubeadm and the control plane."""
+    """The folder with kubeadm, kubectl and the control plane."""
     prefix = ROOT / f"target/kubernetes-{KUBERNETES_VERSION}"
     finished = prefix / "installed"
-    if not finished.exists():
+    if not finished.exists() or not (prefix / "bin/kubectl").exists():
         if not shutil.which("micromamba"):
             raise Failure("micromamba is missing, which installs Kubernetes from conda-forge")
         say(f"installing Kubernetes {KUBERNETES_VERSION}")
         shutil.rmtree(prefix, ignore_errors=True)
-        package = f"kubernetes-server={KUBERNETES_VERSION}"
-        output_of(["micromamba", "create", "--yes", "--quiet", "--prefix", prefix, "-c", "conda-forge", package])
+        packages = [f"kubernetes-{part}={KUBERNETES_VERSION}" for part in ["server", "client"]]
+        output_of(["micromamba", "create", "--yes", "--quiet", "--prefix", prefix, "-c", "conda-forge", *packages])
         finished.touch()
     return prefix / "bin"
 
