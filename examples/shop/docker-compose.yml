@@ -3,6 +3,7 @@
 #   docker compose up                                  then open http://127.0.0.1:8080
 #   docker compose up --scale storefront=5             more hosts; see the top left of a page (cached for a second without a cookie)
 #   docker compose run --rm setup cat /secrets/staff   the password of the user "staff" for http://127.0.0.1:8080/admin
+#   LOG_FORMAT=json docker compose up                  the services log JSON lines, with the ID of each request
 #   docker compose down -v                             removes everything, including all data
 #
 # On Swarm, which opens port 8080 on all interfaces. The last command prints the password of "staff", on the machine where "setup" ran:
@@ -32,6 +33,8 @@ x-service: &service
     PROVIDER: http://provider:3900
     LISTEN: 0.0.0.0:3000
     SECRETS: /run/secrets
+    AFTER_SETUP: "true"
+    LOG_FORMAT: ${LOG_FORMAT:-text}
   depends_on: [setup]
 
 services:
@@ -72,6 +75,8 @@ services:
     <<: *common
     command: [shop, setup, --store=http://node:2379, --secrets=/secrets]
     restart: on-failure
+    environment: &logs
+      LOG_FORMAT: ${LOG_FORMAT:-text}
     volumes:
       - setup:/secrets
       - balancer:/secrets/balancer
@@ -125,6 +130,7 @@ services:
   provider:
     <<: *common
     command: [shop, provider, --listen-provider=0.0.0.0:3900]
+    environment: *logs
 
 volumes:
   data:

@@ -2,7 +2,7 @@
 //!
 //! | request | response |
 //! | --- | --- |
-//! | `POST /register` `{"username", "password", "email"}` | 201 `{"user_id"}` |
+//! | `POST /register` `{"username", "password", "email"}` | 201 `{"user_id", "message"}` |
 //! | `POST /login` `{"username", "password"}` | `{"user_id", "access_token", "refresh_token"}` |
 //! | `POST /refresh` `{"refresh_token"}` | the same, with new tokens; the old refresh token ends after some seconds |
 //! | `POST /logout` `{"refresh_token"}` | 204 |
@@ -129,7 +129,7 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
         .route("/logout", post(logout))
         .with_state(accounts);
     let paths = ["/register", "/login", "/refresh", "/logout"];
-    service.serve(&paths, router).await
+    service.serve_api(&paths, router).await
 }
 
 async fn register(
@@ -156,7 +156,7 @@ async fn register(
         DocumentError::Exists(_) => taken(),
         error => error.into(),
     })?;
-    let registered = serde_json::json!({ "user_id": user_id });
+    let registered = serde_json::json!({ "user_id": user_id, "message": "your account has been created" });
     Ok((StatusCode::CREATED, Json(registered)))
 }
 

@@ -3,6 +3,7 @@
 //! | request | response |
 //! | --- | --- |
 //! | `GET /admin` | the products and a form, or the login |
+//! | `GET /admin?edit=ID` | the same, with this product in the form |
 //! | `POST /admin/login`, `POST /admin` | logs in, or saves a product; then leads to the page again |
 
 use std::collections::BTreeSet;
@@ -21,10 +22,11 @@ use crate::accounts::Login;
 use crate::backend::{self, Call};
 use crate::cache::{Goods, Version};
 use crate::catalogue_admin::Saved;
-use crate::rules::goods::{Item, categories};
+use crate::rules::delivery::NEUTRAL_PICTURE;
+use crate::rules::goods::{Item, Product, categories};
 use crate::web::{Frame, Visitor, Web, call, explained, page_with, visit, with_cookies};
 
-const PICTURES: [&str; 8] = [
+const PICTURES: [&str; 9] = [
     "/pictures/shirt.svg",
     "/pictures/trousers.svg",
     "/pictures/dress.svg",
@@ -33,6 +35,7 @@ const PICTURES: [&str; 8] = [
     "/pictures/scarf.svg",
     "/pictures/socks.svg",
     "/pictures/shoes.svg",
+    NEUTRAL_PICTURE,
 ];
 
 #[derive(Clone)]
@@ -43,16 +46,25 @@ struct Admin {
 
 /// What staff have typed, as text: if something is wrong with it, it is shown again.
 #[derive(Debug, Default, Deserialize)]
+#[serde(default)]
 struct Typed {
     name: String,
     category: String,
     price: String,
     picture: String,
+    description: String,
+    image_url: String,
     quantity: String,
-    #[serde(default)]
     expected_quantity: String,
-    #[serde(default)]
     expected_price: String,
+    /// The form has shown the values of the product, so an empty description or URL removes it. Otherwise empty fields change nothing.
+    is_edit: bool,
+}
+
+#[derive(Debug, Deserialize)]
+struct Chosen {
+    /// The ID of the product that the form shows.
+    edit: Option<String>,
 }
 
 #[derive(Template)]
@@ -62,7 +74,6 @@ struct AdminPage {
     is_staff: bool,
     problem: Option<String>,
     typed: Typed,
-    pictures: &'static [&'static str],
     categories: BTreeSet<String>,
     items: Vec<Item>,
 }
@@ -88,11 +99,17 @@ async fn show(
     State(mut admin): State<Admin>,
     Extension(visitor): Extension<Visitor>,
     Query(version): Query<Version>,
+    Query(Chosen { edit }): Query<Chosen>,
 ) -> Result<Response, Problem> {
+    let mut typed = Typed::default();
     if visitor.is_staff() {
         admin.goods.reach(version).await;
+        if let Some(id) = edit {
+            let item = admin.goods.item(&id)?;
+            typed = Typed::edit(item.ok_or_else(|| Problem::not_found("such product"))?.product);
+        }
     }
-    admin.page(&visitor, Typed::default(), None)
+    admin.page(&visitor, typed, None)
 }
 
 async fn log_in(
@@ -142,18 +159,52 @@ async fn save(
 }
 
 impl Typed {
+    /// The form for a product. Price and quantity are changed in the list, which notices what has happened in the meantime.
+    fn edit(product: Product) -> Typed {
+        let has_image = product.image_url != product.picture;
+        Typed {
+            name: product.name,
+            category: product.category,
+            picture: product.picture,
+            description: product.description,
+            image_url: if has_image {
+                product.image_url
+            } else {
+                String::new()
+            },
+            is_edit: true,
+            ..Typed::default()
+        }
+    }
+
+    /// The paths to choose from, with their labels. Programs may have given the product another one.
+    fn pictures(&self) -> Vec<(&str, &str)> {
+        let own = Some(&*self.picture).filter(|own| !own.is_empty() && !PICTURES.contains(own));
+        let label = |path| {
+            (
+                path,
+                str::trim_start_matches(path, "/pictures/").trim_end_matches(".svg"),
+            )
+        };
+        PICTURES.into_iter().chain(own).map(label).collect()
+    }
+
     fn delivery(&self) -> Value {
+        let text = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
+        let removable = |typed: &str| text(typed).or_else(|| self.is_edit.then(String::new));
         // What is not a number stays text, so that the service rejects it and says what it expects.
-        let number = |text: &str| text.trim().parse().map_or_else(|_| text.into(), Value::Number);
-        let optional = |text: &str| (!text.is_empty()).then(|| number(text));
+        let number =
+            |typed: &str| text(typed).map(|text| text.parse().map_or(Value::String(text), Value::Number));
         json!({
             "name": self.name.trim(),
-            "category": self.category.trim(),
+            "category": text(&self.category),
             "price": number(&self.price),
-            "picture": self.picture,
+            "picture": text(&self.picture),
+            "description": removable(&self.description),
+            "image_url": removable(&self.image_url),
             "quantity": number(&self.quantity),
-            "expected_quantity": optional(&self.expected_quantity),
-            "expected_price": optional(&self.expected_price),
+            "expected_quantity": number(&self.expected_quantity),
+            "expected_price": number(&self.expected_price),
         })
     }
 }
@@ -167,7 +218,6 @@ impl Admin {
             is_staff,
             problem: problem.as_ref().map(explained),
             typed,
-            pictures: &PICTURES,
             categories: categories(&items),
             items,
         };

@@ -2,13 +2,14 @@
 //!
 //! | request | response |
 //! | --- | --- |
-//! | `GET /products` | `{"products": [{"product_id", "name", "category", "price", "picture", "quantity"}]}` |
+//! | `GET /products` | `{"products": [{"product_id", "name", "category", "price", "picture", "description", "image_url", "quantity"}]}` |
+//! | `GET /products?q=WORDS&category=NAME` | those with all the words in their name or description, and in this category |
 //! | `GET /products/{id}` | one product in the same form |
 //!
 //! Answers come from memory, where a watch keeps all goods fresh (`x-cache: hit`). The store is asked only for a product that is not there
 //! yet (`x-cache: miss`).
 
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::{Json, Router, routing::get};
 use example_service::{Problem, Service};
 use http::HeaderName;
@@ -17,13 +18,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::cache::Goods;
 use crate::documents::{products, stock};
-use crate::rules::goods::{Item, Product, Stock};
+use crate::rules::goods::{Filter, Item, Product, Stock};
 
 const X_CACHE: HeaderName = HeaderName::from_static("x-cache");
 
 type Cached<T> = ([(HeaderName, &'static str); 1], Json<T>);
 
-/// All goods.
+/// The goods that match.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Listing {
     /// In the order of their IDs.
@@ -48,11 +49,14 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
         .route("/products", get(list))
         .route("/products/{id}", get(show))
         .with_state(catalogue);
-    service.serve(&["/products"], router).await
+    service.serve_api(&["/products"], router).await
 }
 
-async fn list(State(catalogue): State<Catalogue>) -> Result<Cached<Listing>, Problem> {
-    let products = catalogue.goods.items()?;
+async fn list(
+    State(catalogue): State<Catalogue>,
+    Query(filter): Query<Filter>,
+) -> Result<Cached<Listing>, Problem> {
+    let products = filter.select(catalogue.goods.items()?)?;
     Ok(([(X_CACHE, "hit")], Json(Listing { products })))
 }
 

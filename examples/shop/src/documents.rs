@@ -3,7 +3,7 @@
 use kv_client::{Client, Documents};
 
 use crate::rules::goods::{Product, Stock};
-use crate::rules::order::{Order, Status, Task};
+use crate::rules::order::{Order, Queued, Status};
 
 /// All products by ID.
 pub(crate) fn products(store: &Client) -> Documents<Product> {
@@ -25,7 +25,7 @@ pub(crate) fn statuses(store: &Client) -> Documents<Status> {
     Documents::new(store, "shop/order-status/")
 }
 
-/// What is due, by order.
-pub(crate) fn tasks(store: &Client) -> Documents<Task> {
+/// The queue: what is due, by order.
+pub(crate) fn tasks(store: &Client) -> Documents<Queued> {
     Documents::new(store, "shop/tasks/")
 }

@@ -33,12 +33,11 @@ mod storefront;
 mod token;
 mod web;
 
-use std::net::SocketAddr;
+use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use example_service::{Args, Service};
-use futures::future::{BoxFuture, try_join_all};
+use example_service::{Args, LogArgs, Service};
 
 /// A clothes shop made of small services.
 #[derive(Debug, Parser)]
@@ -48,6 +47,11 @@ struct Cli {
     command: Command,
     #[command(flatten)]
     args: Args,
+    #[command(flatten)]
+    log: LogArgs,
+    /// Start serving only when "shop setup" has finished; needs --secrets
+    #[arg(long, global = true, env = "AFTER_SETUP")]
+    after_setup: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -82,39 +86,53 @@ enum Command {
 }
 
 #[tokio::main]
-async fn main() -> anyhow::Result<()> {
-    example_service::log();
-    let Cli { command, args } = example_service::parse();
-    let open = |name| Service::open(&args, name);
+async fn main() -> ExitCode {
+    let Cli {
+        command,
+        args,
+        log,
+        after_setup,
+    } = example_service::parse();
+    log.start(&args.host);
+    log.finish(run(command, args, after_setup).await)
+}
+
+async fn run(command: Command, mut args: Args, after_setup: bool) -> anyhow::Result<()> {
+    if matches!(command, Command::All { .. }) {
+        args.listen.set_port(0);
+    }
+    let open = async |name| {
+        let service = Service::open(&args, name)?;
+        if after_setup {
+            anyhow::ensure!(args.secrets.is_some(), "--after-setup needs --secrets");
+            tracing::info!(service = name, "waiting for the setup");
+            // The last step of the setup enables authentication.
+            service.wait_for_login().await;
+        }
+        Ok(service)
+    };
     match command {
         Command::Setup => setup::run(&args).await,
         Command::Passwords => {
             setup::write_passwords(args.secrets.as_deref().context("--secrets is missing")?)
         }
-        Command::All { pages, payments } => {
-            let args = Args {
-                listen: SocketAddr::new(args.listen.ip(), 0),
-                ..args.clone()
-            };
-            let open = |name| Service::open(&args, name);
-            let all: [BoxFuture<'_, anyhow::Result<()>>; 7] = [
-                Box::pin(storefront::run(open("storefront")?, pages.clone())),
-                Box::pin(admin::run(open("admin")?, pages)),
-                Box::pin(catalogue::run(open("catalogue")?)),
-                Box::pin(catalogue_admin::run(open("catalogue-admin")?)),
-                Box::pin(accounts::run(open("accounts")?)),
-                Box::pin(orders::run(open("orders")?)),
-                Box::pin(payments::run(open("payments")?, payments)),
-            ];
-            try_join_all(all).await.map(drop)
-        }
-        Command::Storefront(pages) => storefront::run(open("storefront")?, pages).await,
-        Command::Admin(pages) => admin::run(open("admin")?, pages).await,
-        Command::Catalogue => catalogue::run(open("catalogue")?).await,
-        Command::CatalogueAdmin => catalogue_admin::run(open("catalogue-admin")?).await,
-        Command::Accounts => accounts::run(open("accounts")?).await,
-        Command::Orders => orders::run(open("orders")?).await,
-        Command::Payments(args) => payments::run(open("payments")?, args).await,
+        Command::All { pages, payments } => tokio::try_join!(
+            async { storefront::run(open("storefront").await?, pages.clone()).await },
+            async { admin::run(open("admin").await?, pages.clone()).await },
+            async { catalogue::run(open("catalogue").await?).await },
+            async { catalogue_admin::run(open("catalogue-admin").await?).await },
+            async { accounts::run(open("accounts").await?).await },
+            async { orders::run(open("orders").await?).await },
+            async { payments::run(open("payments").await?, payments).await },
+        )
+        .map(drop),
+        Command::Storefront(pages) => storefront::run(open("storefront").await?, pages).await,
+        Command::Admin(pages) => admin::run(open("admin").await?, pages).await,
+        Command::Catalogue => catalogue::run(open("catalogue").await?).await,
+        Command::CatalogueAdmin => catalogue_admin::run(open("catalogue-admin").await?).await,
+        Command::Accounts => accounts::run(open("accounts").await?).await,
+        Command::Orders => orders::run(open("orders").await?).await,
+        Command::Payments(args) => payments::run(open("payments").await?, args).await,
         Command::Provider(args) => provider::run(args).await,
     }
 }

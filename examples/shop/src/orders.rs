@@ -2,8 +2,8 @@
 //!
 //! | request | response |
 //! | --- | --- |
-//! | `POST /orders` `{"user_id", "products": [{"product_id", "quantity"}]}` | 201 `{"order_id", "total_price"}` |
-//! | `GET /orders/{id}` | `{"order_id", "products": […], "total_price", "created_at", "status"}` |
+//! | `POST /orders` `{"user_id", "products": [{"product_id", "quantity"}]}` | 201 `{"order_id", "user_id", "total_price"}` |
+//! | `GET /orders/{id}` | `{"order_id", "user_id", "products": […], "total_price", "created_at", "status"}` |
 //! | `GET /orders` | the newest 50 orders of the user, in the same form |
 //!
 //! All requests need an access token. Stock and order change in one transaction, so nothing is sold twice. A client that sets the
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use axum::extract::{FromRef, Path, State};
 use axum::{Json, Router, routing::get};
-use example_service::{Input, Problem, Service, new_id, retry};
+use example_service::{Input, Problem, RequestId, Service, new_id, retry};
 use http::{HeaderMap, StatusCode};
 use kv_client::{Client, Document, Documents};
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ use crate::cache::Goods;
 use crate::documents::{orders, products, statuses, stock, tasks};
 use crate::rules::goods::{Product, Stock};
 use crate::rules::money::Cents;
-use crate::rules::order::{Line, Order, Status, Task, Wish, check};
+use crate::rules::order::{Line, Order, Queued, Status, Task, Wish, check};
 use crate::token::{User, Verifier};
 
 /// The longest that placing an order takes.
@@ -52,6 +52,9 @@ struct NewOrder {
 pub(crate) struct Placed {
     /// For `GET /orders/{id}`.
     pub(crate) order_id: String,
+    /// Who has placed it. During an upgrade, the storefront may get a response without it.
+    #[serde(default)]
+    pub(crate) user_id: String,
     /// What will be charged.
     pub(crate) total_price: Cents,
 }
@@ -61,6 +64,9 @@ pub(crate) struct Placed {
 pub(crate) struct OrderView {
     /// The ID.
     pub(crate) order_id: String,
+    /// As in [`Placed`].
+    #[serde(default)]
+    pub(crate) user_id: String,
     /// The order.
     #[serde(flatten)]
     pub(crate) order: Order,
@@ -77,7 +83,7 @@ struct Orders {
     goods: Goods,
     orders: Documents<Order>,
     statuses: Documents<Status>,
-    tasks: Documents<Task>,
+    tasks: Documents<Queued>,
     verifier: Verifier,
     /// Held by the one order that tries again after a conflict. Otherwise many buyers of one product would make each
     /// other fail over and over.
@@ -109,7 +115,7 @@ pub(crate) async fn run(service: Service) -> anyhow::Result<()> {
         .route("/orders/{id}", get(show))
         .with_state(orders.clone());
     tokio::select! {
-        served = service.serve(&["/orders"], router) => served,
+        served = service.serve_api(&["/orders"], router) => served,
         () = orders.return_goods() => Ok(()),
     }
 }
@@ -135,8 +141,10 @@ async fn place(
         let message = format!("the store did not answer in time: check GET /orders/{order_id}");
         Problem::new(StatusCode::GATEWAY_TIMEOUT, message)
     })??;
+    tracing::info!(order = name, total_price = %order.total_price, "placed");
     let placed = Placed {
         order_id,
+        user_id: user.id,
         total_price: order.total_price,
     };
     Ok((StatusCode::CREATED, Json(placed)))
@@ -288,7 +296,7 @@ impl Orders {
         let mut changes = vec![
             self.orders.put(name, &order)?,
             self.statuses.put(name, &Status::New)?,
-            self.tasks.put(name, &Task::Charge { amount })?,
+            self.tasks.put(name, &Queued::new(Task::Charge { amount }))?,
         ];
         for Shelf { product, stock, left } in shelves {
             conditions.extend([self.products.unchanged(product), self.stock.unchanged(stock)]);
@@ -302,6 +310,7 @@ impl Orders {
         let status = self.statuses.below(&user.id).get(&order.name).await?;
         Ok(OrderView {
             order_id: order.name,
+            user_id: user.id.clone(),
             order: order.value,
             status: status.map_or(Status::New, |status| status.value),
         })
@@ -313,14 +322,15 @@ impl Orders {
         let mut tasks = self.tasks.mirror();
         loop {
             let due = tasks.changed().await;
-            for task in due.values().filter(|task| task.value == Task::Return) {
+            for task in due.values().filter(|task| task.value.task == Task::Return) {
                 let what = format!("return the goods of {}", task.name);
-                retry(&what, || self.return_order(task)).await;
+                let returned = retry(&what, || self.return_order(task));
+                RequestId::scope(task.value.request_id.clone(), returned).await;
             }
         }
     }
 
-    async fn return_order(&self, task: &Document<Task>) -> Result<(), Problem> {
+    async fn return_order(&self, task: &Document<Queued>) -> Result<(), Problem> {
         loop {
             let (now, order) = tokio::try_join!(self.tasks.get(&task.name), self.orders.get(&task.name))?;
             let is_due = now.is_some_and(|now| now.revision == task.revision);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Router;
-use example_service::{Http, Service, retry};
+use example_service::{Http, RequestId, Service, retry};
 use http::Method;
 use kv_client::{Breaker, BreakerRules, Client, Document, Documents, Leadership};
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use crate::documents::{statuses, tasks};
 use crate::provider::{Charge, Verdict};
 use crate::rules::money::Cents;
-use crate::rules::order::{Status, Task};
+use crate::rules::order::{Queued, Status, Task};
 
 /// A leader that has not renewed its lease for so long is replaced.
 const LEASE_TTL_S: i64 = 3;
@@ -71,7 +71,7 @@ pub(crate) async fn run(service: Service, args: Args) -> anyhow::Result<()> {
 struct Payments {
     store: Client,
     statuses: Documents<Status>,
-    tasks: Documents<Task>,
+    tasks: Documents<Queued>,
     host: String,
     provider: Http,
     breaker: Mutex<Breaker>,
@@ -87,7 +87,7 @@ impl Payments {
             .store
             .campaign(&lease, b"shop/payments-leader", self.host.clone().into())
             .await?;
-        tracing::info!(host = self.host, "leads");
+        tracing::info!(leader = self.host, "leads");
         tokio::select! {
             () = self.work(Arc::new(leadership)) => {}
             loss = lease.lost() => tracing::warn!(%loss, "no longer leads"),
@@ -105,11 +105,12 @@ impl Payments {
         loop {
             let listed: HashSet<i64> = due.values().map(|task| task.revision).collect();
             started.retain(|revision| listed.contains(revision));
-            for task in due.values().filter(|task| task.value != Task::Return) {
+            for task in due.values().filter(|task| task.value.task != Task::Return) {
                 if started.insert(task.revision) {
                     let (payments, leadership) = (Arc::clone(self), Arc::clone(&leadership));
-                    let task = task.clone();
-                    working.spawn(async move { payments.finish(&task, &leadership).await });
+                    let (task, id) = (task.clone(), task.value.request_id.clone());
+                    let finished = async move { payments.finish(&task, &leadership).await };
+                    working.spawn(RequestId::scope(id, finished));
                 }
             }
             tokio::select! {
@@ -120,8 +121,8 @@ impl Payments {
     }
 
     /// Does one task, however often it must be tried.
-    async fn finish(&self, task: &Document<Task>, leadership: &Leadership) {
-        let (status, next) = match task.value {
+    async fn finish(&self, task: &Document<Queued>, leadership: &Leadership) {
+        let (status, next) = match task.value.task {
             Task::Charge { amount } => match self.charge(&task.name, amount).await {
                 Verdict::Approved => (Some(Status::Paid), Some(Task::Ship)),
                 // The service `orders` takes over.
@@ -140,21 +141,25 @@ impl Payments {
     /// Stores the outcome of a task, unless another leader has already done so.
     async fn store_outcome(
         &self,
-        task: &Document<Task>,
+        task: &Document<Queued>,
         leadership: &Leadership,
         status: Option<Status>,
         next: Option<Task>,
     ) -> Result<(), kv_client::DocumentError> {
         let conditions = vec![leadership.is_current(), self.tasks.unchanged(task)];
         let mut changes = vec![match next {
-            Some(next) => self.tasks.put(&task.name, &next)?,
+            Some(next) => self.tasks.put(&task.name, &Queued::new(next))?,
             None => self.tasks.remove(&task.name),
         }];
         if let Some(status) = status {
             changes.push(self.statuses.put(&task.name, &status)?);
         }
-        let is_stored = self.store.change_if(conditions, changes).await?.is_some();
-        tracing::info!(order = task.name, ?status, ?next, is_stored, "finished a step");
+        let order = &task.name;
+        match (self.store.change_if(conditions, changes).await?, status) {
+            (Some(_), Some(status)) => tracing::info!(order, "{status}"),
+            (Some(_), None) => tracing::info!(order, "declined"),
+            (None, _) => tracing::info!(order, "this step is already stored, or left to the next leader"),
+        }
         Ok(())
     }
 

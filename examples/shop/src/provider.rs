@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use axum::extract::State;
-use axum::{Json, Router, routing::get};
-use example_service::{Input, Problem};
+use axum::{Json, Router, middleware, routing::get};
+use example_service::{Input, Problem, observe};
 use http::StatusCode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -84,6 +84,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     };
     let router = Router::new()
         .route("/charges", get(list).post(charge))
+        .layer(middleware::from_fn(observe))
         .with_state(Arc::new(provider));
     let stop = kv_process::lifeline::shutdown()?;
     Ok(axum::serve(listener, router).with_graceful_shutdown(stop).await?)

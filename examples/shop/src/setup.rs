@@ -1,6 +1,8 @@
 //! Prepares the store for the shop: users and their permissions, public paths, a member of staff, and sample goods.
 //!
 //! It can run again at any time. Then it reserves the same paths, and changes nothing else that is already there.
+//!
+//! Its last step enables authentication. So it needs no login itself, and a service that can log in knows that everything is prepared.
 
 use std::io;
 use std::path::Path;
@@ -8,20 +10,22 @@ use std::time::Duration;
 
 use anyhow::Context;
 use example_service::{Args, new_id, new_secret, read_password, retry};
+use futures::future::try_join_all;
 use kv_client::proto::authpb::{Permission, permission::Type};
-use kv_client::proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, PutRequest,
-};
-use kv_client::{Client, Config, Credentials, DocumentError, Error, prefix_end};
+use kv_client::proto::etcdserverpb::{AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
+use kv_client::{Client, Config, Credentials, DocumentError, Documents, Error, prefix_end};
 use kv_process::private;
 
 use crate::accounts::{Account, accounts, hash};
 use crate::documents::{products, stock};
-use crate::rules::goods::{Product, Stock};
+use crate::rules::goods::{Product, Stock, id_of};
 use crate::rules::money::Cents;
 
 /// The longest that the store may take to start.
 const STORE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The longest that a request may take. A node hashes one password at a time, with a low priority: on a busy machine, the usual timeout
+/// would end requests that are about to succeed.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Each service with the documents that it can read, and those that it can also write. `orders` stands for the prefix `shop/orders/`.
 const SERVICES: [(&str, &[&str], &[&str]); 7] = [
@@ -49,20 +53,21 @@ const PATHS: [(&str, &[&str]); 6] = [
     ("orders", &["/orders"]),
 ];
 
-/// Name, category, price in cents, picture, and pieces of the sample goods.
-const GOODS: [(&str, &str, u64, &str, u32); 12] = [
-    ("Linen shirt", "Tops", 3990, "shirt", 40),
-    ("Oxford shirt", "Tops", 4590, "shirt", 25),
-    ("Work jacket", "Jackets", 11900, "jacket", 12),
-    ("Rain jacket", "Jackets", 14900, "jacket", 8),
-    ("Canvas trousers", "Trousers", 6990, "trousers", 30),
-    ("Wool trousers", "Trousers", 9990, "trousers", 15),
-    ("Summer dress", "Dresses", 7990, "dress", 20),
-    ("Straw hat", "Accessories", 2990, "hat", 50),
-    ("Silk scarf", "Accessories", 3490, "scarf", 35),
-    ("Merino socks", "Accessories", 1290, "socks", 200),
-    ("Leather shoes", "Shoes", 12900, "shoes", 10),
-    ("Canvas shoes", "Shoes", 5900, "shoes", 24),
+/// Name, category, price in cents, picture, pieces and description of the sample goods.
+#[rustfmt::skip]
+const GOODS: [(&str, &str, u64, &str, u32, &str); 12] = [
+    ("Linen shirt", "Tops", 3990, "shirt", 40, "Light and airy, for hot days."),
+    ("Oxford shirt", "Tops", 4590, "shirt", 25, "Sturdy cotton with a button-down collar."),
+    ("Work jacket", "Jackets", 11900, "jacket", 12, "Heavy cotton twill with four pockets."),
+    ("Rain jacket", "Jackets", 14900, "jacket", 8, "Waterproof, with taped seams and a hood."),
+    ("Canvas trousers", "Trousers", 6990, "trousers", 30, "A straight cut that softens with wear."),
+    ("Wool trousers", "Trousers", 9990, "trousers", 15, "Warm flannel with a pressed crease."),
+    ("Summer dress", "Dresses", 7990, "dress", 20, "Knee-length, in soft cotton."),
+    ("Straw hat", "Accessories", 2990, "hat", 50, "A wide brim against the sun."),
+    ("Silk scarf", "Accessories", 3490, "scarf", 35, "Printed silk with rolled edges."),
+    ("Merino socks", "Accessories", 1290, "socks", 200, "Fine wool that does not itch."),
+    ("Leather shoes", "Shoes", 12900, "shoes", 10, "Welted, so that they can be resoled."),
+    ("Canvas shoes", "Shoes", 5900, "shoes", 24, "Washable, with rubber soles."),
 ];
 
 /// Runs the setup.
@@ -77,16 +82,20 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     };
     let store = Client::new(Config {
         credentials: Some(root),
+        request_timeout: REQUEST_TIMEOUT,
         ..Config::new(&args.store)
     })
     .context("--store")?;
     let answered = retry("reach the store", || store.auth_status());
     let answered = tokio::time::timeout(STORE_TIMEOUT, answered).await;
-    answered.context("the store did not answer")?;
-    add_users(&store, secrets).await?;
+    let has_users = answered.context("the store did not answer")?.enabled;
     reserve_paths(&store).await?;
     add_staff(&store, &password(secrets, "staff")?).await?;
     add_goods(&store).await?;
+    if !has_users {
+        add_users(&store, secrets).await?;
+        store.auth_enable().await?;
+    }
     tracing::info!(
         "the shop is ready; staff log in as \"staff\" with the password in {}/staff",
         secrets.display()
@@ -123,23 +132,20 @@ fn password(secrets: &Path, name: &str) -> anyhow::Result<String> {
 }
 
 async fn add_users(store: &Client, secrets: &Path) -> anyhow::Result<()> {
-    if store.auth_status().await?.enabled {
-        return Ok(());
-    }
-    for (name, reads, writes) in SERVICES {
+    let roles = SERVICES.map(|(name, reads, writes)| {
         let reads = reads.iter().map(|kind| (format!("shop/{kind}/"), Type::Read));
         let writes = writes
             .iter()
             .map(|kind| (format!("shop/{kind}/"), Type::Readwrite));
         let announcements = (format!("services/{name}/"), Type::Readwrite);
-        add_role(store, name, reads.chain(writes).chain([announcements])).await?;
-        add_user(store, name, password(secrets, name)?).await?;
-    }
+        add_role(store, name, reads.chain(writes).chain([announcements]))
+    });
+    try_join_all(roles).await?;
     add_role(store, "balancer", [("services/".to_owned(), Type::Read)]).await?;
-    for name in ["balancer", "root"] {
+    let services = SERVICES.map(|(name, ..)| name);
+    for name in services.into_iter().chain(["balancer", "root"]) {
         add_user(store, name, password(secrets, name)?).await?;
     }
-    store.auth_enable().await?;
     Ok(())
 }
 
@@ -188,15 +194,12 @@ fn unless_known<T>(added: Result<T, Error>) -> Result<(), Error> {
 }
 
 /// Only `root` can write these keys: the services' own permissions begin at `services/NAME/`.
-async fn reserve_paths(store: &Client) -> Result<(), Error> {
-    for (service, paths) in PATHS {
-        let put = PutRequest {
-            key: format!("services/{service}").into(),
-            value: serde_json::json!({ "path": paths }).to_string().into(),
-            ..PutRequest::default()
-        };
-        store.put(put).await?;
-    }
+async fn reserve_paths(store: &Client) -> Result<(), DocumentError> {
+    let reservations = Documents::new(store, "services/");
+    let reserve = |(service, paths)| reservations.put(service, &serde_json::json!({ "path": paths }));
+    // All at once, or else `/` would take the paths of the others for a moment.
+    let all = PATHS.into_iter().map(reserve).collect::<Result<_, _>>()?;
+    store.change_if(Vec::new(), all).await?;
     Ok(())
 }
 
@@ -215,20 +218,24 @@ async fn add_staff(store: &Client, password: &str) -> anyhow::Result<()> {
 
 async fn add_goods(store: &Client) -> anyhow::Result<()> {
     let (products, stocks) = (products(store), stock(store));
-    for (name, category, price, picture, quantity) in GOODS {
+    let mut added = Vec::new();
+    for (name, category, price, picture, quantity, description) in GOODS {
         let product = Product {
             name: name.to_owned(),
             category: category.to_owned(),
             price: Cents(price),
             picture: format!("/pictures/{picture}.svg"),
+            description: description.to_owned(),
+            image_url: String::new(),
         };
-        let id = product.id();
+        let id = id_of(name);
         let changes = vec![
             products.put(&id, &product)?,
             stocks.put(&id, &Stock { quantity })?,
         ];
-        store.change_if(vec![products.absent(&id)], changes).await?;
+        added.push(store.change_if(vec![products.absent(&id)], changes));
     }
+    try_join_all(added).await?;
     Ok(())
 }
 

@@ -9,7 +9,9 @@ use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use example_service::{Problem, Service};
-use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, COOKIE, SET_COOKIE};
+use http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, COOKIE, REFERRER_POLICY, SET_COOKIE,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use kv_client::proto::origin;
 
@@ -19,15 +21,16 @@ use crate::token::{User, Verifier};
 
 /// How long a browser keeps cookies, in seconds: as long as a refresh token.
 const COOKIE_MAX_AGE_S: u32 = 30 * 24 * 3600;
-/// Nothing is loaded from elsewhere, nothing inline runs, and no other site can frame the pages.
-const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
-                      form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+/// Only the images of products are loaded from elsewhere, nothing inline runs, and no other site can frame the pages.
+const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
+                      img-src 'self' http: https:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 const SVG: &str = "image/svg+xml";
-const FILES: [(&str, &str, &str); 11] = [
+const FILES: [(&str, &str, &str); 12] = [
     ("style.css", "text/css", include_str!("../assets/style.css")),
     ("live.js", "text/javascript", include_str!("../assets/live.js")),
     ("icon.svg", SVG, include_str!("../assets/icon.svg")),
+    ("hanger.svg", SVG, include_str!("../assets/hanger.svg")),
     ("shirt.svg", SVG, include_str!("../assets/shirt.svg")),
     ("trousers.svg", SVG, include_str!("../assets/trousers.svg")),
     ("dress.svg", SVG, include_str!("../assets/dress.svg")),
@@ -199,6 +202,8 @@ pub(crate) async fn visit(State(web): State<Web>, mut request: Request, next: Ne
     };
     let headers = response.headers_mut();
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    // The servers of images need not know which page shows them.
+    headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     headers.insert("x-content-type-options", HeaderValue::from_static("nosniff"));
     headers
         .entry(CACHE_CONTROL)
@@ -206,10 +211,12 @@ pub(crate) async fn visit(State(web): State<Web>, mut request: Request, next: Ne
     response
 }
 
-/// The problem that a handler has returned, or that axum has found: it rejects unreadable forms and queries in plain text.
+/// The problem that a handler has returned, or that axum has found: it rejects unreadable forms and queries in plain text, and wrong
+/// methods without any.
 fn problem_of(response: &mut Response) -> Option<Problem> {
     let content_type = response.headers().get(CONTENT_TYPE);
-    if content_type.is_some_and(|it| it.as_bytes().starts_with(b"text/plain")) {
+    let is_plain = content_type.is_some_and(|it| it.as_bytes().starts_with(b"text/plain"));
+    if is_plain || response.status() == StatusCode::METHOD_NOT_ALLOWED {
         let message = "the form or the address is not valid, and nothing has changed: go back and try again";
         return Some(Problem::new(response.status(), message));
     }
@@ -263,7 +270,11 @@ pub(crate) fn sentence(message: &str) -> String {
 /// A problem with what somebody has typed, with the name of the field.
 pub(crate) fn explained(problem: &Problem) -> String {
     match &problem.field {
-        Some(field) => sentence(&format!("{}: {}", field.replace('_', " "), problem.message)),
+        Some(field) => sentence(&format!(
+            "{}: {}",
+            field.replace('_', " ").replace("url", "URL"),
+            problem.message
+        )),
         None => sentence(&problem.message),
     }
 }

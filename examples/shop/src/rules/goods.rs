@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
+use http::Uri;
 use kv_client::Document;
+use kv_process::plain::is_control;
 use serde::{Deserialize, Serialize};
 
 use example_service::Problem;
@@ -15,11 +17,17 @@ use super::money::Cents;
 
 /// The longest name of a product or a category, in characters.
 const NAME_CHARS_MAX: usize = 80;
+/// The longest description, in characters.
+const DESCRIPTION_CHARS_MAX: usize = 1000;
+/// The longest URL of an image.
+const URL_BYTES_MAX: usize = 2000;
+/// The longest text to search for, in characters.
+const SEARCH_CHARS_MAX: usize = 200;
 /// The most pieces of a product.
 const QUANTITY_MAX: u32 = 1_000_000;
 
 /// A product, stored under its ID.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Product {
     /// The name as people see it.
     pub(crate) name: String,
@@ -27,8 +35,14 @@ pub(crate) struct Product {
     pub(crate) category: String,
     /// The price of one piece.
     pub(crate) price: Cents,
-    /// The path of its picture.
+    /// The path of a drawing, for products without an image.
     pub(crate) picture: String,
+    /// Plain text, which may be empty.
+    #[serde(default)]
+    pub(crate) description: String,
+    /// Where its image is. Empty in the store if it has none; an [`Item`] then has the picture here.
+    #[serde(default)]
+    pub(crate) image_url: String,
 }
 
 /// The pieces in stock, stored under the product's ID.
@@ -53,11 +67,53 @@ pub(crate) struct Item {
 impl Item {
     /// A product with its stock.
     pub(crate) fn new(product: &Document<Product>, stock: Option<&Document<Stock>>) -> Item {
+        let mut shown = product.value.clone();
+        if shown.image_url.is_empty() {
+            shown.image_url.clone_from(&shown.picture);
+        }
         Item {
             product_id: product.name.clone(),
-            product: product.value.clone(),
+            product: shown,
             quantity: stock.map_or(0, |stock| stock.value.quantity),
         }
+    }
+}
+
+/// What somebody is looking for: the query of the home page and of `GET /products`. Case does not matter.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Filter {
+    /// Words that must all occur in the name or the description.
+    pub(crate) q: String,
+    /// The category; empty for all.
+    pub(crate) category: String,
+}
+
+impl Filter {
+    /// The items that match.
+    pub(crate) fn select(&self, mut items: Vec<Item>) -> Result<Vec<Item>, Problem> {
+        if self.q.chars().count() > SEARCH_CHARS_MAX {
+            let message = format!("search for up to {SEARCH_CHARS_MAX} characters");
+            return Err(Problem::invalid("q", message));
+        }
+        let (q, category) = (self.q.to_lowercase(), self.category.trim().to_lowercase());
+        if !category.is_empty() {
+            items.retain(|item| item.product.category.to_lowercase() == category);
+        }
+        if !q.is_empty() {
+            items.retain(|Item { product, .. }| {
+                let text = format!("{} {}", product.name, product.description).to_lowercase();
+                q.split_whitespace().all(|word| text.contains(word))
+            });
+        }
+        Ok(items)
+    }
+
+    /// The query of the page with this filter.
+    pub(crate) fn query(&self) -> String {
+        let all = [("q", &self.q), ("category", &self.category)];
+        let set: Vec<_> = all.into_iter().filter(|(_, value)| !value.is_empty()).collect();
+        serde_urlencoded::to_string(set).unwrap_or_default()
     }
 }
 
@@ -83,17 +139,54 @@ pub(crate) fn categories(items: &[Item]) -> BTreeSet<String> {
     categories.cloned().collect()
 }
 
-impl Product {
-    /// The ID: the name in lower case with hyphens, so that `T-shirt` and `t shirt` are the same product.
-    pub(crate) fn id(&self) -> String {
-        let name = self.name.to_lowercase();
-        let words = name.split(|c: char| !c.is_alphanumeric());
-        words
-            .filter(|word| !word.is_empty())
-            .collect::<Vec<_>>()
-            .join("-")
-    }
+/// The ID of a product: its name in lower case with hyphens, so that `T-shirt` and `t shirt` are the same product.
+pub(crate) fn id_of(name: &str) -> String {
+    let name = name.to_lowercase();
+    let words = name.split(|c: char| !c.is_alphanumeric());
+    words
+        .filter(|word| !word.is_empty())
+        .collect::<Vec<_>>()
+        .join("-")
+}
 
+/// Checks the name of a product.
+pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
+    if !is_label(name) || id_of(name).is_empty() {
+        let message =
+            format!("expected up to {NAME_CHARS_MAX} characters, with letters or digits, without < and >");
+        return Err(Problem::invalid("name", message));
+    }
+    Ok(())
+}
+
+fn is_label(text: &str) -> bool {
+    let is_forbidden = |c: char| c.is_control() || c == '<' || c == '>';
+    text.trim() == text
+        && !text.contains(is_forbidden)
+        && (1..=NAME_CHARS_MAX).contains(&text.chars().count())
+}
+
+/// Whether browsers take this for a path of the shop, or for the URL of a web server.
+fn is_image_url(text: &str) -> bool {
+    // Browsers skip tabs and line breaks, and read a backslash as a slash: `/\host` is another server.
+    let is_forbidden = |c: char| c.is_whitespace() || is_control(c) || "\\<>\"".contains(c);
+    if text.len() > URL_BYTES_MAX || text.contains(is_forbidden) {
+        return false;
+    }
+    if text.starts_with('/') {
+        return !text.starts_with("//");
+    }
+    // `Uri` takes only ASCII. Browsers encode the rest themselves.
+    let ascii = text.replace(|c: char| !c.is_ascii(), "x");
+    ascii.parse::<Uri>().is_ok_and(|url| {
+        // Everybody would see a password in front of the host.
+        let has_user = url.authority().is_some_and(|it| it.as_str().contains('@'));
+        let has_host = url.host().is_some_and(|host| !host.is_empty());
+        matches!(url.scheme_str(), Some("http" | "https")) && has_host && !has_user
+    })
+}
+
+impl Product {
     /// Whether this is its name, apart from case, spaces and hyphens. `C++ shirt` and `C# shirt` have the same ID, but not the same name.
     pub(crate) fn has_name(&self, name: &str) -> bool {
         let plain = |name: &str| name.to_lowercase().replace([' ', '-'], "");
@@ -102,16 +195,8 @@ impl Product {
 
     /// Checks what JSON cannot express.
     pub(crate) fn check(&self) -> Result<(), Problem> {
-        let is_forbidden = |c: char| c.is_control() || c == '<' || c == '>';
-        let is_text = |text: &str| text.trim() == text && !text.contains(is_forbidden);
-        let fits = |text: &str| is_text(text) && (1..=NAME_CHARS_MAX).contains(&text.chars().count());
-        if !fits(&self.name) || self.id().is_empty() {
-            let message = format!(
-                "expected up to {NAME_CHARS_MAX} characters, with letters or digits, without < and >"
-            );
-            return Err(Problem::invalid("name", message));
-        }
-        if !fits(&self.category) {
+        check_name(&self.name)?;
+        if !is_label(&self.category) {
             let message = format!("expected up to {NAME_CHARS_MAX} characters, without < and >");
             return Err(Problem::invalid("category", message));
         }
@@ -120,6 +205,20 @@ impl Product {
         if !is_path || !self.picture.chars().all(is_plain) || self.picture.len() > 200 {
             let message = "expected a path such as /pictures/shirt.svg";
             return Err(Problem::invalid("picture", message));
+        }
+        let is_forbidden = |c: char| c.is_control() && c != '\n' && c != '\t';
+        if self.description.chars().count() > DESCRIPTION_CHARS_MAX || self.description.contains(is_forbidden)
+        {
+            let message =
+                format!("expected up to {DESCRIPTION_CHARS_MAX} characters, without control characters");
+            return Err(Problem::invalid("description", message));
+        }
+        if !self.image_url.is_empty() && !is_image_url(&self.image_url) {
+            let message = format!(
+                "expected a URL such as https://example.com/hat.jpg or a path such as /pictures/hat.svg, \
+                 of up to {URL_BYTES_MAX} bytes, without a password, and with %20 for a space"
+            );
+            return Err(Problem::invalid("image_url", message));
         }
         Ok(())
     }
@@ -182,19 +281,53 @@ mod tests {
     }
 
     #[test]
+    fn images_come_from_the_shop_or_from_web_servers() {
+        for url in [
+            "/pictures/hat.svg",
+            "/photos/béret.jpg?size=2",
+            "http://127.0.0.1:9000/hat.png",
+            "HTTPS://Example.com/a%20b.jpg?w=1&h=2#top",
+            "https://bücher.example/écharpe@2x.jpg",
+            "https://[::1]/hat.png",
+        ] {
+            assert!(is_image_url(url), "{url}");
+        }
+        for url in [
+            "hat.jpg",
+            "example.com/hat.jpg",
+            "//example.com/hat.jpg",
+            "/\\example.com/hat.jpg",
+            "/\t/example.com/hat.jpg",
+            "javascript:alert(1)",
+            "javascript://example.com/%0aalert(1)",
+            "data:image/png;base64,AAAA",
+            "ftp://example.com/hat.jpg",
+            "https://",
+            "https://:443/hat.jpg",
+            "https://ada:secret@example.com/hat.jpg",
+            "https://example.com/a b.jpg",
+            "https://example.com/\"onerror=\"x",
+            &format!("/{}", "x".repeat(URL_BYTES_MAX)),
+        ] {
+            assert!(!is_image_url(url), "{url}");
+        }
+    }
+
+    #[test]
     fn products_are_known_by_their_names() {
         let product = |name: &str| Product {
             name: name.to_owned(),
             category: "Tops".to_owned(),
             price: Cents(1999),
             picture: "/pictures/shirt.svg".to_owned(),
+            ..Product::default()
         };
         for (name, id) in [
             ("T-shirt", "t-shirt"),
             ("t  shirt", "t-shirt"),
             ("Écharpe n° 5", "écharpe-n-5"),
         ] {
-            assert_eq!(product(name).id(), id);
+            assert_eq!(id_of(name), id);
             assert_eq!(product(name).check(), Ok(()));
         }
         for name in ["", " hat", "!!!", "a\nb", "<b>hat</b>", &"x".repeat(81)] {

@@ -16,7 +16,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use kv_client::Document;
 use serde::{Deserialize, Serialize};
 
-use example_service::Problem;
+use example_service::{Problem, RequestId};
 
 use super::goods::Product;
 use super::money::{self, Cents};
@@ -110,6 +110,27 @@ pub(crate) enum Task {
     Ship,
     /// Return the goods to the stock.
     Return,
+}
+
+/// A task as it waits in the store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Queued {
+    /// What is due.
+    #[serde(flatten)]
+    pub(crate) task: Task,
+    /// The request that has placed the order, for the logs. Tasks of earlier releases have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) request_id: Option<RequestId>,
+}
+
+impl Queued {
+    /// A task that follows from the request that is being worked on.
+    pub(crate) fn new(task: Task) -> Queued {
+        Queued {
+            task,
+            request_id: RequestId::current(),
+        }
+    }
 }
 
 /// What a customer wants to buy.
@@ -214,7 +235,7 @@ mod tests {
                 name: "Yacht".to_owned(),
                 category: "Boats".to_owned(),
                 price: money::MAX,
-                picture: "/pictures/hat.svg".to_owned(),
+                ..Product::default()
             },
             revision: 1,
         };

@@ -35,7 +35,7 @@ use crate::accounts::Login;
 use crate::backend::{self, Call};
 use crate::cache::{Goods, Version};
 use crate::orders::{KEY_FIELD, OrderView, Placed};
-use crate::rules::goods::{Item, categories};
+use crate::rules::goods::{Filter, Item, categories};
 use crate::rules::money::Cents;
 use crate::web::{
     Frame, Visitor, Web, call, explained, files, page, page_with, sentence, visit, with_cookies,
@@ -121,13 +121,6 @@ impl Guest {
 
 // Goods
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Filter {
-    q: String,
-    category: String,
-}
-
 #[derive(Template)]
 #[template(path = "home.html")]
 struct HomePage {
@@ -147,9 +140,9 @@ async fn home(
         let message = "these goods have not arrived yet: try again in a moment";
         return Err(Problem::new(StatusCode::CONFLICT, message));
     }
-    let mut items = guest.goods.items()?;
+    let items = guest.goods.items()?;
     let categories = categories(&items);
-    items.retain(|item| filter.admits(item));
+    let items = filter.select(items)?;
     let home = HomePage {
         frame: guest.frame(),
         filter,
@@ -162,22 +155,6 @@ async fn home(
     // All visitors without a login and a cart see the same. The balancer asks for it only once a second.
     let shared = [(CACHE_CONTROL, "max-age=0, s-maxage=1"), (VARY, "cookie")];
     Ok((AppendHeaders(shared), page(&home)).into_response())
-}
-
-impl Filter {
-    /// The query of the page with this filter.
-    fn query(&self) -> String {
-        let all = [("q", &self.q), ("category", &self.category)];
-        let set: Vec<_> = all.into_iter().filter(|(_, value)| !value.is_empty()).collect();
-        serde_urlencoded::to_string(set).unwrap_or_default()
-    }
-
-    fn admits(&self, item: &Item) -> bool {
-        let is_in = self.category.is_empty() || item.product.category == self.category;
-        let name = item.product.name.to_lowercase();
-        let wanted = self.q.to_lowercase();
-        is_in && wanted.split_whitespace().all(|word| name.contains(word))
-    }
 }
 
 /// Tells open pages that the goods have changed.

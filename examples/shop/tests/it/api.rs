@@ -10,6 +10,7 @@ use kv_process::child::Signal;
 use reqwest::Method;
 use serde_json::{Value, json};
 
+use crate::goods;
 use crate::shop::{Customer, Shop, eventually};
 
 fn fields(value: &Value) -> BTreeSet<&str> {
@@ -24,6 +25,7 @@ async fn programs_can_buy() {
     let expected = json!({
         "product_id": "straw-hat", "name": "Straw hat", "category": "Accessories", "price": 29.9,
         "picture": "/pictures/hat.svg", "quantity": 50,
+        "description": "A wide brim against the sun.", "image_url": "/pictures/hat.svg",
     });
     assert_eq!(hat, expected);
     let (_, all) = shop.get("/products", None).await.unwrap();
@@ -36,7 +38,7 @@ async fn programs_can_buy() {
     let (status, placed) = shop.post("/orders", Some(&ada), order).await.unwrap();
     assert_eq!(
         (status, fields(&placed)),
-        (201, BTreeSet::from(["order_id", "total_price"])),
+        (201, BTreeSet::from(["order_id", "total_price", "user_id"])),
         "{placed}"
     );
     assert_eq!(placed["total_price"], json!(98.5));
@@ -45,7 +47,7 @@ async fn programs_can_buy() {
         .until(&path, Some(&ada), |order| order["status"] == "shipped")
         .await;
     let expected = json!({
-        "order_id": placed["order_id"], "total_price": 98.5, "status": "shipped",
+        "order_id": placed["order_id"], "user_id": ada.id, "total_price": 98.5, "status": "shipped",
         "created_at": shipped["created_at"].as_str().unwrap(),
         "products": [
             {"product_id": "straw-hat", "name": "Straw hat", "quantity": 2, "price": 29.9},
@@ -95,7 +97,10 @@ async fn accounts_are_private(shop: &Shop, order_of_ada: &str) {
     );
 
     let (status, registered) = register("mallory").await;
-    assert_eq!((status, fields(&registered)), (201, BTreeSet::from(["user_id"])));
+    assert_eq!(
+        (status, fields(&registered)),
+        (201, BTreeSet::from(["message", "user_id"]))
+    );
     let (status, tokens) = log_in("mallory").await;
     let expected = BTreeSet::from(["access_token", "refresh_token", "user_id"]);
     assert_eq!((status, fields(&tokens)), (200, expected));
@@ -210,8 +215,36 @@ async fn one_process_can_run_all_services() {
         assert!(addresses.contains(part), "{addresses}");
     }
     people_find_pages(&shop, &ada).await;
+    goods::can_be_searched(&shop).await;
+    malformed_requests_get_json(&shop, &ada).await;
     bad_forms_change_nothing(&shop, &ada).await;
+    goods::keep_what_an_update_leaves_out(&shop).await;
     an_account_is_created_without_a_login(&shop).await;
+}
+
+async fn malformed_requests_get_json(shop: &Shop, customer: &Customer) {
+    let token = format!("Bearer {}", customer.access_token);
+    for (method, path, status) in [
+        (Method::GET, "/products/", 404),
+        (Method::GET, "/products/straw-hat/more", 404),
+        (Method::GET, "/products/%ff", 400),
+        (Method::GET, "/products?q=a&q=b", 400),
+        (Method::DELETE, "/products/straw-hat", 405),
+        (Method::GET, "/orders/%ff", 400),
+        (Method::GET, "/orders/a/b", 404),
+        (Method::PUT, "/orders", 405),
+        (Method::POST, "/login/now", 404),
+        (Method::GET, "/refresh", 405),
+        (Method::GET, "/admin/products", 405),
+        (Method::POST, "/admin/products/straw-hat", 404),
+    ] {
+        let request = reqwest::Client::new().request(method, format!("{}{path}", shop.url));
+        let response = request.header("authorization", &token).send().await.unwrap();
+        assert_eq!(response.status(), status, "{path}");
+        assert_eq!(response.headers().contains_key("allow"), status == 405, "{path}");
+        let problem: Value = response.json().await.expect(path);
+        assert_eq!(fields(&problem), BTreeSet::from(["error"]), "{path}");
+    }
 }
 
 async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
@@ -276,7 +309,8 @@ async fn bad_forms_change_nothing(shop: &Shop, ada: &Customer) {
         ("price=1&quantity=-1", "Quantity: "),
         ("price=1&quantity=1&expected_price=abc", "Expected price: "),
         ("price=1&quantity=1&expected_quantity=abc", "Expected quantity: "),
-        ("price=1", unreadable),
+        ("price=1&image_url=javascript:alert(1)", "Image URL: "),
+        ("price=1&price=2", unreadable),
     ] {
         let form = format!("name=Straw+hat&category=Hats&picture=/pictures/hat.svg&{fields}");
         rejects(&staff, "/admin", &form, 422, part).await;
@@ -309,6 +343,7 @@ async fn people_find_pages(shop: &Shop, customer: &Customer) {
         ("/admin", 200, "This page is for staff only"),
         ("/my-orders", 200, "up to 50 orders"),
         ("/", 200, "€29.90"),
+        ("/my-orders/%ff", 400, "the address is not valid"),
         ("/?products=abc", 400, "the address is not valid"),
         // The storefront does not wait for a version that may never come.
         ("/?products=999999999", 409, "try again in a moment"),

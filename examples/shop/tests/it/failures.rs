@@ -27,7 +27,11 @@ async fn order_hat(shop: &Shop, customer: &Customer, key: &str) -> Option<bool> 
     let headers = [("authorization", &*token), ("idempotency-key", key)];
     let order = customer.order(&[("straw-hat", 1)]);
     match shop.send(Method::POST, "/orders", &headers, order).await {
-        Ok((201, placed)) if placed == json!({"order_id": key, "total_price": 29.9}) => Some(true),
+        Ok((201, placed))
+            if placed == json!({"order_id": key, "user_id": customer.id, "total_price": 29.9}) =>
+        {
+            Some(true)
+        }
         Ok((409, problem)) if problem["error"] == "Straw hat is sold out" => Some(false),
         Ok((500.., _)) | Err(_) => None,
         Ok(other) => panic!("{other:?}"),
@@ -150,12 +154,6 @@ async fn payments_are_paused_halfway(shop: &Shop, customer: &Customer) -> String
 
 /// People who buy on the pages do not notice that one of two instances dies while it works on their orders.
 async fn every_checkout_succeeds(shop: &Shop, customer: &Customer) {
-    let both_are_there = async || {
-        ["orders-1", "orders-2"]
-            .iter()
-            .all(|name| shop.log(name).contains("announced"))
-    };
-    eventually("both instances are announced", both_are_there).await;
     let buy = async |number: u32| shop.check_out(customer, &format!("hat-{number}")).await;
     let kill = async {
         // The first of them are buying by now.

@@ -9,6 +9,8 @@ mod demo;
 mod failures;
 #[path = "../../../../tests/fixtures/mod.rs"]
 mod fixtures;
+mod goods;
+mod logs;
 mod pages;
 #[path = "../../../../tests/harness/programs.rs"]
 mod programs;

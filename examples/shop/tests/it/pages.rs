@@ -2,7 +2,7 @@
 
 use quorate_browser::{Browser, ENTER};
 
-use crate::shop::Shop;
+use crate::shop::{Shop, eventually};
 
 const PHONE_WIDTH: u32 = 390;
 /// Notes when the new item appears. The note is lost if the page is loaded again.
@@ -50,7 +50,9 @@ async fn people_can_buy() {
     println!("the new item appeared after {took_ms} ms");
     let focused = visitor.run("return document.activeElement.ariaLabel").await;
     assert_eq!(focused, "Add Canvas shoes to the cart");
+    staff_describe_a_product(&staff, &visitor, &shop).await;
     staff.resize(PHONE_WIDTH, 900).await;
+    fits(&staff, &shop, "/admin?edit=night-cap").await;
     fits(&staff, &shop, "/admin").await;
 
     visitor.press("Log in or register").await;
@@ -60,6 +62,8 @@ async fn people_can_buy() {
         ("password", "correct horse"),
     ];
     visitor.fill("New here?", &account).await;
+    visitor.sees("grace").await;
+    reloading_alternates(&visitor, &shop).await;
     visitor.press("Add Night cap to the cart").await;
     visitor.press("Add Silk scarf to the cart").await;
     visitor.press("Cart 2").await;
@@ -69,6 +73,53 @@ async fn people_can_buy() {
     visitor.sees("It is on its way to you").await;
 
     with_a_phone_without_scripts(&shop).await;
+}
+
+/// The description stays text, and an image from another server passes the content security policy.
+async fn staff_describe_a_product(staff: &Browser, visitor: &Browser, shop: &Shop) {
+    let url = format!("{}/pictures/hat.svg", shop.url.replace("127.0.0.1", "localhost"));
+    staff.press("Edit Night cap").await;
+    let fields = [("description", "<b>Warm</b> & soft"), ("image_url", &url)];
+    staff.fill("Edit Night cap", &fields).await;
+    visitor.sees("<b>Warm</b> & soft").await;
+    let image =
+        format!("const image = document.querySelector('img[src=\"{url}\"]'); image.loading = 'eager'");
+    let is_loaded = format!("{image}; return image.naturalWidth > 0");
+    eventually("the image is shown", async || {
+        visitor.run(&is_loaded).await == true
+    })
+    .await;
+
+    // The form as the browser sends it, with its empty fields.
+    staff.sees("Add or update").await;
+    staff
+        .fill("Add or update", &[("name", "Straw hat"), ("quantity", "60")])
+        .await;
+    let hat = shop
+        .until("/products/straw-hat", None, |hat| hat["quantity"] == 60)
+        .await;
+    assert_eq!(hat["image_url"], "/pictures/hat.svg");
+}
+
+/// Pictures, the script and its requests must not take the turns of the page.
+async fn reloading_alternates(shopper: &Browser, shop: &Shop) {
+    // A busy machine can make a storefront miss its health checks for a moment, so one series without a repetition is enough.
+    eventually(
+        "six pages in a row come from the storefronts in turn",
+        async || {
+            let mut hosts = Vec::new();
+            for _ in 0..6 {
+                shopper.go(&shop.url).await;
+                hosts.push(
+                    shopper
+                        .run("return document.querySelector('.host').textContent")
+                        .await,
+                );
+            }
+            hosts.windows(2).all(|pair| pair[0] != pair[1])
+        },
+    )
+    .await;
 }
 
 /// Everything works without JavaScript and without a mouse, and fits on a narrow screen.

@@ -18,6 +18,23 @@ const START_WITHIN: Duration = Duration::from_secs(120);
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// The instances that `scripts/example shop` starts.
+pub(crate) const SERVICES: [&str; 13] = [
+    "storefront-1",
+    "storefront-2",
+    "admin-1",
+    "admin-2",
+    "catalogue-1",
+    "catalogue-2",
+    "catalogue-admin",
+    "accounts-1",
+    "accounts-2",
+    "orders-1",
+    "orders-2",
+    "payments-1",
+    "payments-2",
+];
+
 /// Waits until something is true.
 pub(crate) async fn eventually(what: &str, is_true: impl AsyncFn() -> bool) {
     let started = Instant::now();
@@ -80,7 +97,15 @@ impl Shop {
             script: program.start(log).unwrap(),
             dir,
         };
+        let instances = if flags.contains(&"--monolith") {
+            &["shop"][..]
+        } else {
+            &SERVICES
+        };
         let is_open = async || {
+            // The script is content with one instance of each service.
+            let is_announced = |name: &&str| shop.log(name).contains("announced");
+            (shop.output().contains("Ready after") && instances.iter().all(is_announced)).then_some(())?;
             let (status, goods) = shop.get("/products", None).await.ok()?;
             let is_full = status == 200 && goods["products"].as_array()?.len() >= 12;
             // Customers can log in as soon as there is a key for tokens.
@@ -189,6 +214,11 @@ impl Shop {
         (response.url().path().to_owned(), response.text().await.unwrap())
     }
 
+    /// The data directory.
+    pub(crate) fn data(&self) -> &Path {
+        self.dir.path()
+    }
+
     /// What the process of this name has logged.
     pub(crate) fn log(&self, name: &str) -> String {
         fs::read_to_string(self.dir.path().join(format!("cluster/logs/{name}.log"))).unwrap()
@@ -264,7 +294,7 @@ impl Shop {
         rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), signal).unwrap();
     }
 
-    fn pid(&self, name: &str) -> Option<i32> {
+    pub(crate) fn pid(&self, name: &str) -> Option<i32> {
         let data = self.dir.path().join("cluster").join(name).display().to_string();
         let store = format!("http://127.0.0.1:{}", self.port);
         let is_it = |path: &PathBuf| {

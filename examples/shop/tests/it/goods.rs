@@ -1,0 +1,66 @@
+//! Searching for products, and changing them.
+
+use serde_json::{Value, json};
+
+use crate::shop::Shop;
+
+pub(crate) async fn can_be_searched(shop: &Shop) {
+    for (query, expected) in [
+        ("q=canvas", &["canvas-shoes", "canvas-trousers"][..]),
+        ("q=+SHOES++Canvas+", &["canvas-shoes"]),
+        ("q=waterproof", &["rain-jacket"]),
+        ("category=Shoes", &["canvas-shoes", "leather-shoes"]),
+        ("q=cotton&category=+tops", &["oxford-shirt"]),
+        ("q=&category=Dresses", &["summer-dress"]),
+        ("category=Shoe", &[]),
+        ("q=.*", &[]),
+    ] {
+        let (status, found) = shop.get(&format!("/products?{query}"), None).await.unwrap();
+        let products = found["products"].as_array().unwrap().iter();
+        let ids: Vec<&str> = products.map(|it| it["product_id"].as_str().unwrap()).collect();
+        assert_eq!((status, &ids[..]), (200, expected), "{query}");
+    }
+    let too_long = format!("/products?q={}", "x".repeat(201));
+    let (status, problem) = shop.get(&too_long, None).await.unwrap();
+    assert_eq!((status, &problem["field"]), (422, &json!("q")));
+}
+
+/// Through the API and through each form of the staff page.
+pub(crate) async fn keep_what_an_update_leaves_out(shop: &Shop) {
+    let staff = shop.log_in("staff", &shop.password("staff")).await;
+    let (_, mut scarf) = shop.get("/products/silk-scarf", None).await.unwrap();
+    let mut changes = async |changed: Value| {
+        let changed = changed.as_object().unwrap().clone();
+        scarf.as_object_mut().unwrap().extend(changed);
+        shop.until("/products/silk-scarf", None, |now| *now == scarf)
+            .await;
+    };
+    let url = "https://example.com/scarf.jpg?w=1&h=2";
+    let update = json!({"name": "Silk scarf", "image_url": url});
+    let (status, saved) = shop.post("/admin/products", Some(&staff), update).await.unwrap();
+    assert_eq!(status, 200, "{saved}");
+    changes(json!({"image_url": url})).await;
+
+    for (form, changed) in [
+        (
+            "category=&price=30&quantity=&picture=&image_url=&description=",
+            json!({"price": 30.0}),
+        ),
+        (
+            "price=30&quantity=7&expected_price=30&expected_quantity=35",
+            json!({"quantity": 7}),
+        ),
+        (
+            "is_edit=true&category=Scarves&picture=/pictures/scarf.svg&image_url=&description=Red%0D%0Asilk",
+            json!({"category": "Scarves", "image_url": "/pictures/scarf.svg", "description": "Red\nsilk"}),
+        ),
+    ] {
+        let form = format!("name=Silk+scarf&{form}");
+        assert_eq!(
+            shop.submit("/admin", &staff, "", &form).await.status(),
+            200,
+            "{form}"
+        );
+        changes(changed).await;
+    }
+}
