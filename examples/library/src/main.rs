@@ -16,8 +16,10 @@ mod rules;
 mod search;
 mod users;
 
+use std::process::ExitCode;
+
 use clap::{Parser, Subcommand};
-use example_service::{Args, Service, retry};
+use example_service::{Args, LogArgs, Service, retry};
 use kv_client::Client;
 
 use books::Books;
@@ -33,6 +35,8 @@ struct Cli {
     command: Command,
     #[command(flatten)]
     args: Args,
+    #[command(flatten)]
+    log: LogArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -66,9 +70,13 @@ enum Command {
 }
 
 #[tokio::main]
-async fn main() -> anyhow::Result<()> {
-    example_service::log();
-    let Cli { command, args } = example_service::parse();
+async fn main() -> ExitCode {
+    let Cli { command, args, log } = example_service::parse();
+    log.start(&args.host);
+    log.finish(run(command, args).await)
+}
+
+async fn run(command: Command, args: Args) -> anyhow::Result<()> {
     match command {
         Command::All { days } => {
             let service = Service::open(&args, "library")?;
@@ -79,7 +87,7 @@ async fn main() -> anyhow::Result<()> {
             };
             let loans = Loans::start(&service.store, neighbours, days);
             let router = users.router().merge(books.router()).merge(loans.router());
-            service.serve(&["/users", "/books", "/loans"], router).await
+            service.serve_api(&["/users", "/books", "/loans"], router).await
         }
         Command::Samples => {
             let service = Service::open(&args, "samples")?;
@@ -91,18 +99,18 @@ async fn main() -> anyhow::Result<()> {
         Command::Users => {
             let service = Service::open(&args, "users")?;
             let router = Users::new(&service.store).router();
-            service.serve(&["/users"], router).await
+            service.serve_api(&["/users"], router).await
         }
         Command::Books => {
             let service = Service::open(&args, "books")?;
             let router = Books::new(&service.store).router();
-            service.serve(&["/books"], router).await
+            service.serve_api(&["/books"], router).await
         }
         Command::Loans { days, balancer } => {
             let service = Service::open(&args, "loans")?;
             let neighbours = Neighbours::behind(&balancer, &service.store);
             let router = Loans::start(&service.store, neighbours, days).router();
-            service.serve(&["/loans"], router).await
+            service.serve_api(&["/loans"], router).await
         }
     }
 }
