@@ -6,7 +6,7 @@
 #   docker compose up --scale kv-node=3     two fewer: they leave it
 #   docker compose stop / down / up         the data stays, in one volume for all nodes
 #   docker compose down -v                  removes everything, including the data
-#   QUORATE_HEALTH=livez docker stack deploy -c docker-compose.yml quorate    on Swarm, see docs/operations.md
+#   QUORATE_HEALTH=livez docker stack deploy -c docker-compose.yml quorate    on Swarm, see docs/operating/docker.md
 #
 # Works with `docker compose` and docker-compose 1.29. There is no `version:`, because docker-compose 1.29 would then
 # ignore `deploy.replicas`.
@@ -58,7 +58,7 @@ services:
 
   loadbalancer:
     <<: *quorate
-    # NAME:PASSWORD, if authentication is enabled: see docs/operations.md.
+    # NAME:PASSWORD, if authentication is enabled: see docs/operating/authentication.md.
     environment:
       QUORATE_USER: ${QUORATE_BALANCER_USER:-}
     command:

@@ -19,7 +19,7 @@ groups:
           summary: The cluster has no leader, so it accepts no writes.
           description: >-
             Too few members can reach each other. Start those that are down, or repair the network between them. If they will
-            never come back, see "Recovering from a lost quorum" in docs/operations.md.
+            never come back, see docs/operating/recovery.md.
 
       # Heartbeats keep a leader in office even if the disks of the other voters are full or stuck.
       - alert: QuorateWritesBlocked
@@ -44,7 +44,7 @@ groups:
           summary: If one more member fails, the cluster accepts no writes.
           description: >-
             `quorate cluster autopilot` shows which members are unreachable or stalled. Start them again, check their disks, or see
-            "Replacing a dead machine" in docs/operations.md.
+            "Replacing a dead machine" in docs/operating/members.md.
 
       - alert: QuorateMemberDown
         expr: up{job="quorate"} == 0
@@ -53,15 +53,15 @@ groups:
         annotations:
           summary: The member {{ $labels.instance }} is down.
           description: >-
-            Start it again. The end of its log says why it stopped ("Exit codes" in docs/operations.md). If its machine is lost,
-            see "Replacing a dead machine" there.
+            Start it again. The end of its log says why it stopped ("Exit codes" in docs/operating/logs.md). If its machine is lost,
+            see "Replacing a dead machine" in docs/operating/members.md.
 
       - alert: QuorateMemberRestarting
         expr: changes(process_start_time_seconds{job="quorate"}[1h]) > 2
         labels: {severity: warning}
         annotations:
           summary: The member {{ $labels.instance }} has restarted {{ $value }} times within an hour.
-          description: The lines of its log before each restart say why. See "Exit codes" in docs/operations.md.
+          description: The lines of its log before each restart say why. See "Exit codes" in docs/operating/logs.md.
 
       - alert: QuorateMemberBehind
         expr: >-
@@ -107,7 +107,7 @@ groups:
           summary: The leader has changed {{ $value | humanize }} times within an hour.
           description: >-
             Writes pause at each change. Unless members were restarted, check the disks, then the network, and then the flags in
-            "Tuning timeouts" in docs/operations.md.
+            docs/operating/timeouts.md.
 
       - alert: QuorateSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate"}[5m])) > 0.5
@@ -117,7 +117,7 @@ groups:
           summary: The disk of {{ $labels.instance }} needs {{ $value | humanizeDuration }} to sync the log.
           description: >-
             Writes wait for the disks of a majority. Find out what else uses this disk, or move the member to a faster one:
-            "Replacing a disk" in docs/operations.md.
+            "Replacing a disk" in docs/operating/disks.md.
 
       - alert: QuorateQuotaNearlyFull
         expr: >-
@@ -128,7 +128,7 @@ groups:
           summary: The store of {{ $labels.instance }} has used {{ $value | humanizePercentage }} of its quota.
           description: >-
             When it is full, the cluster rejects writes. Compact the history, delete keys, or raise --quota-backend-bytes: "Disk
-            space" in docs/operations.md.
+            space" in docs/operating/sizing.md.
 
       - alert: QuorateOutOfSpace
         expr: max by (cluster) (quorate_alarms{job="quorate", alarm="NOSPACE"}) > 0
@@ -136,7 +136,7 @@ groups:
         annotations:
           summary: The cluster rejects writes, because its quota or the leader's disk is full.
           description: >-
-            `quorate alarm list` shows the member. Free space on its disk, or see "Disk space" in docs/operations.md. The alarm
+            `quorate alarm list` shows the member. Free space on its disk, or see "Disk space" in docs/operating/sizing.md. The alarm
             then ends automatically.
 
       - alert: QuorateBackupsFail
@@ -178,7 +178,7 @@ groups:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its file descriptors."
           description: >-
             It will close idle connections, and then reject new ones. Raise the hard limit (`ulimit -Hn`, LimitNOFILE), or find the
-            client with too many connections: "Misbehaving clients" in docs/operations.md.
+            client with too many connections: docs/operating/overload.md.
 
   - name: quorate-balancers
     rules:
@@ -245,4 +245,4 @@ groups:
           summary: The balancer {{ $labels.instance }} rejects connections.
           description: >-
             It has as many as it may. Raise --max-connections and the limit on open files, or find the client with too many:
-            "Misbehaving clients" in docs/operations.md.
+            docs/operating/overload.md.

@@ -1,4 +1,4 @@
-//! Runs the Python program in docs/clients.md as it is printed there. The one in Rust is compiled with the
+//! Runs the Python program in docs/start/clients.md as it is printed there. The one in Rust is compiled with the
 //! examples of the client library.
 
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::harness::{Process, System, eventually};
 
-const PAGE: &str = include_str!("../../docs/clients.md");
+const PAGE: &str = include_str!("../../docs/start/clients.md");
 /// The balancer of `quorate demo`, which the program uses.
 const DEMO: &str = "127.0.0.1:2379";
 const PRINTED_WITHIN: Duration = Duration::from_secs(30);

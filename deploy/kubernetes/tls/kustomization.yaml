@@ -1,4 +1,4 @@
-# TLS everywhere, and a certificate for every client. docs/operations.md explains how to create the secrets.
+# TLS everywhere, and a certificate for every client. docs/operating/kubernetes.md explains how to create the secrets.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

@@ -503,7 +503,7 @@ impl Migration {
         let encoded = change.to_bytes().ok_or_else(|| Error::Rejected {
             code: Code::InvalidArgument,
             message: format!(
-                "a transaction after revision {} is larger than {} MiB: start again with a backup (docs/migrate.md)",
+                "a transaction after revision {} is larger than {} MiB: start again with a backup (docs/operating/migrate.md)",
                 self.standby.revision,
                 StandbyChange::BYTES_MAX >> 20
             ),

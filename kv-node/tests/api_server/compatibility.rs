@@ -1,11 +1,11 @@
-//! Checks that docs/etcd-compatibility.md covers all messages, methods and flags of etcd.
+//! Checks that docs/reference/etcd-compatibility.md covers all messages, methods and flags of etcd.
 
 use std::process::Command;
 
 use clap::Args;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 
-const DOCUMENT: &str = include_str!("../../../docs/etcd-compatibility.md");
+const DOCUMENT: &str = include_str!("../../../docs/reference/etcd-compatibility.md");
 
 /// The table row with this first cell.
 fn row(first: &str) -> Option<&'static str> {

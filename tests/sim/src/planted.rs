@@ -1,4 +1,4 @@
-//! Measures how soon the simulation finds the planted mistakes. docs/verification.md has the table.
+//! Measures how soon the simulation finds the planted mistakes. docs/internals/verification.md has the table.
 
 use std::{process::ExitCode, time::Instant};
 

@@ -1,4 +1,4 @@
-//! Runs the example in docs/guide.md as it is printed there, except for its ports, and looks at `quorate services`.
+//! Runs the example in docs/how-to/announce.md as it is printed there, except for its ports, and looks at `quorate services`.
 
 use kv_process::child::Signal;
 use serde_json::json;
@@ -6,12 +6,12 @@ use serde_json::json;
 use super::rig::{Rig, all_answer, prints, url};
 use crate::harness::free_ports;
 
-const GUIDE: &str = include_str!("../../../docs/guide.md");
+const GUIDE: &str = include_str!("../../../docs/how-to/announce.md");
 
 /// The blocks of code in the section about announcing.
 fn blocks() -> impl Iterator<Item = &'static str> {
     let (_, section) = GUIDE
-        .split_once("## Announcing a service to the balancer")
+        .split_once("# Announcing a service to the balancer")
         .unwrap();
     let blocks = section.split("```").skip(1).step_by(2);
     blocks.map(|block| block.split_once('\n').unwrap().1)

@@ -59,7 +59,7 @@ fail() {
 
 step() { echo "[$SECONDS s] $*"; }
 
-# either FOR-ETCD FOR-QUORATE: an intended difference. docs/etcd-compatibility.md has the reason for each one.
+# either FOR-ETCD FOR-QUORATE: an intended difference. docs/reference/etcd-compatibility.md has the reason for each one.
 either() {
     if is_etcd; then echo "$1"; else echo "$2"; fi
 }

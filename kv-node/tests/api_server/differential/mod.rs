@@ -10,7 +10,7 @@
 //! and `QUORATE_SEED` set the number of sequences and the random seed. A long run is
 //! `QUORATE_SEQUENCES=20000 cargo test -p kv-node-tests --test api_server differential`.
 //!
-//! docs/etcd-compatibility.md lists the intentional differences. The test sends no requests that would reveal them.
+//! docs/reference/etcd-compatibility.md lists the intentional differences. The test sends no requests that would reveal them.
 
 mod requests;
 mod services;
