@@ -14,7 +14,7 @@ const NODES_MIN = 3;
 /** If the demo has never responded after this many attempts, there is none. */
 const FAILURES_MAX = 5;
 
-const KILL = ["Kill", "kill", "End its process at once, as a power cut would"];
+const KILL = ["Kill", "kill", "End its process at once, as a crash would"];
 /** What can be done with a node in each state: `[title, action, explanation]`. */
 const ACTIONS = {
   running: [
@@ -158,7 +158,7 @@ const STEPS = [
   },
   {
     title: "Kill the leader, and watch",
-    todo: "This button ends the process of the leader at once, as a power cut would. The card of each node, below the charts, has the same button.",
+    todo: "This button ends the process of the leader at once, as a crash would. The card of each node, below the charts, has the same button.",
     offers: (app) => stopLeader("kill", app),
     isDone: hasNewLeader,
     explanation: (app) =>
