@@ -87,13 +87,7 @@ impl Problem {
 /// # Errors
 /// Those of [`Client::range`].
 pub async fn list(client: &Client, probe: &Probe) -> Result<Listing, Error> {
-    let request = RangeRequest {
-        key: SERVICES.into(),
-        range_end: prefix_end(SERVICES.as_bytes()),
-        limit: KEYS_MAX.into(),
-        ..RangeRequest::default()
-    };
-    let read = client.range(request).await?;
+    let read = client.range(all_keys()).await?;
     let (valid, rejected) = parse(&read.kvs);
     let mut services: BTreeMap<&str, Service> = BTreeMap::new();
     let mut checked = stream::iter(&valid)
@@ -121,6 +115,22 @@ pub async fn list(client: &Client, probe: &Probe) -> Result<Listing, Error> {
         warnings: warnings(&valid),
         more: read.more,
     })
+}
+
+/// What balancers ignore of the announcement with this key. `None` if it is not in the store.
+pub(super) async fn warnings_of(client: &Client, key: &str) -> Result<Option<Vec<Problem>>, Error> {
+    let (valid, _) = parse(&client.range(all_keys()).await?.kvs);
+    let own = || warnings(&valid).into_iter().filter(|problem| problem.key == key);
+    Ok(valid.contains_key(key.as_bytes()).then(|| own().collect()))
+}
+
+fn all_keys() -> RangeRequest {
+    RangeRequest {
+        key: SERVICES.into(),
+        range_end: prefix_end(SERVICES.as_bytes()),
+        limit: KEYS_MAX.into(),
+        ..RangeRequest::default()
+    }
 }
 
 fn parse(kvs: &[KeyValue]) -> (Announced, Vec<Problem>) {

@@ -107,3 +107,11 @@ async fn the_command_runs_as_it_would_alone() {
         "input\n\"a --path  b\nsurvived\n2\n126\n"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_path_of_another_service_causes_a_warning() {
+    let Some(rig) = Rig::start(1).await else { return };
+    rig.output(r#"quorate put services/other '{"path": "/b"}'"#).await;
+    let (app, _) = rig.announce("--path /a,/b -- python -m server $port");
+    prints(&app, "the path /b is reserved for the service other").await;
+}

@@ -22,6 +22,7 @@ use self::child::Child;
 pub use self::child::run_helper;
 use self::signals::Signals;
 use super::probe::{Probe, url};
+use super::services::warnings_of;
 use crate::seed::Seed;
 use crate::services::Instance;
 
@@ -31,6 +32,9 @@ const CHECK_PAUSE: Duration = Duration::from_millis(200);
 const WARN_AFTER: Duration = Duration::from_secs(5);
 /// Time between further warnings.
 const WARN_EVERY: Duration = Duration::from_secs(60);
+/// How often, and after what pause, the announcements are read until this one is among them.
+const REPORT_ATTEMPTS_MAX: u32 = 120;
+const REPORT_PAUSE: Duration = Duration::from_millis(500);
 
 /// Why `quorate announce` has failed. Its command no longer runs.
 #[derive(Debug, thiserror::Error)]
@@ -135,8 +139,32 @@ impl Announcer {
             () = &mut stop => return Ok(false),
             () = self.until_healthy() => {}
         }
-        Box::pin(self.announcement.try_keep(client, stop)).await?;
-        Ok(true)
+        let report = async {
+            self.report_refused_paths(&client).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            kept = Box::pin(self.announcement.try_keep(client.clone(), stop)) => kept.map(|()| true),
+            never = Box::pin(report) => never,
+        }
+    }
+
+    /// Warns if another service has one of the paths. The store accepts the announcement anyway, and only balancers would say so.
+    async fn report_refused_paths(&self, client: &Client) {
+        for _ in 0..REPORT_ATTEMPTS_MAX {
+            sleep(REPORT_PAUSE).await;
+            match warnings_of(client, self.announcement.key()).await {
+                Ok(Some(problems)) => {
+                    for problem in problems {
+                        tracing::warn!("{}", problem.reason);
+                    }
+                    return;
+                }
+                // The user of a service need not be allowed to read the other services.
+                Err(error) if error.is_refusal() => return,
+                Ok(None) | Err(_) => {}
+            }
+        }
     }
 
     async fn until_healthy(&self) {
