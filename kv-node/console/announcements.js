@@ -5,6 +5,7 @@ import { decodeBytes, nameOf } from "./api.js";
 export const PREFIX = "services/";
 const SERVICE = /^[A-Za-z0-9._-]+$/;
 const PATH = /^\/[^*\s]*$/;
+const FIELDS = ["address", "path", "timeout", "host", "name", "health", "protocol"];
 const PROTOCOLS = ["http", "http2", "grpc"];
 const EXAMPLE = '{"address": "http://10.0.0.7:3000"}';
 /** The encodings that a byte order mark can name, by its first byte. */
@@ -35,11 +36,12 @@ function mistake(service, isInstance, fields) {
   if (!SERVICE.test(service)) return "The key must have the form services/NAME/INSTANCE, with only letters, digits, dots, - and _ in NAME.";
   if (!fields) return `The value must be a JSON object such as ${EXAMPLE}.`;
   if (!pathsOf(fields).every((path) => PATH.test(trimmed(path)))) return 'A path must begin with a slash, such as "/admin", and contain no wildcards or spaces.';
+  if ((fields.timeout ?? null) !== null && typeof fields.timeout !== "string") return 'The timeout must be a string with a unit, such as "5s".';
   if (isInstance) return addressMistake(fields.address);
   return (fields.address ?? null) === null ? null : `This key reserves paths. An address belongs in a key below ${PREFIX}${service}/.`;
 }
 
-/** The protocol and the health path that take effect. Mistakes in them leave the announcement valid, and cause `warnings`. */
+/** The protocol and the health path that take effect. Mistakes in them, and unknown fields, leave the announcement valid, and cause `warnings`. */
 function checked(fields) {
   const named = trimmed(fields.protocol).toLowerCase();
   const protocol = PROTOCOLS.includes(named) ? named : "http";
@@ -47,6 +49,7 @@ function checked(fields) {
   const warnings = [
     fields.protocol && protocol !== named && "The field protocol has no effect: use http, http2 or grpc.",
     fields.health && !health && `The field health has no effect: ${protocol === "grpc" ? "gRPC has its own health service" : "use a path such as /healthz"}.`,
+    ...Object.keys(fields).filter((name) => !FIELDS.includes(name)).slice(0, 3).map((name) => `The field ${name.slice(0, 64)} has no effect.`),
   ];
   return { protocol, health, warnings: warnings.filter(Boolean) };
 }

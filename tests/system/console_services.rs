@@ -158,10 +158,15 @@ async fn explains_mistakes(page: &Page) {
         page.browser.finds(&row).await;
     }
     page.browser.sees(&format!("{MARKUP}WWW")).await;
-    let unusable = r#"{"address": "a:1", "protocol": "ws", "health": "healthz"}"#;
+    let unusable = r#"{"address": "a:1", "protocol": "ws", "health": "healthz", "paths": "/a"}"#;
     page.put("odd/2", unusable, 0).await;
     page.browser.sees("The field protocol has no effect").await;
     page.browser.sees("The field health has no effect").await;
+    page.browser.sees("The field paths has no effect").await;
+    page.put("odd/3", r#"{"address": "a:1", "timeout": 5}"#, 0).await;
+    page.browser
+        .sees("The timeout must be a string with a unit")
+        .await;
     page.browser.resize(360, 800).await;
     let harm = "const { scrollWidth, clientWidth } = document.documentElement;
         const foreign = document.querySelectorAll('main img, main a:not([href^=\"#/keys/\"])');
