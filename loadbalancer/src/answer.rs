@@ -167,7 +167,7 @@ impl Trouble {
                 Http::LOOP_DETECTED,
                 Code::Internal,
                 "not_executed",
-                "the address of a backend leads back to the balancer",
+                "this request has already passed the balancer: the address of a backend leads back to it, or a service has passed on the header CDN-Loop",
             ),
             (Trouble::Connect, _) => row(
                 Http::NOT_IMPLEMENTED,

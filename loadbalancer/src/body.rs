@@ -184,7 +184,7 @@ impl BackendBody {
     /// Counts an error against the backend, unless the client has caused it by aborting its request.
     fn blame(&self, error: &dyn std::fmt::Display) {
         if self.request.progress() != Progress::Aborted {
-            self.lease().backend().failed(FailureKind::Request, error);
+            self.lease().backend().failed(FailureKind::Broken, error);
         }
     }
 

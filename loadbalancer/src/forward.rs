@@ -141,8 +141,9 @@ fn note(backend: &Backend, failure: &Failure, attempt: &Attempt<'_>) {
         _ if upload_broke_off => {}
         // A service with HTTP/2 need not understand the handshake, which uses HTTP/1.1.
         _ if attempt.is_websocket && backend.dial.protocol == Protocol::Http2 => {}
-        Failure::Broken(_) | Failure::Timeout(_) | Failure::Reset(Reason::INTERNAL_ERROR) => {
-            backend.failed(FailureKind::Request, failure);
+        Failure::Timeout(_) => backend.failed(FailureKind::Timeout, failure),
+        Failure::Broken(_) | Failure::Reset(Reason::INTERNAL_ERROR) => {
+            backend.failed(FailureKind::Broken, failure);
         }
         // This happens to healthy backends too.
         Failure::Stale(_) | Failure::Reset(_) => drop(backend.counters.errors.fetch_add(1, Relaxed)),

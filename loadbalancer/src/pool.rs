@@ -450,7 +450,8 @@ mod tests {
     fn the_circuit_is_open_if_requests_fail_at_once() {
         for (fault, circuit) in [
             (FailureKind::Status, Circuit::Closed),
-            (FailureKind::Request, Circuit::Open),
+            (FailureKind::Broken, Circuit::Closed),
+            (FailureKind::Timeout, Circuit::Open),
             (FailureKind::Connect, Circuit::Open),
         ] {
             let pool = Pool::of_service(10);

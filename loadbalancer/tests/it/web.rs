@@ -193,6 +193,28 @@ async fn a_service_that_hangs_is_left_alone() {
     assert_eq!(rig.pool(Kind::Web).circuit, "closed");
 }
 
+/// A handler that crashes ejects every instance, since reads are retried. The other pages must still be served.
+#[tokio::test]
+async fn a_page_that_drops_connections_leaves_the_others() {
+    let backend = TestBackend::start(|request| async move {
+        assert_ne!(request.uri().path(), "/bug", "this drops the connection");
+        Response::new(full("done"))
+    })
+    .await;
+    let mut config = config();
+    config.thresholds.eject_base = Duration::from_secs(600);
+    config.thresholds.eject_max = Duration::from_secs(600);
+    let rig = Rig::start(config).await;
+    rig.names.set("apps", [backend.addr]);
+    rig.until_usable(Kind::Web, 1).await;
+
+    for _ in 0..5 {
+        assert_eq!(rig.http1(Kind::Web, get("/bug")).await.0.status(), 502);
+    }
+    assert_eq!(rig.pool(Kind::Web).backends[0].state, State::Ejected);
+    assert_eq!(rig.http1(Kind::Web, get("/")).await.0.status(), 200);
+}
+
 #[tokio::test]
 async fn a_path_is_not_called_unknown_before_the_routes_have_been_read() {
     let mut config = config();
