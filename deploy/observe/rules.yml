@@ -3,6 +3,8 @@
 # critical  Clients are affected, or the next failure would stop them: wake somebody.
 # warning   Everything still works: look at it during the day.
 #
+# Each runbook_url is a path below the repository, or below /usr/share/doc/quorate. README.md shows how to make it a URL.
+#
 # One cause raises one alert, so some expressions exclude what another alert already covers.
 groups:
   - name: quorate-nodes
@@ -16,10 +18,10 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratenoleader
           summary: The cluster has no leader, so it accepts no writes.
           description: >-
-            Too few members can reach each other. Start those that are down, or repair the network between them. If they will
-            never come back, see docs/operating/recovery.md.
+            Too few members can reach each other. Start those that are down, or repair the network between them.
 
       # Heartbeats keep a leader in office even if the disks of the other voters are full or stuck.
       - alert: QuorateWritesBlocked
@@ -29,6 +31,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratewritesblocked
           summary: The cluster has a leader, but too few voters store its entries, so it accepts no writes.
           description: >-
             `quorate status` shows which members are stalled or unreachable. Check whether their disks are full or stuck.
@@ -41,27 +44,28 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratenofailuretolerance
           summary: If one more member fails, the cluster accepts no writes.
           description: >-
-            `quorate cluster autopilot` shows which members are unreachable or stalled. Start them again, check their disks, or see
-            "Replacing a dead machine" in docs/operating/members.md.
+            `quorate cluster autopilot` shows which members are unreachable or stalled. Start them again, check their disks, or replace
+            them.
 
       - alert: QuorateMemberDown
         expr: up{job="quorate"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratememberdown
           summary: The member {{ $labels.instance }} is down.
-          description: >-
-            Start it again. The end of its log says why it stopped ("Exit codes" in docs/operating/logs.md). If its machine is lost,
-            see "Replacing a dead machine" in docs/operating/members.md.
+          description: Start it again. The end of its log says why it stopped. If its machine is lost, replace it.
 
       - alert: QuorateMemberRestarting
         expr: changes(process_start_time_seconds{job="quorate"}[1h]) > 2
         labels: {severity: warning}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratememberrestarting
           summary: The member {{ $labels.instance }} has restarted {{ $value }} times within an hour.
-          description: The lines of its log before each restart say why. See "Exit codes" in docs/operating/logs.md.
+          description: The lines of its log before each restart say why.
 
       - alert: QuorateMemberBehind
         expr: >-
@@ -70,6 +74,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratememberbehind
           summary: A member runs, but does not follow the leader.
           description: >-
             `quorate cluster autopilot` shows which one. If it is unreachable, check the network between it and the leader. If it is
@@ -83,6 +88,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratestorestalled
           summary: The member {{ $labels.instance }} no longer applies entries, so its clients' requests fail.
           description: Check whether the disk of its store is full or stuck. Its log has the details.
 
@@ -95,6 +101,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quorateheartbeatslost
           summary: The member {{ $labels.To }} misses {{ $value | humanizePercentage }} of the leader's heartbeats.
           description: >-
             The network between it and {{ $labels.instance }} loses packets, or one of the two machines is overloaded. `quorate
@@ -104,20 +111,20 @@ groups:
         expr: max by (cluster) (increase(etcd_server_leader_changes_seen_total{job="quorate"}[1h])) > 4
         labels: {severity: warning}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quorateleaderchanges
           summary: The leader has changed {{ $value | humanize }} times within an hour.
           description: >-
-            Writes pause at each change. Unless members were restarted, check the disks, then the network, and then the flags in
-            docs/operating/timeouts.md.
+            Writes pause at each change. Unless members were restarted, check the disks, then the network, and then the timeouts.
 
       - alert: QuorateSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate"}[5m])) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quorateslowdisk
           summary: The disk of {{ $labels.instance }} needs {{ $value | humanizeDuration }} to sync the log.
           description: >-
-            Writes wait for the disks of a majority. Find out what else uses this disk, or move the member to a faster one:
-            "Replacing a disk" in docs/operating/disks.md.
+            Writes wait for the disks of a majority. Find out what else uses this disk, or move the member to a faster one.
 
       - alert: QuorateQuotaNearlyFull
         expr: >-
@@ -125,25 +132,27 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratequotanearlyfull
           summary: The store of {{ $labels.instance }} has used {{ $value | humanizePercentage }} of its quota.
           description: >-
-            When it is full, the cluster rejects writes. Compact the history, delete keys, or raise --quota-backend-bytes: "Disk
-            space" in docs/operating/sizing.md.
+            When it is full, the cluster rejects writes. Compact the history, delete keys, or raise --quota-backend-bytes.
 
       - alert: QuorateOutOfSpace
         expr: max by (cluster) (quorate_alarms{job="quorate", alarm="NOSPACE"}) > 0
         labels: {severity: critical}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quorateoutofspace
           summary: The cluster rejects writes, because its quota or the leader's disk is full.
           description: >-
-            `quorate alarm list` shows the member. Free space on its disk, or see "Disk space" in docs/operating/sizing.md. The alarm
-            then ends automatically.
+            `quorate alarm list` shows the member. Free space on its disk, or compact the history. The alarm then
+            ends automatically.
 
       - alert: QuorateBackupsFail
         expr: max by (cluster) (increase(quorate_backup_failures_total{job="quorate"}[15m])) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratebackupsfail
           summary: Scheduled backups have failed for an hour.
           description: >-
             The leader's log says why. Check the directory in --backup-dir and the command in --backup-command.
@@ -152,6 +161,7 @@ groups:
         expr: max by (cluster) (quorate_alarms{job="quorate", alarm="CORRUPT"}) > 0
         labels: {severity: critical}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratedatadiffer
           summary: The data of a member differ from those of the others, so the cluster rejects all changes.
           description: >-
             `quorate alarm list` shows the member. Remove it (`quorate member remove`), run `quorate alarm disarm`, and start it
@@ -166,6 +176,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratecallsfail
           summary: "{{ $value | humanizePercentage }} of the clients' calls fail, although there is a leader."
           description: >-
             `curl NODE:2379/readyz?verbose` shows what is wrong with a node. Its log has the details.
@@ -175,10 +186,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratefiledescriptors
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its file descriptors."
           description: >-
             It will close idle connections, and then reject new ones. Raise the hard limit (`ulimit -Hn`, LimitNOFILE), or find the
-            client with too many connections: docs/operating/overload.md.
+            client with too many connections.
 
   - name: quorate-balancers
     rules:
@@ -187,6 +199,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratebalancerdown
           summary: The balancer {{ $labels.instance }} is down.
           description: Start it again. Until then, its clients need another balancer, or can connect to the nodes.
 
@@ -197,6 +210,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quorateserviceunavailable
           summary: >-
             The balancer {{ $labels.instance }} has no usable backend for
             {{ with $labels.service }}the service {{ . }}{{ else }}its {{ $labels.pool }} port{{ end }}.
@@ -214,6 +228,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoratebackenddown
           summary: The balancer {{ $labels.instance }} does not use the backend {{ $labels.backend }}.
           description: >-
             The backend is announced, but its health checks or its requests fail. The balancer's page,
@@ -229,6 +244,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quoraterequestsfail
           summary: >-
             {{ $value | humanizePercentage }} of the requests for
             {{ with $labels.service }}the service {{ . }}{{ else }}the {{ $labels.pool }} port{{ end }} of the balancer
@@ -242,7 +258,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
+          runbook_url: docs/operating/runbooks.md#quorateconnectionsrejected
           summary: The balancer {{ $labels.instance }} rejects connections.
           description: >-
-            It has as many as it may. Raise --max-connections and the limit on open files, or find the client with too many:
-            docs/operating/overload.md.
+            It has as many as it may. Raise --max-connections and the limit on open files, or find the client with too many.

@@ -27,6 +27,7 @@ mod limits;
 mod live;
 mod migrate;
 mod observe;
+mod operating;
 mod procedures;
 mod protocols;
 mod registration;

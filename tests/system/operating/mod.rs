@@ -1,0 +1,124 @@
+//! What the manual tells operators: the first cluster, the file for browsers, and the runbooks.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use quorate_needs::Need;
+
+use crate::harness::{Process, free_ports};
+
+const REPOSITORY: &str = env!("CARGO_MANIFEST_DIR");
+const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+const RUNBOOKS: &str = "docs/operating/runbooks.md";
+const DONE_WITHIN: Duration = Duration::from_secs(300);
+
+fn is_installed(program: &'static str, version: &str) -> bool {
+    let need = Need {
+        what: program,
+        cure: "install it",
+    };
+    need.is_met(Command::new(program).arg(version).output().is_ok())
+}
+
+fn run(dir: &Path, program: &str, args: &[&str]) -> Output {
+    Command::new(program)
+        .args(args)
+        .current_dir(dir)
+        .output()
+        .unwrap()
+}
+
+#[tokio::test]
+async fn three_servers_are_set_up_as_the_manual_says() {
+    if !is_installed("openssl", "version") || !is_installed("curl", "--version") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let programs = Path::new(QUORATE).parent().unwrap();
+    let args = vec![
+        format!("--chdir={}", dir.path().display()),
+        format!("PATH={}:{}", programs.display(), std::env::var("PATH").unwrap()),
+        "bash".to_owned(),
+        format!("{REPOSITORY}/tests/system/operating/three_servers.sh"),
+        free_ports(4).to_string(),
+    ];
+    let mut script = Process::start_program("env".as_ref(), "three-servers", dir.path(), args);
+    let status = script.wait_for_exit(DONE_WITHIN).await;
+    let log = script.log();
+    assert!(status.success(), "{log}");
+    assert!(log.contains("3 voters: can lose 1 node"), "{log}");
+    let reads = log.lines().filter(|line| *line == "hello");
+    assert_eq!(reads.count(), 2, "from the cluster and its backup: {log}");
+}
+
+#[test]
+fn openssl_finds_the_certificate_and_key_of_each_user_in_the_file_for_browsers() {
+    if !is_installed("openssl", "version") {
+        return;
+    }
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let read = |name: String| fs::read_to_string(dir.join(name)).unwrap();
+    let users = ["root", "j.doe", "Zoë 🦀"];
+    let created = run(dir, QUORATE, &["certs", ".", "--user", &users.join(",")]);
+    assert!(created.status.success(), "{created:?}");
+    // As in a directory of an earlier release.
+    for extension in ["p12", "password"] {
+        fs::remove_file(dir.join(format!("user-j.doe.{extension}"))).unwrap();
+    }
+    let renewed = run(dir, QUORATE, &["certs", "."]);
+    assert!(renewed.status.success(), "{renewed:?}");
+
+    for user in users {
+        let (file, password) = (format!("user-{user}.p12"), format!("user-{user}.password"));
+        for secret in [&file, &password] {
+            let mode = fs::metadata(dir.join(secret)).unwrap().permissions().mode();
+            assert_eq!(mode & 0o077, 0, "{secret}");
+        }
+        let open = |with: &str| {
+            run(
+                dir,
+                "openssl",
+                &["pkcs12", "-nodes", "-in", &file, "-passin", with],
+            )
+        };
+        assert!(!open("pass:").status.success());
+        let opened = open(&format!("file:{password}"));
+        assert!(opened.status.success(), "{opened:?}");
+        let contents = String::from_utf8_lossy(&opened.stdout);
+        assert!(contents.contains(&read(format!("user-{user}.pem"))), "{contents}");
+        // OpenSSL encodes a key in its own way.
+        let key = run(dir, "openssl", &["pkey", "-in", &format!("user-{user}-key.pem")]);
+        assert!(key.status.success(), "{key:?}");
+        assert!(contents.contains(&*String::from_utf8_lossy(&key.stdout)));
+        assert!(!String::from_utf8_lossy(&renewed.stdout).contains(read(password).trim()));
+    }
+}
+
+#[test]
+fn each_alert_links_to_its_runbook() {
+    let read = |path: &str| fs::read_to_string(Path::new(REPOSITORY).join(path)).unwrap();
+    let first_line = |text: &str| text.lines().next().unwrap().to_owned();
+
+    let mut alerts = BTreeSet::new();
+    for rule in read("deploy/observe/rules.yml").split("- alert: ").skip(1) {
+        let name = first_line(rule);
+        let link = format!("runbook_url: {RUNBOOKS}#{}\n", name.to_lowercase());
+        assert!(rule.contains(&link), "{name} lacks {link}");
+        alerts.insert(name);
+    }
+    let mut runbooks = BTreeSet::new();
+    for runbook in read(RUNBOOKS).split("\n### ").skip(1) {
+        let name = first_line(runbook);
+        for part in ["Meaning", "Impact", "Diagnosis", "Remedy"] {
+            assert!(runbook.contains(&format!("**{part}.**")), "{name} lacks {part}");
+        }
+        runbooks.insert(name);
+    }
+    assert!(!alerts.is_empty());
+    assert_eq!(alerts, runbooks);
+}
