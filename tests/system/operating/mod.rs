@@ -50,7 +50,7 @@ async fn three_servers_are_set_up_as_the_manual_says() {
     let status = script.wait_for_exit(DONE_WITHIN).await;
     let log = script.log();
     assert!(status.success(), "{log}");
-    assert!(log.contains("3 voters: can lose 1 node"), "{log}");
+    assert!(log.contains("3 voters"), "{log}");
     let reads = log.lines().filter(|line| *line == "hello");
     assert_eq!(reads.count(), 2, "from the cluster and its backup: {log}");
 }

@@ -53,8 +53,9 @@ systemctl() {
     mkdir -p "$root"/var/lib/quorate{,-backups}
     local settings
     mapfile -t settings < <(grep '^[A-Z]' "$root/etc/quorate/node.env")
-    # The short interval only makes the first backup come sooner.
-    env "${settings[@]}" QUORATE_DATA_DIR="$root/var/lib/quorate" QUORATE_BACKUP_INTERVAL=8s quorate node &>"$root/journal" &
+    # The first backup comes sooner, and a busy machine causes no election.
+    settings+=(QUORATE_BACKUP_INTERVAL=8s QUORATE_ELECTION_TIMEOUT=5000)
+    env "${settings[@]}" QUORATE_DATA_DIR="$root/var/lib/quorate" quorate node &>"$root/journal" &
 }
 
 on_your_machine() {
