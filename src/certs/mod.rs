@@ -1,0 +1,561 @@
+//! `quorate certs`: creates two CAs, and the certificates of nodes, clients and administrators.
+//!
+//! Members have a separate CA, because anyone with a certificate from it can read and change everything. Existing CAs
+//! are reused, renewed certificates keep their hosts, and keys are never readable by other users.
+
+mod pkcs12;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::Write;
+use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, bail, ensure};
+use kv_process::{outln, private};
+use kv_tls::{ServerName, pem};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, PublicKeyData,
+};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// Short enough for browsers, and renewal is due on the same date every year.
+const CERTIFICATE_DAYS: u32 = 365;
+const CA_DAYS: u32 = 10 * 365;
+/// New certificates are valid from this long ago, for machines whose clock is slow.
+const CLOCK_SKEW: Duration = Duration::from_secs(3600);
+
+/// The hosts under which every server can be reached on its own machine.
+const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// The flags of each program, with their files. A flag without a file is a switch.
+type Flags = &'static [(&'static str, &'static str)];
+const NODE: Flags = &[
+    ("--cert-file", "server.pem"),
+    ("--key-file", "server-key.pem"),
+    ("--trusted-ca-file", "client-ca.pem"),
+    ("--client-cert-auth", ""),
+    ("--peer-cert-file", "peer.pem"),
+    ("--peer-key-file", "peer-key.pem"),
+    ("--peer-trusted-ca-file", "peer-ca.pem"),
+    ("--peer-client-cert-auth", ""),
+];
+const BALANCER: Flags = &[
+    ("--cert-file", "server.pem"),
+    ("--key-file", "server-key.pem"),
+    ("--trusted-ca-file", "client-ca.pem"),
+    ("--backend-cacert", "client-ca.pem"),
+    ("--backend-cert", "client.pem"),
+    ("--backend-key", "client-key.pem"),
+];
+const WEB: Flags = &[
+    ("--cacert", "client-ca.pem"),
+    ("--cert", "client.pem"),
+    ("--key", "client-key.pem"),
+];
+const ADMINISTRATOR: Flags = &[
+    ("--cacert", "client-ca.pem"),
+    ("--cert", "user-root.pem"),
+    ("--key", "user-root-key.pem"),
+];
+
+/// Arguments of `quorate certs`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Directory for the certificates; existing CAs in it are reused
+    dir: PathBuf,
+    /// Host names and IP addresses of nodes and balancers, in addition to those in existing certificates; wildcards such as
+    /// *.example.com are allowed
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',', value_parser = host)]
+    host: Vec<String>,
+    /// Additional users who log in with a certificate, as root does
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = user)]
+    user: Vec<String>,
+}
+
+/// Creates the certificates and prints how to use them.
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
+    let certs = Certs::make(&args.dir, &args.host, &args.user)?;
+    let command = |program: &str, flags| {
+        let words = std::iter::once(program.to_owned()).chain(certs.flags(flags));
+        wrapped(&words.collect::<Vec<_>>())
+    };
+    let (bundle, password) = bundle_files(&certs.dir, "user-root");
+    outln!(
+        "{} contains certificates valid until {} for {}.\n\
+         Run this again to renew them; --host and --user add more. The CAs are kept.\n\n\
+         Each node, with https:// in its URLs:\n\n{}\n\n\
+         A balancer, with https:// in --seed:\n\n{}\n\n\
+         A web app, with https:// in --endpoints:\n\n{}\n\n\
+         Administrators, as the user root on a direct connection to a node (etcdctl takes the same flags):\n\n{}\n\n\
+         For the console, import {} into a browser. Its password is in {}.\n\n\
+         Copy only the files that a command names to its machine. Keep client-ca-key.pem and peer-ca-key.pem here: they can\n\
+         issue certificates with full access.",
+        certs.dir.display(),
+        certs.end,
+        certs.hosts.join(", "),
+        command("quorate node", NODE),
+        command("quorate balancer", BALANCER),
+        command("quorate web", WEB),
+        command(
+            "quorate get greeting --endpoints https://NODE:2379",
+            ADMINISTRATOR
+        ),
+        bundle.display(),
+        password.display(),
+    );
+    Ok(())
+}
+
+/// Wraps a command into several lines, but never between a flag and its value.
+fn wrapped(words: &[String]) -> String {
+    const COLUMNS: usize = 110;
+    let mut text = String::from(" ");
+    let mut column = 1;
+    for (at, word) in words.iter().enumerate() {
+        let quoted = shlex::try_quote(word).unwrap_or(word.into());
+        // The first item is one of our commands, with a space that must not be quoted.
+        let word = if at == 0 { word.as_str() } else { &quoted };
+        let value = words.get(at + 1).filter(|next| !next.starts_with("--"));
+        let length = 1 + word.len() + value.map_or(0, |value| 1 + value.len());
+        if word.starts_with("--") && column + length > COLUMNS {
+            text.push_str(" \\\n   ");
+            column = 3;
+        }
+        text.push(' ');
+        text.push_str(word);
+        column += 1 + word.len();
+    }
+    text
+}
+
+fn host(text: &str) -> Result<String, String> {
+    // Clients do not accept wildcards followed by a single label.
+    let name = text.strip_prefix("*.").filter(|rest| rest.contains('.'));
+    match ServerName::try_from(name.unwrap_or(text)) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(_) => Err(
+            "expected a host name, an address without a port, or a wildcard such as *.kv.example.com"
+                .to_owned(),
+        ),
+    }
+}
+
+fn user(text: &str) -> Result<String, String> {
+    if text.is_empty() || text.contains('/') || text.contains(char::is_control) {
+        return Err("it is used as a file name: it must not be empty or contain a slash".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+/// A directory with all certificates.
+#[derive(Debug, Clone)]
+pub(crate) struct Certs {
+    dir: PathBuf,
+    hosts: Vec<String>,
+    /// The last day on which they are valid.
+    end: String,
+}
+
+impl Certs {
+    /// Issues all certificates, for these hosts and users and those of the previous certificates. Creates the CAs if
+    /// there are none.
+    ///
+    /// # Errors
+    /// If an existing CA cannot be used, or a file cannot be written.
+    pub(crate) fn make(dir: &Path, hosts: &[String], users: &[String]) -> anyhow::Result<Certs> {
+        private::create_dir(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        let clients = Authority::open(dir, "client-ca")?;
+        let peers = Authority::open(dir, "peer-ca")?;
+        let mut all: Vec<String> = LOCAL_HOSTS.map(str::to_owned).into();
+        for host in hosts_of(&dir.join("server.pem"))?.iter().chain(hosts) {
+            if !all.contains(host) {
+                all.push(host.clone());
+            }
+        }
+        // It is also a client certificate, because etcd's servers connect to themselves.
+        let end = clients.issue("server", None, &all)?;
+        peers.issue("peer", None, &all)?;
+        // Without a name, so that a server that presents it on behalf of its clients is not taken for a user.
+        clients.issue("client", None, &[])?;
+        let root = ["root".to_owned()];
+        let users = users_of(dir)?
+            .into_iter()
+            .chain(root)
+            .chain(users.iter().cloned());
+        for user in users.collect::<BTreeSet<String>>() {
+            clients.issue(&format!("user-{user}"), Some(&user), &[])?;
+        }
+        Ok(Certs {
+            dir: dir.to_owned(),
+            hosts: all,
+            end,
+        })
+    }
+
+    fn flags(&self, flags: Flags) -> impl Iterator<Item = String> {
+        flags.iter().flat_map(|(flag, file)| {
+            let file = (!file.is_empty()).then(|| self.dir.join(file).display().to_string());
+            std::iter::once((*flag).to_owned()).chain(file)
+        })
+    }
+
+    /// The flags of a node, which also needs https:// in its URLs.
+    pub(crate) fn node(&self) -> Vec<String> {
+        self.flags(NODE).collect()
+    }
+
+    /// The flags of a balancer.
+    pub(crate) fn balancer(&self) -> Vec<String> {
+        self.flags(BALANCER).collect()
+    }
+
+    /// The flags of a web app.
+    pub(crate) fn web(&self) -> Vec<String> {
+        self.flags(WEB).collect()
+    }
+
+    /// The directory of the certificates.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// A shell command after which the client's commands and etcdctl connect as an administrator.
+    pub(crate) fn environment(&self) -> String {
+        let words = ADMINISTRATOR.iter().map(|(flag, file)| {
+            let variable = flag.trim_start_matches('-').to_uppercase();
+            let path = self.dir.join(file).display().to_string();
+            format!(
+                "ETCDCTL_{variable}={}",
+                shlex::try_quote(&path).unwrap_or_default()
+            )
+        });
+        format!("export {}", words.collect::<Vec<_>>().join(" "))
+    }
+
+    /// The TLS settings of an administrator.
+    pub(crate) fn administrator(&self) -> kv_client::Tls {
+        let file = |at: usize| Some(self.dir.join(ADMINISTRATOR[at].1));
+        kv_client::Tls {
+            ca: file(0),
+            cert: file(1),
+            key: file(2),
+            insecure_skip_verify: false,
+        }
+    }
+}
+
+/// A CA that keeps its own files and the certificates that it issues in one directory.
+struct Authority {
+    dir: PathBuf,
+    issuer: Issuer<'static, KeyPair>,
+    end: SystemTime,
+}
+
+impl Authority {
+    /// Opens the CA with this name. Creates it if it does not exist.
+    fn open(dir: &Path, name: &str) -> anyhow::Result<Authority> {
+        let (cert, key) = files(dir, name);
+        if !cert.exists() && !key.exists() {
+            Authority::make(dir, name)?;
+        }
+        let issuer = pem::private_key(&key).with_context(|| format!("cannot read {}", key.display()))?;
+        let issuer =
+            KeyPair::try_from(&issuer).with_context(|| format!("{} is not a private key", key.display()))?;
+        let (end, has_key) = inspect(&cert, |certificate| {
+            let end = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
+            let has_key = certificate.public_key().raw == issuer.subject_public_key_info();
+            Ok((UNIX_EPOCH + Duration::from_secs(end), has_key))
+        })?;
+        ensure!(has_key, "{} is not the key of {}", key.display(), cert.display());
+        ensure!(
+            end > SystemTime::now(),
+            "{} has expired: move it and its key away, run this again, and distribute the new one",
+            cert.display()
+        );
+        Ok(Authority {
+            dir: dir.to_owned(),
+            issuer: Issuer::from_ca_cert_der(&first_certificate(&cert)?, issuer)
+                .with_context(|| format!("{} is not a CA certificate", cert.display()))?,
+            end,
+        })
+    }
+
+    fn make(dir: &Path, name: &str) -> anyhow::Result<()> {
+        let key = KeyPair::generate()?;
+        let mut params = params(
+            Some(&format!("Quorate {name}")),
+            SystemTime::now() + DAY * CA_DAYS,
+        );
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        write_pair(dir, name, &params.self_signed(&key)?, &key)
+    }
+
+    /// Issues a certificate to hosts, or to a user, who also gets it for a browser. Returns the last day on which it is valid.
+    fn issue(&self, name: &str, user: Option<&str>, hosts: &[String]) -> anyhow::Result<String> {
+        let key = KeyPair::generate()?;
+        let mut params = params(user, self.end.min(SystemTime::now() + DAY * CERTIFICATE_DAYS));
+        params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if !hosts.is_empty() {
+            params
+                .extended_key_usages
+                .push(ExtendedKeyUsagePurpose::ServerAuth);
+        }
+        let certificate = params.signed_by(&key, &self.issuer)?;
+        write_pair(&self.dir, name, &certificate, &key)?;
+        if let Some(user) = user {
+            let bundle = pkcs12::bundle(
+                &format!("Quorate {user}"),
+                certificate.der(),
+                key.serialized_der(),
+            )
+            .ok()
+            .with_context(|| format!("cannot encrypt the key of {user}"))?;
+            let (file, password) = bundle_files(&self.dir, name);
+            replace(&file, bundle.der, 0o600)?;
+            // Not printed, because the output ends up in logs.
+            replace(&password, bundle.password + "\n", 0o600)?;
+        }
+        Ok(params.not_after.date().to_string())
+    }
+}
+
+fn params(common_name: Option<&str>, end: SystemTime) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, "Quorate");
+    if let Some(name) = common_name {
+        params.distinguished_name.push(DnType::CommonName, name);
+    }
+    params.not_before = (SystemTime::now() - CLOCK_SKEW).into();
+    params.not_after = end.into();
+    params
+}
+
+fn files(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
+    (
+        dir.join(format!("{name}.pem")),
+        dir.join(format!("{name}-key.pem")),
+    )
+}
+
+/// The PKCS #12 file of a user, and the file with its password.
+fn bundle_files(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
+    (
+        dir.join(format!("{name}.p12")),
+        dir.join(format!("{name}.password")),
+    )
+}
+
+/// Replaces both files. A server that reloads them in between keeps its old pair, because it rejects files
+/// that do not match.
+fn write_pair(dir: &Path, name: &str, certificate: &rcgen::Certificate, key: &KeyPair) -> anyhow::Result<()> {
+    let (cert, own_key) = files(dir, name);
+    replace(&own_key, key.serialize_pem(), 0o600)?;
+    replace(&cert, certificate.pem(), 0o644)
+}
+
+fn replace(path: &Path, contents: impl AsRef<[u8]>, mode: u32) -> anyhow::Result<()> {
+    let new = path.with_extension("new");
+    let write = || {
+        // A file left behind by an interrupted run would keep its mode.
+        let _ = fs::remove_file(&new);
+        let mut file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&new)?;
+        file.write_all(contents.as_ref())?;
+        file.sync_all()?;
+        fs::rename(&new, path)
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// The hosts of a certificate, or none if the file does not exist.
+fn hosts_of(path: &Path) -> anyhow::Result<Vec<String>> {
+    if !path.exists() {
+        return Ok(Vec::new());
+    }
+    inspect(path, |certificate| {
+        let names = certificate.subject_alternative_name()?;
+        let names = names.iter().flat_map(|names| &names.value.general_names);
+        let hosts = names.map(|name| match name {
+            GeneralName::DNSName(name) => Ok((*name).to_owned()),
+            GeneralName::IPAddress(bytes) => Ok(address(bytes)?.to_string()),
+            other => bail!("{} is for {other}, which is not a host", path.display()),
+        });
+        hosts.collect()
+    })
+}
+
+/// The users who have certificates in this directory.
+fn users_of(dir: &Path) -> anyhow::Result<Vec<String>> {
+    let mut users = Vec::new();
+    for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
+        let name = entry?.file_name();
+        let user = name
+            .to_str()
+            .and_then(|name| name.strip_prefix("user-")?.strip_suffix(".pem"));
+        // A certificate has a key beside it, and a key does not.
+        if let Some(user) = user
+            && files(dir, &format!("user-{user}")).1.exists()
+        {
+            users.push(user.to_owned());
+        }
+    }
+    Ok(users)
+}
+
+fn address(bytes: &[u8]) -> anyhow::Result<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    let v6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
+    v4.or(v6).context("an address has 4 or 16 bytes")
+}
+
+fn inspect<T>(
+    path: &Path,
+    look: impl FnOnce(&X509Certificate<'_>) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let der = first_certificate(path)?;
+    let parsed = X509Certificate::from_der(&der);
+    look(
+        &parsed
+            .with_context(|| format!("{} is not a certificate", path.display()))?
+            .1,
+    )
+}
+
+fn first_certificate(path: &Path) -> anyhow::Result<pem::CertificateDer<'static>> {
+    let all = pem::certificates(path).with_context(|| format!("cannot read {}", path.display()))?;
+    all.into_iter().next().context("no certificate")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Arg, Args as _, Command};
+
+    use super::*;
+
+    #[test]
+    fn hosts_and_users_that_make_no_certificate_are_refused() {
+        for good in ["a", "kv.example.com", "10.0.0.1", "::1", "*.kv-node.quorate.svc"] {
+            assert_eq!(host(good).as_deref(), Ok(good));
+        }
+        for bad in [
+            "",
+            "a:2379",
+            "https://a",
+            "*",
+            "*.kv-node",
+            "a b",
+            "*.*.example.com",
+        ] {
+            assert!(host(bad).is_err(), "{bad:?}");
+        }
+        assert!(user("alice").is_ok() && user("").is_err() && user("../alice").is_err());
+    }
+
+    #[test]
+    fn the_certificates_of_all_users_are_renewed() {
+        let dir = tempfile::tempdir().unwrap();
+        Certs::make(dir.path(), &[], &["alice".to_owned()]).unwrap();
+        let (cert, _) = files(dir.path(), "user-alice");
+        let first = fs::read(&cert).unwrap();
+        Certs::make(dir.path(), &[], &[]).unwrap();
+        assert_ne!(fs::read(&cert).unwrap(), first);
+        assert_eq!(users_of(dir.path()).unwrap().len(), 2, "alice and root");
+    }
+
+    #[test]
+    fn a_ca_without_its_key_is_not_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        Certs::make(dir.path(), &[], &[]).unwrap();
+        let (cert, key) = files(dir.path(), "peer-ca");
+        let ca = fs::read(&cert).unwrap();
+        fs::rename(files(dir.path(), "client-ca").1, &key).unwrap();
+        let make = || format!("{:#}", Certs::make(dir.path(), &[], &[]).unwrap_err());
+        assert!(
+            make().contains("cannot read") && make().contains("client-ca-key.pem"),
+            "{}",
+            make()
+        );
+        fs::copy(&key, files(dir.path(), "client-ca").1).unwrap();
+        let wrong = make();
+        assert!(wrong.contains("peer-ca-key.pem is not the key of"), "{wrong}");
+        assert_eq!(fs::read(&cert).unwrap(), ca);
+    }
+
+    /// The manifests set the flags that the command prints, by their variables, and no variable that nothing reads.
+    #[test]
+    fn kubernetes_is_given_the_same() {
+        let tls = include_str!("../../deploy/kubernetes/tls/kustomization.yaml");
+        let programs = [
+            (kv_node::cli::Args::augment_args(Command::new("node")), NODE),
+            (
+                loadbalancer::cli::Flags::augment_args(Command::new("balancer")),
+                BALANCER,
+            ),
+            (webapp::cli::Args::augment_args(Command::new("web")), WEB),
+        ];
+        let variable = |arg: &Arg| Some(arg.get_env()?.to_str()?.to_owned());
+        for ((program, flags), patch) in programs.iter().zip(tls.split("- target:").skip(1)) {
+            for (flag, file) in *flags {
+                let arg = program
+                    .get_arguments()
+                    .find(|arg| arg.get_long() == flag.strip_prefix("--"));
+                let value = if file.is_empty() {
+                    "\"true\"".to_owned()
+                } else {
+                    format!("/certs/{file}")
+                };
+                let line = format!("{{name: {}, value: {value}}}", arg.and_then(variable).unwrap());
+                assert!(patch.contains(&line), "{line}");
+            }
+        }
+        let known: Vec<String> = programs
+            .iter()
+            .flat_map(|(program, _)| program.get_arguments().filter_map(variable))
+            .collect();
+        let manifests = [
+            tls,
+            include_str!("../../deploy/kubernetes/base/kv-node.yaml"),
+            include_str!("../../deploy/kubernetes/front/loadbalancer.yaml"),
+            include_str!("../../deploy/kubernetes/front/webapp.yaml"),
+            include_str!("../../deploy/kubernetes/single/kustomization.yaml"),
+        ];
+        for rest in manifests.iter().flat_map(|text| text.split("{name: ")) {
+            let name = rest.split(',').next().unwrap_or_default();
+            assert!(
+                !name.starts_with("QUORATE_") || known.iter().any(|known| known == name),
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_long_command_is_broken_before_flags() {
+        let words = ["quorate node", "--cert-file", "a file", "--client-cert-auth"].map(str::to_owned);
+        assert_eq!(
+            wrapped(&words),
+            "  quorate node --cert-file 'a file' --client-cert-auth"
+        );
+        let mut long = words.to_vec();
+        long.extend(["--key-file".to_owned(), "k".repeat(80)]);
+        assert!(
+            wrapped(&long).contains("auth \\\n    --key-file kkk"),
+            "{}",
+            wrapped(&long)
+        );
+    }
+}
