@@ -11,6 +11,8 @@ mod demo;
 mod health;
 mod http_get;
 mod logging;
+#[cfg(test)]
+mod reference;
 mod services;
 mod usage;
 mod variables;

@@ -1,0 +1,1 @@
+"""The pages of the reference that scripts/reference takes from the sources."""

@@ -1,0 +1,21 @@
+"""Turns texts from the code into Markdown."""
+
+import re
+from collections.abc import Iterable
+
+
+def text(plain: str) -> str:
+    """Sets flags and variables as code, and escapes what would be taken for markup."""
+
+    def convert(part: re.Match[str]) -> str:
+        return f"`{part['code'].strip('`')}`" if part["code"] else f"\\{part[0]}"
+
+    return re.sub(r"(?P<code>`[^`]*`|\B--[a-z][a-z0-9-]*|\b[A-Z]+(_[A-Z]+)+\b)|[\\*<\[\]|]", convert, plain)
+
+
+def codes(words: Iterable[str], separator: str = ", ") -> str:
+    return separator.join(f"`{word}`" for word in words)
+
+
+def table(headings: list[str], rows: Iterable[list[str]]) -> str:
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in [headings, ["---"] * len(headings), *rows])
