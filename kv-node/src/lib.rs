@@ -1,8 +1,23 @@
 //! A storage node: consensus over the log and the store, and every API it serves.
 //!
-//! A write takes this path: `api` decodes and checks the request, `write` puts the command into the log or forwards it to
-//! the leader, `raft` stores and replicates it and applies it once it is committed, `watch` delivers the event, and the
-//! client gets its response. `running` starts and stops a [`Node`], and `bootstrap` finds its cluster.
+//! Each folder is a layer, and imports only layers in the rows below its own.
+//!
+//! | layer | job |
+//! | --- | --- |
+//! | `startup` | puts a [`Node`] together, and stops it; [`recover`] |
+//! | [`cli`] | flags, and the [`Config`] that they result in |
+//! | `api` | what clients send: ports, etcd's services, REST, probes |
+//! | `overview` | the cluster as people see it |
+//! | `node` | one running node, and its background work |
+//! | `cluster` | what is decided over time: founding, members, leases |
+//! | `consensus` | one log that all members agree on: writes, reads, Raft, the peer protocol |
+//! | [`watch`], `security`, `data_dir` | events; passwords, tokens and certificates; files |
+//! | `format`, `telemetry` | the values that leave the process, and their bytes; what a node measures |
+//! | `runtime` | threads, tasks, clocks and addresses |
+//!
+//! A write takes this path: `api` decodes and checks the request, `consensus::write` puts the command into the log or
+//! forwards it to the leader, `consensus::raft` stores and replicates it and applies it once it is committed, `watch`
+//! delivers the event, and the client gets its response.
 //!
 //! [`run`] is the whole program. A node can also run inside another program, such as a test:
 //!
@@ -25,84 +40,84 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 #[macro_use]
-mod planted;
+mod runtime;
 
 mod api;
-mod auth;
-mod batch;
-mod blocking;
-mod bootstrap;
 pub mod cli;
-mod config;
+mod cluster;
+mod consensus;
 mod data_dir;
-mod env;
-mod faults;
 mod format;
-#[cfg(any(test, feature = "fuzzing"))]
-pub mod fuzz;
-mod instruments;
-mod lease;
-mod maintenance;
-mod membership;
-mod metrics;
 mod node;
 mod overview;
-mod peer;
-mod raft;
-mod read_index;
-pub mod recover;
-mod running;
-mod server;
-mod status;
-mod tls;
-mod urls;
-mod wall_clock;
+mod security;
+mod startup;
+mod telemetry;
 pub mod watch;
-mod write;
 
+#[cfg(any(test, feature = "fuzzing"))]
+pub use api::fuzz;
 pub use api::{Browsers, ClientPort};
-pub use auth::{AuthOptions, TokenKind};
-pub use blocking::worker_threads;
-pub use bootstrap::Bootstrap;
-pub use config::{Config, CorruptionChecks, Limits};
-pub use env::Env;
-pub use faults::FaultSettings;
-pub use maintenance::{retention::Retention, schedule::Schedule};
-pub use membership::{
-    autopilot::Policy,
-    changes::ChangeError,
-    rules::{Change, Changed, Refusal},
+pub use cli::config::Config;
+pub use cluster::{
+    bootstrap::Bootstrap,
+    membership::{
+        autopilot::Policy,
+        changes::ChangeError,
+        rules::{Change, Changed, Refusal},
+    },
+    status::MemberInfo,
 };
-pub use node::Node;
-pub use read_index::ReadBarrierError;
-pub use running::{PeerPort, RunError, Running, run as run_node};
-pub use status::MemberInfo;
-pub use tls::Tls;
-pub use urls::Listen;
-pub use write::propose::ProposeError;
+pub use consensus::read_index::ReadBarrierError;
+pub use format::types::ProposeError;
+pub use node::{
+    Limits, Node,
+    env::Env,
+    faults::FaultSettings,
+    maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
+};
+pub use runtime::{blocking::worker_threads, urls::Listen};
+pub use security::{
+    auth::{AuthOptions, TokenKind},
+    tls::Tls,
+};
+pub use startup::{
+    recover,
+    running::{PeerPort, RunError, Running, run as run_node},
+};
+
+use node::faults::Faults;
+use startup::running;
 
 /// Internals for the simulation and this crate's integration tests. They change without notice.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{
-        api::errors::ApiError,
+        api::{
+            errors::ApiError,
+            server::{Bounds, Security, serve, switch::Port},
+        },
+        cluster::{
+            control::{ControlClient, MemberAnswer, MemberRequest, Speaks},
+            membership::report::{MemberHealth, Report, Role},
+        },
+        consensus::{
+            peer::network::{CarryError, Dial, Network, Transport, dial, never_taken, over_http2},
+            raft::log_store::LogStore,
+        },
         data_dir::{
             identity::{DataDir, StoredIdentity},
             storage::{StorageError, open_store},
         },
-        format::{decode, entry::is_membership},
-        membership::report::{MemberHealth, Report, Role},
-        peer::{
-            control::{ControlClient, MemberAnswer, MemberRequest, Speaks},
-            network::{CarryError, Dial, Network, Transport, dial, never_taken, over_http2},
+        format::{
+            decode,
+            entry::is_membership,
+            types::{
+                Attempt, EntryOutcome as Applied, LogId, Member, Proposal, SnapshotMeta, StoredMembership,
+                TypeConfig,
+            },
         },
-        raft::{
-            log_store::LogStore,
-            types::{Applied, LogId, Member, Proposal, SnapshotMeta, StoredMembership, TypeConfig},
-        },
-        server::{Bounds, Security, serve, switch::Port},
-        urls::listen as listen_urls,
-        write::propose::Attempt,
+        runtime::urls::listen as listen_urls,
     };
 }
 
@@ -113,13 +128,13 @@ pub mod internals {
 pub async fn run(args: cli::Args, shutdown: impl Future<Output = ()> + Send) -> Result<(), RunError> {
     kv_process::private::keep_all();
     if args.metrics == "extensive" {
-        metrics::measure_calls();
+        telemetry::metrics::measure_calls();
     }
     let (is_demo, real) = (args.demo, Env::with_caches(args.memory_budget));
     let wal_dir = args.wal_dir();
     let (config, own) = args.resolve()?;
     let env = match is_demo {
-        true => faults::Faults::default().on(real),
+        true => Faults::default().on(real),
         false => real,
     };
     let own = Some(own);

@@ -1,5 +1,5 @@
 //! `GET /v1/cluster/autopilot`: the leader's view of the members, and the changes that it plans, as JSON. Available
-//! to every user, like the list of members. See [`Report`](crate::membership::report::Report) for the fields.
+//! to every user, like the list of members. See [`Report`](crate::cluster::membership::report::Report) for the fields.
 
 use axum::{
     Json, Router,
@@ -12,7 +12,7 @@ use http::{Request, StatusCode};
 use kv_core::Request as Asked;
 
 use super::{calls::Api, errors::ApiError, problem::Problem};
-use crate::membership::{changes::ChangeError, report::NoReport};
+use crate::cluster::membership::{changes::ChangeError, report::NoReport};
 
 /// The route.
 pub(super) fn router() -> Router<Api> {

@@ -25,7 +25,7 @@ use kv_tls::address::{Address, AddressError};
 use tower::Service;
 
 use super::problem::Problem;
-use crate::server::ConnectionInfo;
+use crate::security::auth::ConnectionInfo;
 
 /// Paths that reveal nothing about the data. Probes can use any host name for them.
 const PROBES: [&str; 5] = ["/health", "/livez", "/readyz", "/version", "/metrics"];

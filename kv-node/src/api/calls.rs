@@ -16,11 +16,10 @@ use super::{
     },
 };
 use crate::{
-    api::metrics::Metrics,
-    blocking::{elsewhere, may_wait},
+    api::{metrics::Metrics, server::memory},
     node::Node,
-    raft::operations::Operations,
-    server::memory,
+    runtime::blocking::{block_in_place, spawn_blocking},
+    telemetry::operations::Operations,
 };
 
 /// The node as seen by the services. Clones share it.
@@ -163,7 +162,7 @@ impl Api {
     pub(super) async fn scan<T>(&self, read: impl FnOnce() -> T) -> T {
         // The semaphore is never closed.
         let _permit = self.0.scans.acquire().await;
-        may_wait(read)
+        block_in_place(read)
     }
 
     /// Runs a read once there is memory for it. A read that has to wait keeps nothing meanwhile, and is planned again, so
@@ -282,7 +281,7 @@ impl Api {
         let patient_until = Instant::now() + READER_WAIT_MAX;
         loop {
             let store = self.0.node.store().clone();
-            let step = elsewhere(move || store.sweep_step()).await;
+            let step = spawn_blocking(move || store.sweep_step()).await;
             match step.map_err(|error| ApiError::Store(error.to_string()))?? {
                 SweepStep::Removed => tokio::task::yield_now().await,
                 SweepStep::Clean => return Ok(()),

@@ -33,9 +33,10 @@ use super::{
     session::Session,
 };
 use crate::{
+    consensus::write::forward::followed,
+    format::types::ProposeError,
     overview::{Overview, ReportJson, Write},
     watch::Interest,
-    write::{forward::followed, propose::ProposeError},
 };
 
 /// How long a client waits before it reconnects.

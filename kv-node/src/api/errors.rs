@@ -10,10 +10,10 @@ use kv_store::{ReadError, StoreFault};
 use tonic::{Code, Status};
 
 use crate::{
-    auth::{LoginError, PasswordError, VerifyOnly},
-    membership::changes::ChangeError,
-    read_index::ReadBarrierError,
-    write::propose::ProposeError,
+    cluster::membership::changes::ChangeError,
+    consensus::read_index::ReadBarrierError,
+    format::types::ProposeError,
+    security::auth::{LoginError, PasswordError, VerifyOnly},
 };
 
 mod cluster;

@@ -1,4 +1,5 @@
-//! Fuzz target for the protobuf messages that a node decodes. Ordinary tests run it, too.
+//! The fuzz targets for what peers and clients send. The one for protobuf messages is defined here. Ordinary tests run
+//! them, too.
 
 use kv_core::{Command, KeyRange, LeaseGrant, LeaseRevoke, State};
 use kv_proto::{authpb, etcdserverpb as pb, peer, v3electionpb as election, v3lockpb as lock};
@@ -9,12 +10,13 @@ use super::{
     errors::ApiError,
     etcd::{auth, convert},
 };
-use crate::{format::samples, fuzz::propose};
+use crate::format::{fuzz::propose, samples};
 
 pub use super::{
     gateway::fuzz::{json, json_seeds},
     rest::fuzz::{rest, rest_seeds},
 };
+pub use crate::consensus::raft::fuzz::{frame, frame_seeds};
 
 /// The name of a message, and the function that tests its encoding. It returns `false` if the bytes cannot be
 /// decoded.
@@ -274,5 +276,40 @@ fn grant(request: pb::AuthRoleGrantPermissionRequest) {
             permission,
         })),
         Err(error) => refused(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_fuzzing::twin;
+
+    /// Frames that a release has written must be readable, not just harmless.
+    #[test]
+    fn valid_frames_are_valid() {
+        let kept = quorate_fuzzing::valid("frame");
+        assert!(!kept.is_empty());
+        for input in kept.into_iter().chain(super::frame_seeds()) {
+            assert!(crate::consensus::raft::fuzz::is_valid(&input), "{input:02x?}");
+        }
+    }
+
+    #[test]
+    fn frame() {
+        twin("frame", super::frame_seeds(), super::frame);
+    }
+
+    #[test]
+    fn request() {
+        twin("request", super::request_seeds(), super::request);
+    }
+
+    #[test]
+    fn json() {
+        twin("json", super::json_seeds(), super::json);
+    }
+
+    #[test]
+    fn rest() {
+        twin("rest", super::rest_seeds(), super::rest);
     }
 }

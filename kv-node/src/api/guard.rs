@@ -14,7 +14,7 @@ use kv_proto::{Method, Service};
 use tonic::Status;
 
 use super::{body::whole, calls::Api, gateway::unread};
-use crate::read_index::ReadBarrierError;
+use crate::consensus::read_index::ReadBarrierError;
 
 /// The prefix of gRPC's health service, which is not one of etcd's.
 const HEALTH: &str = "/grpc.health.v1.Health/";

@@ -12,7 +12,7 @@ use std::{collections::HashMap, hash::Hash, sync::Arc};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::{auth::Source, blocking::worker_threads};
+use crate::{runtime::blocking::worker_threads, security::auth::Source};
 
 /// Responses beyond this are large.
 const LARGE_BYTES: usize = 256 << 10;

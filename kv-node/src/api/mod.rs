@@ -1,11 +1,14 @@
 //! The client port of a node: etcd's gRPC services, their JSON gateway, a REST API, and endpoints for operators.
 //!
+//! May import `overview` and the layers below it.
+//!
 //! - Every error has its gRPC code, HTTP status and text in the table in [`errors`].
 //! - A request whose outcome is unknown is never reported as failed.
 //! - Every request is limited in size and time.
 //!
 //! | module | contents |
 //! | --- | --- |
+//! | `server` | the ports, and limits on what clients can use |
 //! | `etcd` | etcd's gRPC services |
 //! | `gateway` | the same services as JSON under `/v3/…` |
 //! | `rest` | `/v1/kv/…` for curl and browsers |
@@ -18,7 +21,7 @@
 //! | `probes`, `metrics`, `autopilot` | `/health`, `/livez`, `/readyz`, `/version`, `/metrics`, `/v1/cluster/autopilot` |
 //! | `admission`, `starting` | which requests are answered before the node has caught up, and how the others are turned away |
 
-use crate::{node::Node, overview::Overview, server::switch::Front};
+use crate::{node::Node, overview::Overview};
 
 mod admission;
 mod autopilot;
@@ -30,7 +33,7 @@ mod console;
 pub(crate) mod errors;
 pub(crate) mod etcd;
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) mod fuzz;
+pub mod fuzz;
 mod gateway;
 mod guard;
 mod health;
@@ -41,6 +44,7 @@ mod planted;
 mod probes;
 mod problem;
 mod rest;
+pub(crate) mod server;
 mod session;
 mod standby;
 mod starting;
@@ -49,6 +53,7 @@ mod version;
 pub(crate) use admission::Admission;
 pub use browsers::Browsers;
 pub(crate) use browsers::{OriginError, is_probe};
+use server::switch::Front;
 pub(crate) use version::ETCD_VERSION;
 
 /// The service of a client port.
@@ -59,7 +64,7 @@ pub type ClientPort = Front<etcd::KvEndpoint>;
 ///
 /// Unknown gRPC methods get UNIMPLEMENTED, unknown paths a 404 that lists the existing ones.
 pub(crate) fn client_port(node: Node, overview: Overview, is_demo: bool) -> ClientPort {
-    crate::metrics::install();
+    crate::telemetry::metrics::install();
     let api = calls::Api::new(node);
     let http = probes::router()
         .merge(rest::router())

@@ -1,4 +1,4 @@
-//! Like `planted/wrong.rs`, for mistakes that need the internals of the API.
+//! Like `consensus/planted.rs`, for mistakes that need the internals of the API.
 
 use std::time::Duration;
 

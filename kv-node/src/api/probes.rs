@@ -30,7 +30,7 @@ use super::{
     problem::Problem,
     version::{ETCD_CLUSTER_VERSION, ETCD_VERSION},
 };
-use crate::status::Check;
+use crate::cluster::status::Check;
 
 /// How long a readiness probe waits for the quorum. Shorter than the usual timeout of probes.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(900);

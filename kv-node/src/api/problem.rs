@@ -122,7 +122,7 @@ mod tests {
     use http_body_util::BodyExt;
 
     use super::*;
-    use crate::{read_index::ReadBarrierError, write::propose::ProposeError};
+    use crate::{consensus::read_index::ReadBarrierError, format::types::ProposeError};
 
     async fn shown(problem: impl Into<Problem>) -> (StatusCode, HeaderMap, Value) {
         let (parts, body) = problem.into().into_response().into_parts();

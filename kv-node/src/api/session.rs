@@ -26,7 +26,7 @@ use super::{
     errors::ApiError,
     large_responses::{admission::Claim, returned},
 };
-use crate::{auth::Source, instruments::Meter};
+use crate::{security::auth::Source, telemetry::instruments::Meter};
 
 /// The header in which gRPC clients send their token. They can also use that of HTTP clients, `authorization`.
 const TOKEN: HeaderName = HeaderName::from_static("token");
@@ -35,13 +35,13 @@ const TOKEN: HeaderName = HeaderName::from_static("token");
 #[derive(Clone)]
 pub(super) struct Session {
     api: Api,
-    shown: Shown,
+    credentials: Credentials,
     from: Source,
 }
 
 /// The credentials of a request, not checked yet.
 #[derive(Clone, Debug)]
-enum Shown {
+enum Credentials {
     Nothing,
     Token(Arc<PresentedToken>),
     /// The common name of a verified certificate.
@@ -106,19 +106,19 @@ impl Api {
     /// The session of a request with these headers and extensions.
     pub(super) fn session_of(&self, headers: &HeaderMap, extensions: &Extensions) -> Session {
         let token = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
-        let shown = match (token, extensions.get::<PeerCertificate>()) {
-            (Some(token), _) => Shown::Token(Arc::new(PresentedToken {
+        let credentials = match (token, extensions.get::<PeerCertificate>()) {
+            (Some(token), _) => Credentials::Token(Arc::new(PresentedToken {
                 value: token.clone(),
                 caller: OnceLock::new(),
             })),
             (None, Some(certificate)) if !certificate.common_name.is_empty() => {
-                Shown::Certificate(certificate.common_name.clone())
+                Credentials::Certificate(certificate.common_name.clone())
             }
-            (None, _) => Shown::Nothing,
+            (None, _) => Credentials::Nothing,
         };
         Session {
             api: self.clone(),
-            shown,
+            credentials,
             from: Source::of(headers, extensions),
         }
     }
@@ -129,10 +129,10 @@ impl Session {
     /// the node catches up before it rejects one. Without a quorum, the local state decides. Tokens are ignored while
     /// authentication is disabled.
     async fn caller(&self) -> Result<Caller, ApiError> {
-        let token = match &self.shown {
-            Shown::Nothing => return Ok(Caller::Anonymous),
-            Shown::Certificate(name) => return Ok(self.node().authenticator().certified(name)),
-            Shown::Token(token) => token,
+        let token = match &self.credentials {
+            Credentials::Nothing => return Ok(Caller::Anonymous),
+            Credentials::Certificate(name) => return Ok(self.node().authenticator().certified(name)),
+            Credentials::Token(token) => token,
         };
         if let Some(caller) = token.caller.get() {
             return Ok(caller.clone());
@@ -286,7 +286,7 @@ impl Session {
         let caller = self.caller().await?;
         // Authentication is disabled here, but this node may not have applied yet that it was enabled. The command is then rejected, although
         // its token is valid.
-        let is_unsure = matches!(self.shown, Shown::Token(_)) && caller == Caller::Anonymous;
+        let is_unsure = matches!(self.credentials, Credentials::Token(_)) && caller == Caller::Anonymous;
         let again = is_unsure.then(|| command.clone());
         let mut written = self.api.propose_by(caller, command).await;
         if let Some(command) = again

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tonic::{Status, metadata::MetadataValue};
 
 use super::{console, errors::ApiError, gateway, problem::Problem};
-use crate::read_index::ReadBarrierError;
+use crate::consensus::read_index::ReadBarrierError;
 
 /// The only error after which all releases of etcd's Go client send a write again, to their next endpoint.
 const NO_CONNECTION: &str = "there is no connection available";

@@ -3,8 +3,11 @@
 use std::path::PathBuf;
 
 use crate::{
-    api::OriginError, auth::TokenOptionsError, data_dir::identity::DirError,
-    maintenance::retention::RetentionError, tls::TlsFlagsError, urls::UrlError,
+    api::OriginError,
+    data_dir::identity::DirError,
+    node::maintenance::retention::RetentionError,
+    runtime::urls::UrlError,
+    security::{auth::TokenOptionsError, tls::TlsFlagsError},
 };
 
 /// The shortest election timeout, in heartbeats. With a shorter one, a single late heartbeat would cause an election.

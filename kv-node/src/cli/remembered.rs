@@ -10,11 +10,13 @@ use std::{
 use kv_backup::{Founder, RESTORE_FILE};
 
 use super::ConfigError;
-use crate::data_dir::{
-    identity::{DataDir, DirError, Identity},
-    last_start::{Advertised, LastStart, Situation},
+use crate::{
+    data_dir::{
+        identity::{DataDir, DirError, Identity},
+        last_start::{Advertised, LastStart, Situation},
+    },
+    format::types::Member,
 };
-use crate::raft::types::Member;
 
 /// The default name with a static list, as in etcd.
 pub(super) const DEFAULT_NAME: &str = "default";

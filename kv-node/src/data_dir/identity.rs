@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::last_start::LastStart;
-use crate::{bootstrap::agree::Ballot, raft::types::Member};
+use crate::format::types::{Ballot, Member};
 
 /// The version of the data directory's layout that this release writes, and the newest it reads.
 const FORMAT: u32 = 1;
@@ -72,7 +72,7 @@ pub struct Identity {
     pub cluster_id: Option<u64>,
     /// The ballot that this node agrees to.
     pub ballot: Option<Ballot>,
-    /// The lowest author of a ballot it has ever agreed to, see [`crate::bootstrap::agree`].
+    /// The lowest author of a ballot it has ever agreed to, see [`crate::cluster::bootstrap::agree`].
     #[serde(default)]
     pub floor: Option<u64>,
     /// The last known members. If the store must be rebuilt, they are asked for a snapshot.

@@ -6,7 +6,7 @@ use kv_core::Command;
 use kv_store::SnapshotHeader;
 
 use super::{FormatError, Record, frame};
-use crate::write::propose::Attempt;
+use crate::format::types::Attempt;
 
 macro_rules! own_form {
     ($($record:ty),+) => {$(

@@ -8,7 +8,7 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use super::{Form, FormatError, decode, encode, member::MembersForm, vote::LogIdV1};
-use crate::raft::types::{Entry, LogId, Member, Payload, Proposal};
+use crate::format::types::{Entry, LogId, Member, Payload, Proposal};
 
 /// The first byte of a payload on disk.
 mod kind {

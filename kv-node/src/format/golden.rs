@@ -20,14 +20,17 @@ use super::{
     samples::{self, Named, every},
 };
 use crate::{
-    bootstrap::agree::{Ballot, BootstrapStatus},
+    cluster::{
+        bootstrap::agree::BootstrapStatus,
+        control::{ChangeAnswer, ChangeRequest, Hello, MemberAnswer, MemberRequest, Speaks},
+        membership::rules::{Change, Changed, Refusal},
+        status::MemberInfo,
+    },
     data_dir::{
         identity::Identity,
         last_start::{Advertised, LastStart},
     },
-    membership::rules::{Change, Changed, Refusal},
-    peer::control::{ChangeAnswer, ChangeRequest, Hello, MemberAnswer, MemberRequest, Speaks},
-    status::MemberInfo,
+    format::types::Ballot,
 };
 
 /// A file with lines `NAME = ENCODED`, which are compared with samples.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Form, FormatError, versions, vote::LogIdV1};
-use crate::raft::types::{Member, MemberRole, StoredMembership};
+use crate::format::types::{Member, MemberRole, StoredMembership};
 
 /// The voters (two sets during a change) and all members by ID.
 type Members = openraft::Membership<u64, Member>;

@@ -1,5 +1,7 @@
 //! The encodings of all values that leave this process: for logs, stores, backups and other nodes.
 //!
+//! May import `runtime`. The values themselves are in [`types`].
+//!
 //! A [`Record`] is written as a frame, which begins with a version. For each version of a record there is a
 //! separate struct here, its *form*, with plain fields in a fixed order. A form never changes and contains no
 //! types of openraft, so neither a new field nor a new release of openraft makes old data unreadable. `golden/`
@@ -13,11 +15,13 @@
 //! Commands and their results (`kv_core`) are encoded without a separate form, because they make up most of the
 //! log. Their enums grow at the end, and a variant is only written once the previous release can read it.
 //!
-//! [`Member`]: crate::raft::types::Member
+//! [`Member`]: crate::format::types::Member
 
 mod command;
 pub(crate) mod entry;
 mod frame;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
 #[cfg(test)]
 mod golden;
 mod member;
@@ -26,6 +30,7 @@ mod point;
 mod put;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod samples;
+pub(crate) mod types;
 mod vote;
 
 use bytes::Bytes;

@@ -13,7 +13,7 @@ use super::{
     versions,
     vote::{LogIdV1, VoteV1},
 };
-use crate::raft::types::{Member, TypeConfig};
+use crate::format::types::{Member, TypeConfig};
 
 #[derive(Serialize, Deserialize)]
 struct AppendForm<M> {

@@ -9,10 +9,7 @@ use super::{
     versions,
     vote::{LogIdV1, VoteV1},
 };
-use crate::raft::{
-    state_machine::RaftPoint,
-    types::{Member, SnapshotMeta, Vote},
-};
+use crate::format::types::{Member, RaftPoint, SnapshotMeta, Vote};
 
 #[derive(Serialize, Deserialize)]
 struct PointForm<M> {

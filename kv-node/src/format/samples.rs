@@ -19,16 +19,12 @@ use openraft::{
     },
 };
 
-use crate::{
-    format,
-    raft::{
-        state_machine::RaftPoint,
-        types::{
-            Entry, LogId, Member, MemberRole, Payload, Proposal, SnapshotMeta, StoredMembership, TypeConfig,
-            Vote,
-        },
+use crate::format::{
+    self,
+    types::{
+        Attempt, Entry, LogId, Member, MemberRole, Payload, Proposal, ProposeError, RaftPoint, SnapshotMeta,
+        StoredMembership, TypeConfig, Vote,
     },
-    write::propose::{Attempt, ProposeError},
 };
 
 /// Values with their names.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Form, FormatError, versions};
-use crate::raft::types::{LogId, Vote};
+use crate::format::types::{LogId, Vote};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct LogIdV1 {

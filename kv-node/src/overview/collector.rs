@@ -17,11 +17,11 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{
     Overview, STATE,
-    answer::StateResponse,
     merge::{Gathered, Known, merge},
+    messages::StateResponse,
     recorder::await_quorum,
 };
-use crate::{peer::control::ControlError, raft::types::Member};
+use crate::{cluster::control::ControlError, format::types::Member};
 
 /// Interval of the reports. A change of the leader or the members is reported at once.
 const INTERVAL: Duration = Duration::from_secs(1);

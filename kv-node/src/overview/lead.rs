@@ -6,10 +6,12 @@ use tokio::time::Instant;
 
 use super::{LEAD, Overview};
 use crate::{
-    membership::report::{MemberHealth, Role},
+    cluster::{
+        control::Members,
+        membership::report::{MemberHealth, Role},
+    },
+    consensus::raft::leader::Leader,
     node::Node,
-    peer::control::Members,
-    raft::leader::Leader,
 };
 
 /// Timeout for a transfer.

@@ -4,10 +4,10 @@ use std::{cmp::Reverse, time::Duration};
 
 use kv_proto::cluster::{Alarm, Cluster, Event, Load, Member, Next};
 
-use super::{answer::StateResponse, problems, units::millis};
+use super::{messages::StateResponse, problems, units::millis};
 use crate::{
-    instruments::{outage_since, quantile_us},
-    membership::report::{DecisionReport, MemberHealth, MemberReport, Report},
+    cluster::membership::report::{DecisionReport, MemberHealth, MemberReport, Report},
+    telemetry::instruments::{outage_since, quantile_us},
 };
 
 /// A response is used as the current state of a member for this long.

@@ -4,8 +4,8 @@ use kv_proto::cluster::{Log, Node as NodeReport};
 
 use super::*;
 use crate::{
-    instruments::LastVote,
-    membership::report::{MemberReport, Role},
+    cluster::membership::report::{MemberReport, Role},
+    telemetry::instruments::LastVote,
 };
 
 fn event(at_unix_ms: u64, text: &str) -> Event {

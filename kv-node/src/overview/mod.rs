@@ -1,25 +1,27 @@
 //! The state of the whole cluster, for people: `/v1/cluster`, the console and `quorate top`.
 //!
+//! May import `node` and the layers below it.
+//!
 //! While somebody watches, the node that they are connected to asks all members once a second how they are, and
 //! combines the responses. Otherwise, members only tell each other about backups, elections and outages.
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `own` | what this node says about itself |
+//! | `own_status` | what this node says about itself |
 //! | `collector` | asks the members, and passes the result to all watchers |
-//! | `answer` | the messages between members |
+//! | `messages` | the messages between members |
 //! | `merge`, `problems` | combine the responses (no I/O) |
 //! | `recorder` | notes elections, changes of members and alarms in the timeline |
 //! | `sharing` | passes on the events that only one member notices |
 //! | `trace`, `order` | follow one write through the cluster |
 //! | `lead` | transfers leadership, from any member |
 
-mod answer;
 mod collector;
 mod lead;
 mod merge;
+mod messages;
 mod order;
-mod own;
+mod own_status;
 mod problems;
 mod recorder;
 mod sharing;
@@ -33,16 +35,14 @@ use serde::de::IgnoredAny;
 use tonic::Status;
 
 use crate::{
-    instruments::Ago,
-    maintenance::quota::FreeBytes,
+    cluster::control::{Calls, ControlClient},
+    consensus::peer::network::Network,
+    data_dir::quota::FreeBytes,
     node::Node,
-    peer::{
-        control::{Calls, ControlClient},
-        network::Network,
-    },
+    telemetry::instruments::Ago,
 };
-use answer::{SharedEvents, StateResponse};
 use collector::Collector;
+use messages::{SharedEvents, StateResponse};
 
 pub(crate) use collector::Json as ReportJson;
 pub(crate) use recorder::record;

@@ -3,7 +3,7 @@
 use kv_process::words::{count, list};
 use kv_proto::cluster::{Alarm, Cluster, Member, Node, Problem, duration};
 
-use crate::{maintenance::quota::FREE_BYTES_MIN, membership::report::MemberReport};
+use crate::{cluster::membership::report::MemberReport, data_dir::quota::FREE_BYTES_MIN};
 
 /// A member that is silent for less time may just be starting.
 const SILENT_MS_MIN: u64 = 5_000;

@@ -10,9 +10,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
 use crate::{
-    instruments::{Kind, outage_since},
+    consensus::raft::leader::Leader,
     node::Node,
-    raft::leader::Leader,
+    telemetry::instruments::{Kind, outage_since},
 };
 
 /// Interval of comparisons. Changes of the leader and the members are noticed at once.

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use kv_proto::cluster::Event;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::{EVENTS, Overview, answer::SharedEvents};
+use super::{EVENTS, Overview, messages::SharedEvents};
 
 /// Timeout for the response of a member.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use super::{
     order::{Roles, correct},
     units::micros,
 };
-use crate::{instruments::Ago, raft::types::Member};
+use crate::{format::types::Member, telemetry::instruments::Ago};
 
 /// Followers learn with the next heartbeat that an entry is committed.
 const SETTLED_AFTER: Duration = Duration::from_millis(250);

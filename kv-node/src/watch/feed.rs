@@ -12,14 +12,14 @@ use super::{
     inbox::{Delivery, Inbox},
     index::Index,
 };
-use crate::blocking::may_wait;
+use crate::runtime::blocking::block_in_place;
 
 /// How many watches are moved per lock of the board, because writers wait for that lock.
 const BOARD_BATCH: usize = 1024;
 /// Maximum number of events that are taken from the history at a time, for all watches together. Many watches of a client can want the same
 /// ones, and each gets a message of its own. Can be exceeded, because a revision is never split.
 const HISTORY_EVENTS_MAX: usize = 1 << 16;
-/// Maximum number of values that are looked up without `may_wait`.
+/// Maximum number of values that are looked up without `block_in_place`.
 const VALUES_INLINE_MAX: usize = 16;
 
 /// Identifies a watch of a feed.
@@ -291,7 +291,7 @@ impl Feed {
             return Ok(());
         };
         let wanted = |key: &[u8]| self.behind.any(key);
-        match may_wait(|| self.hub.store().history(from, wanted, HISTORY_LIMITS)) {
+        match block_in_place(|| self.hub.store().history(from, wanted, HISTORY_LIMITS)) {
             Ok(history) => {
                 self.take_history(history);
                 self.go_live();
@@ -400,9 +400,9 @@ impl Feed {
             .iter()
             .map(|event| (&event.record.key()[..], event.at.main));
         let look_up = || self.hub.store().previous(writes);
-        // `may_wait` costs about as much as looking up a few values.
+        // `block_in_place` costs about as much as looking up a few values.
         let values = if lacking.len() > VALUES_INLINE_MAX {
-            may_wait(look_up)
+            block_in_place(look_up)
         } else {
             look_up()
         }?;

@@ -1,5 +1,7 @@
 //! Delivers events to watches: each event once, in log order.
 //!
+//! May import `format`, `telemetry` and `runtime`. It knows nothing of Raft.
+//!
 //! ```text
 //! apply ─→ Hub::publish ─→ Index: which watches? ─→ inbox of each Feed ─→ Feed::next ─→ gRPC, locks, …
 //!                                                         │ full                ↑

@@ -4,7 +4,7 @@ use http::StatusCode as Http;
 use tonic::Code;
 
 use super::{NO_LEADER, Row, row, unknown};
-use crate::membership::{changes::ChangeError, rules::Refusal};
+use crate::cluster::membership::{changes::ChangeError, rules::Refusal};
 
 /// Why a call of the Maintenance service was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

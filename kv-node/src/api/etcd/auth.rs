@@ -15,7 +15,7 @@ use crate::{
         errors::{ApiError, Executed},
         session::Session,
     },
-    auth::Source,
+    security::auth::Source,
 };
 
 /// The service.

@@ -1,5 +1,5 @@
 //! etcd's Cluster service: lists and changes the members. The leader decides which changes are allowed, see
-//! [`crate::membership::rules`].
+//! [`crate::cluster::membership::rules`].
 
 use kv_proto::{
     Method,
@@ -9,8 +9,10 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     api::{calls::Api, errors::ApiError},
-    membership::rules::{Change, Changed},
-    status::MemberInfo,
+    cluster::{
+        membership::rules::{Change, Changed},
+        status::MemberInfo,
+    },
 };
 
 /// The service.

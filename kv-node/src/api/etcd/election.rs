@@ -22,8 +22,8 @@ use crate::{
         metrics::counted,
         session::Session,
     },
+    format::types::ProposeError,
     watch::Subscription,
-    write::propose::ProposeError,
 };
 
 /// The service.

@@ -20,7 +20,7 @@ use crate::{
         },
         session::Session,
     },
-    auth::Source,
+    security::auth::Source,
 };
 
 /// The service.

@@ -23,7 +23,7 @@ use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::Service;
 
 use super::{KV_PATH, behind_tonic, kv::KvService};
-use crate::blocking::may_wait;
+use crate::runtime::blocking::block_in_place;
 
 /// Length of the prefix of a gRPC message: a flag for compression, and the length of the message.
 const PREFIX_BYTES: usize = 5;
@@ -112,7 +112,7 @@ async fn answer<'a, In: Message + Default, Out: Message>(
     encoded.put_u32(prefix);
     let mut encode = || message.encode_raw(&mut encoded);
     if length > LARGE_BYTES {
-        may_wait(encode)
+        block_in_place(encode)
     } else {
         encode()
     }

@@ -1,4 +1,4 @@
-//! etcd's Lease service. `kv_core` implements leases, and `crate::lease` the clock by which they expire.
+//! etcd's Lease service. `kv_core` implements leases, and `crate::cluster::lease` the clock by which they expire.
 
 use std::pin::Pin;
 
@@ -13,9 +13,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::watch::needs_leader;
 use crate::{
     api::{calls::Api, errors::ApiError, metrics::counted, session::Session},
+    consensus::read_index::ReadBarrierError,
+    format::types::ProposeError,
     node::Node,
-    read_index::ReadBarrierError,
-    write::propose::ProposeError,
 };
 
 /// How many more random IDs are tried if one is already in use.

@@ -14,8 +14,8 @@ use tonic::Code;
 use super::lease;
 use crate::{
     api::{calls::Consistency, errors::ApiError, session::Session},
+    format::types::ProposeError,
     watch::{AddError, Interest, Subscription, SubscriptionError},
-    write::propose::ProposeError,
 };
 
 /// TTL of the lease that is created if the request has none. Same value as in etcd.

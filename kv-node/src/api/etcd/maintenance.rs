@@ -24,10 +24,10 @@ use crate::{
         session::Session,
         version::{ETCD_CLUSTER_VERSION, ETCD_VERSION},
     },
-    blocking::elsewhere,
-    instruments::Kind,
-    maintenance::backup,
-    write::propose::ProposeError,
+    format::types::ProposeError,
+    node::maintenance::backup,
+    runtime::blocking::spawn_blocking,
+    telemetry::instruments::Kind,
 };
 
 /// The service.
@@ -104,7 +104,7 @@ impl MaintenanceService {
     /// Reads every record up to the revision, and therefore runs on a separate thread.
     async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, ApiError> {
         let store = self.0.node().store().clone();
-        let hashed = elsewhere(move || store.hash_kv(request.revision.max(0)))
+        let hashed = spawn_blocking(move || store.hash_kv(request.revision.max(0)))
             .await
             .map_err(|error| ApiError::Store(error.to_string()))??;
         Ok(pb::HashKvResponse {
@@ -121,7 +121,7 @@ impl MaintenanceService {
     async fn defragment(&self) -> Result<pb::DefragmentResponse, ApiError> {
         let swept = self.0.sweep().await;
         let store = self.0.node().store().clone();
-        elsewhere(move || store.defragment())
+        spawn_blocking(move || store.defragment())
             .await
             .map_err(|error| ApiError::Store(error.to_string()))??;
         // Scripts disarm the alarm NOSPACE next, and then write at once.

@@ -13,7 +13,7 @@ use serde_json::json;
 use tonic::{Code, Status};
 
 use super::{call::Answers, json};
-use crate::{api::calls::Api, auth::Source};
+use crate::{api::calls::Api, security::auth::Source};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 

@@ -21,7 +21,10 @@ use super::{
     json::translate,
     requests::{Requests, Trouble},
 };
-use crate::{api::large_responses::ResponseBytes, auth::Source, server::memory::Reservation};
+use crate::{
+    api::{large_responses::ResponseBytes, server::memory::Reservation},
+    security::auth::Source,
+};
 
 /// What identifies the sender of a request.
 #[derive(Clone)]

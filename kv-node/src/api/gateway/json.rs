@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tonic::Status;
 
-use crate::blocking::may_wait;
+use crate::runtime::blocking::block_in_place;
 
 /// Larger messages are converted on a thread that serves no other request.
 const LARGE_BYTES: usize = 256 << 10;
@@ -20,7 +20,7 @@ const IDS: [&str; 4] = ["ID", "lease", "memberID", "targetID"];
 /// Runs a conversion of this many bytes; if there are many, on a thread that serves no other request.
 pub(super) fn translate<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     if bytes > LARGE_BYTES {
-        may_wait(work)
+        block_in_place(work)
     } else {
         work()
     }

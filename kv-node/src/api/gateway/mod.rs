@@ -42,8 +42,8 @@ use super::{
     calls::Api,
 };
 use crate::{
-    auth::Source,
-    server::{SMALL_BYTES, SocketCall},
+    api::server::{SMALL_BYTES, SocketCall},
+    security::auth::Source,
 };
 
 /// The prefixes of all paths in the table.

@@ -10,7 +10,10 @@ use prost_reflect::{DynamicMessage, MessageDescriptor};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::{answer::too_large, json, json::Splitter};
+use super::{
+    answer::too_large,
+    json::{self, Splitter},
+};
 
 /// The messages. They end with the body, or at the first error in it.
 pub(super) type Requests = BoxStream<'static, DynamicMessage>;

@@ -26,9 +26,8 @@ use tokio::{
 
 use super::{Queues, Turns, wait};
 use crate::{
-    api::errors::ApiError,
-    auth::Source,
-    server::{ConnectionInfo, memory::Reservation},
+    api::{errors::ApiError, server::memory::Reservation},
+    security::auth::{ConnectionInfo, Source},
 };
 
 /// Reads up to this size are in the first lane. It is more than the largest value with the default limit for requests.

@@ -3,8 +3,7 @@
 use kv_core::AlarmKind;
 use metrics::{Gauge, describe_counter, describe_gauge, gauge};
 
-use super::process;
-use super::watch;
+use super::{process, watch};
 use crate::node::Node;
 
 /// Handles for these metrics.

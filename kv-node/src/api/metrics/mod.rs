@@ -1,7 +1,7 @@
 //! The `/metrics` page: Prometheus text, with etcd's names for the metrics that etcd has.
 //!
 //! Each node has its own recorder, so that several nodes in one process, as in tests, do not mix. Metrics of the
-//! whole process are in [`crate::metrics`] and are appended to every page. Each name belongs to only one of the
+//! whole process are in [`crate::telemetry::metrics`] and are appended to every page. Each name belongs to only one of the
 //! two.
 //!
 //! Counting a call takes two atomic additions, because the handles are created at startup.
@@ -17,7 +17,7 @@ mod methods;
 mod process;
 mod watch;
 
-use crate::{api::version::ETCD_VERSION, metrics as process_metrics, node::Node};
+use crate::{api::version::ETCD_VERSION, node::Node, telemetry::metrics as process_metrics};
 use gauges::Gauges;
 use methods::{Call, Methods};
 pub(super) use methods::{StreamCall, code_name, counted};

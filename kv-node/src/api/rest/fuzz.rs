@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     api::{fuzz::read, gateway, problem::Problem},
-    fuzz::propose,
+    format::fuzz::propose,
 };
 
 /// Parses the input as a request: a line with method and URI, headers, an empty line, the body.

@@ -18,7 +18,7 @@ use crate::{
         problem::Problem,
         session::Session,
     },
-    blocking::may_wait,
+    runtime::blocking::block_in_place,
 };
 
 /// A page ends when its keys and values exceed this size.
@@ -68,7 +68,11 @@ pub(super) async fn get(api: &Session, head: &Parts) -> Result<Response, Problem
     let found = page(api, &mut claim, &from, &query, consistency).await?;
     let turn = api.turns().take_for(api.source(), found.bytes).await;
     let write = || found.into_response(from, query.keys_only);
-    let mut response = if turn.is_some() { may_wait(write) } else { write() };
+    let mut response = if turn.is_some() {
+        block_in_place(write)
+    } else {
+        write()
+    };
     claim.pass_on(response.extensions_mut());
     Ok(response)
 }

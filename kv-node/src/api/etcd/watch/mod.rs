@@ -1,6 +1,6 @@
 //! etcd's Watch service. [`crate::watch`] decides which events a watch receives, and when.
 
-mod answer;
+mod responses;
 mod stream;
 
 use std::pin::Pin;
@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use crate::{
     api::{calls::Api, errors::ApiError, session::Session},
-    read_index::ReadBarrierError,
+    consensus::read_index::ReadBarrierError,
 };
 use stream::WatchStream;
 

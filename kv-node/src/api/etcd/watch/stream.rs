@@ -26,14 +26,14 @@ use tokio::{
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Code, Status};
 
-use super::answer::Answering;
+use super::responses::Answering;
 use crate::{
     api::{
         errors::ApiError,
         metrics::{StreamCall, code_name},
         session::Session,
     },
-    read_index::ReadBarrierError,
+    consensus::read_index::ReadBarrierError,
     watch::{Feed, Filter, Interest, Notification, WatchKey, WatchSpec},
 };
 

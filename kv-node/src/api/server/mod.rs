@@ -1,0 +1,288 @@
+//! The ports of a node, and limits on the resources that clients can use.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `arriving` | incomplete requests |
+//! | `unread` | responses that clients have not read yet |
+//! | `websocket` | calls over WebSockets |
+//! | `memory` | how much memory they may use, and memory that is reserved for a response |
+//! | `switch` | routes requests, even before the node is up |
+//! | `traced` | the span of a request |
+
+mod arriving;
+pub(crate) mod memory;
+pub(crate) mod switch;
+mod traced;
+mod unread;
+mod websocket;
+
+use std::{
+    convert::Infallible,
+    io,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    time::Duration,
+};
+
+use axum::response::Response;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header::CONTENT_TYPE};
+use hyper::body::Incoming;
+use kv_serve::{Clients, Listener, LocalListener, Place, Port, Room, Sender, Timing, client_of};
+use kv_tls::ServerTls;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use tower::Service;
+
+use crate::{
+    consensus::peer::network::member_of, runtime::urls::Listen, security::auth::ConnectionInfo,
+    telemetry::metrics::Traffic,
+};
+pub(crate) use arriving::Arriving;
+pub use kv_serve::Security;
+use traced::Traced;
+use unread::Unread;
+pub(crate) use websocket::SocketCall;
+
+/// Connections the kernel holds until they are accepted.
+const BACKLOG: u32 = 1024;
+/// How long clients' requests in progress may continue after shutdown has begun.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// File descriptors reserved for the log, the store and calls to other members; the same number as in etcd.
+const OWN_FILES: usize = 150;
+/// Maximum number of connections from other members.
+const MEMBER_CONNECTIONS_MAX: usize = 100;
+/// Maximum number of connections to ports that only serve probes and metrics.
+const PROBE_CONNECTIONS_MAX: usize = 50;
+/// Maximum number of requests in progress from other members.
+const MEMBER_REQUESTS_MAX: usize = 1 << 16;
+/// HTTP/2 flow-control window for requests from members, which carry log entries and snapshots.
+const MEMBER_WINDOW_BYTES: u32 = 8 << 20;
+/// Maximum number of client connections, if there are enough file descriptors.
+const CONNECTIONS_MAX: usize = 1 << 15;
+/// Maximum number of client requests in progress. Each takes up to two of the feeds for watches, so one client
+/// gets at most half of them.
+const REQUESTS_MAX: usize = crate::watch::FEEDS_MAX / 2;
+/// HTTP/2 flow-control window for requests from clients. If a client keeps sending requests without reading the
+/// responses, the node buffers up to this much for each of them.
+const WINDOW_BYTES: u32 = 64 << 10;
+
+/// Messages up to this size do not count towards the memory limit. Each request has at most one.
+pub(crate) const SMALL_BYTES: usize = 32 << 10;
+/// Data that has not moved for this long can be dropped to make room.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Limits shared by all ports of one kind.
+#[derive(Clone, Debug)]
+pub struct Bounds {
+    clients: Clients,
+    window_bytes: u32,
+    /// Memory for incomplete requests and unread responses.
+    memory: Room,
+    /// The counters for the bytes of a gRPC call with these headers.
+    traffic: fn(&HeaderMap) -> Option<&'static Traffic>,
+}
+
+impl Bounds {
+    /// Limits for untrusted clients. The process can open `files_max` files.
+    #[must_use]
+    pub(crate) fn for_clients(files_max: usize) -> Bounds {
+        let reserved = OWN_FILES + MEMBER_CONNECTIONS_MAX + PROBE_CONNECTIONS_MAX;
+        let files = files_max.saturating_sub(reserved);
+        Bounds {
+            clients: Clients::new(files.clamp(1, CONNECTIONS_MAX), REQUESTS_MAX),
+            window_bytes: WINDOW_BYTES,
+            memory: Room::new(memory::for_messages(), PATIENCE),
+            traffic: |_| Some(Traffic::get()),
+        }
+    }
+
+    /// Limits for ports that only serve probes and metrics. Clients of other ports do not use them up: a node with too
+    /// many clients still works, and a failing probe would restart it.
+    #[must_use]
+    pub(crate) fn for_probes() -> Bounds {
+        Bounds {
+            clients: Clients::new(PROBE_CONNECTIONS_MAX, PROBE_CONNECTIONS_MAX),
+            window_bytes: WINDOW_BYTES,
+            memory: Room::new(memory::for_messages(), PATIENCE),
+            traffic: |_| None,
+        }
+    }
+
+    /// Limits for other members.
+    #[must_use]
+    pub fn for_members() -> Bounds {
+        Bounds {
+            clients: Clients::new(MEMBER_CONNECTIONS_MAX, MEMBER_REQUESTS_MAX),
+            window_bytes: MEMBER_WINDOW_BYTES,
+            memory: Room::new(memory::for_messages(), PATIENCE),
+            traffic: |headers| Traffic::with_member(member_of(headers)?),
+        }
+    }
+}
+
+/// An address that could not be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on {address}: {}", advice(source, flag))]
+pub struct ListenError {
+    /// The address.
+    pub address: String,
+    /// The flag that sets it.
+    pub flag: &'static str,
+    /// Why.
+    pub source: io::Error,
+}
+
+fn advice(error: &io::Error, flag: &str) -> String {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => {
+            format!("stop the process that uses the port, or choose another port with {flag}")
+        }
+        io::ErrorKind::AddrNotAvailable => {
+            format!("this machine has no such address; choose one of its addresses with {flag}")
+        }
+        _ => format!("choose another address with {flag}"),
+    }
+}
+
+/// Binds a Unix socket, or all addresses that `host:port` resolves to.
+///
+/// # Errors
+/// When one of them cannot be bound.
+pub(crate) async fn listen(place: &Listen, flag: &'static str) -> Result<Vec<Listener>, ListenError> {
+    let failed = |source| ListenError {
+        address: place.address.clone(),
+        flag,
+        source,
+    };
+    if place.is_socket {
+        let listener = LocalListener::bind(Path::new(&place.address)).await;
+        return Ok(vec![Listener::Unix(listener.map_err(failed)?)]);
+    }
+    let addresses: Vec<SocketAddr> = tokio::net::lookup_host(&place.address)
+        .await
+        .map_err(failed)?
+        .collect();
+    // "localhost" is 127.0.0.1 and ::1; a machine without IPv6 has only the first.
+    let (v4, v6): (Vec<_>, Vec<_>) = addresses.into_iter().partition(SocketAddr::is_ipv4);
+    let mut listeners = v4
+        .iter()
+        .map(|address| bind(*address))
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(failed)?;
+    for address in v6 {
+        match bind(address) {
+            Ok(listener) => listeners.push(listener),
+            Err(error) if listeners.is_empty() => return Err(failed(error)),
+            Err(error) => tracing::debug!(%address, %error, "not listening"),
+        }
+    }
+    Ok(listeners.into_iter().map(Listener::Tcp).collect())
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// The protocol of a port; `None` if it uses TLS and there is no certificate.
+pub(crate) fn security(place: &Listen, tls: Option<&ServerTls>) -> Option<Security> {
+    Some(match (place.http, place.https) {
+        (_, false) => Security::Plain,
+        (true, true) => Security::Either(tls?.clone()),
+        (false, true) => Security::Tls(tls?.clone()),
+    })
+}
+
+/// Serves until `stop`, then gives requests in progress `drain_timeout` to finish. All connections are closed when
+/// this returns.
+pub async fn serve<S>(
+    listener: impl Into<Listener>,
+    security: Security,
+    bounds: Bounds,
+    service: S,
+    stop: CancellationToken,
+    drain_timeout: Duration,
+) where
+    S: Service<Request<Arriving>, Response = Response, Error = Infallible> + Clone + Send + Sync + 'static,
+    S::Future: Send,
+{
+    let Bounds {
+        clients,
+        window_bytes,
+        memory,
+        traffic,
+    } = bounds;
+    let port = Port {
+        security,
+        clients,
+        timing: Timing::default(),
+        window_bytes,
+        stop,
+        drain_timeout,
+    };
+    let connect = move |sender: Sender| {
+        let (service, memory) = (service.clone(), memory.clone());
+        let client = client_of(sender.address.ip());
+        move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(ConnectionInfo {
+                from: sender.address,
+                by_tls: sender.is_secure,
+            });
+            if let Some(certificate) = &sender.certificate {
+                request.extensions_mut().insert(certificate.clone());
+            }
+            let (mut service, memory) = (service.clone(), memory.clone());
+            let (is_grpc, version) = (is_grpc(request.headers()), request.version());
+            let traffic = if is_grpc { traffic(request.headers()) } else { None };
+            let traced = Traced::start(&request, is_grpc, &sender);
+            async move {
+                let mut response = match place_for_head(request.headers(), client, &memory) {
+                    Ok(_place) => {
+                        let Ok(response) = service
+                            .call(Arriving::request(request, is_grpc, client, &memory, traffic))
+                            .await;
+                        response
+                    }
+                    Err(refusal) => refusal.into_http(),
+                };
+                if let Some(traced) = traced {
+                    traced.answered(&response);
+                }
+                if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                    websocket::take_over(&mut response, client, &memory);
+                }
+                Unread::answer(response, is_grpc, client, memory, traffic, version)
+            }
+        }
+    };
+    port.serve(listener, connect).await;
+}
+
+/// Reserves memory for the headers of a request while it is answered, if they are large.
+fn place_for_head(headers: &HeaderMap, client: IpAddr, memory: &Room) -> Result<Option<Place>, Status> {
+    let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len();
+    let bytes: usize = headers.iter().map(bytes).sum();
+    if bytes <= SMALL_BYTES {
+        return Ok(None);
+    }
+    memory.place(client, bytes).map(Some).ok_or_else(no_room)
+}
+
+fn is_grpc(headers: &HeaderMap) -> bool {
+    headers
+        .get(CONTENT_TYPE)
+        .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// The error if there is no memory for a client's messages, with etcd's text for an overloaded server.
+fn no_room() -> Status {
+    Status::resource_exhausted("etcdserver: too many requests")
+}

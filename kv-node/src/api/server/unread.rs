@@ -1,0 +1,170 @@
+//! The body of an outgoing response.
+//!
+//! Large messages are sent in pieces, so that unread data is buffered only here and not again in the connection. It
+//! counts towards the memory limit for clients, unless the response comes with a [`Reservation`]. If the client stalls
+//! while others need that memory, the response is aborted.
+//!
+//! Over HTTP/1.1, each message of a stream is sent whole, as one chunk: some clients of etcd's JSON gateway, such as
+//! OpenStack's etcd3gw, expect each chunk of a watch to be a complete message.
+
+use std::{
+    net::IpAddr,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use axum::{BoxError, body::Body};
+use bytes::Bytes;
+use http::{Response, Version};
+use http_body::{Frame, SizeHint};
+use kv_serve::{Place, Room, ends_with};
+use tonic::Status;
+
+use super::{SMALL_BYTES, memory::Reservation, no_room};
+use crate::telemetry::metrics::Traffic;
+
+/// The error of a gRPC call whose response does not fit into the memory for clients.
+const NOT_SENT: &str = "quorate: no memory for the response, because too many responses are unread: the request may have been executed";
+
+/// The body of an outgoing response.
+pub(super) struct Unread {
+    body: Body,
+    client: IpAddr,
+    memory: Room,
+    /// Whether this is the response to a gRPC call.
+    is_grpc: bool,
+    /// The maximum size of a piece.
+    piece_bytes: usize,
+    /// The unsent rest of the last message, and the memory reserved for it.
+    rest: Bytes,
+    place: Option<Place>,
+    /// Memory for each message in turn, instead of `place`.
+    reservation: Option<Reservation>,
+    is_refused: bool,
+    traffic: Option<&'static Traffic>,
+}
+
+impl Unread {
+    /// Wraps the body of a response.
+    pub(super) fn answer(
+        mut response: Response<Body>,
+        is_grpc: bool,
+        client: IpAddr,
+        memory: Room,
+        traffic: Option<&'static Traffic>,
+        version: Version,
+    ) -> Response<Unread> {
+        let has_length = http_body::Body::size_hint(response.body()).exact().is_some();
+        let piece_bytes = match version {
+            Version::HTTP_2 => SMALL_BYTES,
+            // Without chunks, clients do not see the pieces.
+            _ if has_length => SMALL_BYTES,
+            _ => usize::MAX,
+        };
+        let reservation = Reservation::take_over(response.extensions_mut());
+        response.map(|body| Unread {
+            body,
+            client,
+            memory,
+            is_grpc,
+            piece_bytes,
+            rest: Bytes::new(),
+            place: None,
+            reservation,
+            is_refused: false,
+            traffic,
+        })
+    }
+
+    fn next_piece(&mut self) -> Option<Bytes> {
+        if self.rest.is_empty() {
+            self.place = None;
+            return None;
+        }
+        let reserved = self.reservation.as_ref().map(Reservation::place);
+        if let Some(place) = self.place.as_ref().or(reserved) {
+            place.moved();
+        }
+        Some(self.rest.split_to(self.piece_bytes.min(self.rest.len())))
+    }
+
+    /// The next frame of the service. The time that the service takes is no stall of the client.
+    fn poll_body(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let body = Pin::new(&mut self.body);
+        let Some(reservation) = &self.reservation else {
+            return http_body::Body::poll_frame(body, context);
+        };
+        reservation.place().moves();
+        let frame = ready!(http_body::Body::poll_frame(body, context));
+        if let Some(Ok(frame)) = &frame {
+            reservation.resize(frame.data_ref().map_or(0, Bytes::len));
+        }
+        reservation.place().moved();
+        Poll::Ready(frame)
+    }
+
+    /// Accounts for a large message; false if there is no memory for it.
+    fn has_room_for(&mut self, bytes: usize) -> bool {
+        if self.reservation.is_some() {
+            return true;
+        }
+        self.place = self.memory.place(self.client, bytes);
+        self.place.as_ref().inspect(|place| ends_with(place)).is_some()
+    }
+
+    /// Ends the response, because there is no memory for the next message. The request may have been executed, so this must not be the
+    /// error of a rejected one. With this code, etcd's client libraries also resume a watch.
+    fn refuse(&mut self) -> Result<Frame<Bytes>, BoxError> {
+        self.is_refused = true;
+        if !self.is_grpc {
+            return Err(no_room().into());
+        }
+        let mut trailers = http::HeaderMap::new();
+        Status::unavailable(NOT_SENT).add_header(&mut trailers)?;
+        Ok(Frame::trailers(trailers))
+    }
+}
+
+impl http_body::Body for Unread {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let this = self.get_mut();
+        if this.is_refused {
+            return Poll::Ready(None);
+        }
+        if let Some(piece) = this.next_piece() {
+            return Poll::Ready(Some(Ok(Frame::data(piece))));
+        }
+        let frame = match ready!(this.poll_body(context)) {
+            Some(Ok(frame)) => frame,
+            end => return Poll::Ready(end.map(|frame| frame.map_err(Into::into))),
+        };
+        if let (Some(traffic), Some(data)) = (this.traffic, frame.data_ref()) {
+            traffic.sent.increment(data.len() as u64);
+        }
+        let data = match frame.into_data() {
+            Ok(data) if data.len() > SMALL_BYTES => data,
+            Ok(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
+            Err(frame) => return Poll::Ready(Some(Ok(frame))),
+        };
+        if !this.has_room_for(data.len()) {
+            return Poll::Ready(Some(this.refuse()));
+        }
+        this.rest = data;
+        Poll::Ready(this.next_piece().map(|piece| Ok(Frame::data(piece))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.is_refused || self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        // This is called before any data is read.
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,86 @@
+//! Configuration of a node, created from the command line by [`crate::cli::Args::config`].
+
+use std::{path::PathBuf, time::Duration};
+
+use crate::{
+    api::Browsers,
+    cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
+    node::{
+        Limits,
+        maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
+    },
+    runtime::urls::Listen,
+    security::{auth::AuthOptions, tls::Tls},
+};
+
+/// The configuration of a node.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The member's name.
+    pub name: String,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// Whether other nodes share the data directory, so that this node uses its own subdirectory.
+    pub shares_data_dir: bool,
+    /// Where to listen for clients.
+    pub listen_client: Vec<Listen>,
+    /// Where to listen for probes and Prometheus only.
+    pub listen_metrics: Vec<Listen>,
+    /// URLs advertised to clients.
+    pub client_urls: Vec<String>,
+    /// Where to listen for peers.
+    pub listen_peer: Vec<Listen>,
+    /// URLs advertised to peers.
+    pub peer_urls: Vec<String>,
+    /// Certificate files.
+    pub tls: Tls,
+    /// How the node finds its cluster.
+    pub bootstrap: Bootstrap,
+    /// Failure domain of this node, such as its rack; empty if unknown.
+    pub zone: String,
+    /// Limits for autopilot.
+    pub autopilot: Policy,
+    /// Whether this node leaves its cluster for good when it is stopped.
+    pub leave_on_terminate: bool,
+    /// Maximum number of learners that clients may add.
+    pub max_learners: usize,
+    /// Maximum number of bytes in use in the store.
+    pub quota_bytes: u64,
+    /// How much history auto-compaction keeps; `None` if only clients compact.
+    pub retention: Option<Retention>,
+    /// When backups are saved; `None` if only clients save them.
+    pub backups: Option<Schedule>,
+    /// When the data of members is compared.
+    pub corruption_checks: CorruptionChecks,
+    /// Time between heartbeats.
+    pub heartbeat_interval_ms: u64,
+    /// How long a leader may be silent before another is elected. One that has died is replaced sooner.
+    pub election_timeout_ms: u64,
+    /// Number of log entries between two snapshots.
+    pub snapshot_count: u64,
+    /// Size of the log on disk above which it is purged, even if it has few entries.
+    pub log_bytes_max: u64,
+    /// Interval of progress notifications on idle watches that requested them.
+    pub watch_progress_interval: Duration,
+    /// Limits for requests.
+    pub limits: Limits,
+    /// How clients are authenticated.
+    pub auth: AuthOptions,
+    /// Which web pages may send requests.
+    pub browsers: Browsers,
+}
+
+impl Config {
+    /// The shortest TTL of a lease in seconds. As in etcd, it is longer than an election.
+    pub(crate) fn lease_ttl_s_min(&self) -> i64 {
+        i64::try_from((self.election_timeout_ms * 3 / 2).div_ceil(1000)).unwrap_or(i64::MAX)
+    }
+
+    /// The time between heartbeats, and the election timeout.
+    pub(crate) fn timing(&self) -> (Duration, Duration) {
+        (
+            Duration::from_millis(self.heartbeat_interval_ms),
+            Duration::from_millis(self.election_timeout_ms),
+        )
+    }
+}

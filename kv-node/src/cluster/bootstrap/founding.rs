@@ -1,0 +1,373 @@
+//! Carries out the decisions of [`super::agree`], and creates clusters from a static list.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::{
+    BootstrapError, Start, StaticIds,
+    agree::{self, BootstrapStatus, NextAction},
+    discover::{self, Answers},
+    srv, unstarted,
+};
+use crate::{
+    cluster::control::{ControlClient, Local},
+    format::types::{Ballot, Member},
+};
+
+/// Pause between two rounds of requests.
+const ROUND_PAUSE: Duration = Duration::from_millis(150);
+
+/// Pause before DNS is asked again for a list of members.
+const RECORDS_PAUSE: Duration = Duration::from_secs(1);
+
+/// Shows in `/readyz` and the log what a starting node is waiting for.
+pub(crate) type Progress = watch::Sender<String>;
+
+/// Reports what the node is waiting for, and logs it if it has changed.
+fn report_progress(progress: &Progress, what: String) {
+    progress.send_if_modified(|current| {
+        let is_new = *current != what;
+        if is_new {
+            tracing::info!("{what}");
+            *current = what;
+        }
+        is_new
+    });
+}
+
+/// Checks, at a restart, that the data directory matches the flags. `urls` are the peers that the flags name. Peers
+/// that do not respond are ignored. So are those of other clusters if another member is there as well, or if this
+/// cluster was created from a backup: nodes with older data may still run, and must not keep this one from starting.
+///
+/// # Errors
+/// When a peer belongs to another cluster, or is this same member running elsewhere.
+pub(crate) async fn check_same_cluster(
+    local: &Arc<Mutex<Local>>,
+    client: &ControlClient,
+    urls: &[String],
+) -> Result<(), BootstrapError> {
+    let own = local.lock().hello();
+    let (mut stranger, mut is_confirmed) = (None, own.restored.is_some());
+    for (url, hello) in discover::ask_each(client, urls).await? {
+        let is_own = hello.seen.node_id == own.seen.node_id;
+        match (own.seen.cluster_id, hello.seen.cluster_id) {
+            (Some(ours), Some(theirs)) if ours != theirs => stranger = Some((url, ours, theirs)),
+            _ if is_own && hello.instance != own.instance => {
+                let name = hello.seen.member.name;
+                return Err(BootstrapError::RunsElsewhere { url, name });
+            }
+            (_, theirs) => is_confirmed |= !is_own && theirs.is_some(),
+        }
+    }
+    match stranger {
+        Some((url, ours, theirs)) if is_confirmed => {
+            tracing::warn!(
+                url,
+                ours = format!("{ours:x}"),
+                theirs = format!("{theirs:x}"),
+                "the node at this address belongs to another cluster: to make it a member of this one, start it with an \
+                 empty data directory and --join"
+            );
+            Ok(())
+        }
+        Some((url, ours, theirs)) => Err(BootstrapError::OtherCluster { url, ours, theirs }),
+        None => Ok(()),
+    }
+}
+
+/// Creates the cluster of a static list, once a majority of the list responds and none of them remembers this node
+/// as an active or removed member. If this node `replaces` a member of an older cluster, the others may still run at
+/// their addresses: members are often restored one after the other.
+///
+/// # Errors
+/// See [`BootstrapError`].
+pub(crate) async fn found_static(
+    local: &Arc<Mutex<Local>>,
+    client: &ControlClient,
+    ids: StaticIds,
+    replaces: bool,
+    progress: &Progress,
+) -> Result<Start, BootstrapError> {
+    let urls: Vec<String> = ids
+        .members
+        .values()
+        .flat_map(|member| member.peer_urls.clone())
+        .collect();
+    let majority = ids.members.len() / 2 + 1;
+    loop {
+        let mut answers = discover::ask_all(client, &urls, ids.node_id).await?;
+        let is_elsewhere = |cluster_id: Option<u64>| cluster_id.is_some_and(|id| id != ids.cluster_id);
+        let elsewhere = answers
+            .values()
+            .find(|(_, hello)| is_elsewhere(hello.seen.cluster_id));
+        let elsewhere = elsewhere.map(|(url, _)| url.clone());
+        if replaces {
+            answers.retain(|_, (_, hello)| !is_elsewhere(hello.seen.cluster_id));
+        }
+        refuse_other_backup(&answers, &ids, local.lock().identity().restored.clone())?;
+        refuse_reused_id(&answers, &ids)?;
+        // If a node of the list belongs to a cluster already, the others must not create a second one, unless that is
+        // what they have done before. Its ID may differ from that in the list: a single node that is to be extended
+        // often had the URL of localhost.
+        let listed = || answers.iter().filter(|(id, _)| ids.members.contains_key(id));
+        let is_founded = listed().any(|(_, (_, hello))| hello.seen.cluster_id == Some(ids.cluster_id));
+        let found = 1 + listed().count();
+        if found >= majority && (elsewhere.is_none() || is_founded || replaces) {
+            local.lock().update(|identity| {
+                identity.cluster_id = Some(ids.cluster_id);
+                identity.members = ids.members.clone();
+            })?;
+            return Ok(Start::Found(ids.members));
+        }
+        let what = match elsewhere {
+            Some(url) if replaces => format!(
+                "waiting for a majority of the restored members: {found} of {majority} found. The node at {url} belongs \
+                 to another cluster: either it or this node has another backup, other members or another token. If most \
+                 members serve already, restore this node again"
+            ),
+            Some(url) => format!(
+                "the node at {url} belongs to another cluster: to join it, add this node (member add) and use \
+                 --initial-cluster-state existing; to create a new cluster without its data, empty the data directory of \
+                 that node"
+            ),
+            None => format!("waiting for a majority of --initial-cluster: {found} of {majority} nodes found"),
+        };
+        report_progress(progress, what);
+        tokio::time::sleep(ROUND_PAUSE).await;
+    }
+}
+
+/// Founders with different backups would create different clusters, each with a part of the list.
+fn refuse_other_backup(
+    answers: &Answers,
+    ids: &StaticIds,
+    ours: Option<String>,
+) -> Result<(), BootstrapError> {
+    // The cluster's ID contains the hash of the backup. Members that have joined since have none.
+    let other = answers
+        .values()
+        .find(|(_, hello)| hello.restored != ours && hello.seen.cluster_id != Some(ids.cluster_id));
+    let Some((url, hello)) = other else {
+        return Ok(());
+    };
+    if hello.seen.cluster_id.is_some() {
+        // The cluster runs already, so this node may be a member that has lost its data, and the backup with them.
+        let name = &ids.members[&ids.node_id].name;
+        let former = hello.members.iter().find(|(_, member)| member.name == *name);
+        refuse_former(
+            name,
+            former.map_or(ids.node_id, |(id, _)| *id),
+            former.map(|(_, member)| member),
+        )?;
+    }
+    Err(BootstrapError::OtherBackup {
+        url: url.clone(),
+        ours,
+        theirs: hello.restored.clone(),
+    })
+}
+
+/// A member that has announced itself may have voted and acknowledged entries. If it has lost its data, it must not
+/// return with the same ID, even if it was removed. A list that was changed since describes another cluster, but the
+/// ID of this node may still be the same.
+fn refuse_reused_id(answers: &Answers, ids: &StaticIds) -> Result<(), BootstrapError> {
+    let (name, node_id) = (&ids.members[&ids.node_id].name, ids.node_id);
+    answers.values().try_for_each(|(_, hello)| {
+        let member = hello.members.get(&node_id);
+        match hello.seen.cluster_id == Some(ids.cluster_id) || member.is_some() {
+            true => refuse_former(name, node_id, member),
+            false => Ok(()),
+        }
+    })
+}
+
+/// `member` is what a running cluster knows about this node, which was one of its founders.
+fn refuse_former(name: &str, node_id: u64, member: Option<&Member>) -> Result<(), BootstrapError> {
+    let name = name.to_owned();
+    match member {
+        Some(member) if member.client_urls.is_empty() => Ok(()),
+        Some(_) => Err(BootstrapError::AlreadyBootstrapped { name, node_id }),
+        None => Err(BootstrapError::RemovedBefore { name, node_id }),
+    }
+}
+
+/// Waits until the SRV records of a domain list members, and returns their peer URLs.
+pub(crate) async fn listed(domain: &str, suffix: &str, progress: &Progress) -> Vec<String> {
+    loop {
+        let why = match srv::peer_urls(domain, suffix).await {
+            Ok(urls) if !urls.is_empty() => return urls,
+            Ok(_) => "there are none".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        report_progress(
+            progress,
+            format!("waiting for SRV records of {domain} that list the members (--discovery-srv): {why}"),
+        );
+        tokio::time::sleep(RECORDS_PAUSE).await;
+    }
+}
+
+/// Creates a cluster with the discovered nodes, or joins an existing one.
+///
+/// # Errors
+/// See [`BootstrapError`].
+pub(crate) async fn found_or_join(
+    local: &Arc<Mutex<Local>>,
+    client: &ControlClient,
+    join: &[String],
+    expect: Option<usize>,
+    progress: &Progress,
+) -> Result<Start, BootstrapError> {
+    loop {
+        let own = local.lock().seen();
+        let (urls, unknown) = discover::resolve(join).await;
+        let answers = discover::ask_all(client, &urls, own.node_id).await?;
+        refuse_two_clusters(&answers)?;
+        let seen: BTreeMap<u64, BootstrapStatus> = answers
+            .iter()
+            .map(|(id, (_, hello))| (*id, hello.seen.clone()))
+            .collect();
+        let step = match expect {
+            Some(expect) => agree::next_step(&own, &seen, expect),
+            None => join_only(&seen, join),
+        };
+        match step {
+            NextAction::Join { cluster_id } => {
+                let members = members_of(&answers, cluster_id);
+                let reserved_id = unstarted::find(&members, local.lock().identity(), &own.member);
+                if let Some(id) = reserved_id
+                    && !unstarted::claim(client, cluster_id, id, &own, &members).await?
+                {
+                    report_progress(
+                        progress,
+                        format!(
+                            "waiting for the cluster to confirm the member ID {id:x} that was reserved for this node"
+                        ),
+                    );
+                    tokio::time::sleep(ROUND_PAUSE).await;
+                    continue;
+                }
+                let mut local = local.lock();
+                // Unless this node has agreed to another ballot in the meantime.
+                if local.identity().ballot == own.ballot {
+                    local.update(|identity| {
+                        (identity.cluster_id, identity.ballot) = (Some(cluster_id), None);
+                        identity.members = members;
+                        if let Some(reserved_id) = reserved_id {
+                            unstarted::take(identity, reserved_id);
+                        }
+                    })?;
+                    return Ok(Start::Join);
+                }
+            }
+            NextAction::Write(founders) => write_ballot(local, founders)?,
+            NextAction::Ask(ids) => {
+                ask(client, &own.ballot, &answers, &ids).await;
+            }
+            NextAction::LetGo => local.lock().update(|identity| identity.ballot = None)?,
+            NextAction::Found => {
+                if let Some(start) = founded(local, &own)? {
+                    return Ok(start);
+                }
+            }
+            NextAction::Wait(mut what) => {
+                if !unknown.is_empty() {
+                    what += &format!("; cannot resolve {} (--join)", unknown.join(", "));
+                }
+                report_progress(progress, what);
+                tokio::time::sleep(ROUND_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// A node must not guess which of two clusters it should join.
+fn refuse_two_clusters(answers: &Answers) -> Result<(), BootstrapError> {
+    let mut members = answers
+        .values()
+        .filter_map(|(url, hello)| hello.seen.cluster_id.map(|cluster_id| (cluster_id, url)));
+    let Some((first, url)) = members.next() else {
+        return Ok(());
+    };
+    match members.find(|(other, _)| *other != first) {
+        Some((second, other_url)) => Err(BootstrapError::TwoClusters {
+            first,
+            url: url.clone(),
+            second,
+            other_url: other_url.clone(),
+        }),
+        None => Ok(()),
+    }
+}
+
+fn join_only(seen: &BTreeMap<u64, BootstrapStatus>, join: &[String]) -> NextAction {
+    match seen.values().find_map(|other| other.cluster_id) {
+        Some(cluster_id) => NextAction::Join { cluster_id },
+        None => NextAction::Wait(format!(
+            "no member of a cluster answers at {} (--join)",
+            join.join(", ")
+        )),
+    }
+}
+
+/// The members of a cluster: those that responded, and all others that they know.
+fn members_of(answers: &Answers, cluster_id: u64) -> BTreeMap<u64, Member> {
+    let of_cluster = answers
+        .values()
+        .filter(|(_, hello)| hello.seen.cluster_id == Some(cluster_id));
+    let mut members = BTreeMap::new();
+    for (_, hello) in of_cluster {
+        members.extend(hello.members.clone());
+        members.insert(hello.seen.node_id, hello.seen.member.clone());
+    }
+    members
+}
+
+/// Stores a new ballot, unless this node has agreed to another node's ballot in the meantime.
+fn write_ballot(local: &Arc<Mutex<Local>>, founders: BTreeMap<u64, Member>) -> Result<(), BootstrapError> {
+    let mut local = local.lock();
+    if local.identity().ballot.is_none() {
+        let author = local.identity().node_id;
+        let ballot = Ballot {
+            author,
+            cluster_id: rand::random::<u64>().max(1),
+            founders,
+        };
+        local.update(|identity| identity.hold(ballot))?;
+    }
+    Ok(())
+}
+
+async fn ask(client: &ControlClient, ballot: &Option<Ballot>, answers: &Answers, ids: &[u64]) {
+    let Some(ballot) = ballot else { return };
+    for id in ids {
+        let (url, _) = &answers[id];
+        if let Err(error) = client.agree(url, ballot).await {
+            tracing::debug!(url, %error, "cannot ask a founder to agree");
+        }
+    }
+    tokio::time::sleep(ROUND_PAUSE).await;
+}
+
+/// Founds the cluster, unless this node's ballot has changed since `own` was read.
+fn founded(local: &Arc<Mutex<Local>>, own: &BootstrapStatus) -> Result<Option<Start>, BootstrapError> {
+    let mut local = local.lock();
+    let Some(ballot) = own
+        .ballot
+        .clone()
+        .filter(|ballot| local.identity().ballot.as_ref() == Some(ballot))
+    else {
+        return Ok(None);
+    };
+    tracing::info!(
+        cluster_id = format!("{:x}", ballot.cluster_id),
+        "all founders agree"
+    );
+    local.update(|identity| {
+        identity.cluster_id = Some(ballot.cluster_id);
+        identity.members = ballot.founders.clone();
+    })?;
+    Ok(Some(Start::Found(ballot.founders)))
+}

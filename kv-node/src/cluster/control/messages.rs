@@ -1,0 +1,123 @@
+//! The messages of the control calls.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    cluster::{
+        bootstrap::agree::BootstrapStatus,
+        membership::rules::{Change, Changed, Refusal},
+    },
+    format::types::Member,
+};
+
+/// The newest version of the protocol between nodes that this release supports.
+pub(crate) const PROTOCOL: u32 = 1;
+/// The oldest supported version: that of the previous release, so that consecutive releases work together.
+pub(crate) const PROTOCOL_MIN: u32 = 1;
+
+/// The protocol versions that a node supports. The first release supported a single version and did not send the
+/// oldest one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Speaks {
+    /// Its `PROTOCOL`.
+    #[serde(default = "first_protocol")]
+    pub protocol: u32,
+    /// Its `PROTOCOL_MIN`.
+    #[serde(default = "first_protocol")]
+    pub protocol_min: u32,
+}
+
+fn first_protocol() -> u32 {
+    1
+}
+
+impl Speaks {
+    /// This release.
+    pub const OURS: Speaks = Speaks {
+        protocol: PROTOCOL,
+        protocol_min: PROTOCOL_MIN,
+    };
+
+    /// Whether this release supports any of these versions.
+    pub fn is_understood(self) -> bool {
+        self.protocol >= PROTOCOL_MIN && self.protocol_min <= PROTOCOL
+    }
+}
+
+impl std::fmt::Display for Speaks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} to {}", self.protocol_min, self.protocol)
+    }
+}
+
+/// A node's response when asked who it is.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Hello {
+    /// The protocol versions that it supports.
+    #[serde(flatten)]
+    pub speaks: Speaks,
+    /// A random number chosen by each process. It distinguishes processes that use the same data.
+    pub instance: u64,
+    /// Its name, addresses and cluster.
+    pub seen: BootstrapStatus,
+    /// The hash of the backup that its cluster was created from, if any.
+    #[serde(default)]
+    pub restored: Option<String>,
+    /// The members of its cluster, as last seen.
+    pub members: BTreeMap<u64, Member>,
+}
+
+/// Asks the leader to admit a node, or to update its addresses.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct MemberRequest {
+    /// The protocol versions that the node supports.
+    #[serde(flatten)]
+    pub speaks: Speaks,
+    /// The cluster that the request is for.
+    pub cluster_id: u64,
+    /// The node's ID.
+    pub node_id: u64,
+    /// Its name and addresses.
+    pub member: Member,
+    /// Whether to add the node if it is not a member yet.
+    pub join: bool,
+}
+
+/// The answer to a [`MemberRequest`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum MemberAnswer {
+    /// The node is a member, with this name and these addresses.
+    Done,
+    /// Ask this member instead, which leads; `None` if there is no leader at the moment.
+    Leader(Option<Member>),
+    /// The node that responded belongs to another cluster, which has reused the address of a member.
+    OtherCluster(u64),
+    /// The request was refused, for this reason.
+    Refused(String),
+    /// The node is not a member and does not ask to become one, so it was removed.
+    Removed,
+}
+
+/// Asks the leader to change the membership for a client.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ChangeRequest {
+    /// The cluster that the request is for.
+    pub cluster_id: u64,
+    /// The requested change.
+    pub change: Change,
+}
+
+/// The answer to a [`ChangeRequest`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum ChangeAnswer {
+    /// The change was made.
+    Done(Changed),
+    /// The change is not allowed. Nothing has changed.
+    Refused(Refusal),
+    /// The node that responded does not lead, or has no quorum. Nothing has changed.
+    NotLeader,
+    /// The change may have been made, or may still be.
+    Unknown,
+}

@@ -1,0 +1,126 @@
+//! Calls between nodes that are rare and do not belong to Raft: discovery, agreeing on a new cluster, joining,
+//! membership changes, and the state of a node.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | this one | the calls that a node needs to found or join a cluster |
+//! | `calls` | answers calls, also those that other modules add |
+//! | `client` | sends calls |
+//! | `messages` | requests and responses |
+//! | `local` | what a node knows about itself |
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use serde::de::IgnoredAny;
+use tonic::Status;
+
+mod calls;
+mod client;
+mod local;
+mod messages;
+
+use crate::{
+    cluster::{
+        bootstrap::agree,
+        membership::{report::Report, rules::Change},
+    },
+    data_dir::identity::DirError,
+    format::types::Ballot,
+    runtime::blocking::block_in_place,
+};
+pub(crate) use calls::{Calls, starting};
+pub use client::ControlClient;
+pub(crate) use client::ControlError;
+pub(crate) use local::Local;
+pub(crate) use messages::{ChangeAnswer, ChangeRequest, Hello};
+pub use messages::{MemberAnswer, MemberRequest, Speaks};
+
+/// Handles requests about the membership. Implemented by the running node.
+pub(crate) trait Members: Send + Sync + 'static {
+    /// Admits a node or updates its name and addresses, if this node leads.
+    fn admit(&self, request: MemberRequest) -> BoxFuture<'_, MemberAnswer>;
+
+    /// Makes a change requested by a client, if this node leads.
+    fn change(&self, change: Change) -> BoxFuture<'_, ChangeAnswer>;
+
+    /// Makes this node check whether it is still a member.
+    fn look_again(&self);
+
+    /// The state of the membership, if this node leads.
+    fn autopilot(&self) -> Option<Report>;
+}
+
+/// Answers the calls that a node needs to found or join a cluster.
+#[derive(Clone)]
+pub(crate) struct Control {
+    /// The identity of this node.
+    pub local: Arc<Mutex<Local>>,
+    /// Set once Raft is running.
+    pub members: Arc<std::sync::OnceLock<Arc<dyn Members>>>,
+}
+
+impl Control {
+    /// Adds these calls.
+    pub(crate) fn add_to(&self, calls: Calls) -> Calls {
+        calls
+            .with("hello", self, hello)
+            .with("agree", self, agree)
+            .with("members", self, members)
+            .with("change", self, change)
+            .with("autopilot", self, autopilot)
+            .with("look-again", self, look_again)
+    }
+}
+
+async fn hello(control: Control, _: IgnoredAny) -> Result<Hello, Status> {
+    Ok(block_in_place(|| control.local.lock().hello()))
+}
+
+/// Stores the ballot before responding.
+async fn agree(control: Control, asked: Ballot) -> Result<Hello, Status> {
+    let agreed = block_in_place(|| {
+        let mut local = control.local.lock();
+        if agree::may_agree(&local.seen(), &asked) {
+            local.update(|identity| identity.hold(asked))?;
+        }
+        Ok::<_, DirError>(local.hello())
+    });
+    agreed.map_err(|error| Status::internal(error.to_string()))
+}
+
+async fn members(control: Control, request: MemberRequest) -> Result<MemberAnswer, Status> {
+    let ours = block_in_place(|| control.local.lock().identity().cluster_id);
+    Ok(match control.members.get() {
+        _ if ours.is_some_and(|ours| ours != request.cluster_id) => {
+            MemberAnswer::OtherCluster(ours.unwrap_or_default())
+        }
+        Some(members) => members.admit(request).await,
+        None => MemberAnswer::Leader(None),
+    })
+}
+
+async fn change(control: Control, request: ChangeRequest) -> Result<ChangeAnswer, Status> {
+    let ours = block_in_place(|| control.local.lock().identity().cluster_id);
+    Ok(match control.members.get() {
+        Some(members) if ours == Some(request.cluster_id) => {
+            // A separate task, so that the change is completed even if the caller disconnects.
+            let members = members.clone();
+            let task = tokio::spawn(async move { members.change(request.change).await });
+            task.await.unwrap_or(ChangeAnswer::Unknown)
+        }
+        _ => ChangeAnswer::NotLeader,
+    })
+}
+
+async fn autopilot(control: Control, _: IgnoredAny) -> Result<Option<Report>, Status> {
+    Ok(control.members.get().and_then(|members| members.autopilot()))
+}
+
+async fn look_again(control: Control, _: IgnoredAny) -> Result<(), Status> {
+    if let Some(members) = control.members.get() {
+        members.look_again();
+    }
+    Ok(())
+}

@@ -1,0 +1,189 @@
+//! Registers this node's current name and addresses with the cluster, and detects when the node was removed. Other
+//! members no longer contact a removed member, so it has to ask.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::Membership;
+use crate::{
+    cluster::{
+        bootstrap::{Bootstrap, discover},
+        control::{ControlError, Local, MemberAnswer, MemberRequest},
+    },
+    consensus::{
+        peer::network::Network,
+        raft::leader::{Leader, LeaderContact},
+    },
+    runtime::blocking::block_in_place,
+};
+
+/// Pause between attempts to register this node.
+const ANNOUNCE_PAUSE: Duration = Duration::from_millis(250);
+/// A node that has not heard from a leader for this long asks whether it is still a member.
+const SILENCE: Duration = Duration::from_secs(2);
+
+/// Why the cluster rejects this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Refused {
+    /// It was a member, but has been removed.
+    Removed,
+    /// It cannot become a member, for this reason.
+    Never(String),
+}
+
+/// Why an announcement did not reach the leader.
+#[derive(Debug, thiserror::Error)]
+enum NotAnnounced {
+    #[error("no leader, and no member to ask")]
+    NoKnownPeer,
+    #[error("the leader has no address")]
+    NoAddress,
+    #[error(transparent)]
+    Control(#[from] ControlError),
+}
+
+/// Keeps this node registered with the cluster.
+pub(crate) struct Announced {
+    /// The membership of the running node.
+    pub membership: Membership,
+    /// The request with this node's name and addresses.
+    pub request: MemberRequest,
+    /// Contains the last known addresses of the members.
+    pub local: Arc<Mutex<Local>>,
+    /// Provides the addresses for discovery, in case none of the known members is left.
+    pub bootstrap: Bootstrap,
+    /// When this node last heard from a leader.
+    pub heard: LeaderContact,
+    /// Receives the new addresses of members that have moved.
+    pub network: Network,
+}
+
+impl Announced {
+    /// Announces the node when it starts, and again whenever there is no leader for a while. Returns only if the
+    /// cluster rejects the node, with the reason. Meanwhile, it follows members that move.
+    pub(crate) async fn keep(self) -> Refused {
+        let moves = self.membership.clone().follow_moves(self.network.clone());
+        let mut announce = Box::pin(self.announce());
+        tokio::select! {
+            biased;
+            refused = &mut announce => refused,
+            () = moves => announce.await,
+        }
+    }
+
+    async fn announce(mut self) -> Refused {
+        let (mut round, mut stranger, mut is_known) = (0usize, None, false);
+        loop {
+            if is_known {
+                let notified = self.membership.look_again.notified();
+                let is_notified = tokio::time::timeout(SILENCE, notified).await.is_ok();
+                let leads = self.membership.leadership.current() == Leader::Here;
+                if !is_notified && (leads || (self.is_listed() && self.heard.ago() < SILENCE)) {
+                    continue;
+                }
+            }
+            if self.request.join && self.membership.member(self.request.node_id).is_some() {
+                self.note_admission();
+            }
+            match self.once(round).await {
+                Ok(MemberAnswer::Done) => {
+                    if !std::mem::replace(&mut is_known, true) {
+                        self.note_admission();
+                    }
+                }
+                Ok(MemberAnswer::Refused(why)) => return Refused::Never(why),
+                Ok(MemberAnswer::Removed) => return Refused::Removed,
+                Ok(MemberAnswer::OtherCluster(other)) => {
+                    if stranger.replace(other) != Some(other) {
+                        tracing::error!(
+                            ours = format!("{:x}", self.request.cluster_id),
+                            theirs = format!("{other:x}"),
+                            "a peer's address belongs to another cluster: if this is the wrong data directory, give the node its own (--data-dir)"
+                        );
+                    }
+                }
+                Ok(MemberAnswer::Leader(_)) => {}
+                Err(error) => tracing::debug!(%error, "cannot announce this instance yet"),
+            }
+            round += 1;
+            // Clients are not served before the first announcement, so it does not wait if a leader is found.
+            let leadership = &mut self.membership.leadership;
+            leadership.changed(Instant::now() + ANNOUNCE_PAUSE).await;
+        }
+    }
+
+    async fn once(&self, round: usize) -> Result<MemberAnswer, NotAnnounced> {
+        let at = match self.membership.leadership.current() {
+            Leader::Here => return Ok(self.membership.admit(self.request.clone()).await),
+            Leader::There(_, leader) => leader.address().cloned(),
+            Leader::Unknown => {
+                self.find_members().await;
+                self.next_peer_url(round).await
+            }
+        };
+        let at = at.ok_or(NotAnnounced::NoKnownPeer)?;
+        let client = &self.membership.client;
+        match client.members(&at, &self.request).await? {
+            MemberAnswer::Leader(Some(leader)) => {
+                let at = leader.address().ok_or(NotAnnounced::NoAddress)?;
+                Ok(client.members(at, &self.request).await?)
+            }
+            other => Ok(other),
+        }
+    }
+
+    /// Records that this node is a member. If the cluster does not know it later, it was removed.
+    fn note_admission(&mut self) {
+        self.request.join = false;
+        if let Err(error) = block_in_place(|| {
+            self.local
+                .lock()
+                .update(|identity| (identity.joining, identity.leaving) = (false, false))
+        }) {
+            tracing::warn!(%error, "cannot record that this node is a member");
+        }
+    }
+
+    /// Whether the membership contains this node with its zone, which leaders of older releases leave out.
+    /// Addresses are not compared, because a client may change them before the node does.
+    fn is_listed(&self) -> bool {
+        let listed = self.membership.member(self.request.node_id);
+        listed.is_some_and(|listed| listed.zone == self.request.member.zone)
+    }
+
+    /// Finds the current addresses of the other members. All of them may have new addresses, as recreated
+    /// containers do, and without a leader nothing can update the membership. So this node asks the nodes at its
+    /// addresses for discovery.
+    async fn find_members(&self) {
+        let discovery_urls = self.bootstrap.discovery_urls().await;
+        let client = &self.membership.client;
+        let Ok(answers) = discover::ask_all(client, &discovery_urls, self.request.node_id).await else {
+            return;
+        };
+        let members = block_in_place(|| self.local.lock().identity().members.clone());
+        for (id, (_, hello)) in answers {
+            let said = hello.seen.member;
+            let member = members
+                .get(&id)
+                .map_or(said.clone(), |listed| listed.announced(said));
+            // A member that is moving does not know at which of its addresses it can be reached.
+            if hello.seen.cluster_id == Some(self.request.cluster_id) && !member.is_moving() {
+                self.network.found(id, member.peer_urls);
+            }
+        }
+    }
+
+    /// Returns the addresses of the other members in turn, and then those for discovery: all members that this
+    /// node knew may have been replaced while it was disconnected.
+    async fn next_peer_url(&self, round: usize) -> Option<String> {
+        let members = block_in_place(|| self.local.lock().identity().members.clone());
+        let others = members.into_iter().filter(|(id, _)| *id != self.request.node_id);
+        let mut urls: Vec<String> = others
+            .flat_map(|(_, member)| [member.former_peer_urls, member.peer_urls].concat())
+            .collect();
+        urls.extend(self.bootstrap.discovery_urls().await);
+        urls.get(round.checked_rem(urls.len())?).cloned()
+    }
+}

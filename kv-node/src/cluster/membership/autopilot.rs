@@ -1,0 +1,294 @@
+//! Decides which membership changes the leader makes automatically. No I/O and no clock.
+//!
+//! Rules, which the property tests enforce:
+//!
+//! - There is at most one change at a time, and no voter is removed while the quorum is in doubt: every other voter
+//!   must work, or must have failed long enough ago to be removed as well. A member has failed if it is silent, or
+//!   stalled: it responds, but stores nothing. The voters that work must form a quorum before and after the change.
+//! - A voter that works keeps its vote. A stalled one only loses it to a learner that replaces it, and a stalled learner
+//!   stays: it may be installing a snapshot, or waiting for disk space.
+//! - A dead voter is replaced by a learner that has caught up, in a single step. If there is none, the voter is
+//!   removed, unless fewer than `min_voters` would remain. The number of voters that may fail never decreases.
+//! - A member that lost its data and returned with a new ID replaces its former self after a few seconds.
+//! - Learners that joined through `--join` become voters while there is room, keeping the number of voters odd,
+//!   starting with the zones that have the fewest voters.
+//! - Members that a client added and that were never started are left alone.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::rules::{Peer, Refusal, Roster, quorum};
+use crate::format::types::MemberRole;
+
+/// A member that returned with a new ID replaces its former self once that has been silent for this long. A live
+/// member under load does not pause for so long.
+const RETURNED_AFTER: Duration = Duration::from_secs(5);
+/// If silent members are never removed, one that has been silent for this long no longer delays the replacement of others.
+const ABSENCE: Duration = Duration::from_secs(600);
+
+/// The settings for automatic membership changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    /// No voter is removed without a replacement if fewer voters than this would remain.
+    pub min_voters: usize,
+    /// Learners that joined through `--join` become voters up to this number.
+    pub max_voters: usize,
+    /// How long a member must be silent before it is removed; `None` to never remove silent members.
+    pub reap_after: Option<Duration>,
+}
+
+impl Default for Policy {
+    fn default() -> Policy {
+        Policy {
+            min_voters: 3,
+            max_voters: 5,
+            reap_after: Some(Duration::from_secs(600)),
+        }
+    }
+}
+
+/// A membership change that the leader makes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub(crate) enum Action {
+    /// Learners become voters.
+    Promote {
+        /// The IDs of the learners.
+        ids: BTreeSet<u64>,
+    },
+    /// A learner becomes a voter and replaces one that is removed.
+    Replace {
+        /// The ID of the voter to remove.
+        id: u64,
+        /// The ID of the learner.
+        by: u64,
+    },
+    /// A member is removed.
+    Remove {
+        /// The ID of the member.
+        id: u64,
+    },
+}
+
+/// Why a member that has failed is not removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Kept {
+    /// No learner can replace it, and removing it would leave too few voters.
+    #[error("no learner has caught up, and fewer than --min-voters would be left")]
+    TooFewVoters,
+    /// Other voters do not respond either, but may still return.
+    #[error("the quorum is at risk: some of the other voters do not respond, or are stalled")]
+    QuorumInDoubt,
+    /// A client added it, and it has no vote, so removing it is up to the client.
+    #[error("a client added it as a learner, or has not started it yet")]
+    AddedByClient,
+    /// It is stalled, and there is no learner to replace it, or it has no vote.
+    #[error("it still responds, and no learner replaces it")]
+    Responds,
+    /// Silent members are never removed.
+    #[error("--reap-after is 0")]
+    ReapingIsOff,
+}
+
+impl Roster {
+    /// The next change, if one is due.
+    pub(crate) fn decide(&self) -> Option<Action> {
+        let wanted = self.ready(MemberRole::Voter);
+        if !wanted.is_empty() {
+            let ids = wanted.into_iter().chain(self.to_promote()).collect();
+            return Some(Action::Promote { ids });
+        }
+        let mut due: Vec<u64> = self.peers.keys().copied().filter(|id| self.is_due(*id)).collect();
+        due.sort_by_key(|id| std::cmp::Reverse(self.peers[id].failed_for()));
+        if let Some(action) = due.into_iter().find_map(|id| self.fate(id).ok()) {
+            return Some(action);
+        }
+        let ids = self.to_promote();
+        (!ids.is_empty()).then_some(Action::Promote { ids })
+    }
+
+    /// Whether a member has been silent or stalled for long enough to be removed.
+    pub(crate) fn is_due(&self, id: u64) -> bool {
+        let peer = &self.peers[&id];
+        peer.member.is_started() && self.due_after(id).is_some_and(|after| peer.failed_for() >= after)
+    }
+
+    /// How long a member must be silent before it is removed; `None` if silent members are never removed.
+    pub(crate) fn due_after(&self, id: u64) -> Option<Duration> {
+        if self.has_returned(id) {
+            return Some(RETURNED_AFTER);
+        }
+        self.policy.reap_after
+    }
+
+    /// What to do with a member that is considered dead.
+    ///
+    /// # Errors
+    /// The reason if it is kept.
+    pub(crate) fn fate(&self, id: u64) -> Result<Action, Kept> {
+        let peer = &self.peers[&id];
+        if self.due_after(id).is_none() {
+            return Err(Kept::ReapingIsOff);
+        }
+        if !peer.member.is_started() || (!peer.votes && peer.member.role != MemberRole::Joined) {
+            return Err(Kept::AddedByClient);
+        }
+        if peer.answers && !(peer.votes && self.replacement(id).is_some()) {
+            return Err(Kept::Responds);
+        }
+        if !peer.votes {
+            return Ok(Action::Remove { id });
+        }
+        let waited_for = |(other, peer): (&u64, &Peer)| {
+            let is_absent = || peer.failed_for() >= self.due_after(*other).unwrap_or(ABSENCE);
+            *other != id && peer.votes && !peer.works() && !is_absent()
+        };
+        if self.peers.iter().any(waited_for) || self.failure_tolerance() < 0 {
+            return Err(Kept::QuorumInDoubt);
+        }
+        self.without(id).map_err(|refusal| match refusal {
+            Refusal::TooFewVoters => Kept::TooFewVoters,
+            _ => Kept::QuorumInDoubt,
+        })
+    }
+
+    /// The change by which a member can leave.
+    ///
+    /// # Errors
+    /// If it is not a member, if too few voters would remain, or if too few of them work.
+    pub(crate) fn leave(&self, id: u64) -> Result<Action, Refusal> {
+        let peer = self.peers.get(&id).ok_or(Refusal::NotFound)?;
+        if !peer.votes {
+            return Ok(Action::Remove { id });
+        }
+        self.without(id)
+    }
+
+    /// The change for a member that a client removes. A learner that would soon be promoted anyway replaces it at
+    /// once.
+    pub(crate) fn removal(&self, id: u64) -> Action {
+        let votes = self.peers.get(&id).is_some_and(|peer| peer.votes);
+        match self.replacement(id).filter(|_| votes) {
+            Some(by) => Action::Replace { id, by },
+            None => Action::Remove { id },
+        }
+    }
+
+    /// The change that removes a voter: a learner replaces it, or enough voters remain without it.
+    fn without(&self, id: u64) -> Result<Action, Refusal> {
+        let others = self.voters().filter(|(other, _)| *other != id).count();
+        let (action, by) = match self.replacement(id) {
+            Some(by) => (Action::Replace { id, by }, Some(by)),
+            None if others < self.policy.min_voters.max(1) => return Err(Refusal::TooFewVoters),
+            None => (Action::Remove { id }, None),
+        };
+        let working = self.voters().filter(|(other, peer)| *other != id && peer.works());
+        let joining = usize::from(by.is_some());
+        if working.count() + joining < quorum(others + joining) {
+            return Err(Refusal::Unhealthy);
+        }
+        Ok(action)
+    }
+
+    fn voters(&self) -> impl Iterator<Item = (u64, &Peer)> {
+        let peers = self.peers.iter().map(|(id, peer)| (*id, peer));
+        peers.filter(|(_, peer)| peer.votes)
+    }
+
+    /// Whether a quorum responds. That keeps the leader in office, even if nothing can be committed.
+    pub(crate) fn quorum_responds(&self) -> bool {
+        self.voters().filter(|(_, peer)| peer.answers).count() >= quorum(self.voters().count())
+    }
+
+    /// How many more voters may fail before the quorum is lost; negative if it is already lost.
+    pub(crate) fn failure_tolerance(&self) -> i64 {
+        let working = self.voters().filter(|(_, peer)| peer.works()).count();
+        working as i64 - quorum(self.voters().count()) as i64
+    }
+
+    /// Learners with this role that have caught up and respond. A dead one must not become a voter.
+    fn ready(&self, role: MemberRole) -> Vec<u64> {
+        let is_ready =
+            |peer: &Peer| !peer.votes && peer.member.role == role && peer.is_in_sync && peer.answers;
+        let peers = self.peers.iter().filter(|(_, peer)| is_ready(peer));
+        peers.map(|(id, _)| *id).collect()
+    }
+
+    /// Whether two members are the same machine, because a node that lost its data has joined with a new ID.
+    fn is_double(&self, a: u64, b: u64) -> bool {
+        let (one, other) = (&self.peers[&a].member, &self.peers[&b].member);
+        a != b
+            && one.is_started()
+            && other.is_started()
+            && (one.name == other.name || one.shares_url(&other.peer_urls))
+    }
+
+    /// Whether a member is silent and has returned with a new ID that is ready to replace it.
+    fn has_returned(&self, id: u64) -> bool {
+        let peer = &self.peers[&id];
+        let ready = self.ready(MemberRole::Joined);
+        !peer.answers && ready.into_iter().any(|other| self.is_double(id, other))
+    }
+
+    /// The learner that replaces a voter.
+    fn replacement(&self, gone: u64) -> Option<u64> {
+        let remaining: BTreeSet<u64> = self.voters().map(|(id, _)| id).filter(|id| *id != gone).collect();
+        let is_free = |id: &u64| !remaining.iter().any(|voter| self.is_double(*id, *voter));
+        let ready = self.ready(MemberRole::Joined).into_iter().filter(is_free);
+        let (doubles, others): (Vec<u64>, Vec<u64>) = ready.partition(|id| self.is_double(*id, gone));
+        let candidates = if doubles.is_empty() { others } else { doubles };
+        self.most_spread(&remaining, &candidates)
+    }
+
+    /// The candidate whose zone has the fewest of the given voters.
+    fn most_spread(&self, voters: &BTreeSet<u64>, candidates: &[u64]) -> Option<u64> {
+        let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
+        for voter in voters {
+            *votes.entry(&self.peers[voter].member.zone).or_default() += 1;
+        }
+        let in_its_zone = |id: &&u64| votes.get(self.peers[id].member.zone.as_str()).copied();
+        candidates.iter().min_by_key(in_its_zone).copied()
+    }
+
+    /// Learners that joined through `--join` and become voters now: as many as fit, keeping the number of voters odd.
+    /// A member that replaces its former self waits until that one is removed, because it would count twice.
+    fn to_promote(&self) -> BTreeSet<u64> {
+        let mut voters: BTreeSet<u64> = self.voters().map(|(id, _)| id).collect();
+        voters.extend(self.ready(MemberRole::Voter));
+        let is_free = |id: &u64| !self.voters().any(|(voter, _)| self.is_double(*id, voter));
+        let mut candidates: Vec<u64> = self
+            .ready(MemberRole::Joined)
+            .into_iter()
+            .filter(is_free)
+            .collect();
+        let mut chosen = BTreeSet::new();
+        for _ in 0..room(voters.len(), candidates.len(), self.policy.max_voters) {
+            let Some(next) = self.most_spread(&voters, &candidates) else {
+                break;
+            };
+            candidates.retain(|id| *id != next);
+            voters.insert(next);
+            chosen.insert(next);
+        }
+        chosen
+    }
+}
+
+/// How many learners can become voters, so that there are at most `max_voters` and their number is odd.
+fn room(voters: usize, learners: usize, max_voters: usize) -> usize {
+    let room = max_voters.saturating_sub(voters).min(learners);
+    if (voters + room) % 2 == 1 {
+        room
+    } else {
+        room.saturating_sub(1)
+    }
+}
+
+#[cfg(test)]
+#[path = "autopilot_tests.rs"]
+mod tests;

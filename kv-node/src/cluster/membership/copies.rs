@@ -1,0 +1,41 @@
+//! Copies the member list to where it is needed without consensus: the network layer and the disk.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
+
+use crate::{
+    cluster::control::Local,
+    consensus::{peer::network::Network, raft::Raft},
+    format::types::Member,
+    runtime::blocking::spawn_blocking,
+};
+
+/// Passes the members' addresses and the set of voters to the network layer, and saves the members on disk, so
+/// that this node knows whom to ask if its store must be rebuilt.
+pub(crate) async fn remember_members(raft: Raft, network: Network, local: Arc<Mutex<Local>>) {
+    let mut metrics = raft.server_metrics();
+    loop {
+        let (members, voters) = {
+            let metrics = metrics.borrow_and_update();
+            let membership = metrics.membership_config.membership();
+            let members = membership.nodes().map(|(id, member)| (*id, member.clone()));
+            (
+                members.collect::<BTreeMap<u64, Member>>(),
+                membership.voter_ids().collect(),
+            )
+        };
+        if !members.is_empty() {
+            network.know(members.clone(), voters);
+            let local = local.clone();
+            let saved = spawn_blocking(move || local.lock().update(|identity| identity.members = members));
+            if let Ok(Err(error)) = saved.await {
+                tracing::warn!(%error, "cannot save the member list");
+            }
+        }
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Follows members to the peer URLs that clients have given them (`member update`).
+//!
+//! An update comes before the move: the node still runs at its former address, perhaps for days. The membership keeps
+//! that address ([`Member::former_peer_urls`]) until the leader has found the node at the new one. Every node looks for
+//! it, because there may be no leader until they have found each other.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
+
+use super::Membership;
+use crate::{
+    consensus::{peer::network::Network, raft::leader::Leader},
+    format::types::Member,
+};
+
+/// Pause between two attempts to find the members that are moving.
+const LOOK_PAUSE: Duration = Duration::from_millis(250);
+
+impl Membership {
+    /// Tells `network` where the members that are moving respond. The leader also completes their moves.
+    pub(super) async fn follow_moves(self, network: Network) {
+        let mut metrics = self.raft.server_metrics();
+        loop {
+            let moving: Vec<(u64, Member)> = {
+                let metrics = metrics.borrow_and_update();
+                let members = metrics.membership_config.membership().nodes();
+                let moving = members.filter(|(_, member)| member.is_moving());
+                moving.map(|(id, member)| (*id, member.clone())).collect()
+            };
+            if !moving.is_empty() {
+                join_all(
+                    moving
+                        .iter()
+                        .map(|(id, member)| self.follow(*id, member, &network)),
+                )
+                .await;
+                tokio::time::sleep(LOOK_PAUSE).await;
+            } else if metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Where a member may still run, although it is listed elsewhere.
+    pub(crate) fn former_peer_urls(&self, id: u64) -> Vec<String> {
+        self.member(id).unwrap_or_default().former_peer_urls
+    }
+
+    async fn follow(&self, id: u64, member: &Member, network: &Network) {
+        for url in member.peer_urls.iter().chain(&member.former_peer_urls) {
+            let hello = self.client.hello(url).await;
+            if hello
+                .is_ok_and(|hello| (hello.seen.cluster_id, hello.seen.node_id) == (Some(self.cluster_id), id))
+            {
+                network.found(id, vec![url.clone()]);
+                // Once the move is complete, only the first URL is used.
+                if member.peer_urls.first() == Some(url) && self.leadership.current() == Leader::Here {
+                    self.complete_move(id, member).await;
+                }
+                return;
+            }
+        }
+    }
+
+    /// Drops the former addresses of a member. If that fails, it is still moving, and is found again.
+    async fn complete_move(&self, id: u64, member: &Member) {
+        let Some(_permit) = self.begin().await else { return };
+        if self.member(id).as_ref() != Some(member) {
+            return;
+        }
+        let arrived = Member {
+            former_peer_urls: Vec::new(),
+            ..member.clone()
+        };
+        let change = ChangeMembers::SetNodes([(id, arrived)].into());
+        if self.change(change).await.is_ok() {
+            let at = member.peer_urls.join(",");
+            tracing::info!(name = member.name, at, "a member responds at its new address");
+        }
+    }
+}

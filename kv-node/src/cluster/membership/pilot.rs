@@ -1,0 +1,158 @@
+//! Carries out the decisions of [`super::autopilot`] on the leader, and keeps the latest ones for the report.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, SystemTime},
+};
+
+use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
+
+use super::{Membership, Undone, autopilot::Action, progress::Replication};
+use crate::{
+    consensus::raft::{Raft, leader::Leader, snapshot_transfer::transfers::Transfers},
+    format::types::Member,
+    telemetry::metrics,
+};
+
+/// How often the leader checks the members.
+const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of decisions that are kept.
+const DECISIONS_MAX: usize = 32;
+
+/// A membership change that autopilot attempted, or that a leaving member requested.
+#[derive(Debug, Clone)]
+pub(super) struct Decision {
+    /// When it began.
+    pub(super) at: SystemTime,
+    pub(super) action: Action,
+    /// The names of the members concerned, some of which may have been removed.
+    pub(super) names: Vec<String>,
+    /// Why the change may have failed.
+    pub(super) error: Option<String>,
+}
+
+/// The last decisions of this node, the newest first.
+pub(super) type Decisions = VecDeque<Decision>;
+
+impl Action {
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Action::Promote { .. } => "promote",
+            Action::Replace { .. } => "replace",
+            Action::Remove { .. } => "remove",
+        }
+    }
+
+    /// The IDs of the members concerned.
+    pub(super) fn ids(&self) -> Vec<u64> {
+        match self {
+            Action::Promote { ids } => ids.iter().copied().collect(),
+            Action::Replace { id, by } => vec![*id, *by],
+            Action::Remove { id } => vec![*id],
+        }
+    }
+
+    /// Converts the action to a single openraft change, which uses a joint configuration if voters change.
+    pub(super) fn steps(&self, raft: &Raft) -> ChangeMembers<u64, Member> {
+        match self {
+            Action::Promote { ids } => ChangeMembers::AddVoterIds(ids.clone()),
+            Action::Replace { id, by } => ChangeMembers::Batch(vec![
+                ChangeMembers::AddVoterIds([*by].into()),
+                ChangeMembers::RemoveVoters([*id].into()),
+            ]),
+            Action::Remove { id } if raft.voter_ids().any(|voter| voter == *id) => {
+                ChangeMembers::RemoveVoters([*id].into())
+            }
+            Action::Remove { id } => ChangeMembers::RemoveNodes([*id].into()),
+        }
+    }
+}
+
+impl Membership {
+    /// Makes automatic membership changes while this node leads.
+    pub(crate) async fn pilot(self, transfers: Transfers) {
+        let mut chunks = 0;
+        loop {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+            let before = std::mem::replace(&mut chunks, transfers.made());
+            self.look(chunks > before);
+            let is_due = self.is_joint() || self.roster().decide().is_some();
+            if is_due && self.leadership.current() == Leader::Here {
+                self.act().await;
+            }
+        }
+    }
+
+    /// Records which members respond, and how far their logs reach. `sends_snapshot` is whether a transfer has made progress
+    /// since the last call.
+    fn look(&self, sends_snapshot: bool) {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let leads = self.leadership.alive(&metrics) == Some(metrics.id);
+        let term = self.leadership.own_term().filter(|_| leads);
+        let (members, within) = (metrics.membership_config.membership(), self.answered_within());
+        let answers = members.nodes().map(|(id, _)| {
+            let matched = super::matched(&metrics, *id);
+            let replication = Replication {
+                matched,
+                last: metrics.last_log_index,
+                receives_snapshot: sends_snapshot && matched < metrics.purged.map(|purged| purged.index),
+            };
+            (*id, super::answers(&metrics, *id, within), replication)
+        });
+        self.health.lock().record(self.started.elapsed(), term, answers);
+    }
+
+    async fn act(&self) {
+        let Some(_permit) = self.begin().await else { return };
+        // Decide again, because the members may have changed while waiting for the permit.
+        if let Some(action) = self.roster().decide() {
+            let _ = self.carry_out(action).await;
+        }
+    }
+
+    /// Executes a planned change, and records it in the log and the report. The caller must have permission to
+    /// change the membership.
+    pub(super) async fn carry_out(&self, action: Action) -> Result<(), Undone> {
+        let name_of = |id: u64| {
+            self.member(id)
+                .map_or_else(|| format!("{id:x}"), |member| member.name)
+        };
+        let names: Vec<String> = action.ids().into_iter().map(name_of).collect();
+        let ids: Vec<String> = action.ids().iter().map(|id| format!("{id:x}")).collect();
+        let (names_text, ids_text) = (names.join(","), ids.join(","));
+        tracing::info!(
+            action = action.name(),
+            members = names_text,
+            ids = ids_text,
+            "autopilot is changing the membership"
+        );
+        let at = SystemTime::now();
+        let done = self.change(action.steps(&self.raft)).await;
+        let error = match &done {
+            Ok(()) => None,
+            Err(Undone::NotMade) => Some(
+                "skipped: this node is no longer the leader, or another change is in progress".to_owned(),
+            ),
+            Err(Undone::Unknown(error)) => Some(error.clone()),
+        };
+        if let Some(error) = &error {
+            tracing::warn!(
+                action = action.name(),
+                members = names_text,
+                error,
+                "autopilot's change may have failed"
+            );
+        }
+        metrics::autopilot_actions(action.name()).increment(1);
+        let mut decisions = self.decisions.lock();
+        decisions.truncate(DECISIONS_MAX - 1);
+        decisions.push_front(Decision {
+            at,
+            action,
+            names,
+            error,
+        });
+        done
+    }
+}

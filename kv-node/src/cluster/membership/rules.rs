@@ -1,0 +1,418 @@
+//! Decides which membership changes are allowed, based on the leader's view of the members. No I/O.
+//!
+//! The checks and error texts are those of etcd with `--strict-reconfig-check`, its default. There is one
+//! difference: a member that was added as a voter remains a learner until it has caught up, so that adding one
+//! never costs the cluster its quorum. The checks count it as a voter from the start.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::autopilot::Policy;
+use crate::{
+    cluster::status::MemberInfo,
+    format::types::{Member, MemberRole},
+    runtime::urls::normal,
+};
+
+/// A change requested by a client.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// Add a member, whose node will be started later.
+    Add {
+        /// Its URLs for other nodes.
+        peer_urls: Vec<String>,
+        /// Whether it remains a learner until it is promoted.
+        is_learner: bool,
+    },
+    /// Remove a member. Its ID is never used again.
+    Remove {
+        /// The ID of the member.
+        id: u64,
+    },
+    /// Change the peer URLs of a member.
+    Update {
+        /// The ID of the member.
+        id: u64,
+        /// Its new URLs for other nodes.
+        peer_urls: Vec<String>,
+    },
+    /// Make a learner a voter.
+    Promote {
+        /// The ID of the member.
+        id: u64,
+    },
+    /// Remove a member that leaves permanently. A learner takes its place if there is one.
+    Leave {
+        /// The ID of the member.
+        id: u64,
+    },
+}
+
+/// A change that was made.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Changed {
+    /// The ID of the member concerned.
+    pub id: u64,
+    /// All members after the change.
+    pub members: Vec<MemberInfo>,
+}
+
+/// Why a change was refused. Nothing has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub enum Refusal {
+    /// Another member has one of these URLs.
+    #[error("etcdserver: Peer URLs already exists")]
+    PeerUrlsExist,
+    /// There are no URLs, or some are malformed.
+    #[error("etcdserver: given member URLs are invalid")]
+    BadUrls,
+    /// The random ID for the new member is already in use.
+    #[error("etcdserver: member ID already exist")]
+    IdExists,
+    /// There is no such member.
+    #[error("etcdserver: member not found")]
+    NotFound,
+    /// Only learners can be promoted.
+    #[error("etcdserver: can only promote a learner member")]
+    NotLearner,
+    /// The learner is behind, or does not respond.
+    #[error("etcdserver: can only promote a learner member which is in sync with leader")]
+    LearnerNotReady,
+    /// Clients have already added the maximum number of learners.
+    #[error("etcdserver: too many learner members in cluster")]
+    TooManyLearners,
+    /// The change would leave fewer started voters than a quorum.
+    #[error("etcdserver: re-configuration failed due to not enough started members")]
+    NotEnoughStarted,
+    /// The change needs voters that do not respond.
+    #[error("etcdserver: unhealthy cluster")]
+    Unhealthy,
+    /// The member that wants to leave is still needed.
+    #[error("fewer voters than --min-voters would be left, and no learner can take this one's place")]
+    TooFewVoters,
+}
+
+/// A member as the leader sees it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Peer {
+    /// Its entry in the membership.
+    pub member: Member,
+    /// Whether it has a vote in Raft.
+    pub votes: bool,
+    /// Whether it has responded to the leader recently. Always `true` for the leader itself.
+    pub answers: bool,
+    /// Whether its log has (nearly) caught up with the leader's.
+    pub is_in_sync: bool,
+    /// For how long it has stored nothing, if it responds, lacks entries, and that has lasted too long.
+    pub stalled_for: Option<Duration>,
+    /// For how long it has been responding or silent, as seen by this leader.
+    pub same_for: Duration,
+}
+
+impl Peer {
+    /// Whether clients see it as a voter: it has a vote, or gets one as soon as it has caught up.
+    pub(crate) fn is_voting(&self) -> bool {
+        self.votes || self.member.role == MemberRole::Voter
+    }
+
+    /// Whether it helps to commit entries, or will once it has caught up.
+    pub(crate) fn works(&self) -> bool {
+        self.answers && self.stalled_for.is_none()
+    }
+
+    /// For how long it has been silent or stalled; zero if it works.
+    pub(crate) fn failed_for(&self) -> Duration {
+        self.stalled_for.unwrap_or_else(|| self.silent_for())
+    }
+
+    /// For how long it has been silent; zero if it responds.
+    pub(crate) fn silent_for(&self) -> Duration {
+        if self.answers {
+            Duration::ZERO
+        } else {
+            self.same_for
+        }
+    }
+}
+
+/// All members as the leader sees them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Roster {
+    /// By id.
+    pub peers: BTreeMap<u64, Peer>,
+    /// Maximum number of learners that clients may add.
+    pub learners_max: usize,
+    /// The settings for autopilot.
+    pub policy: Policy,
+}
+
+/// The size of a quorum among this many voters.
+pub(super) fn quorum(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
+impl Roster {
+    /// Checks whether a change is allowed now. `new_id` is the id that a new member would get.
+    ///
+    /// # Errors
+    /// The reason if it is not allowed.
+    pub(crate) fn check(&self, change: &Change, new_id: u64) -> Result<(), Refusal> {
+        match change {
+            Change::Add {
+                peer_urls,
+                is_learner,
+            } => self.check_add(peer_urls, *is_learner, new_id),
+            Change::Remove { id } => self.check_remove(*id),
+            Change::Update { id, peer_urls } => {
+                self.peers.get(id).ok_or(Refusal::NotFound)?;
+                check_urls(peer_urls)?;
+                self.check_free(peer_urls, Some(*id))
+            }
+            Change::Promote { id } => self.check_promote(*id),
+            Change::Leave { id } => self.leave(*id).map(|_| ()),
+        }
+    }
+
+    fn check_add(&self, peer_urls: &[String], is_learner: bool, new_id: u64) -> Result<(), Refusal> {
+        check_urls(peer_urls)?;
+        if !is_learner {
+            let (voting, started) = self.voting(None);
+            // Otherwise, a cluster with one member could not get a second one.
+            let is_second = started == 1 && voting == 1;
+            if !is_second && started < quorum(voting + 1) {
+                return Err(Refusal::NotEnoughStarted);
+            }
+            let answering = self
+                .peers
+                .values()
+                .filter(|peer| peer.is_voting() && peer.answers);
+            if !is_second && answering.count() < quorum(voting + 1) {
+                return Err(Refusal::Unhealthy);
+            }
+        }
+        if self.peers.contains_key(&new_id) {
+            return Err(Refusal::IdExists);
+        }
+        self.check_free(peer_urls, None)?;
+        let added = |peer: &&Peer| !peer.votes && peer.member.role == MemberRole::Learner;
+        if is_learner && self.peers.values().filter(added).count() >= self.learners_max {
+            return Err(Refusal::TooManyLearners);
+        }
+        Ok(())
+    }
+
+    fn check_remove(&self, id: u64) -> Result<(), Refusal> {
+        let peer = self.peers.get(&id).ok_or(Refusal::NotFound)?;
+        if !peer.is_voting() {
+            return Ok(());
+        }
+        let (voting, started) = self.voting(Some(id));
+        if started < quorum(voting) {
+            return Err(Refusal::NotEnoughStarted);
+        }
+        // Removing a voter that is down or stalled does not reduce the number of working voters.
+        if !peer.votes || !peer.works() {
+            return Ok(());
+        }
+        let others = self.peers.iter().filter(|(other, _)| **other != id);
+        let voters: Vec<&Peer> = others.map(|(_, peer)| peer).filter(|peer| peer.votes).collect();
+        let working = voters.iter().filter(|peer| peer.works()).count();
+        if working < quorum(voters.len()) {
+            return Err(Refusal::Unhealthy);
+        }
+        Ok(())
+    }
+
+    fn check_promote(&self, id: u64) -> Result<(), Refusal> {
+        let peer = self.peers.get(&id).ok_or(Refusal::NotFound)?;
+        if peer.is_voting() {
+            return Err(Refusal::NotLearner);
+        }
+        if !peer.is_in_sync || !peer.answers {
+            return Err(Refusal::LearnerNotReady);
+        }
+        let (voting, started) = self.voting(None);
+        if started + 1 < quorum(voting + 1) {
+            return Err(Refusal::NotEnoughStarted);
+        }
+        Ok(())
+    }
+
+    fn check_free(&self, peer_urls: &[String], except: Option<u64>) -> Result<(), Refusal> {
+        let others = self.peers.iter().filter(|(id, _)| Some(**id) != except);
+        let mut taken = others.flat_map(|(_, peer)| &peer.member.peer_urls);
+        if taken.any(|url| peer_urls.contains(url)) {
+            return Err(Refusal::PeerUrlsExist);
+        }
+        Ok(())
+    }
+
+    /// The number of voters as seen by clients, and how many of them have been started. The member `without` is
+    /// not counted.
+    fn voting(&self, without: Option<u64>) -> (usize, usize) {
+        let others = self.peers.iter().filter(|(id, _)| Some(**id) != without);
+        let voting: Vec<&Peer> = others
+            .map(|(_, peer)| peer)
+            .filter(|peer| peer.is_voting())
+            .collect();
+        let started = voting.iter().filter(|peer| peer.member.is_started()).count();
+        (voting.len(), started)
+    }
+}
+
+/// etcd's rule: a scheme, a host and a port, and nothing else.
+fn check_urls(urls: &[String]) -> Result<(), Refusal> {
+    // Only the normal form is accepted, because members are compared by their URLs.
+    let is_valid = |url: &String| normal(url, "peer URL").is_ok_and(|text| text == *url);
+    if urls.is_empty() || !urls.iter().all(is_valid) {
+        return Err(Refusal::BadUrls);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn url(id: u64) -> Vec<String> {
+        vec![format!("http://n{id}:2380")]
+    }
+
+    /// `v`: voter, `d`: dead voter, `p`: member added as a voter but not started, `w`: member added as a voter
+    /// that has no vote yet, `l`: learner, `b`: learner that is behind, `j`: learner that joined through `--join`.
+    fn roster(kinds: &str) -> Roster {
+        let peer = |(id, kind): (usize, char)| {
+            let role = match kind {
+                'p' | 'w' => MemberRole::Voter,
+                'l' | 'b' => MemberRole::Learner,
+                _ => MemberRole::Joined,
+            };
+            let name = if kind == 'p' {
+                String::new()
+            } else {
+                format!("n{id}")
+            };
+            let member = Member {
+                name,
+                peer_urls: url(id as u64),
+                role,
+                ..Member::default()
+            };
+            let peer = Peer {
+                member,
+                votes: matches!(kind, 'v' | 'd'),
+                answers: !matches!(kind, 'd' | 'p'),
+                is_in_sync: kind != 'b',
+                ..Peer::default()
+            };
+            (id as u64, peer)
+        };
+        Roster {
+            peers: kinds.chars().enumerate().map(peer).collect(),
+            learners_max: 1,
+            policy: Policy::default(),
+        }
+    }
+
+    fn add(is_learner: bool) -> Change {
+        Change::Add {
+            peer_urls: url(99),
+            is_learner,
+        }
+    }
+
+    #[test]
+    fn same_checks_as_etcd() {
+        use Refusal::*;
+        let (voter, learner) = (add(false), add(true));
+        let promote = |id| Change::Promote { id };
+        let remove = |id| Change::Remove { id };
+        let update = |id, of| Change::Update {
+            id,
+            peer_urls: url(of),
+        };
+        for (kinds, change, expected) in [
+            ("v", voter.clone(), Ok(())),
+            ("vp", voter.clone(), Err(NotEnoughStarted)),
+            ("vvp", voter.clone(), Err(NotEnoughStarted)),
+            ("vvvp", voter.clone(), Ok(())),
+            ("vvvvd", voter.clone(), Ok(())),
+            ("vvvdd", voter.clone(), Err(Unhealthy)),
+            ("vvd", voter.clone(), Err(Unhealthy)),
+            ("vvd", learner.clone(), Ok(())),
+            ("vvvj", voter.clone(), Ok(())),
+            ("vl", learner.clone(), Err(TooManyLearners)),
+            ("vjj", learner.clone(), Ok(())),
+            ("v", update(0, 1), Ok(())),
+            ("vv", update(0, 1), Err(PeerUrlsExist)),
+            ("vv", update(0, 0), Ok(())),
+            ("v", update(7, 7), Err(NotFound)),
+            ("v", remove(0), Err(NotEnoughStarted)),
+            ("v", remove(7), Err(NotFound)),
+            ("vp", remove(0), Err(NotEnoughStarted)),
+            ("vp", remove(1), Ok(())),
+            ("vw", remove(1), Ok(())),
+            ("vl", remove(1), Ok(())),
+            ("vvd", remove(2), Ok(())),
+            ("vvd", remove(1), Err(Unhealthy)),
+            ("vvv", remove(0), Ok(())),
+            ("vl", promote(1), Ok(())),
+            ("vj", promote(1), Ok(())),
+            ("vb", promote(1), Err(LearnerNotReady)),
+            ("vw", promote(1), Err(NotLearner)),
+            ("vv", promote(1), Err(NotLearner)),
+            ("v", promote(1), Err(NotFound)),
+            ("vppl", promote(3), Err(NotEnoughStarted)),
+        ] {
+            assert_eq!(roster(kinds).check(&change, 98), expected, "{kinds}: {change:?}");
+        }
+        assert_eq!(roster("v").check(&voter, 0), Err(IdExists));
+        let taken = Change::Add {
+            peer_urls: url(0),
+            is_learner: false,
+        };
+        assert_eq!(roster("v").check(&taken, 98), Err(PeerUrlsExist));
+    }
+
+    #[test]
+    fn malformed_urls_are_refused() {
+        for bad in [
+            "",
+            "n1:2380",
+            "http://n1",
+            "http://:2380",
+            "http://n1:2380/",
+            "http://n1:2380/path",
+            "http://user@n1:2380",
+            " http://n1:2380",
+            "ftp://n1:1",
+            "http://n1:99999",
+        ] {
+            assert_eq!(check_urls(&[bad.to_owned()]), Err(Refusal::BadUrls), "{bad}");
+        }
+        assert_eq!(check_urls(&[]), Err(Refusal::BadUrls));
+        for good in ["http://n1:2380", "https://[::1]:2380"] {
+            assert_eq!(check_urls(&[good.to_owned()]), Ok(()), "{good}");
+        }
+    }
+
+    proptest! {
+        /// If a quorum responds before an allowed removal, a quorum also responds after it.
+        #[test]
+        fn a_removal_never_costs_the_quorum(kinds in "[vdpwljb]{1,7}", id in 0u64..7) {
+            let before = roster(&kinds);
+            let has_quorum = |roster: &Roster| {
+                let voters: Vec<&Peer> = roster.peers.values().filter(|peer| peer.votes).collect();
+                voters.iter().filter(|peer| peer.answers).count() >= quorum(voters.len())
+            };
+            if has_quorum(&before) && before.check(&Change::Remove { id }, 99).is_ok() {
+                let mut after = before.clone();
+                after.peers.remove(&id);
+                prop_assert!(has_quorum(&after), "{kinds} without {id}");
+            }
+        }
+    }
+}

@@ -1,0 +1,17 @@
+//! What is decided over time, mostly by the leader: who is a member, and which leases have expired.
+//!
+//! May import `consensus` and the layers below it.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `bootstrap` | founding or finding a cluster |
+//! | `membership` | joining, leaving, and autopilot |
+//! | `lease` | renewals and expiry |
+//! | `control` | the calls between nodes that do not belong to Raft |
+//! | `status` | members and their state, as clients and probes see them |
+
+pub(crate) mod bootstrap;
+pub(crate) mod control;
+pub(crate) mod lease;
+pub(crate) mod membership;
+pub(crate) mod status;

@@ -1,0 +1,437 @@
+//! A connection to a peer, as openraft uses it.
+//!
+//! AppendEntries is one long-lived bidirectional stream per follower, pipelined. Heartbeats and snapshots
+//! ([`crate::consensus::raft::snapshot_transfer::send`]) have their own connections, so that they do not wait behind a full
+//! stream of entries.
+
+use std::{error::Error, time::Duration};
+
+use futures::{Stream, StreamExt};
+use kv_proto::peer::Frame;
+use openraft::{
+    OptionalSend, RPCTypes,
+    base::{BoxFuture, BoxStream},
+    errors::{NetworkError, RPCError, Timeout, Unreachable},
+    network::{Backoff, NetBackoff, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
+    raft::{
+        AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
+    },
+};
+use tokio::{sync::watch, time::Instant};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tonic::{IntoStreamingRequest, Response, Status, Streaming};
+
+use super::{
+    flow::Flow,
+    network::{Client, Network},
+};
+use crate::{
+    consensus::raft::{
+        guards,
+        heartbeats::Lane,
+        log_store::Extent,
+        promises::{Promise, Promises},
+        snapshot_transfer::{pace::Pace, transfers::Transfers},
+    },
+    format::{
+        self, Record,
+        types::{Member, TypeConfig},
+    },
+};
+
+/// Timeout for opening a stream of AppendEntries.
+const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A stream of AppendEntries ends if its requests are not answered for one to two of these periods.
+const ANSWER_PERIOD: Duration = Duration::from_secs(30);
+
+/// One connection to one peer, used by one task of openraft.
+pub struct Connection {
+    network: Network,
+    target: u64,
+    /// The addresses that `client` was created for.
+    peer_urls: Vec<String>,
+    client: Result<Client, Status>,
+    /// Set on connections for heartbeats.
+    heartbeats: Option<Lane>,
+}
+
+impl Connection {
+    /// Creates a connection to a member.
+    pub(crate) fn new(network: Network, target: u64, member: &Member) -> Connection {
+        Connection {
+            client: network.connect(target, member),
+            network,
+            target,
+            peer_urls: member.peer_urls.clone(),
+            heartbeats: None,
+        }
+    }
+
+    /// Creates a connection to a member that only carries heartbeats.
+    pub(crate) fn for_heartbeats(network: Network, target: u64, member: &Member) -> Connection {
+        Connection {
+            heartbeats: Some(Lane::default()),
+            ..Connection::new(network, target, member)
+        }
+    }
+
+    pub(crate) fn transfers(&self) -> &Transfers {
+        self.network.transfers()
+    }
+
+    #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
+    pub(crate) fn client(&mut self) -> Result<Client, RPCError<TypeConfig>> {
+        if let Some(member) = self.network.moved(self.target, &self.peer_urls) {
+            self.client = self.network.connect(self.target, &member);
+            self.peer_urls = member.peer_urls;
+            self.heartbeats = self.heartbeats.take().map(|_| Lane::default());
+        }
+        self.client.clone().map_err(|status| rpc_error(&status))
+    }
+
+    /// Sends a request and returns the response, each encoded as a frame.
+    async fn call<Req, Resp, F>(
+        &mut self,
+        kind: RPCTypes,
+        request: &Req,
+        option: &RPCOption,
+        send: impl FnOnce(Client, Frame) -> F,
+    ) -> Result<Resp, RPCError<TypeConfig>>
+    where
+        Req: Record,
+        Resp: Record,
+        F: Future<Output = Result<Response<Frame>, Status>>,
+    {
+        let frame = Frame {
+            payload: format::encode(request).map_err(|e| network_error(&e))?,
+        };
+        let timeout = option.soft_ttl();
+        match tokio::time::timeout(timeout, send(self.client()?, frame)).await {
+            Ok(Ok(response)) => format::decode(&response.into_inner().payload).map_err(|e| network_error(&e)),
+            Ok(Err(status)) => Err(rpc_error(&status)),
+            Err(_) => {
+                let target = self.target;
+                Err(RPCError::Timeout(Timeout {
+                    action: kind,
+                    id: target,
+                    target,
+                    timeout,
+                }))
+            }
+        }
+    }
+}
+
+pub(crate) fn network_error<E: Error + 'static>(error: &E) -> RPCError<TypeConfig> {
+    RPCError::Network(NetworkError::new(error))
+}
+
+/// After `Unreachable`, openraft pauses before it calls the peer again. After any other error, it retries
+/// immediately.
+pub(crate) fn rpc_error(status: &Status) -> RPCError<TypeConfig> {
+    match status.code() {
+        tonic::Code::Unavailable | tonic::Code::FailedPrecondition => {
+            RPCError::Unreachable(Unreachable::new(status))
+        }
+        _ => network_error(status),
+    }
+}
+
+impl NetBackoff<TypeConfig> for Connection {
+    /// `None`: openraft uses the pauses from its configuration.
+    fn backoff(&self) -> Option<Backoff> {
+        None
+    }
+}
+
+/// Opens a stream of AppendEntries.
+pub(crate) async fn open_append(
+    client: &mut Client,
+    frames: impl IntoStreamingRequest<Message = Frame>,
+) -> Result<Streaming<Frame>, RPCError<TypeConfig>> {
+    match tokio::time::timeout(STREAM_OPEN_TIMEOUT, client.append(frames)).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) => Err(rpc_error(&status)),
+        Err(_) => Err(rpc_error(&Status::unavailable("no answer"))),
+    }
+}
+
+pub(crate) type AppendAnswer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+#[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
+pub(crate) fn decode_answer(answer: Result<Frame, Status>) -> AppendAnswer {
+    match answer {
+        Ok(frame) => format::decode(&frame.payload).map_err(|e| network_error(&e)),
+        Err(status) => Err(rpc_error(&status)),
+    }
+}
+
+/// Records what a follower confirms to the leader of `term`. If it lacks an entry that it has confirmed before, it counts as
+/// unreachable: openraft would neither send that entry again, nor stop counting on it.
+#[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
+fn hold_to_promise(promises: &Promises, target: u64, term: u64, answer: AppendAnswer) -> AppendAnswer {
+    planted!("older-disk-goes-on" => return answer);
+    match &answer {
+        // Without an entry, a heartbeat may be answered before the vote is stored.
+        Ok(Ok(Some(confirmed))) => {
+            let index = Some(confirmed.index);
+            promises.note(target, Promise { term, index });
+        }
+        Ok(Err(StreamAppendError::Conflict(lacks))) if promises.is_broken(target, term, lacks.index) => {
+            let lost = Status::unavailable("the peer has lost entries that it had confirmed");
+            return Err(rpc_error(&lost));
+        }
+        Ok(_) | Err(_) => {}
+    }
+    answer
+}
+
+impl Connection {
+    async fn heartbeat<'s, S>(
+        &mut self,
+        mut input: S,
+    ) -> Result<BoxStream<'s, AppendAnswer>, RPCError<TypeConfig>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+    {
+        let Some(request) = input.next().await else {
+            return Ok(Box::pin(futures::stream::empty()));
+        };
+        let frame = Frame {
+            payload: format::encode(&request).map_err(|e| network_error(&e))?,
+        };
+        // It refers to the last entry that the follower has confirmed, also with a snapshot.
+        let (term, index) = (
+            request.vote.leader_id.term,
+            request.prev_log_id.map(|id| id.index),
+        );
+        if index.is_some() {
+            self.network.promises().note(self.target, Promise { term, index });
+        }
+        let client = self.client()?;
+        let lane = self.heartbeats.get_or_insert_default();
+        let sent = Instant::now();
+        let answer = lane.send(|| client, frame).await;
+        let answer = hold_to_promise(self.network.promises(), self.target, term, answer);
+        self.network
+            .beat(self.target, answer.is_ok().then(|| sent.elapsed()));
+        Ok(Box::pin(futures::stream::once(std::future::ready(answer))))
+    }
+}
+
+impl NetStreamAppend<TypeConfig> for Connection {
+    fn stream_append<'s, S>(
+        &'s mut self,
+        mut input: S,
+        _option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<
+            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            RPCError<TypeConfig>,
+        >,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        Box::pin(async move {
+            if self.heartbeats.is_some() {
+                return self.heartbeat(input).await;
+            }
+            // openraft's pause after failures is part of its stream: connecting before the stream returns the first
+            // request would retry a dead peer without a pause.
+            let Some(first) = input.next().await else {
+                return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
+            };
+            let mut client = self.client()?;
+            planted!("unanswered-append-counts" => return Ok(crate::consensus::planted::counted(client, first, input)));
+            let (promises, target) = (self.network.promises().clone(), self.target);
+            let term = first.vote.leader_id.term;
+            let flow = Flow::default();
+            let over = CancellationToken::new();
+            let ended = over.clone().cancelled_owned();
+            let over = over.drop_guard();
+            let requests = futures::stream::once(std::future::ready(first)).chain(input);
+            // A request that cannot be encoded ends the stream. openraft gets no response and retries.
+            let frames = flow
+                .clone()
+                .requests(requests, self.network.extent().subscribe())
+                .map(|request| format::encode(&guards::own_commit(request)))
+                .scan((), |(), frame| {
+                    let frame =
+                        frame.inspect_err(|error| tracing::error!(%error, "cannot encode AppendEntries"));
+                    std::future::ready(frame.ok().map(|payload| Frame { payload }))
+                });
+            // HTTP/2 would go on sending requests, and take them away from the next stream. This comes last, because `flow`
+            // may wait for a response that nobody reads any more.
+            let frames = paced(self.network.clone(), self.target, Box::pin(frames)).take_until(ended);
+            let answers = open_append(&mut client, frames).await?;
+            let log = self.network.extent().subscribe();
+            #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
+            let answers =
+                answers.map(move |answer| hold_to_promise(&promises, target, term, decode_answer(answer)));
+            let answers = unless_stuck(answers, flow.clone(), log, over);
+            Ok(Box::pin(flow.responses(Box::pin(answers))) as BoxStream<'s, _>)
+        })
+    }
+}
+
+/// Ends a stream whose requests are not answered, for example because the follower's disk is full. openraft keeps all
+/// entries that it is sending, so the leader's log would grow until the leader's disk is full as well. For the same reason, a stream
+/// ends if its follower is so slow that it needs entries for which `log` has no more room. `over` ends the requests when the
+/// responses are dropped.
+fn unless_stuck(
+    answers: impl Stream<Item = AppendAnswer> + Send + Unpin,
+    flow: Flow,
+    log: watch::Receiver<Extent>,
+    over: DropGuard,
+) -> impl Stream<Item = AppendAnswer> + Send {
+    futures::stream::unfold(Some((answers, flow, log, over)), |state| async move {
+        let (mut answers, flow, log, over) = state?;
+        let mut has_waited = false;
+        loop {
+            match tokio::time::timeout(ANSWER_PERIOD, answers.next()).await {
+                Ok(answer) => {
+                    let (answer, unwanted) = (answer?, log.borrow().unwanted);
+                    if matches!(&answer, Ok(Ok(confirmed)) if confirmed.map_or(0, |id| id.index) < unwanted) {
+                        let behind = Status::unavailable("the peer is too far behind, and needs a snapshot");
+                        return Some((Err(rpc_error(&behind)), None));
+                    }
+                    return Some((answer, Some((answers, flow, log, over))));
+                }
+                Err(_) if has_waited && !flow.is_idle() => {
+                    let stuck = Status::unavailable("the peer is not storing entries");
+                    return Some((Err(rpc_error(&stuck)), None));
+                }
+                Err(_) => has_waited = !flow.is_idle(),
+            }
+        }
+    })
+}
+
+/// Limits the rate at which entries are sent to a learner that is far behind. Voters have to catch up as fast as
+/// possible, because the cluster tolerates fewer failures until then.
+fn paced(
+    network: Network,
+    target: u64,
+    frames: impl Stream<Item = Frame> + Send + Unpin + 'static,
+) -> impl Stream<Item = Frame> + Send + 'static {
+    let start = (frames, network, Pace::default());
+    futures::stream::unfold(start, move |(mut frames, network, mut pace)| async move {
+        let frame = frames.next().await?;
+        if !network.votes(target) {
+            pace.pass(frame.payload.len()).await;
+        }
+        Some((frame, (frames, network, pace)))
+    })
+}
+
+impl NetVote<TypeConfig> for Connection {
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let send = async |mut client: Client, frame| client.vote(frame).await;
+        let answer: Result<VoteResponse<_>, _> = self.call(RPCTypes::Vote, &request, &option, send).await;
+        planted!("vote-request-is-grant" if answer.is_err() => return Ok(crate::consensus::planted::granted(&request)));
+        if answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
+            let promise = Promise::vote(request.vote.leader_id.term);
+            self.network.promises().note(self.target, promise);
+        }
+        answer
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let send = async |mut client: Client, frame| client.pre_vote(frame).await;
+        let answer: Result<VoteResponse<_>, _> = self.call(RPCTypes::Vote, &request, &option, send).await;
+        planted!("vote-request-is-grant" if answer.is_err() => return Ok(crate::consensus::planted::granted(&request)));
+        answer
+    }
+}
+
+impl NetTransferLeader<TypeConfig> for Connection {
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let send = async |mut client: Client, frame| client.transfer_leader(frame).await;
+        self.call(RPCTypes::TransferLeader, &request, &option, send).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kv_proto::peer::ReadIndexRequest;
+    use openraft::RaftNetworkFactory;
+
+    use super::*;
+    use crate::{
+        consensus::peer::network::{dial, tests::CLOSED_PORT},
+        format::types::{LogId, Vote},
+    };
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_ends_if_its_requests_are_not_answered() {
+        let flow = Flow::default();
+        let over = CancellationToken::new().drop_guard();
+        let (_extent, log) = watch::channel(Extent::default());
+        let silence = futures::stream::pending();
+        let mut answers = Box::pin(unless_stuck(silence, flow.clone(), log.clone(), over));
+        let idle = tokio::time::timeout(10 * ANSWER_PERIOD, answers.next()).await;
+        assert!(idle.is_err(), "there is nothing to answer");
+        let request = AppendEntriesRequest {
+            vote: Vote::new(1, 1),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let mut requests = Box::pin(flow.requests(futures::stream::iter([request]), log));
+        assert!(requests.next().await.is_some());
+        assert!(answers.next().await.unwrap().is_err());
+        assert!(answers.next().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_stream_ends_if_its_follower_needs_entries_for_which_there_is_no_room() {
+        let over = CancellationToken::new().drop_guard();
+        let (extent, log) = watch::channel(Extent::default());
+        let confirmed = [7, 8, 9].map(|index| Some(LogId::new_term_index(1, index)));
+        let received = futures::stream::iter(confirmed.map(Ok).map(Ok));
+        let mut answers = Box::pin(unless_stuck(received, Flow::default(), log, over));
+        assert!(answers.next().await.unwrap().is_ok());
+        extent.send_modify(|extent| extent.unwanted = 8);
+        assert!(answers.next().await.unwrap().is_ok());
+        extent.send_modify(|extent| extent.unwanted = 10);
+        assert!(answers.next().await.unwrap().is_err());
+        assert!(answers.next().await.is_none());
+    }
+
+    /// openraft's request stream yields nothing while openraft pauses after a failure.
+    #[tokio::test]
+    async fn a_stream_connects_only_after_its_first_request() {
+        let mut network = Network::new(1, 1, Arc::new(dial), None);
+        let member = Member {
+            peer_urls: vec![CLOSED_PORT.to_owned()],
+            ..Member::default()
+        };
+        let mut connection = network.new_client(2, &member).await;
+        let silent = futures::stream::pending::<AppendEntriesRequest<TypeConfig>>();
+        let appending = connection.stream_append(silent, RPCOption::new(Duration::from_secs(1)));
+        // A call to the same address fails, and so would the stream if it had tried.
+        let mut client = network.connect(2, &member).unwrap();
+        tokio::select! {
+            biased;
+            _ = appending => panic!("the stream has tried to connect"),
+            refused = async { for _ in 0..3 { client.read_index(ReadIndexRequest {}).await.unwrap_err(); } } => refused,
+        }
+    }
+}

@@ -1,0 +1,437 @@
+//! Connections to other members, at the addresses passed to [`Network::know`].
+//!
+//! Every call names its cluster and its target node, and is rejected by any other node (see [`super::service`]).
+//! openraft's calls go through [`super::connection`].
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    error::Error,
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use ::metrics::Counter;
+use http::HeaderMap;
+use http_body_util::BodyExt;
+use kv_proto::{body::ends_with_its_last_frame, peer::peer_client::PeerClient, was_refused};
+use kv_tls::{Alpn, ClientTls, Connector};
+use openraft::RaftNetworkFactory;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tonic::{
+    Request, Status,
+    body::Body,
+    metadata::{Ascii, MetadataValue},
+    service::{Interceptor, interceptor::InterceptedService},
+    transport::{Channel, Endpoint},
+};
+use tower::{BoxError, ServiceExt, util::BoxCloneSyncService};
+
+use super::connection::Connection;
+use crate::{
+    consensus::raft::{log_store::Extent, promises::Promises, snapshot_transfer::transfers::Transfers},
+    format::{
+        self,
+        types::{Member, TypeConfig},
+    },
+    telemetry::metrics::{self, Traffic},
+};
+
+/// Header with the ID of the cluster that a call is for, in decimal.
+pub(crate) const CLUSTER_HEADER: &str = "quorate-cluster-id";
+/// Header with the ID of the node that a call is for, in decimal.
+pub(crate) const TARGET_HEADER: &str = "quorate-target-id";
+/// Header with the ID of the node that makes a call, in decimal. For metrics, and to recognize its earlier streams of entries.
+const SOURCE_HEADER: &str = "quorate-source-id";
+
+/// A peer to which no connection can be made within this time is unreachable, unless elections take longer.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Interval between keepalive probes on an open connection.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
+/// A connection is closed if a probe is not answered within this time.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Flow-control windows. A stream must hold the entries sent during one round trip.
+const STREAM_WINDOW_BYTES: u32 = 8 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+
+/// A transport error: the call has no response.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct CarryError(#[source] pub BoxError);
+
+/// Sends calls to a peer.
+pub type Transport = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, CarryError>;
+
+/// A gRPC client of a peer.
+pub(crate) type Client = PeerClient<InterceptedService<Transport, Stamp>>;
+
+/// Opens a connection lazily, with the connector if it uses TLS. Simulations replace the network here.
+pub type Dial = Arc<dyn Fn(Endpoint, Connector) -> Transport + Send + Sync>;
+
+/// Connects over TCP, with TLS if the URL is an `https` URL.
+pub fn dial(endpoint: Endpoint, connector: Connector) -> Transport {
+    let is_https = endpoint.uri().scheme_str() == Some("https");
+    over_http2(match is_https {
+        true => endpoint.connect_with_connector_lazy(connector),
+        false => endpoint.connect_lazy(),
+    })
+}
+
+/// Sends calls through a tonic channel.
+pub fn over_http2(channel: Channel) -> Transport {
+    let calls = channel
+        .map_request(|request: http::Request<Body>| request.map(ends_with_its_last_frame))
+        .map_err(|error| CarryError(error.into()));
+    BoxCloneSyncService::new(calls)
+}
+
+/// The member that makes a call, if the call says so.
+pub(crate) fn member_of(headers: &HeaderMap) -> Option<u64> {
+    headers.get(SOURCE_HEADER)?.to_str().ok()?.parse().ok()
+}
+
+/// Counts the bytes that are sent to a member in calls, and those received in the responses.
+fn counted(calls: Transport, member: u64) -> Transport {
+    let Some(Traffic { received, sent }) = Traffic::with_member(member) else {
+        return calls;
+    };
+    let calls = calls
+        .map_request(|request: http::Request<Body>| request.map(|body| count(body, sent)))
+        .map_response(|response: http::Response<Body>| response.map(|body| count(body, received)));
+    BoxCloneSyncService::new(calls)
+}
+
+fn count(body: Body, bytes: &'static Counter) -> Body {
+    Body::new(body.map_frame(|frame| {
+        if let Some(data) = frame.data_ref() {
+            bytes.increment(data.len() as u64);
+        }
+        frame
+    }))
+}
+
+/// Adds the IDs of the cluster, the calling node and the target node to every call.
+#[derive(Clone)]
+pub struct Stamp {
+    cluster: MetadataValue<Ascii>,
+    source: MetadataValue<Ascii>,
+    target: MetadataValue<Ascii>,
+}
+
+impl Interceptor for Stamp {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        request
+            .metadata_mut()
+            .insert(CLUSTER_HEADER, self.cluster.clone());
+        request.metadata_mut().insert(SOURCE_HEADER, self.source.clone());
+        request.metadata_mut().insert(TARGET_HEADER, self.target.clone());
+        Ok(request)
+    }
+}
+
+/// Creates connections to peers, and keeps those for forwarded requests.
+#[derive(Clone)]
+pub struct Network {
+    cluster_id: u64,
+    node_id: u64,
+    dial: Dial,
+    tls: Option<ClientTls>,
+    connect_timeout: Duration,
+    known: Arc<Mutex<AddressBook>>,
+    /// Clients for forwarding, by node ID, with the address they were created for.
+    forwarding: Arc<Mutex<BTreeMap<u64, (String, Client)>>>,
+    transfers: Transfers,
+    promises: Promises,
+    /// How long the latest heartbeat to each follower took, while this node leads.
+    round_trips: Arc<Mutex<BTreeMap<u64, Duration>>>,
+    /// How far this node's log reaches.
+    extent: Arc<watch::Sender<Extent>>,
+}
+
+/// The members as last seen by this node. openraft keeps using an existing connection when a member's address
+/// changes, so each connection checks the address here before it is used.
+#[derive(Default)]
+struct AddressBook {
+    members: BTreeMap<u64, Member>,
+    voters: BTreeSet<u64>,
+    found: BTreeMap<u64, DiscoveredUrls>,
+}
+
+/// The addresses where a member was found, if the membership expects it at others. If all members move at
+/// once, there is no leader that could update the membership.
+struct DiscoveredUrls {
+    listed: Vec<String>,
+    at: Vec<String>,
+}
+
+impl AddressBook {
+    /// The member with the addresses to call: those where it was found, unless the membership has been updated since.
+    fn found(&self, id: u64, member: &Member) -> Member {
+        let found = self
+            .found
+            .get(&id)
+            .filter(|found| found.listed == member.addresses());
+        Member {
+            peer_urls: found.map_or(member.addresses(), |found| &found.at).to_vec(),
+            former_peer_urls: Vec::new(),
+            ..member.clone()
+        }
+    }
+}
+
+impl Network {
+    /// Creates the network of a node in the given cluster.
+    pub fn new(cluster_id: u64, node_id: u64, dial: Dial, tls: Option<ClientTls>) -> Network {
+        Network {
+            cluster_id,
+            node_id,
+            dial,
+            tls,
+            connect_timeout: CONNECT_TIMEOUT,
+            known: Arc::default(),
+            forwarding: Arc::default(),
+            transfers: Transfers::default(),
+            promises: Promises::default(),
+            round_trips: Arc::default(),
+            extent: Arc::default(),
+        }
+    }
+
+    /// Waits longer for connections if elections do, as between distant members: a connection with TLS takes two round
+    /// trips.
+    pub(crate) fn with_election_timeout(mut self, election: Duration) -> Network {
+        self.connect_timeout = CONNECT_TIMEOUT.max(election / 2);
+        self
+    }
+
+    /// To learn how far this node's log reaches.
+    pub(crate) fn extent(&self) -> &Arc<watch::Sender<Extent>> {
+        &self.extent
+    }
+
+    /// The snapshots being sent to other nodes.
+    pub(crate) fn transfers(&self) -> &Transfers {
+        &self.transfers
+    }
+
+    /// What other members have promised this node.
+    pub(crate) fn promises(&self) -> &Promises {
+        &self.promises
+    }
+
+    /// Records a heartbeat: its round trip, if it was answered.
+    pub(super) fn beat(&self, target: u64, round_trip: Option<Duration>) {
+        metrics::heartbeat(self.node_id, target, round_trip);
+        if let Some(round_trip) = round_trip {
+            self.round_trips.lock().insert(target, round_trip);
+        }
+    }
+
+    /// The round trips of the latest heartbeats that this node sent as the leader, by follower.
+    pub(crate) fn round_trips(&self) -> BTreeMap<u64, Duration> {
+        self.round_trips.lock().clone()
+    }
+
+    /// Updates the addresses of the members and the set of voters.
+    pub fn know(&self, members: BTreeMap<u64, Member>, voters: BTreeSet<u64>) {
+        let mut known = self.known.lock();
+        known.found.retain(|id, found| {
+            members
+                .get(id)
+                .is_some_and(|member| member.addresses() == found.listed)
+        });
+        (known.members, known.voters) = (members, voters);
+    }
+
+    /// Records that a member responds at these addresses, even if the membership lists others.
+    pub fn found(&self, id: u64, peer_urls: Vec<String>) {
+        let mut known = self.known.lock();
+        let Some(member) = known.members.get(&id) else {
+            return;
+        };
+        let listed = member.addresses().to_vec();
+        if listed.first() == peer_urls.first() {
+            known.found.remove(&id);
+            return;
+        }
+        if known.found.get(&id).is_some_and(|found| found.at == peer_urls) {
+            return;
+        }
+        tracing::info!(
+            member_id = format!("{id:x}"),
+            name = member.name,
+            at = peer_urls.join(","),
+            "found a member at another address"
+        );
+        known.found.insert(
+            id,
+            DiscoveredUrls {
+                listed,
+                at: peer_urls,
+            },
+        );
+    }
+
+    /// The member, if its addresses differ from `peer_urls`.
+    pub(super) fn moved(&self, id: u64, peer_urls: &[String]) -> Option<Member> {
+        let known = self.known.lock();
+        let member = known.found(id, known.members.get(&id)?);
+        (member.peer_urls != peer_urls).then_some(member)
+    }
+
+    /// Whether a member is a voter.
+    pub(super) fn votes(&self, id: u64) -> bool {
+        self.known.lock().voters.contains(&id)
+    }
+
+    /// Creates a client with its own connection, which is opened by the first call.
+    ///
+    /// # Errors
+    /// If the member has no usable peer URL.
+    pub fn connect(&self, target: u64, member: &Member) -> Result<Client, Status> {
+        let member = self.known.lock().found(target, member);
+        let url = member
+            .peer_urls
+            .first()
+            .ok_or_else(|| Status::unavailable("the peer has no address yet"))?;
+        let endpoint = Endpoint::from_shared(url.clone())
+            .map_err(|error| Status::unavailable(format!("peer URL {url}: {error}")))?
+            .connect_timeout(self.connect_timeout)
+            .tcp_nodelay(true)
+            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+        let stamp = Stamp {
+            cluster: self.cluster_id.into(),
+            source: self.node_id.into(),
+            target: target.into(),
+        };
+        let connector = Connector {
+            tls: self.tls.clone(),
+            alpn: Alpn::Http2,
+            server_name: None,
+        };
+        Ok(
+            PeerClient::with_interceptor(counted((self.dial)(endpoint, connector), target), stamp)
+                // Each frame in a response is limited, but not their number.
+                .max_decoding_message_size(usize::MAX)
+                .max_encoding_message_size(format::MAX_FRAME_BYTES),
+        )
+    }
+
+    /// The shared client for forwarding requests to `target`.
+    ///
+    /// # Errors
+    /// See [`Network::connect`].
+    pub fn forwarding(&self, target: u64, member: &Member) -> Result<Client, Status> {
+        let member = self.known.lock().found(target, member);
+        let url = member.peer_urls.first().cloned().unwrap_or_default();
+        let mut clients = self.forwarding.lock();
+        if let Some((_, client)) = clients.get(&target).filter(|(known, _)| *known == url) {
+            return Ok(client.clone());
+        }
+        let client = self.connect(target, &member)?;
+        clients.insert(target, (url, client.clone()));
+        Ok(client)
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Connection;
+
+    async fn new_client(&mut self, target: u64, node: &Member) -> Connection {
+        Connection::new(self.clone(), target, node)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Connection {
+        Connection::for_heartbeats(self.clone(), target, node)
+    }
+}
+
+/// With TLS, tonic reports that connecting has timed out without a [`tonic::ConnectError`]. Errors of open connections can have
+/// the same kind, but not this cause.
+fn is_connect_timeout(error: &io::Error) -> bool {
+    error
+        .get_ref()
+        .is_some_and(|cause| cause.is::<tokio::time::error::Elapsed>())
+}
+
+/// Whether a call was certainly not executed, because it was never sent or was refused.
+pub fn never_taken(status: &Status) -> bool {
+    if was_refused(status) {
+        return true;
+    }
+    let mut source = status.source();
+    while let Some(error) = source {
+        // `is_canceled`: the connection was closed before the request was sent.
+        if error.is::<tonic::ConnectError>()
+            || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
+            || error.downcast_ref().is_some_and(is_connect_timeout)
+        {
+            return true;
+        }
+        source = error.source();
+    }
+    false
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::convert::Infallible;
+
+    use hyper::{server::conn::http2, service::service_fn};
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use kv_proto::peer::ReadIndexRequest;
+    use tokio::sync::Notify;
+
+    use super::*;
+
+    /// Nothing listens on this port, and the system never assigns it.
+    pub(crate) const CLOSED_PORT: &str = "http://127.0.0.1:1";
+
+    /// Nothing listens at the address, so the call can safely be retried on another node. The same applies to
+    /// repeated attempts.
+    #[tokio::test]
+    async fn a_call_is_not_executed_if_its_connection_is_refused() {
+        let network = Network::new(1, 1, Arc::new(dial), None);
+        let member = Member {
+            peer_urls: vec![CLOSED_PORT.to_owned()],
+            ..Member::default()
+        };
+        let mut client = network.connect(2, &member).unwrap();
+        for _ in 0..3 {
+            let status = client.read_index(ReadIndexRequest {}).await.unwrap_err();
+            assert!(never_taken(&status), "{status:?}");
+        }
+    }
+
+    /// The peer receives the call and then closes the connection, so the call may have been executed.
+    #[tokio::test]
+    async fn a_call_may_be_executed_if_its_connection_breaks() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let closing = tokio::spawn(async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            let called = Notify::new();
+            let service = service_fn(|_| {
+                called.notify_one();
+                std::future::pending::<Result<http::Response<Body>, Infallible>>()
+            });
+            let server = http2::Builder::new(TokioExecutor::new());
+            let serving = server.serve_connection(TokioIo::new(stream), service);
+            tokio::select! { _ = serving => panic!("the client disconnected"), () = called.notified() => {} }
+        });
+        let network = Network::new(1, 1, Arc::new(dial), None);
+        let member = Member {
+            peer_urls: vec![format!("http://127.0.0.1:{port}")],
+            ..Member::default()
+        };
+        let mut client = network.connect(2, &member).unwrap();
+        let status = client.read_index(ReadIndexRequest {}).await.unwrap_err();
+        closing.await.unwrap();
+        assert!(!never_taken(&status), "{status:?}");
+    }
+}

@@ -1,0 +1,407 @@
+//! The server side of the gRPC protocol between nodes.
+//!
+//! openraft responds to a vote or an append only after the log has reported it as durable. Calls for another
+//! cluster or node are rejected before their content is read.
+
+use std::{
+    collections::BTreeMap,
+    pin::Pin,
+    sync::{Arc, OnceLock},
+};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use kv_proto::peer::{
+    FetchSnapshotRequest, Frame, ProposeRequest, ProposeResponse, ReadIndexRequest, ReadIndexResponse,
+    SnapshotProgressRequest, SnapshotProgressResponse,
+    peer_server::{Peer, PeerServer},
+};
+use kv_store::{SnapshotHeader, Store};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+use tonic::{Code, Request, Response, Status, Streaming, service::interceptor::InterceptedService};
+
+use super::network::{CLUSTER_HEADER, TARGET_HEADER, member_of};
+use crate::{
+    consensus::{
+        raft::{
+            Raft, elections, guards,
+            heartbeats::{self, Answerer},
+            leader::LeaderContact,
+            promises::{Promise, Promises},
+            snapshot_transfer::{
+                receive::{Arrival, Arrivals},
+                send,
+            },
+            state_machine::{Snapshot, SnapshotData},
+        },
+        read_index::ReadIndex,
+        write::propose::Proposer,
+    },
+    data_dir::quota::Space,
+    format::{
+        self, Record,
+        types::{Attempt, ProposeError, SnapshotMeta, TypeConfig, Vote},
+    },
+    runtime::blocking::spawn_blocking,
+    telemetry::instruments::{Instruments, LastVote},
+};
+
+type FrameStream = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
+
+/// The service with the check of every call.
+pub(crate) type PeerServerGuarded = InterceptedService<PeerServer<PeerService>, Guard>;
+
+/// The service behind the peer port of a running node.
+pub struct PeerService {
+    pub(crate) raft: Raft,
+    pub(crate) store: Store,
+    pub(crate) proposer: Proposer,
+    pub(crate) read_index: ReadIndex,
+    pub(crate) heard: LeaderContact,
+    pub(crate) promises: Promises,
+    pub(crate) space: Space,
+    pub(crate) heartbeats: Answerer,
+    pub(crate) arrivals: Arrivals,
+    pub(crate) instruments: Instruments,
+    /// Ends the latest stream of entries from each member, by its ID.
+    pub(crate) appending: Mutex<BTreeMap<u64, CancellationToken>>,
+    /// Ends the streams and all calls into Raft, just before it is shut down.
+    pub(crate) stop: CancellationToken,
+}
+
+/// Checks every call before its body is read.
+pub(crate) type Gate = Arc<dyn Fn(Request<()>) -> Result<Request<()>, Status> + Send + Sync>;
+
+/// The gate as a tonic interceptor.
+#[derive(Clone)]
+pub struct Guard(Gate);
+
+impl tonic::service::Interceptor for Guard {
+    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
+        (self.0)(request)
+    }
+}
+
+impl PeerService {
+    /// Notes a new stream of entries from `leader`, and ends its previous one. Returns what ends the new one.
+    ///
+    /// A leader cannot end a stream that it has given up while the flow-control window of that stream is full. With a full
+    /// disk, this node would keep the contents of one more window in memory every minute.
+    fn replace_append(&self, leader: Option<u64>) -> CancellationToken {
+        let over = self.stop.child_token();
+        if let Some(leader) = leader
+            && let Some(previous) = self.appending.lock().insert(leader, over.clone())
+        {
+            previous.cancel();
+        }
+        over
+    }
+
+    /// Makes a call into Raft, unless it is being shut down.
+    async fn call<T>(
+        &self,
+        call: impl Future<Output = Result<T, impl std::fmt::Display>>,
+    ) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            () = self.stop.cancelled() => Err(stopped("shutting down")),
+            result = call => result.map_err(stopped),
+        }
+    }
+
+    /// Answers each heartbeat of a stream.
+    fn answer_heartbeats(&self, frames: Streaming<Frame>) -> FrameStream {
+        let start = (frames, Sender::new(self), self.heartbeats.clone());
+        let answers = futures::stream::unfold(start, |(mut frames, mut leader, heartbeats)| async move {
+            let answer = match leader.next(&mut frames).await? {
+                Ok(heartbeat) => heartbeats.answer(heartbeat).await,
+                Err(status) => return Some((Err(status), (frames, leader, heartbeats))),
+            };
+            let answer = answer.ok_or_else(|| stopped("Raft has ended"));
+            Some((
+                answer.and_then(|answer| encode(&answer)),
+                (frames, leader, heartbeats),
+            ))
+        });
+        Box::pin(answers.take_until(self.stop.clone().cancelled_owned()))
+    }
+
+    /// Creates a tonic server that accepts only calls for this cluster and this node.
+    pub(crate) fn into_server(self, cluster_id: u64, node_id: u64) -> PeerServerGuarded {
+        let gate: Gate = Arc::new(move |request| check(request, cluster_id, node_id));
+        let server = PeerServer::new(self)
+            .max_decoding_message_size(format::MAX_FRAME_BYTES)
+            // Results of many forwarded requests.
+            .max_encoding_message_size(usize::MAX);
+        InterceptedService::new(server, Guard(gate))
+    }
+}
+
+/// The leader that sends a stream of AppendEntries. Its requests are signs of life.
+struct Sender {
+    heard: LeaderContact,
+    promises: Promises,
+    /// The term of its last request.
+    term: Option<u64>,
+}
+
+impl Sender {
+    fn new(service: &PeerService) -> Sender {
+        Sender {
+            heard: service.heard.clone(),
+            promises: service.promises.clone(),
+            term: None,
+        }
+    }
+
+    /// Returns the next request, or `None` at the end of the stream.
+    async fn next(
+        &mut self,
+        frames: &mut Streaming<Frame>,
+    ) -> Option<Result<AppendEntriesRequest<TypeConfig>, Status>> {
+        let frame = match frames.message().await.transpose()? {
+            Ok(frame) => frame,
+            Err(status) => {
+                // This status means that the stream was closed deliberately. If the sending process dies, the
+                // status is another one.
+                if status.code() != Code::Cancelled
+                    && let Some(term) = self.term
+                {
+                    self.heard.lost(term);
+                }
+                return Some(Err(status));
+            }
+        };
+        let request = decode::<AppendEntriesRequest<TypeConfig>>(&frame.payload).map(guards::own_commit);
+        if let Ok(request) = &request {
+            let term = request.vote.leader_id.term;
+            self.heard.note(term);
+            if self.term.replace(term) != Some(term) {
+                // It has voted for itself. Its entries are no promise: it sends them before it has stored them.
+                self.promises
+                    .note(request.vote.leader_id.voted_for, Promise::vote(term));
+            }
+        }
+        Some(request)
+    }
+}
+
+async fn receive_snapshot(
+    raft: Raft,
+    store: Store,
+    mut arrival: Arrival,
+    mut frames: Streaming<Frame>,
+    stop: CancellationToken,
+) -> Result<Frame, Status> {
+    let first = frames
+        .message()
+        .await?
+        .ok_or_else(|| Status::invalid_argument("empty snapshot"))?;
+    let (vote, meta, header): (Vote, SnapshotMeta, SnapshotHeader) = decode(&first.payload)?;
+    tracing::info!(%meta, "receiving a snapshot");
+    let prepared = arrival.receive(&store, header, frames, &stop).await?;
+    let snapshot = Snapshot {
+        meta,
+        snapshot: SnapshotData::Received(Box::new(prepared)),
+    };
+    let answer = guards::install_durably(&raft, vote, snapshot, arrival).await;
+    encode(&answer.map_err(stopped)?)
+}
+
+fn check(request: Request<()>, cluster_id: u64, node_id: u64) -> Result<Request<()>, Status> {
+    for (header, ours, what) in [
+        (CLUSTER_HEADER, cluster_id, "cluster"),
+        (TARGET_HEADER, node_id, "node"),
+    ] {
+        let theirs = request
+            .metadata()
+            .get(header)
+            .and_then(|value| value.to_str().ok());
+        if theirs.and_then(|id| id.parse().ok()) != Some(ours) {
+            let theirs = theirs.unwrap_or("none");
+            return Err(Status::failed_precondition(format!(
+                "this call is for {what} {theirs}, but this is {what} {ours}"
+            )));
+        }
+    }
+    Ok(request)
+}
+
+/// With `FailedPrecondition`, the sender pauses before it calls this node again (see `rpc_error`).
+fn decode<T: Record>(frame: &[u8]) -> Result<T, Status> {
+    format::decode(frame).map_err(|error| Status::failed_precondition(error.to_string()))
+}
+
+fn encode<T: Record>(value: &T) -> Result<Frame, Status> {
+    let payload = format::encode(value).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(Frame { payload })
+}
+
+fn stopped(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(format!("etcdserver: server stopped: {error}"))
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    type AppendStream = FrameStream;
+    type FetchSnapshotStream = FrameStream;
+
+    async fn append(&self, request: Request<Streaming<Frame>>) -> Result<Response<FrameStream>, Status> {
+        if heartbeats::are_in(&request) {
+            return Ok(Response::new(self.answer_heartbeats(request.into_inner())));
+        }
+        // If Raft waits for a full disk, each stream would leave requests in its queue.
+        let (alive, responds) = oneshot::channel();
+        let asked = self.raft.external_request(move |_| {
+            // The leader may have given up.
+            let _ = alive.send(());
+        });
+        self.call(asked).await?;
+        responds.await.map_err(stopped)?;
+        let over = self.replace_append(member_of(request.metadata().as_ref()));
+        let (leader, space) = (Sender::new(self), self.space.clone());
+        // A broken stream or frame ends the input. Earlier requests are still answered, and then the leader
+        // receives the error.
+        let why = Arc::new(OnceLock::new());
+        let broken = why.clone();
+        let requests =
+            futures::stream::unfold((request.into_inner(), leader), move |(mut frames, mut leader)| {
+                let (space, broken) = (space.clone(), broken.clone());
+                async move {
+                    // Not reading slows the leader down until the disk has caught up.
+                    space.log_has_caught_up().await;
+                    match leader.next(&mut frames).await? {
+                        Ok(request) => Some((request, (frames, leader))),
+                        Err(status) => {
+                            tracing::debug!(%status, "append stream ended");
+                            let _ = broken.set(status);
+                            None
+                        }
+                    }
+                }
+            });
+        let requests = requests.take_until(over.clone().cancelled_owned());
+        let answers = self.raft.stream_append(requests).map(|answer| match answer {
+            Ok(result) => encode(&result),
+            Err(fatal) => Err(stopped(fatal)),
+        });
+        let end = futures::stream::once(async move { why.get().cloned().map(Err) });
+        let answers = answers
+            .chain(end.filter_map(std::future::ready))
+            .take_until(over.cancelled_owned());
+        Ok(Response::new(Box::pin(answers)))
+    }
+
+    async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
+        let election = request.vote.leader_id;
+        let answer = match elections::rejection(&self.raft, &self.heard, &request) {
+            Some(rejection) => rejection,
+            None => self.call(self.raft.vote(request)).await?,
+        };
+        self.instruments.voted(LastVote {
+            term: election.term,
+            candidate: election.voted_for,
+            granted: answer.vote_granted,
+        });
+        Ok(Response::new(encode(&answer)?))
+    }
+
+    async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
+        let answer = match elections::rejection(&self.raft, &self.heard, &request) {
+            Some(rejection) => rejection,
+            None => self.call(self.raft.pre_vote(request)).await?,
+        };
+        Ok(Response::new(encode(&answer)?))
+    }
+
+    async fn transfer_leader(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        let transfer: TransferLeaderRequest<TypeConfig> = decode(&request.get_ref().payload)?;
+        self.heard.transferred(transfer.from_leader().leader_id.term);
+        let answer = self.call(self.raft.handle_transfer_leader(transfer)).await?;
+        Ok(Response::new(encode(&answer)?))
+    }
+
+    async fn install_snapshot(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frame>, Status> {
+        let arrival = self.arrivals.enter()?;
+        let (raft, store, stop) = (self.raft.clone(), self.store.clone(), self.stop.clone());
+        // If the connection breaks, the call is cancelled, but this task continues and keeps the received part.
+        let received = tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => Err(stopped("shutting down")),
+                answer = receive_snapshot(raft, store, arrival, request.into_inner(), stop.clone()) => answer,
+            }
+        });
+        let answer = received
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?;
+        answer.map(Response::new)
+    }
+
+    async fn snapshot_progress(
+        &self,
+        request: Request<SnapshotProgressRequest>,
+    ) -> Result<Response<SnapshotProgressResponse>, Status> {
+        let header: SnapshotHeader = decode(&request.get_ref().header)?;
+        let arrival = self.arrivals.enter()?;
+        let begun = arrival.begun(&header);
+        let progress = begun
+            .ok_or_else(|| Status::not_found("no part of this snapshot has been received"))?
+            .progress();
+        Ok(Response::new(SnapshotProgressResponse {
+            chunks: progress.chunks,
+            hash: Bytes::copy_from_slice(&progress.hash),
+        }))
+    }
+
+    async fn fetch_snapshot(
+        &self,
+        _request: Request<FetchSnapshotRequest>,
+    ) -> Result<Response<FrameStream>, Status> {
+        let store = self.store.clone();
+        let view = spawn_blocking(move || store.snapshot())
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?
+            .map_err(|fault| Status::internal(fault.to_string()))?;
+        let header = encode(view.header());
+        let head = futures::stream::once(std::future::ready(header));
+        let chunks = send::chunks(Arc::new(view), None);
+        Ok(Response::new(Box::pin(head.chain(chunks))))
+    }
+
+    async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
+        let outcomes = self
+            .proposer
+            .propose_forwarded(request.into_inner().commands)
+            .await;
+        let outcomes = outcomes.iter().map(|outcome| {
+            // The request has been executed, and so have the others in this call, whose results can be sent.
+            let frame = encode(outcome).or_else(|status| {
+                tracing::warn!(%status, "cannot send the result of a request that another node forwarded");
+                encode(&Attempt::Failed(ProposeError::ConnectionLost))
+            });
+            frame.map(|frame| frame.payload)
+        });
+        Ok(Response::new(ProposeResponse {
+            outcomes: outcomes.collect::<Result<_, _>>()?,
+            applied_index: Some(self.read_index.applied_index()),
+        }))
+    }
+
+    async fn read_index(
+        &self,
+        _request: Request<ReadIndexRequest>,
+    ) -> Result<Response<ReadIndexResponse>, Status> {
+        let index = self
+            .read_index
+            .for_follower()
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(ReadIndexResponse { index }))
+    }
+}

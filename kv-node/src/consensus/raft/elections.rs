@@ -1,0 +1,349 @@
+//! Decides when a node starts an election.
+//!
+//! openraft has a single timer that counts from the last processed heartbeat. It gives a dead leader as much time as a
+//! slow one, and on a busy machine it replaces leaders that work. That timer is therefore off, and this module decides:
+//!
+//! - When a process dies, its connections break. A follower that loses the leader's connection, and hears nothing
+//!   for one and a half heartbeat intervals, considers the leader dead.
+//! - A leader that is only silent has the whole election timeout to respond.
+//! - Time does not count while this node itself was delayed: a node that did not run for a second has not waited
+//!   for a second.
+//! - Voters start elections one after another, so that they do not split the vote. A failed election is repeated
+//!   after a growing pause, because votes take time on slow disks.
+//!
+//! The rest is up to openraft. Each election begins with a pre-vote, which voters reject while they hear from the
+//! leader (see also [`rejection`]).
+//!
+//! Heartbeats are also sent from here, because openraft discards a response that arrives after the next heartbeat.
+
+use std::time::Duration;
+
+use openraft::{
+    ServerState,
+    async_runtime::watch::WatchReceiver,
+    metrics::RaftServerMetrics,
+    raft::{TransferLeaderRequest, VoteRequest, VoteResponse},
+};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::{
+    Raft,
+    leader::{LeaderContact, Signs},
+};
+use crate::format::types::TypeConfig;
+
+/// Checks per heartbeat interval.
+const LOOKS_PER_HEARTBEAT: u32 = 4;
+/// An ID that no member has. Transferring leadership to it only ends the leader's lease.
+const NO_NODE: u64 = 0;
+
+/// What the timer bases a decision on.
+#[derive(Debug, Clone, Copy)]
+struct View {
+    /// The node's current term.
+    term: u64,
+    /// Whether the term has a leader, dead or alive.
+    is_led: bool,
+    /// The signs of life from leaders.
+    signs: Signs,
+    /// How many voters may campaign before this node.
+    turn: u32,
+    /// Whether this node is the only voter.
+    is_alone: bool,
+}
+
+/// What the node has to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ElectionAction {
+    Wait,
+    /// Consider the leader dead, so that this node can vote for other candidates.
+    GiveUp,
+    Campaign,
+}
+
+/// Decides when to start an election, without I/O or a clock.
+#[derive(Debug)]
+struct ElectionTimer {
+    heartbeat: Duration,
+    election: Duration,
+    looked_at: Duration,
+    /// The term and the number of signs of life at the last check.
+    known: (u64, u64),
+    /// How long nothing has changed, counting only time in which this node was running.
+    quiet: Duration,
+    /// Whether the leader of this term is considered dead.
+    gave_up: bool,
+    /// Campaigns since the last sign of life from a leader, and the pause after the latest campaign.
+    campaigns: u32,
+    pause: Duration,
+}
+
+impl ElectionTimer {
+    fn new(heartbeat: Duration, election: Duration, now: Duration) -> ElectionTimer {
+        ElectionTimer {
+            heartbeat,
+            election,
+            looked_at: now,
+            known: (0, 0),
+            quiet: Duration::ZERO,
+            gave_up: false,
+            campaigns: 0,
+            pause: Duration::ZERO,
+        }
+    }
+
+    fn look_interval(&self) -> Duration {
+        self.heartbeat / LOOKS_PER_HEARTBEAT
+    }
+
+    /// Decides what to do at `now`. `chance` is a random number between 0 and 1.
+    fn decide(&mut self, now: Duration, view: &View, chance: f64) -> ElectionAction {
+        let passed = now.saturating_sub(std::mem::replace(&mut self.looked_at, now));
+        self.quiet += passed.min(2 * self.look_interval());
+        if view.signs.count != self.known.1 {
+            self.campaigns = 0;
+        }
+        if self.known != (view.term, view.signs.count) {
+            self.known = (view.term, view.signs.count);
+            (self.quiet, self.gave_up) = (Duration::ZERO, false);
+        }
+        if self.quiet >= self.patience(view) {
+            self.campaigns += 1;
+            self.quiet = Duration::ZERO;
+            self.pause = self.next_pause(chance);
+            return ElectionAction::Campaign;
+        }
+        if is_lost(view) && !self.gave_up && self.quiet >= self.until_dead() {
+            self.gave_up = true;
+            return ElectionAction::GiveUp;
+        }
+        ElectionAction::Wait
+    }
+
+    /// How long a leader has to reconnect after its connection was lost.
+    fn until_dead(&self) -> Duration {
+        self.heartbeat * 3 / 2
+    }
+
+    fn patience(&self, view: &View) -> Duration {
+        if self.campaigns > 0 {
+            // Also for the only voter: a new campaign discards the votes of the previous one, and storing a vote may take
+            // longer than the time between two checks.
+            self.pause
+        } else if view.is_alone {
+            Duration::ZERO
+        } else if is_lost(view) {
+            // First, the other voters must also have noticed that the leader is dead.
+            self.until_dead() + self.heartbeat / 4 + self.heartbeat / 2 * view.turn
+        } else if view.is_led {
+            // The leader's last heartbeat may have reached the other voters later.
+            self.election + self.heartbeat + self.election / 8 * view.turn
+        } else {
+            self.election / 4 + self.election / 8 * view.turn
+        }
+    }
+
+    fn next_pause(&self, chance: f64) -> Duration {
+        let doubled = self.election / 4 * (1 << self.campaigns.min(3).saturating_sub(1));
+        doubled.mul_f64(1.0 + chance)
+    }
+}
+
+/// Whether there is a leader whose connection is lost.
+fn is_lost(view: &View) -> bool {
+    view.is_led && !(view.signs.is_connected && view.signs.term >= view.term)
+}
+
+/// Starts elections for a node, and sends heartbeats while it leads. Returns when Raft has stopped.
+pub(crate) async fn run(raft: Raft, heard: LeaderContact, heartbeat: Duration, election: Duration) {
+    let started = Instant::now();
+    let mut timer = ElectionTimer::new(heartbeat, election, Duration::ZERO);
+    let mut looks = interval(timer.look_interval());
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let metrics = raft.server_metrics();
+    for look in 0_u32.. {
+        looks.tick().await;
+        if metrics.borrow_watched().state == ServerState::Leader {
+            if look % LOOKS_PER_HEARTBEAT == 0 && raft.trigger().heartbeat().await.is_err() {
+                return;
+            }
+            continue;
+        }
+        let (view, vote) = {
+            let metrics = metrics.borrow_watched();
+            (view(&metrics, heard.signs()), metrics.vote)
+        };
+        let Some(view) = view else { continue };
+        let stopped = match timer.decide(started.elapsed(), &view, rand::random()) {
+            ElectionAction::Wait => continue,
+            ElectionAction::GiveUp => {
+                tracing::info!(
+                    term = view.term,
+                    "lost the connection to the leader; starting an election"
+                );
+                let give_up = TransferLeaderRequest::new(vote, NO_NODE, None);
+                raft.handle_transfer_leader(give_up).await.is_err()
+            }
+            ElectionAction::Campaign => {
+                tracing::info!(
+                    term = view.term,
+                    "no heartbeat from a leader; starting an election"
+                );
+                raft.trigger().elect(true).await.is_err()
+            }
+        };
+        if stopped {
+            return;
+        }
+    }
+}
+
+/// Rejects a request for a vote or pre-vote while this node hears from its leader. Returns `None` to let openraft decide.
+///
+/// openraft has the same rule, but [`ElectionAction::GiveUp`] turns it off for the rest of the term, even if the leader is
+/// back a moment later. The next node that loses its connection could then depose a leader that works.
+pub(crate) fn rejection(
+    raft: &Raft,
+    heard: &LeaderContact,
+    request: &VoteRequest<TypeConfig>,
+) -> Option<VoteResponse<TypeConfig>> {
+    planted!("given-up-leader-stays-lost" => return None);
+    let vote = raft.server_metrics().borrow_watched().vote;
+    let election = Duration::from_millis(raft.config().election_timeout_max);
+    let is_led = vote.committed && heard.is_alive(vote.leader_id.term, election);
+    // The last entry is left out: it would only delay the candidate's timer in openraft, which is off.
+    (is_led && !request.leadership_transfer).then(|| VoteResponse::new(vote, None, false))
+}
+
+/// Returns `None` if this node must not campaign.
+fn view(metrics: &RaftServerMetrics<TypeConfig>, signs: Signs) -> Option<View> {
+    let membership = metrics.membership_config.membership();
+    // A voter whose removal is not committed may be the only node that has this entry. Its log is then longer than those
+    // of the others, so it votes for none of them, and only it can be elected to finish the change.
+    let mut committed = metrics.committed_membership_config.membership().voter_ids();
+    let was_voter = committed.any(|id| id == metrics.id);
+    planted!("leaving-voter-never-campaigns" => let was_voter = false);
+    if metrics.state == ServerState::Learner && !was_voter {
+        return None;
+    }
+    let leader = metrics.current_leader;
+    let mut voters: Vec<u64> = membership.voter_ids().collect();
+    voters.sort_unstable();
+    voters.dedup();
+    let before = voters
+        .iter()
+        .filter(|id| **id < metrics.id && Some(**id) != leader);
+    Some(View {
+        term: metrics.vote.leader_id.term,
+        is_led: leader.is_some(),
+        signs,
+        turn: before.count() as u32,
+        is_alone: voters == [metrics.id],
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const HEARTBEAT: Duration = Duration::from_millis(100);
+    const ELECTION: Duration = Duration::from_millis(1000);
+    const LOOK: Duration = Duration::from_millis(25);
+
+    fn follower() -> View {
+        let signs = Signs {
+            term: 1,
+            count: 1,
+            is_connected: true,
+        };
+        View {
+            term: 1,
+            is_led: true,
+            signs,
+            turn: 0,
+            is_alone: false,
+        }
+    }
+
+    /// Checks a view that does not change. Returns after how many milliseconds the timer gives up the leader and
+    /// campaigns.
+    fn wait_for(view: &View) -> (Option<u128>, u128) {
+        let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
+        timer.decide(Duration::ZERO, view, 0.5);
+        let mut gave_up = None;
+        for look in 1.. {
+            match timer.decide(LOOK * look, view, 0.5) {
+                ElectionAction::Wait => {}
+                ElectionAction::GiveUp => gave_up = Some((LOOK * look).as_millis()),
+                ElectionAction::Campaign => return (gave_up, (LOOK * look).as_millis()),
+            }
+        }
+        unreachable!("the loop ends only with a campaign")
+    }
+
+    #[test]
+    fn a_lost_connection_counts_at_once_and_silence_for_longer() {
+        let silent = follower();
+        assert_eq!(wait_for(&silent), (None, 1100));
+        assert_eq!(wait_for(&View { turn: 1, ..silent }), (None, 1225));
+        let mut lost = silent;
+        lost.signs.is_connected = false;
+        assert_eq!(wait_for(&lost), (Some(150), 175));
+        assert_eq!(wait_for(&View { turn: 1, ..lost }), (Some(150), 225));
+        // Only connected to the leader of an older term.
+        assert_eq!(wait_for(&View { term: 2, ..silent }), (Some(150), 175));
+        let not_led = View {
+            is_led: false,
+            ..silent
+        };
+        assert_eq!(wait_for(&not_led), (None, 250));
+        // The only voter needs no patience, but its disk may need time to store the vote.
+        let alone = View {
+            is_alone: true,
+            ..not_led
+        };
+        let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
+        assert_eq!(
+            timer.decide(Duration::ZERO, &alone, 0.5),
+            ElectionAction::Campaign
+        );
+        assert_eq!(timer.decide(LOOK, &alone, 0.5), ElectionAction::Wait);
+    }
+
+    #[test]
+    fn failed_campaigns_are_repeated_after_growing_pauses() {
+        let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
+        let (mut campaigns, mut view) = (Vec::new(), follower());
+        for look in 0..400 {
+            if timer.decide(LOOK * look, &view, 0.0) == ElectionAction::Campaign {
+                campaigns.push((LOOK * look).as_millis());
+                // It became a candidate.
+                (view.term, view.is_led) = (view.term + 1, false);
+            }
+        }
+        let apart: Vec<_> = campaigns.windows(2).map(|two| two[1] - two[0]).collect();
+        assert_eq!(apart[..4], [275, 525, 1025, 1025]);
+    }
+
+    proptest! {
+        /// However late the checks are: a node starts no election if it hears from its leader at least once per
+        /// election timeout, measured by its own running time.
+        #[test]
+        fn a_node_that_is_held_up_does_not_blame_its_leader(looks in prop::collection::vec((1..5_000u64, 0..20u32), 1..300)) {
+            let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
+            let (mut now, mut view, mut without) = (Duration::ZERO, follower(), 0);
+            for (late_ms, heard) in looks {
+                now += Duration::from_millis(late_ms);
+                // At least one heartbeat in twenty checks, because each check counts for at most 50 ms.
+                if heard == 0 || without == 20 {
+                    (view.signs.count, without) = (view.signs.count + 1, 0);
+                } else {
+                    without += 1;
+                }
+                prop_assert_eq!(timer.decide(now, &view, 0.0), ElectionAction::Wait);
+            }
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Sends and answers heartbeats without waiting for the disk or for other requests.
+//!
+//! openraft opens a stream for each heartbeat and each confirmation of a read, gives up after one heartbeat
+//! interval, and responds only after the log has flushed all earlier entries. Here, they share one gRPC stream per
+//! peer, which survives late responses, and a follower responds immediately if the response does not depend on its
+//! disk.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use futures::{StreamExt, stream};
+use kv_proto::peer::Frame;
+use kv_wal::{Position, Wal};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Status};
+
+use super::{Raft, closing::unless_closed};
+use crate::{
+    consensus::peer::{
+        connection::{AppendAnswer, decode_answer, open_append, rpc_error},
+        network::Client,
+    },
+    format::{
+        self,
+        entry::position,
+        types::{TypeConfig, Vote},
+    },
+};
+
+/// Marks a stream of AppendEntries that carries only heartbeats.
+const HEADER: &str = "quorate-heartbeats";
+/// Maximum number of unanswered heartbeats per stream.
+const WAITING_MAX: usize = 64;
+/// Maximum number of heartbeats waiting for a follower's openraft, which does not need to see every one.
+const WORKED_OFF_MAX: usize = 16;
+
+/// The leader's side: the stream of heartbeats to one peer.
+#[derive(Default)]
+pub(crate) struct Lane(Option<mpsc::Sender<HeartbeatRequest>>);
+
+struct HeartbeatRequest {
+    frame: Frame,
+    answer: oneshot::Sender<AppendAnswer>,
+}
+
+impl Lane {
+    /// Sends a heartbeat and waits for its response. Cancelling the call does not affect other heartbeats.
+    pub(crate) async fn send(&mut self, client: impl FnOnce() -> Client, frame: Frame) -> AppendAnswer {
+        let open = self.0.take().filter(|lane| !lane.is_closed());
+        let lane = self.0.insert(open.unwrap_or_else(|| {
+            let (lane, waiting) = mpsc::channel(1);
+            kv_process::spawn(carry(client(), waiting));
+            lane
+        }));
+        let (answer, answered) = oneshot::channel();
+        let sent = lane.try_send(HeartbeatRequest { frame, answer });
+        let behind = |_| {
+            rpc_error(&Status::deadline_exceeded(
+                "earlier heartbeats are still unanswered",
+            ))
+        };
+        sent.map_err(behind)?;
+        match answered.await {
+            Ok(answer) => answer,
+            Err(_) => Err(rpc_error(&Status::unavailable("the stream has ended"))),
+        }
+    }
+}
+
+/// Sends heartbeats until the stream breaks or the [`Lane`] is dropped.
+async fn carry(mut client: Client, mut heartbeats: mpsc::Receiver<HeartbeatRequest>) {
+    let (frames, sent) = mpsc::channel(WAITING_MAX);
+    let mut request = Request::new(ReceiverStream::new(sent));
+    request
+        .metadata_mut()
+        .insert(HEADER, tonic::metadata::MetadataValue::from_static("1"));
+    let mut answers = match open_append(&mut client, request).await {
+        Ok(answers) => answers,
+        Err(error) => {
+            if let Some(first) = heartbeats.recv().await {
+                // The caller may have timed out.
+                let _ = first.answer.send(Err(error));
+            }
+            return;
+        }
+    };
+    // Responses arrive in the order of the heartbeats.
+    let mut waiting: VecDeque<oneshot::Sender<AppendAnswer>> = VecDeque::new();
+    loop {
+        tokio::select! {
+            answer = answers.next() => {
+                let (Some(answer), Some(first)) = (answer, waiting.pop_front()) else { return };
+                let is_broken = answer.is_err();
+                let _ = first.send(decode_answer(answer));
+                if is_broken {
+                    return;
+                }
+            }
+            heartbeat = heartbeats.recv(), if waiting.len() < WAITING_MAX => {
+                let Some(HeartbeatRequest { frame, answer }) = heartbeat else { return };
+                if frames.try_send(frame).is_err() {
+                    return;
+                }
+                waiting.push_back(answer);
+            }
+        }
+    }
+}
+
+/// Whether a stream of AppendEntries carries only heartbeats. Older releases do not mark such streams.
+pub(crate) fn are_in<T>(request: &Request<T>) -> bool {
+    request.metadata().contains_key(HEADER)
+}
+
+/// The follower's side.
+#[derive(Clone)]
+pub(crate) struct Answerer {
+    raft: Raft,
+    wal: Wal,
+    worked_off: Arc<Semaphore>,
+    rolled_back: CancellationToken,
+}
+
+impl Answerer {
+    /// Creates an answerer for a running node.
+    pub(crate) fn new(raft: Raft, wal: Wal) -> Answerer {
+        Answerer {
+            raft,
+            wal,
+            worked_off: Arc::new(Semaphore::new(WORKED_OFF_MAX)),
+            rolled_back: CancellationToken::new(),
+        }
+    }
+
+    /// Resolves when a heartbeat has shown that this node has lost an entry. Heartbeats refer to the last entry that the
+    /// node has confirmed to their sender.
+    pub(crate) async fn rolled_back(&self) {
+        self.rolled_back.cancelled().await;
+    }
+
+    /// Answers a heartbeat. Returns `None` if Raft has stopped, or has to.
+    pub(crate) async fn answer(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Option<StreamAppendResult<TypeConfig>> {
+        if !self.knows(&request) {
+            let answers = self.raft.stream_append(stream::iter([request]));
+            let answer = std::pin::pin!(answers).next().await?.ok()?;
+            planted!("older-disk-goes-on" => return Some(answer));
+            if let Err(StreamAppendError::Conflict(lost)) = answer {
+                tracing::error!(
+                    "the log lacks entry {}, which this member has confirmed",
+                    lost.index
+                );
+                self.rolled_back.cancel();
+                return None;
+            }
+            return Some(answer);
+        }
+        let matching = request.prev_log_id;
+        if let Ok(place) = self.worked_off.clone().try_acquire_owned() {
+            let raft = self.raft.clone();
+            tokio::spawn(async move {
+                // The response is already known, but openraft must still learn who leads and what is committed.
+                unless_closed(&raft, raft.append_entries(request)).await;
+                drop(place);
+            });
+        }
+        Some(Ok(matching))
+    }
+
+    /// Whether this node's stored vote is for the sender, and its log has the entry that the heartbeat refers
+    /// to.
+    ///
+    /// A vote for another candidate is stored in the log before that candidate receives it. So as long as the
+    /// stored vote is for the sender, this node has not helped to elect a later leader, and that is all the
+    /// response confirms.
+    fn knows(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+        let vote = self
+            .wal
+            .vote()
+            .and_then(|vote| format::decode::<Vote>(&vote).ok());
+        let is_logged = |prev: Position| match self.wal.position(prev.index) {
+            Some(logged) => logged == prev,
+            None => self.wal.purged().is_some_and(|purged| purged.index >= prev.index),
+        };
+        request.entries.is_empty()
+            && request.vote.is_committed()
+            && vote.as_ref() == Some(&request.vote)
+            && request.prev_log_id.as_ref().map(position).is_none_or(is_logged)
+    }
+}

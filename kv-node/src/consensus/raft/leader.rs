@@ -1,0 +1,295 @@
+//! Tracks the leader, as far as this node knows it.
+//!
+//! openraft keeps naming a dead leader until another one is elected, which never happens without a quorum. So this
+//! module also checks for signs of life: a follower must have heard from the leader recently, and the leader from
+//! a quorum.
+
+use std::{sync::Arc, time::Duration};
+
+use openraft::{
+    Instant as _, RaftMetrics, ServerState, alias::WatchReceiverOf, async_runtime::watch::WatchReceiver,
+    metrics::RaftServerMetrics,
+};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::Raft;
+use crate::format::types::{LogId, Member, StoredMembership, TypeConfig};
+
+/// A leader that transferred its leadership still works, unlike most leaders that are replaced. So other nodes
+/// wait this many times longer for its last responses.
+const TRANSFER_GRACE: u32 = 10;
+
+/// Where to send a request for the leader.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Leader {
+    /// This node leads, or believes so. Reads and writes still need a quorum.
+    Here,
+    /// Another node leads.
+    There(u64, Arc<Member>),
+    /// An election is in progress, or there is no quorum.
+    Unknown,
+}
+
+/// What this node has heard from leaders. Clones share the state.
+#[derive(Clone)]
+pub(crate) struct LeaderContact(Arc<Mutex<ContactState>>);
+
+struct ContactState {
+    last: Instant,
+    signs: Signs,
+    /// The latest term whose leader transferred its leadership.
+    transferred: u64,
+}
+
+/// Signs of life from leaders.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Signs {
+    /// The latest term whose leader has shown one.
+    pub term: u64,
+    /// How many there were. Those from leaders of earlier terms are ignored: such a leader may not know yet that
+    /// it was replaced.
+    pub count: u64,
+    /// Whether no connection from that leader has been lost since its last sign of life.
+    pub is_connected: bool,
+}
+
+impl LeaderContact {
+    /// Starts as if a leader had been heard just now, but is not connected.
+    pub(crate) fn now() -> LeaderContact {
+        let hearing = ContactState {
+            last: Instant::now(),
+            signs: Signs::default(),
+            transferred: 0,
+        };
+        LeaderContact(Arc::new(Mutex::new(hearing)))
+    }
+
+    /// Records a sign of life from the leader of a term.
+    pub(crate) fn note(&self, term: u64) {
+        let mut hearing = self.0.lock();
+        if term >= hearing.signs.term {
+            hearing.last = Instant::now();
+            hearing.signs = Signs {
+                term,
+                count: hearing.signs.count + 1,
+                is_connected: true,
+            };
+        }
+    }
+
+    /// Records that a connection from the leader of a term was lost.
+    pub(crate) fn lost(&self, term: u64) {
+        let mut hearing = self.0.lock();
+        if term == hearing.signs.term {
+            hearing.signs.is_connected = false;
+        }
+    }
+
+    /// Records that the leader of a term is transferring its leadership.
+    pub(crate) fn transferred(&self, term: u64) {
+        // An earlier leader's message may arrive later.
+        let mut hearing = self.0.lock();
+        hearing.transferred = hearing.transferred.max(term);
+    }
+
+    /// Whether the leader of a term is connected, has shown a sign of life `within` this time, and is not transferring its
+    /// leadership.
+    pub(crate) fn is_alive(&self, term: u64, within: Duration) -> bool {
+        let hearing = self.0.lock();
+        hearing.signs.term == term
+            && hearing.signs.is_connected
+            && hearing.transferred != term
+            && hearing.last.elapsed() < within
+    }
+
+    /// The time since the last sign of life.
+    pub(crate) fn ago(&self) -> Duration {
+        self.0.lock().last.elapsed()
+    }
+
+    /// The signs of life so far.
+    pub(crate) fn signs(&self) -> Signs {
+        self.0.lock().signs
+    }
+}
+
+/// Tracks the leader.
+#[derive(Clone)]
+pub(crate) struct Leadership {
+    node_id: u64,
+    metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    /// Unlike `metrics`, these change with every entry.
+    all_metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
+    heard: LeaderContact,
+    election: Duration,
+    /// The last leader other than this node.
+    other: Arc<Mutex<Option<OtherLeader>>>,
+}
+
+struct OtherLeader {
+    id: u64,
+    member: Arc<Member>,
+    /// The membership that the record is from.
+    membership: Option<LogId>,
+}
+
+impl Leadership {
+    /// Tracks the leader for a running node. `election` is the election timeout.
+    pub(crate) fn new(raft: &Raft, heard: LeaderContact, election: Duration) -> Leadership {
+        Leadership {
+            node_id: *raft.node_id(),
+            metrics: raft.server_metrics(),
+            all_metrics: raft.metrics(),
+            heard,
+            election,
+            other: Arc::default(),
+        }
+    }
+
+    /// The election timeout. Operators choose it by the round trips of their network.
+    pub(crate) fn election(&self) -> Duration {
+        self.election
+    }
+
+    /// A leader that is silent for longer is considered lost.
+    fn patience(&self) -> Duration {
+        self.election * 3 / 2
+    }
+
+    /// The deadline for finding a leader, for a request that arrives now.
+    pub(crate) fn give_up(&self) -> Instant {
+        Instant::now() + self.election * 5 / 2
+    }
+
+    /// The current leader.
+    pub(crate) fn current(&self) -> Leader {
+        let metrics = self.metrics.borrow_watched();
+        match metrics.current_leader {
+            None => Leader::Unknown,
+            Some(id) if id == self.node_id => {
+                if leads(&metrics) {
+                    Leader::Here
+                } else {
+                    Leader::Unknown
+                }
+            }
+            Some(_) if self.heard.ago() > self.patience() => Leader::Unknown,
+            Some(id) => match self.member(id, &metrics.membership_config) {
+                Some(member) => Leader::There(id, member),
+                None => Leader::Unknown,
+            },
+        }
+    }
+
+    /// A member's record. Each forwarded write asks for it, so it is not copied every time.
+    fn member(&self, id: u64, membership: &StoredMembership) -> Option<Arc<Member>> {
+        let mut other = self.other.lock();
+        if let Some(known) = &*other
+            && known.id == id
+            && known.membership == *membership.log_id()
+        {
+            return Some(known.member.clone());
+        }
+        let member = Arc::new(membership.membership().get_node(&id)?.clone());
+        *other = Some(OtherLeader {
+            id,
+            member: member.clone(),
+            membership: *membership.log_id(),
+        });
+        Some(member)
+    }
+
+    /// Whether the leader of a term has shown a sign of life since this node was started. Otherwise, the node only remembers
+    /// for whom it voted.
+    pub(crate) fn has_heard(&self, term: u64) -> bool {
+        self.heard.signs().term >= term
+    }
+
+    /// The term in which this node leads, if it does.
+    pub(crate) fn own_term(&self) -> Option<u64> {
+        let metrics = self.metrics.borrow_watched();
+        leads(&metrics).then_some(metrics.vote.leader_id.term)
+    }
+
+    /// The leader's ID, unless the leader is considered lost.
+    pub(crate) fn alive(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
+        let silent = if metrics.state == ServerState::Leader {
+            let alone = metrics.membership_config.membership().voter_ids().count() == 1;
+            !alone
+                && metrics
+                    .last_quorum_acked
+                    .as_ref()
+                    .is_none_or(|acked| acked.elapsed() > self.patience())
+        } else {
+            self.heard.ago() > self.patience()
+        };
+        metrics.current_leader.filter(|_| !silent)
+    }
+
+    /// Whether this node leads and a quorum responds to it.
+    pub(crate) fn has_quorum(&self) -> bool {
+        let metrics = self.all_metrics.borrow_watched();
+        self.alive(&metrics) == Some(self.node_id)
+    }
+
+    /// Resolves `grace` after another node has replaced `leader`, which can still answer pending requests during
+    /// that time. After a leadership transfer, it waits [`TRANSFER_GRACE`] times as long.
+    pub(crate) async fn replaced(&self, leader: u64, grace: Duration) {
+        let mut leadership = self.clone();
+        let term = self.metrics.borrow_watched().vote.leader_id.term;
+        loop {
+            match leadership.current() {
+                Leader::Here => break,
+                Leader::There(id, _) if id != leader => break,
+                Leader::There(..) | Leader::Unknown => {}
+            }
+            leadership.changed(Instant::now() + self.election).await;
+        }
+        tokio::time::sleep(grace).await;
+        // Only now, because the old leader's message about the transfer can arrive after the new leader's first one.
+        let is_transfer = self.heard.0.lock().transferred == term;
+        if is_transfer {
+            tokio::time::sleep(grace * (TRANSFER_GRACE - 1)).await;
+        }
+    }
+
+    /// Calls `attempt` with the current leader until it returns a result. `None` from an attempt means that the
+    /// node was not the leader. Between attempts, waits for a change of leader, but not longer than `pause`.
+    /// Returns `None` after `give_up`.
+    pub(crate) async fn ask<T, F: Future<Output = Option<T>>>(
+        &mut self,
+        give_up: Instant,
+        pause: Duration,
+        attempt: impl Fn(Leader) -> F,
+    ) -> Option<T> {
+        loop {
+            if let Some(result) = attempt(self.current()).await {
+                return Some(result);
+            }
+            if Instant::now() >= give_up {
+                return None;
+            }
+            self.changed(give_up.min(Instant::now() + pause)).await;
+        }
+    }
+
+    /// Waits for a change of the leader or the membership. Returns `false` at the deadline.
+    pub(crate) async fn changed(&mut self, deadline: Instant) -> bool {
+        match tokio::time::timeout_at(deadline, self.metrics.changed()).await {
+            Ok(Ok(())) => true,
+            // Raft has stopped, so nothing will change. Wait anyway, because callers retry in a loop.
+            Ok(Err(_)) => {
+                tokio::time::sleep_until(deadline).await;
+                false
+            }
+            Err(_) => false,
+        }
+    }
+}
+
+/// Whether this node leads. openraft keeps naming a leader that stepped down because it was removed, since its
+/// vote is still the latest one.
+fn leads(metrics: &RaftServerMetrics<TypeConfig>) -> bool {
+    metrics.state == ServerState::Leader
+}

@@ -1,0 +1,275 @@
+//! openraft's log storage on top of [`kv_wal::Wal`].
+//!
+//! Votes, appends, truncations and purges go through the single queue of the write-ahead log, so they reach the
+//! disk in the order in which openraft issued them. `append` returns before the flush; the log's thread calls the
+//! callback after it.
+
+use std::{
+    fmt::Debug,
+    io,
+    ops::{Bound, RangeBounds},
+    sync::Arc,
+};
+
+use futures::Stream;
+use kv_wal::Wal;
+use openraft::{
+    OptionalSend, RaftLogReader,
+    storage::{IOFlushed, LogState, RaftLogStorage},
+};
+use tokio::sync::{oneshot, watch};
+
+use crate::{
+    format::{
+        self,
+        entry::{from_wal, log_id, position, to_wal},
+        types::{Entry, LogId, TypeConfig, Vote},
+    },
+    telemetry::instruments::{Instruments, Stage},
+};
+
+/// Maximum size of the entries that are read from the log at a time, in bytes.
+const READ_BYTES_MAX: usize = 4 << 20;
+/// The same for a follower that is more than one request behind. Small, because the thread that reads and sends
+/// the entries also serves clients.
+const CATCH_UP_BYTES_MAX: usize = 256 << 10;
+/// Maximum number of entries in a request to a follower.
+pub(crate) const APPEND_ENTRIES_MAX: u64 = 1024;
+
+/// How far a log reaches.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Extent {
+    /// The index of the last entry that has been appended.
+    pub(crate) appended: u64,
+    /// The index of the last entry that this node knows to be committed.
+    pub(crate) committed: u64,
+    /// Entries up to this index must make room, even if a follower still needs them.
+    pub(crate) unwanted: u64,
+}
+
+/// The log of one node. Clones share it.
+#[derive(Clone)]
+pub struct LogStore {
+    wal: Wal,
+    instruments: Instruments,
+    /// Receives how far the log reaches.
+    extent: Arc<watch::Sender<Extent>>,
+}
+
+impl LogStore {
+    /// Adapts an open log.
+    pub fn new(wal: Wal) -> LogStore {
+        LogStore::measured_by(wal, Instruments::default(), Arc::default())
+    }
+
+    /// Adapts an open log. `instruments` receives the times at which entries are appended and synced, and `extent` how far the log
+    /// reaches.
+    pub(crate) fn measured_by(
+        wal: Wal,
+        instruments: Instruments,
+        extent: Arc<watch::Sender<Extent>>,
+    ) -> LogStore {
+        LogStore {
+            wal,
+            instruments,
+            extent,
+        }
+    }
+
+    /// Reads the entries of `range` that are in the log: up to `max_bytes`, but at least one entry.
+    fn read(&self, range: std::ops::Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
+        self.wal
+            .read(range, max_bytes)?
+            .into_iter()
+            .map(from_wal)
+            .collect()
+    }
+
+    /// Calls `take` with each entry of `range` that is in the log, in order.
+    ///
+    /// # Errors
+    /// If the log cannot be read, or `take` fails.
+    pub(crate) fn each<E: From<io::Error>>(
+        &self,
+        range: std::ops::Range<u64>,
+        mut take: impl FnMut(Entry) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut next = range.start;
+        while next < range.end {
+            let piece = self.read(next..range.end, READ_BYTES_MAX)?;
+            let Some(last) = piece.last() else { break };
+            next = last.log_id.index + 1;
+            piece.into_iter().try_for_each(&mut take)?;
+        }
+        Ok(())
+    }
+
+    /// Reads all entries of `range`.
+    fn read_all(&self, range: std::ops::Range<u64>) -> io::Result<Vec<Entry>> {
+        let mut entries = Vec::new();
+        let mut next = range.start;
+        while next < range.end {
+            let more = self.read(next..range.end, READ_BYTES_MAX)?;
+            let Some(last) = more.last() else { break };
+            next = last.log_id.index + 1;
+            entries.extend(more);
+        }
+        Ok(entries)
+    }
+}
+
+/// The half-open form of a range of indexes.
+fn half_open(range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(&index) => index,
+        Bound::Excluded(&index) => index + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(&index) => index + 1,
+        Bound::Excluded(&index) => index,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
+}
+
+/// Queues an operation of the log and waits until it is durable.
+///
+/// # Errors
+/// When the log has failed or stopped.
+pub(crate) async fn durable(start: impl FnOnce(Box<dyn FnOnce(io::Result<()>) + Send>)) -> io::Result<()> {
+    let (done, waiting) = oneshot::channel();
+    start(Box::new(move |result| {
+        // The receiver is gone only when the node is stopping.
+        let _ = done.send(result);
+    }));
+    waiting
+        .await
+        .map_err(|_| io::Error::other("the write-ahead log has stopped"))?
+}
+
+impl RaftLogReader<TypeConfig> for LogStore {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> io::Result<Vec<Entry>> {
+        self.read_all(half_open(&range))
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let behind = self.wal.last().map_or(0, |last| last.index.saturating_sub(start));
+        let max_bytes = if behind > APPEND_ENTRIES_MAX {
+            CATCH_UP_BYTES_MAX
+        } else {
+            READ_BYTES_MAX
+        };
+        let entries = self.read(start..end, max_bytes)?;
+        // If the first ones have just been purged: openraft would send the rest, and the log of the follower refuses a
+        // gap, which ends its process.
+        let is_whole = entries.first().is_none_or(|first| first.log_id.index == start);
+        Ok(if is_whole { entries } else { Vec::new() })
+    }
+
+    /// Reads piece by piece, so that applying a long backlog does not hold all of it in memory.
+    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        use futures::{StreamExt, stream};
+        let log = self.clone();
+        let pieces = stream::unfold(half_open(&range), move |range| {
+            let last = log.wal.last().map(|last| last.index);
+            let piece = if range.is_empty() {
+                Ok(Vec::new())
+            } else {
+                log.read(range.clone(), READ_BYTES_MAX)
+            };
+            async move {
+                match piece {
+                    Ok(_) if range.is_empty() => None,
+                    Ok(entries) => match entries.last() {
+                        Some(last) => {
+                            let next = last.log_id.index + 1;
+                            Some((Ok(entries), next..range.end))
+                        }
+                        None if last < Some(range.start) => None,
+                        // If a gap went unnoticed, the missing entries would count as applied.
+                        None => {
+                            let missing = format!("entry {} is missing from the log", range.start);
+                            Some((Err(io::Error::other(missing)), range.end..range.end))
+                        }
+                    },
+                    Err(error) => Some((Err(error), range.end..range.end)),
+                }
+            }
+        });
+        Box::pin(pieces.flat_map(|piece| match piece {
+            Ok(entries) => stream::iter(entries.into_iter().map(Ok).collect::<Vec<_>>()),
+            Err(error) => stream::iter(vec![Err(error)]),
+        }))
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.wal.vote().map(|bytes| format::decode(&bytes)).transpose()?)
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for LogStore {
+    type LogReader = LogStore;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
+        Ok(LogState {
+            last_purged_log_id: self.wal.purged().map(log_id),
+            last_log_id: self.wal.last().map(log_id),
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> LogStore {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let vote = format::encode(vote)?;
+        durable(|done| self.wal.save_vote(vote, done)).await
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries = entries
+            .into_iter()
+            .map(|entry| to_wal(&entry))
+            .collect::<io::Result<Vec<_>>>()?;
+        planted!("flushed-early" => return crate::consensus::planted::unflushed(&self.wal, entries, callback));
+        let last = entries.last().map_or(0, |entry| entry.position.index);
+        self.instruments.reached(Stage::Appended, last);
+        let instruments = self.instruments.clone();
+        self.wal.append(entries, move |result| {
+            instruments.reached(Stage::Synced, last);
+            callback.io_completed(result);
+        });
+        self.extent.send_modify(|extent| extent.appended = last);
+        Ok(())
+    }
+
+    /// Only passes it on. It is not stored: a restarted node learns from the next leader what is committed.
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        let committed = committed.map_or(0, |id| id.index);
+        self.extent.send_modify(|extent| extent.committed = committed);
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
+        let last = last_log_id.map(|id| id.index);
+        durable(|done| self.wal.truncate_after(last, done)).await
+    }
+
+    /// Does not wait for the disk: after a power failure, the log may still contain purged entries, which is
+    /// harmless. If the log has failed, the next append returns the error.
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
+        self.wal.purge(position(&log_id), |_| {});
+        Ok(())
+    }
+}

@@ -1,0 +1,336 @@
+//! openraft's state machine on top of [`kv_store::Store`].
+//!
+//! Committed entries are applied in batches, together with the applied index. If the disk is full, applying waits:
+//! nothing is lost, because the log has all entries.
+
+use std::{io, ops::Deref, sync::Arc, time::Duration};
+
+use futures::{FutureExt, Stream, StreamExt};
+use kv_core::{Command, State};
+use kv_store::{PreparedSnapshot, SnapshotView, Store, StoreFault};
+use openraft::{
+    EntryPayload, OptionalSend, RaftSnapshotBuilder,
+    storage::{ApplyResponder, EntryResponder, RaftStateMachine},
+};
+use tokio::{sync::watch, time::Instant};
+
+use super::snapshot_transfer::transfers::Transfers;
+use crate::{
+    consensus::clock::ClusterClock,
+    format::{
+        self,
+        types::{EntryOutcome, LogId, RaftPoint, SnapshotMeta, StoredMembership, TypeConfig},
+    },
+    runtime::blocking::{block_in_place, spawn_blocking},
+    telemetry::{
+        instruments::{Instruments, Stage},
+        leases::Counts,
+        metrics,
+        operations::Operations,
+    },
+    watch::Hub,
+};
+
+/// Maximum number of entries applied to the store in one batch.
+const BATCH_ENTRIES_MAX: usize = 512;
+/// A batch is closed once it has this many bytes, because the store needs several times as much memory to write it.
+const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Pause before an operation that failed because of a full disk is retried.
+const NO_SPACE_RETRY: Duration = Duration::from_millis(500);
+
+/// Applying a batch for longer than this is slow, as in etcd.
+const SLOW_APPLY: Duration = Duration::from_millis(100);
+
+/// A term without a leader.
+const NO_TERM: u64 = 0;
+
+/// A snapshot in openraft's representation.
+pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
+
+/// The data of a snapshot while openraft handles it.
+pub enum SnapshotData {
+    /// On the sender: a view of the store that does not block writers.
+    View(Arc<SnapshotView>),
+    /// On the receiver: received, verified and durable, ready to be installed.
+    Received(Box<PreparedSnapshot>),
+}
+
+/// Applies entries to the store.
+pub(crate) struct StateMachine {
+    store: Store,
+    hub: Hub,
+    point: RaftPoint,
+    applied: Arc<watch::Sender<Option<u64>>>,
+    clock: ClusterClock,
+    leases: Counts,
+    operations: &'static Operations,
+    transfers: Transfers,
+    instruments: Instruments,
+}
+
+impl StateMachine {
+    /// Creates a state machine on a store. `hub` receives the written records, `applied` the index of the last
+    /// applied entry as soon as its data can be read, and `clock` the timestamps in commands. `transfers` tracks
+    /// the snapshots that are being sent.
+    ///
+    /// # Errors
+    /// See [`RaftPoint::of`].
+    pub(crate) fn new(
+        store: Store,
+        hub: Hub,
+        applied: Arc<watch::Sender<Option<u64>>>,
+        clock: ClusterClock,
+        transfers: Transfers,
+        instruments: Instruments,
+    ) -> Result<StateMachine, format::FormatError> {
+        let point = RaftPoint::of(&store)?;
+        applied.send_replace(point.last_applied.map(|id| id.index));
+        let machine = StateMachine {
+            store,
+            hub,
+            point,
+            applied,
+            clock,
+            leases: Counts::new(),
+            operations: Operations::get(),
+            transfers,
+            instruments,
+        };
+        machine.set_clock();
+        Ok(machine)
+    }
+
+    /// Continues the clock from the one in the store. It does not matter which leader set that timestamp: either
+    /// there is no leader yet, or a snapshot replaced entries, so this node does not lead.
+    fn set_clock(&self) {
+        self.clock
+            .stamped(NO_TERM, self.store.with_state(State::clock_ms));
+        self.clock.applied(self.term());
+    }
+
+    fn builder(&self) -> Builder {
+        Builder {
+            store: self.store.clone(),
+            transfers: self.transfers.clone(),
+        }
+    }
+
+    fn term(&self) -> u64 {
+        self.point
+            .last_applied
+            .map_or(NO_TERM, |id| *id.committed_leader_id().deref())
+    }
+
+    async fn apply_batch(&mut self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
+        let (mut entries, mut responders) =
+            (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
+        let mut stamped = None;
+        for (entry, responder) in batch {
+            let command = match &entry.payload {
+                EntryPayload::Blank => None,
+                EntryPayload::Normal(proposal) => Some(proposal.command()?),
+                EntryPayload::Membership(membership) => {
+                    self.point.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
+                    None
+                }
+            };
+            self.point.last_applied = Some(entry.log_id);
+            if command.as_ref().is_some_and(Command::is_stamped) {
+                stamped = Some(self.term());
+            }
+            responders.push((responder, command.is_some()));
+            entries.push((entry.log_id.index, command));
+        }
+        let last = self.point.last_applied.map_or(0, |id| id.index);
+        self.instruments.reached(Stage::Committed, last);
+        let kv_store::Applied { outcomes, records } = self.store_batch(&entries).await?;
+        assert_eq!(
+            outcomes.len(),
+            responders.iter().filter(|(_, command)| *command).count()
+        );
+        if let Some(term) = stamped {
+            self.clock.stamped(term, self.store.with_state(State::clock_ms));
+        }
+        self.clock.applied(self.term());
+        self.leases.see(&outcomes);
+        self.operations.see(&outcomes);
+        // Before the writers get their responses, so that a client that knows about a write can rely on its event.
+        self.hub.publish(&records);
+        self.applied
+            .send_replace(self.point.last_applied.map(|id| id.index));
+        if self.instruments.are_on() {
+            self.instruments.reached(Stage::Applied, last);
+            self.instruments.stages().is_at(self.store.revision(), last);
+            let keys = records.iter().map(|(_, record)| record.key().as_ref());
+            self.instruments.keys().written(keys);
+        }
+        respond(responders, outcomes);
+        Ok(())
+    }
+
+    async fn store_batch(&self, entries: &[kv_store::Entry]) -> io::Result<kv_store::Applied> {
+        let raft = format::encode(&self.point)?;
+        let began = Instant::now();
+        loop {
+            let apply = || self.store.apply(entries, raft.clone());
+            // `block_in_place` wakes another thread, so it is only used if the store may block on the disk.
+            let applied = if self.store.apply_may_block(entries) {
+                block_in_place(apply)
+            } else {
+                apply()
+            };
+            match applied {
+                Ok(applied) => {
+                    if began.elapsed() > SLOW_APPLY {
+                        metrics::slow_applies().increment(1);
+                    }
+                    return Ok(applied);
+                }
+                Err(StoreFault::NoSpace { .. }) => {
+                    tracing::warn!("disk full: waiting for space to apply entries");
+                    tokio::time::sleep(NO_SPACE_RETRY).await;
+                }
+                Err(fault) => return Err(io::Error::other(fault)),
+            }
+        }
+    }
+}
+
+/// The size of the command of an entry.
+fn bytes_of((entry, _): &EntryResponder<TypeConfig>) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal.encoded.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    }
+}
+
+fn respond(responders: Vec<(Option<ApplyResponder<TypeConfig>>, bool)>, outcomes: Vec<kv_core::Outcome>) {
+    let mut outcomes = outcomes.into_iter();
+    for (responder, is_command) in responders {
+        let outcome = if is_command { outcomes.next() } else { None };
+        if let Some(responder) = responder {
+            responder.send(EntryOutcome(outcome));
+        }
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Builder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        Ok((self.point.last_applied, self.point.membership.clone()))
+    }
+
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
+    {
+        let mut entries = entries.fuse();
+        while let Some(first) = entries.next().await {
+            let first = first?;
+            let (mut bytes, mut batch) = (bytes_of(&first), vec![first]);
+            while batch.len() < BATCH_ENTRIES_MAX
+                && bytes < BATCH_BYTES_MAX
+                && let Some(Some(next)) = entries.next().now_or_never()
+            {
+                let next = next?;
+                bytes += bytes_of(&next);
+                batch.push(next);
+            }
+            self.apply_batch(batch).await?;
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Builder {
+        self.builder()
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
+        let SnapshotData::Received(prepared) = snapshot else {
+            return Err(io::Error::other(
+                "a snapshot must be received before it is installed",
+            ));
+        };
+        block_in_place(|| self.store.install(*prepared)).map_err(io::Error::other)?;
+        self.hub.replaced(self.store.revision());
+        let point = RaftPoint::of(&self.store)?;
+        planted!("membership-before-snapshot" => let point = crate::consensus::planted::half_new(&self.point, point));
+        self.point = point;
+        assert_eq!(
+            self.point.last_applied, meta.last_log_id,
+            "installed snapshot is not the one announced"
+        );
+        self.set_clock();
+        self.applied
+            .send_replace(self.point.last_applied.map(|id| id.index));
+        Ok(())
+    }
+
+    /// Returns a new view each time, so that followers get the latest state and no file is kept. Only an
+    /// interrupted transfer resumes with its previous view.
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        if let Some(view) = self.transfers.unfinished() {
+            return snapshot_of(view).map(Some);
+        }
+        if self.point.last_applied.is_none() {
+            return Ok(None);
+        }
+        self.builder().view().await.map(Some)
+    }
+}
+
+/// Runs disk work on a thread that may block, and retries while the disk is full.
+async fn until_there_is_room<T: Send + 'static>(
+    work: impl Fn() -> Result<T, StoreFault> + Clone + Send + 'static,
+) -> io::Result<T> {
+    loop {
+        let done = spawn_blocking(work.clone()).await.map_err(io::Error::other)?;
+        match done {
+            Ok(value) => return Ok(value),
+            Err(StoreFault::NoSpace { .. }) => {
+                tracing::warn!("disk full: waiting for space to create a snapshot");
+                tokio::time::sleep(NO_SPACE_RETRY).await;
+            }
+            Err(fault) => return Err(io::Error::other(fault)),
+        }
+    }
+}
+
+/// "Building" a snapshot makes the applied state durable, so that the log can be purged up to that point.
+pub(crate) struct Builder {
+    store: Store,
+    transfers: Transfers,
+}
+
+fn snapshot_of(view: Arc<SnapshotView>) -> io::Result<Snapshot> {
+    let point: RaftPoint = format::decode(&view.header().raft)?;
+    Ok(Snapshot {
+        meta: point.snapshot_meta(),
+        snapshot: SnapshotData::View(view),
+    })
+}
+
+impl Builder {
+    async fn view(&self) -> io::Result<Snapshot> {
+        let store = self.store.clone();
+        snapshot_of(Arc::new(until_there_is_room(move || store.snapshot()).await?))
+    }
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for Builder {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        self.transfers.all_over().await;
+        let snapshot = self.view().await?;
+        let store = self.store.clone();
+        let durable = until_there_is_room(move || store.sync()).await?;
+        assert!(
+            Some(durable) >= snapshot.meta.last_log_id.map(|id| id.index),
+            "log would be purged too far"
+        );
+        Ok(snapshot)
+    }
+}

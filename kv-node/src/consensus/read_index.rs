@@ -1,0 +1,278 @@
+//! Linearizable reads with the ReadIndex protocol (Raft thesis, section 6.4).
+//!
+//! A read waits until its node has applied everything that was committed when the read arrived. To find out what that
+//! is, the leader confirms with a round of heartbeats that it still leads; a follower asks the leader for the index,
+//! never for the data. One confirmation serves all reads that are waiting when it starts. Reads that arrive later wait
+//! for the next one.
+//!
+//! For example: a client writes `x = 1` through node A and then reads `x` on node B. B asks the leader for its commit
+//! index, say 57, waits until it has applied entry 57, and then reads its own store. The write was acknowledged before
+//! the read began, so its entry is at or before 57.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use kv_proto::peer::ReadIndexRequest;
+use openraft::{ReadPolicy, errors::LinearizableReadError, errors::RaftError};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    peer::network::Network,
+    raft::{
+        Raft,
+        closing::unless_closed,
+        leader::{Leader, Leadership},
+    },
+};
+use crate::{runtime::batch::gather, telemetry::metrics};
+
+/// Maximum number of reads waiting on one node. Further ones get `etcdserver: too many requests`.
+const PENDING_MAX: usize = 16384;
+/// Timeout for one confirmation, after which it is retried; at least the election timeout. A follower needs up to five
+/// round trips, if a round and a heartbeat are in progress.
+const ROUND_TIMEOUT: Duration = Duration::from_millis(1000);
+/// The metrics count a read as slow if it waits longer than this for its index, as in etcd.
+const SLOW_AFTER: Duration = Duration::from_millis(500);
+/// Pause before looking for the leader again, unless it changes earlier.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// Why a read could not be made linearizable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ReadBarrierError {
+    /// No leader with a quorum was found in time.
+    #[error("no leader")]
+    NoLeader,
+    /// Too many reads are waiting.
+    #[error("too many requests")]
+    TooManyRequests,
+    /// This node did not catch up in time.
+    #[error("request timed out")]
+    TimedOut,
+    /// The node is stopping.
+    #[error("server stopped")]
+    Stopped,
+}
+
+type Waiter = oneshot::Sender<Result<u64, ReadBarrierError>>;
+
+/// The read barrier. Clones share its rounds of heartbeats.
+#[derive(Clone)]
+pub(crate) struct ReadIndex {
+    leadership: Leadership,
+    queue: mpsc::Sender<Waiter>,
+    applied: watch::Receiver<Option<u64>>,
+    /// Whether a barrier has succeeded since the node was started.
+    is_current: Arc<AtomicBool>,
+    /// Cancelled once this node knows that it will receive no more entries.
+    removed: CancellationToken,
+}
+
+impl ReadIndex {
+    /// Starts the task that runs the rounds. Must be called inside a tokio runtime.
+    pub(crate) fn start(
+        raft: Raft,
+        leadership: Leadership,
+        network: Network,
+        applied: watch::Receiver<Option<u64>>,
+    ) -> ReadIndex {
+        let (queue, waiting) = mpsc::channel(PENDING_MAX);
+        let rounds = Rounds {
+            leadership: leadership.clone(),
+            raft,
+            network,
+        };
+        kv_process::spawn(rounds.run(waiting));
+        ReadIndex {
+            leadership,
+            queue,
+            applied,
+            is_current: Arc::default(),
+            removed: CancellationToken::new(),
+        }
+    }
+
+    /// Waits until everything committed before the call is applied here.
+    ///
+    /// # Errors
+    /// See [`ReadBarrierError`].
+    pub(crate) async fn barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
+        let (index, asked) = (self.enqueue()?, Instant::now());
+        let index = tokio::time::timeout_at(deadline, index)
+            .await
+            .map_err(|_| ReadBarrierError::TimedOut)
+            .and_then(|index| index.map_err(|_| ReadBarrierError::Stopped)?);
+        if index.is_err() || asked.elapsed() > SLOW_AFTER {
+            metrics::late_read_index(index.is_err());
+        }
+        let index = index?;
+        planted!("read-before-applied" => return Ok(()));
+        self.applied(index, deadline).await?;
+        self.is_current.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Waits until this node has applied everything that it acknowledged before it was started: its store may be
+    /// older than its log.
+    ///
+    /// # Errors
+    /// See [`ReadBarrierError`].
+    pub(crate) async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
+        match self.is_current.load(Ordering::Relaxed) {
+            true => Ok(()),
+            false => self.barrier(deadline).await,
+        }
+    }
+
+    /// Waits until barriers take no longer than a round, or at least succeed within `timeout` and become no faster.
+    /// Returns `false` if Raft has stopped.
+    pub(crate) async fn catch_up(&self, timeout: Duration) -> bool {
+        let round = round_timeout(&self.leadership);
+        let mut before = Duration::MAX;
+        loop {
+            let asked = Instant::now();
+            match self.barrier(asked + timeout.max(round)).await {
+                // What was written meanwhile may take nearly as long again.
+                Ok(()) if round < asked.elapsed() && asked.elapsed() < before => before = asked.elapsed(),
+                Ok(()) => return true,
+                Err(ReadBarrierError::Stopped) => return false,
+                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Index of the last entry that is applied on this node; 0 if there is none.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.applied.borrow().unwrap_or(0)
+    }
+
+    /// Waits until an entry is applied on this node.
+    ///
+    /// # Errors
+    /// See [`ReadBarrierError`].
+    pub(crate) async fn applied(&self, index: u64, deadline: Instant) -> Result<(), ReadBarrierError> {
+        if self.applied_index() >= index {
+            return Ok(());
+        }
+        let mut applied = self.applied.clone();
+        let reached = applied.wait_for(|applied| *applied >= Some(index));
+        match tokio::time::timeout_at(deadline, self.removed.run_until_cancelled(reached)).await {
+            Ok(Some(Ok(_))) => Ok(()),
+            Ok(Some(Err(_)) | None) => Err(ReadBarrierError::Stopped),
+            Err(_) => Err(ReadBarrierError::TimedOut),
+        }
+    }
+
+    /// Ends all waits for entries, now and later, because this node is no longer a member. The leader still answers
+    /// its calls, but with indexes that it never sends here.
+    pub(crate) fn note_removal(&self) {
+        self.removed.cancel();
+    }
+
+    /// Returns, for a follower, the index that a read arriving now must wait for. Shares the rounds of this node's
+    /// own reads.
+    ///
+    /// # Errors
+    /// [`ReadBarrierError::NoLeader`] when this node does not lead or cannot reach a quorum.
+    pub(crate) async fn for_follower(&self) -> Result<u64, ReadBarrierError> {
+        let mut leadership = self.leadership.clone();
+        let mut index = self.enqueue()?;
+        // Not forwarded: two nodes that each consider the other the leader would wait for each other.
+        while leadership.current() == Leader::Here {
+            tokio::select! {
+                index = &mut index => return index.map_err(|_| ReadBarrierError::Stopped)?,
+                _ = leadership.changed(Instant::now() + ROUND_TIMEOUT) => {}
+            }
+        }
+        Err(ReadBarrierError::NoLeader)
+    }
+
+    fn enqueue(&self) -> Result<oneshot::Receiver<Result<u64, ReadBarrierError>>, ReadBarrierError> {
+        let (waiter, index) = oneshot::channel();
+        self.queue.try_send(waiter).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => ReadBarrierError::TooManyRequests,
+            mpsc::error::TrySendError::Closed(_) => ReadBarrierError::Stopped,
+        })?;
+        Ok(index)
+    }
+}
+
+fn round_timeout(leadership: &Leadership) -> Duration {
+    ROUND_TIMEOUT.max(leadership.election())
+}
+
+async fn confirm(raft: &Raft) -> Result<u64, ReadBarrierError> {
+    planted!("read-without-quorum" => return Ok(crate::consensus::planted::unconfirmed(raft)));
+    let confirmed = unless_closed(raft, raft.get_read_log_id(ReadPolicy::ReadIndex)).await;
+    match confirmed.ok_or(ReadBarrierError::Stopped)? {
+        Ok((read, _)) => Ok(read.log_id().index),
+        Err(RaftError::APIError(
+            LinearizableReadError::ForwardToLeader(_) | LinearizableReadError::QuorumNotEnough(_),
+        )) => Err(ReadBarrierError::NoLeader),
+        Err(RaftError::Fatal(_)) => Err(ReadBarrierError::Stopped),
+    }
+}
+
+/// The task that confirms leadership for all waiting reads.
+struct Rounds {
+    raft: Raft,
+    leadership: Leadership,
+    network: Network,
+}
+
+impl Rounds {
+    async fn run(mut self, mut waiting: mpsc::Receiver<Waiter>) {
+        let mut waiters = Vec::new();
+        while gather(&mut waiting, &mut waiters, PENDING_MAX).await {
+            let answer = self.round().await;
+            planted!("read-joins-old-round" => while let Ok(new) = waiting.try_recv() { waiters.push(new) });
+            for waiter in waiters.drain(..) {
+                // The caller may have timed out.
+                let _ = waiter.send(answer);
+            }
+        }
+    }
+
+    /// A confirmed index from the leader.
+    async fn round(&mut self) -> Result<u64, ReadBarrierError> {
+        let (rounds, timeout) = (&*self, round_timeout(&self.leadership));
+        let attempt = |leader| async move {
+            match tokio::time::timeout(timeout, rounds.attempt(leader)).await {
+                Ok(Ok(index)) => Some(Ok(index)),
+                Ok(Err(ReadBarrierError::Stopped)) => Some(Err(ReadBarrierError::Stopped)),
+                Ok(Err(_)) | Err(_) => None,
+            }
+        };
+        // Keeps what it has learned about leaders for the next round.
+        let mut leadership = self.leadership.clone();
+        let result = leadership.ask(leadership.give_up(), RETRY_PAUSE, attempt).await;
+        self.leadership = leadership;
+        result.unwrap_or(Err(ReadBarrierError::NoLeader))
+    }
+
+    async fn attempt(&self, leader: Leader) -> Result<u64, ReadBarrierError> {
+        match leader {
+            Leader::Here => confirm(&self.raft).await,
+            Leader::There(id, member) => {
+                let client = self.network.forwarding(id, &member);
+                let mut client = client.map_err(|_| ReadBarrierError::NoLeader)?;
+                let answer = tokio::select! {
+                    answer = client.read_index(ReadIndexRequest {}) => answer,
+                    () = self.leadership.replaced(id, Duration::ZERO) => return Err(ReadBarrierError::NoLeader),
+                };
+                answer
+                    .map(|response| response.into_inner().index)
+                    .map_err(|_| ReadBarrierError::NoLeader)
+            }
+            Leader::Unknown => Err(ReadBarrierError::NoLeader),
+        }
+    }
+}

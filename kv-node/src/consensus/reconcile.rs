@@ -1,0 +1,123 @@
+//! Makes the store fit the log before Raft starts, if necessary with a peer's snapshot.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use kv_process::words::with_causes;
+use kv_proto::peer::FetchSnapshotRequest;
+use kv_store::{SnapshotError, SnapshotHeader, Store};
+use kv_wal::Wal;
+use tokio::{sync::watch, task::JoinError};
+
+use super::{
+    peer::network::Network,
+    raft::{log_store::durable, snapshot_transfer::receive},
+};
+use crate::{
+    data_dir::{identity::Identity, storage::StorageError},
+    format::{
+        self, FormatError,
+        types::{Member, RaftPoint},
+    },
+    runtime::blocking::spawn_blocking,
+};
+
+/// Pause before the peers are asked again for a snapshot.
+const FETCH_PAUSE: Duration = Duration::from_millis(500);
+
+/// Why the store was not rebuilt from a peer.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error(transparent)]
+    Call(#[from] tonic::Status),
+    #[error("empty snapshot")]
+    Empty,
+    #[error("the peer's state is older than the start of our log")]
+    TooOld,
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    #[error(transparent)]
+    Install(#[from] SnapshotError),
+    #[error(transparent)]
+    Task(#[from] JoinError),
+}
+
+/// Checks that the log and the store belong together. If entries between them are missing, rebuilds the store from
+/// a peer's snapshot.
+///
+/// # Errors
+/// When the log is missing while the store is not.
+pub(crate) async fn reconcile(
+    wal: &Wal,
+    store: &Store,
+    identity: &Identity,
+    network: &Network,
+    progress: &watch::Sender<String>,
+) -> Result<(), StorageError> {
+    let applied = RaftPoint::of(store)?.last_applied.map(|id| id.index);
+    if applied.is_some() && wal.last().is_none() && wal.vote().is_none() && identity.restored.is_none() {
+        return Err(StorageError::LogLost);
+    }
+    let purged = wal.purged().map(|position| position.index);
+    if purged <= applied {
+        // If the node stopped right after it had fetched a snapshot.
+        return drop_conflicting(wal, store).await;
+    }
+    if identity.members.keys().all(|id| *id == identity.node_id) {
+        return Err(StorageError::StoreLost);
+    }
+    tracing::error!(
+        ?applied,
+        ?purged,
+        "the store is behind the start of the log: rebuilding it from a peer's snapshot"
+    );
+    progress.send_replace("rebuilding the store from a peer's snapshot".to_owned());
+    loop {
+        for (id, member) in identity.members.iter().filter(|(id, _)| **id != identity.node_id) {
+            match fetch(store, network, *id, member, purged).await {
+                Ok(()) => return drop_conflicting(wal, store).await,
+                Err(error) => tracing::warn!(
+                    peer = member.name,
+                    error = with_causes(&error),
+                    "no snapshot from this peer"
+                ),
+            }
+        }
+        tokio::time::sleep(FETCH_PAUSE).await;
+    }
+}
+
+/// Drops log entries that were never committed: the fetched state contains a different entry at the same index.
+async fn drop_conflicting(wal: &Wal, store: &Store) -> Result<(), StorageError> {
+    let Some(last) = RaftPoint::of(store)?.last_applied else {
+        return Ok(());
+    };
+    let ours = wal.position(last.index).map(|position| position.term);
+    if ours.is_some_and(|term| term != **last.committed_leader_id()) {
+        let truncated = durable(|done| wal.truncate_after(last.index.checked_sub(1), done));
+        truncated.await.map_err(StorageError::LogDisk)?;
+    }
+    Ok(())
+}
+
+async fn fetch(
+    store: &Store,
+    network: &Network,
+    id: u64,
+    member: &Member,
+    purged: Option<u64>,
+) -> Result<(), FetchError> {
+    let mut client = network.connect(id, member)?;
+    let mut frames = client.fetch_snapshot(FetchSnapshotRequest {}).await?.into_inner();
+    let first = frames.next().await.ok_or(FetchError::Empty)??;
+    let header: SnapshotHeader = format::decode(&first.payload)?;
+    if Some(header.index) < purged {
+        return Err(FetchError::TooOld);
+    }
+    let index = header.index;
+    let prepared = Box::pin(receive::receive(store, header, frames)).await?;
+    let store = store.clone();
+    spawn_blocking(move || store.install(prepared)).await??;
+    tracing::info!(peer = member.name, index, "store rebuilt from a peer's snapshot");
+    Ok(())
+}

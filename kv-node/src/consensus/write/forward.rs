@@ -1,0 +1,297 @@
+//! Forwards proposals from a follower to the leader, many in one call.
+//!
+//! Once the leader has executed a write, it is acknowledged as soon as this node has applied it as well, so that
+//! clients can read their own writes here.
+//!
+//! Each leader has its own task. While calls are in progress, new proposals queue up and are sent together, so a busy
+//! follower needs few calls.
+
+use std::{cell::Cell, collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use kv_proto::peer::{ProposeRequest, ProposeResponse};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    time::Instant,
+};
+use tonic::Status;
+
+use super::propose::PENDING_MAX;
+use crate::{
+    consensus::{
+        peer::network::{Client, Network, never_taken},
+        raft::leader::{Leader, Leadership},
+        read_index::{ReadBarrierError, ReadIndex},
+    },
+    format::{
+        self,
+        types::{Attempt, Member, ProposeError},
+    },
+    runtime::batch::let_senders_run,
+};
+
+/// Maximum number of proposals in one call.
+const BATCH_MAX: usize = 256;
+/// Maximum size of the proposals in one call, in bytes. A larger proposal is sent alone.
+const BATCH_BYTES_MAX: usize = 4 << 20;
+/// How long to wait for responses from a leader after another one has been elected.
+const LAST_ANSWERS: Duration = Duration::from_millis(200);
+/// Maximum number of concurrent calls to one leader.
+const CALLS_MAX: usize = 2;
+
+tokio::task_local! {
+    /// When a write of this task was passed on to the leader, if somebody follows it.
+    static FORWARDED_AT: Cell<Option<Instant>>;
+}
+
+/// Runs a write, and also returns when it was passed on to the leader; `None` if this node leads.
+pub(crate) async fn followed<F: Future>(write: F) -> (F::Output, Option<Instant>) {
+    let following = async { (write.await, FORWARDED_AT.with(Cell::get)) };
+    FORWARDED_AT.scope(Cell::default(), following).await
+}
+
+/// One proposal waiting to be sent.
+struct ForwardRequest {
+    encoded: Bytes,
+    answer: oneshot::Sender<Attempt>,
+}
+
+impl ForwardRequest {
+    fn reply(self, attempt: Attempt) {
+        // The caller may have timed out.
+        let _ = self.answer.send(attempt);
+    }
+}
+
+/// The leader that a task forwards to, and the queue of that task.
+type Lane = (Arc<Member>, mpsc::Sender<ForwardRequest>);
+
+/// Forwards proposals. Clones share the tasks.
+#[derive(Clone)]
+pub(crate) struct Forwarder {
+    network: Network,
+    leadership: Leadership,
+    read_index: ReadIndex,
+    call_timeout: Duration,
+    /// By the ID of the leader.
+    lanes: Arc<Mutex<BTreeMap<u64, Lane>>>,
+}
+
+impl Forwarder {
+    /// Creates a forwarder. A call that takes longer than `call_timeout` has an unknown outcome.
+    pub(crate) fn new(
+        network: Network,
+        leadership: Leadership,
+        read_index: ReadIndex,
+        call_timeout: Duration,
+    ) -> Forwarder {
+        Forwarder {
+            network,
+            leadership,
+            read_index,
+            call_timeout,
+            lanes: Arc::default(),
+        }
+    }
+
+    /// Sends one proposal to `leader` and waits for the result.
+    pub(crate) async fn forward(
+        &self,
+        leader: u64,
+        member: &Arc<Member>,
+        encoded: Bytes,
+        deadline: Instant,
+    ) -> Attempt {
+        let lane = match self.lane(leader, member) {
+            Ok(lane) => lane,
+            Err(status) => {
+                tracing::debug!(%status, "cannot reach the leader");
+                return Attempt::NotLeader;
+            }
+        };
+        // Fails unless this write is being followed, which is rare.
+        let _ = FORWARDED_AT.try_with(|at| at.set(Some(Instant::now())));
+        let (answer, waiting) = oneshot::channel();
+        if lane.try_send(ForwardRequest { encoded, answer }).is_err() {
+            return Attempt::Failed(ProposeError::TooManyRequests);
+        }
+        match tokio::time::timeout_at(deadline, waiting).await {
+            Ok(Ok(attempt)) => attempt,
+            Ok(Err(_)) => Attempt::Failed(ProposeError::ConnectionLost),
+            Err(_) => Attempt::Failed(ProposeError::TimedOut),
+        }
+    }
+
+    fn lane(&self, leader: u64, member: &Arc<Member>) -> Result<mpsc::Sender<ForwardRequest>, Status> {
+        let mut lanes = self.lanes.lock();
+        if let Some((_, lane)) = lanes
+            .get(&leader)
+            .filter(|(known, _)| known.addresses() == member.addresses())
+        {
+            return Ok(lane.clone());
+        }
+        let client = self.network.forwarding(leader, member)?;
+        // Each proposal holds one of `PENDING_MAX` permits, so the queue has room for all of them.
+        let (lane, queue) = mpsc::channel(PENDING_MAX);
+        let calls = LeaderCaller {
+            client,
+            leader,
+            leadership: self.leadership.clone(),
+            read_index: self.read_index.clone(),
+            timeout: self.call_timeout,
+        };
+        kv_process::spawn(run_lane(calls, queue));
+        lanes.insert(leader, (member.clone(), lane.clone()));
+        Ok(lane)
+    }
+}
+
+/// What is needed for calls to one leader.
+#[derive(Clone)]
+struct LeaderCaller {
+    client: Client,
+    leader: u64,
+    leadership: Leadership,
+    read_index: ReadIndex,
+    timeout: Duration,
+}
+
+async fn run_lane(calls: LeaderCaller, mut queue: mpsc::Receiver<ForwardRequest>) {
+    let places = Arc::new(Semaphore::new(CALLS_MAX));
+    let mut held = None;
+    while let Some(first) = next(&mut held, &mut queue).await {
+        let Ok(place) = places.clone().acquire_owned().await else {
+            return;
+        };
+        let_senders_run().await;
+        let batch = take_batch(first, &mut held, &mut queue);
+        tokio::spawn(calls.clone().send(batch, place));
+    }
+}
+
+async fn next(
+    held: &mut Option<ForwardRequest>,
+    queue: &mut mpsc::Receiver<ForwardRequest>,
+) -> Option<ForwardRequest> {
+    match held.take() {
+        Some(waiting) => Some(waiting),
+        None => queue.recv().await,
+    }
+}
+
+/// Takes the proposals that are already queued, up to the limits of a call. One that no longer fits is `held` for
+/// the next call.
+fn take_batch(
+    first: ForwardRequest,
+    held: &mut Option<ForwardRequest>,
+    queue: &mut mpsc::Receiver<ForwardRequest>,
+) -> Vec<ForwardRequest> {
+    let mut bytes = first.encoded.len();
+    let mut batch = vec![first];
+    while batch.len() < BATCH_MAX {
+        let Ok(waiting) = queue.try_recv() else { break };
+        bytes += waiting.encoded.len();
+        if bytes > BATCH_BYTES_MAX {
+            *held = Some(waiting);
+            break;
+        }
+        batch.push(waiting);
+    }
+    batch
+}
+
+impl LeaderCaller {
+    /// Sends a batch. `place` is released for the next call as soon as the leader has responded.
+    async fn send(mut self, batch: Vec<ForwardRequest>, place: OwnedSemaphorePermit) {
+        let deadline = Instant::now() + self.timeout;
+        // Proposals whose callers have stopped waiting are not sent.
+        let batch: Vec<ForwardRequest> = batch
+            .into_iter()
+            .filter(|waiting| !waiting.answer.is_closed())
+            .collect();
+        if batch.is_empty() {
+            return;
+        }
+        // Another node may have taken over while the proposals were queued. The old leader may be about to stop, and would
+        // have little time to answer.
+        if !matches!(self.leadership.current(), Leader::There(id, _) if id == self.leader) {
+            answer_all(batch, || Attempt::NotLeader);
+            return;
+        }
+        let commands = batch.iter().map(|waiting| waiting.encoded.clone()).collect();
+        let call = self.client.propose(ProposeRequest { commands });
+        let answered = tokio::select! {
+            response = tokio::time::timeout_at(deadline, call) => response.map_err(|_| ProposeError::TimedOut),
+            () = self.leadership.replaced(self.leader, LAST_ANSWERS) => Err(ProposeError::LeaderLost),
+        };
+        drop(place);
+        let why = match answered {
+            Ok(Ok(response)) => return self.answer(batch, response.into_inner(), deadline).await,
+            Ok(Err(status)) if was_not_executed(&status) => return answer_all(batch, || Attempt::NotLeader),
+            Ok(Err(status)) => {
+                tracing::debug!(%status, "a forwarded call failed");
+                ProposeError::ConnectionLost
+            }
+            Err(why) => why,
+        };
+        let (leader, proposals) = (format!("{:x}", self.leader), batch.len());
+        tracing::warn!(leader, proposals, %why, "the outcome of forwarded proposals is unknown");
+        planted!("unknown-reported-as-failed" => return answer_all(batch, || Attempt::Failed(ProposeError::NoLeader)));
+        answer_all(batch, || Attempt::Failed(why));
+    }
+
+    /// Returns the results to the callers: failures immediately, successful writes once they can be read on this
+    /// node.
+    async fn answer(self, batch: Vec<ForwardRequest>, response: ProposeResponse, deadline: Instant) {
+        let attempts = attempts(&response, batch.len());
+        let mut done = Vec::new();
+        for (waiting, attempt) in batch.into_iter().zip(attempts) {
+            match attempt {
+                Attempt::Done(ref outcome) if outcome.result.is_ok() => done.push((waiting, attempt)),
+                refused => waiting.reply(refused),
+            }
+        }
+        planted!("write-not-applied-here" => done.drain(..).for_each(|(one, attempt)| one.reply(attempt)));
+        if done.is_empty() {
+            return;
+        }
+        let applied = match response.applied_index {
+            Some(index) => self.read_index.applied(index, deadline).await,
+            None => self.read_index.barrier(deadline).await,
+        };
+        for (waiting, attempt) in done {
+            waiting.reply(match applied {
+                Ok(()) => attempt,
+                Err(ReadBarrierError::Stopped) => Attempt::Failed(ProposeError::ConnectionLost),
+                Err(_) => Attempt::Failed(ProposeError::TimedOut),
+            });
+        }
+    }
+}
+
+/// Whether a failed call was certainly not executed: it was never sent, or the peer rejected it before reading its body.
+fn was_not_executed(status: &Status) -> bool {
+    planted!("retry-of-unknown" => return true);
+    never_taken(status) || status.code() == tonic::Code::FailedPrecondition
+}
+
+/// The result of each proposal in the leader's response.
+fn attempts(response: &ProposeResponse, count: usize) -> Vec<Attempt> {
+    let mut outcomes = response.outcomes.iter();
+    let attempt = || match outcomes.next().map(|frame| format::decode(frame)) {
+        Some(Ok(attempt)) => attempt,
+        Some(Err(error)) => {
+            tracing::error!(%error, "cannot decode the leader's response");
+            Attempt::Failed(ProposeError::WrongAnswer)
+        }
+        None => Attempt::Failed(ProposeError::ConnectionLost),
+    };
+    std::iter::repeat_with(attempt).take(count).collect()
+}
+
+fn answer_all(batch: Vec<ForwardRequest>, attempt: impl Fn() -> Attempt) {
+    for waiting in batch {
+        waiting.reply(attempt());
+    }
+}

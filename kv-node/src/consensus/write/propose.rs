@@ -1,0 +1,212 @@
+//! Proposes commands: directly on the leader, or forwarded once by a follower.
+//!
+//! Every error says whether the command may have been executed. "Not executed" is only reported if it is certain:
+//! the proposal never reached a leader, or the leader rejected it before appending it. Only such proposals are
+//! retried here.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use kv_core::{Command, Outcome};
+use tokio::{sync::Semaphore, time::Instant};
+use tokio_util::task::TaskTracker;
+
+use super::{
+    forward::Forwarder,
+    submit::{SubmitError, Submitter},
+};
+use crate::{
+    consensus::{
+        clock::ClusterClock,
+        peer::network::Network,
+        raft::{
+            Raft,
+            leader::{Leader, Leadership},
+        },
+        read_index::ReadIndex,
+    },
+    data_dir::quota::Space,
+    format::types::{Attempt, EntryOutcome, Proposal, ProposeError},
+};
+
+/// Maximum number of pending proposals on a node. Further ones fail with `etcdserver: too many requests`.
+pub(crate) const PENDING_MAX: usize = 8192;
+/// Maximum size of the pending proposals on a leader, in KiB. Further ones fail in the same way.
+const PENDING_KIB_MAX: usize = 128 << 10;
+/// Pause before a refused proposal is retried, unless the leader changes earlier.
+const REROUTE_PAUSE: Duration = Duration::from_millis(20);
+
+/// Proposes commands for clients and for other nodes. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Proposer {
+    submitter: Submitter,
+    leadership: Leadership,
+    forwarder: Forwarder,
+    pending: Arc<Semaphore>,
+    /// Permits for pending proposals in this node's own Raft, in KiB.
+    pending_kib: Arc<Semaphore>,
+    /// Calls from other nodes that are in progress.
+    forwarded: TaskTracker,
+    space: Space,
+    clock: ClusterClock,
+    request_timeout: Duration,
+}
+
+impl Proposer {
+    /// Creates a proposer for a running node. Must be called inside a tokio runtime.
+    pub(crate) fn new(
+        raft: Raft,
+        leadership: Leadership,
+        network: Network,
+        read_index: ReadIndex,
+        space: Space,
+        clock: ClusterClock,
+        request_timeout: Duration,
+    ) -> Proposer {
+        Proposer {
+            forwarder: Forwarder::new(network, leadership.clone(), read_index, request_timeout),
+            leadership,
+            pending: Arc::new(Semaphore::new(PENDING_MAX)),
+            pending_kib: Arc::new(Semaphore::new(PENDING_KIB_MAX)),
+            forwarded: TaskTracker::new(),
+            submitter: Submitter::start(raft),
+            space,
+            clock,
+            request_timeout,
+        }
+    }
+
+    /// The number of pending proposals on this node.
+    pub(crate) fn pending(&self) -> usize {
+        PENDING_MAX - self.pending.available_permits()
+    }
+
+    /// Proposes a validated command and waits until it is applied, on this node as well, so that clients can read
+    /// their own writes here.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub(crate) async fn propose(
+        &self,
+        command: &Command,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
+        let _pending = self
+            .pending
+            .try_acquire()
+            .map_err(|_| ProposeError::TooManyRequests)?;
+        let proposal = Proposal::new(command).map_err(|_| ProposeError::TooLarge)?;
+        let proposal = &proposal;
+        let attempt = |leader| async move {
+            let attempt = match leader {
+                Leader::Here => self.here(proposal.clone(), command, deadline).await,
+                Leader::There(id, member) => {
+                    self.forwarder
+                        .forward(id, &member, proposal.encoded.clone(), deadline)
+                        .await
+                }
+                Leader::Unknown => Attempt::NotLeader,
+            };
+            match attempt {
+                Attempt::Done(outcome) => Some(Ok(outcome)),
+                Attempt::Failed(error) => Some(Err(error)),
+                Attempt::NotLeader => None,
+            }
+        };
+        let mut leadership = self.leadership.clone();
+        let give_up = leadership.give_up().min(deadline);
+        let result = leadership.ask(give_up, REROUTE_PAUSE, attempt).await;
+        result.unwrap_or(Err(ProposeError::NoLeader))
+    }
+
+    /// Proposes a validated command, but only if this node leads.
+    ///
+    /// # Errors
+    /// See [`Proposer::propose`]; [`ProposeError::NoLeader`] if this node does not lead.
+    pub(crate) async fn propose_here(
+        &self,
+        command: &Command,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
+        let proposal = Proposal::new(command).map_err(|_| ProposeError::TooLarge)?;
+        match self.here(proposal, command, deadline).await {
+            Attempt::Done(outcome) => Ok(outcome),
+            Attempt::NotLeader => Err(ProposeError::NoLeader),
+            Attempt::Failed(error) => Err(error),
+        }
+    }
+
+    /// Proposes to this node's own Raft, which refuses unless this node leads with a quorum.
+    async fn here(&self, proposal: Proposal, command: &Command, deadline: Instant) -> Attempt {
+        if !proposal.fits_log() {
+            return Attempt::Failed(ProposeError::TooLarge);
+        }
+        if command.grows() && self.space.is_exhausted() {
+            self.space.quota_alarm_is_raised(deadline).await;
+            return Attempt::Failed(ProposeError::NoSpace);
+        }
+        // Bytes are limited as well, because a few large proposals fill the log's queue as much as many small
+        // ones.
+        let kib = u32::try_from(proposal.encoded.len() / 1024 + 1).unwrap_or(u32::MAX);
+        let Ok(_bytes) = self.pending_kib.try_acquire_many(kib) else {
+            return Attempt::Failed(ProposeError::TooManyRequests);
+        };
+        if self.space.log_is_behind() {
+            return Attempt::Failed(ProposeError::TooManyRequests);
+        }
+        match tokio::time::timeout_at(deadline, self.submit(proposal, command)).await {
+            Ok(Ok(EntryOutcome(Some(outcome)))) => Attempt::Done(outcome),
+            Ok(Ok(EntryOutcome(None))) => unreachable!("a command has an outcome"),
+            Ok(Err(SubmitError::NotLeader)) => Attempt::NotLeader,
+            Ok(Err(SubmitError::Stopped)) => Attempt::Failed(ProposeError::Stopped),
+            Ok(Err(SubmitError::Lost)) => Attempt::Failed(ProposeError::LeaderLost),
+            Err(_) => Attempt::Failed(ProposeError::TimedOut),
+        }
+    }
+
+    async fn submit(&self, proposal: Proposal, command: &Command) -> Result<EntryOutcome, SubmitError> {
+        if !command.is_stamped() {
+            return self.submitter.submit(proposal).await;
+        }
+        let term = self.leadership.own_term().ok_or(SubmitError::NotLeader)?;
+        let stamp = self.clock.stamp(term).ok_or(SubmitError::NotLeader)?;
+        let mut command = command.clone();
+        command.stamp(stamp);
+        let proposal = Proposal::new(&command).map_err(|_| SubmitError::NotLeader)?;
+        self.submitter.submit_in_term(proposal, term).await
+    }
+
+    /// Refuses all further proposals of other nodes, and waits until the earlier ones have been answered.
+    pub(crate) async fn answered(&self) {
+        self.forwarded.close();
+        self.forwarded.wait().await;
+    }
+
+    /// Proposes commands that another node forwarded. Returns the results in the same order.
+    pub(crate) async fn propose_forwarded(&self, commands: Vec<Bytes>) -> Vec<Attempt> {
+        // Before the check, so that `answered` waits for every call that passes it.
+        let _in_progress = self.forwarded.token();
+        if self.forwarded.is_closed() {
+            // Raft is about to stop. It would drop the proposals without saying whether it has appended them.
+            return commands.iter().map(|_| Attempt::NotLeader).collect();
+        }
+        let deadline = Instant::now() + self.request_timeout;
+        let attempts = commands.into_iter().map(|encoded| async move {
+            let Ok(_pending) = self.pending.try_acquire() else {
+                return Attempt::Failed(ProposeError::TooManyRequests);
+            };
+            // A command that cannot be decoded must not reach the log, because every node would stop when applying
+            // it.
+            let proposal = Proposal { encoded };
+            let command = match proposal.command() {
+                Ok(command) => command,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot decode a command forwarded by another node");
+                    return Attempt::Failed(ProposeError::NotUnderstood);
+                }
+            };
+            self.here(proposal, &command, deadline).await
+        });
+        futures::future::join_all(attempts).await
+    }
+}

@@ -1,0 +1,181 @@
+//! Submits proposals to this node's own Raft, in batches.
+//!
+//! A batch costs openraft, the log's sync, each follower and the state machine about as much as a single proposal.
+//! So while some proposals are in progress, new ones are collected for the next batch. If none are in progress, a
+//! proposal is submitted immediately.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{Stream, StreamExt};
+use openraft::{
+    errors::{ClientWriteError, Fatal},
+    impls::ProgressResponder,
+    raft::WriteResult,
+};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+
+use super::propose::PENDING_MAX;
+use crate::{
+    consensus::raft::{Raft, closing},
+    format::types::{EntryOutcome, Proposal, TypeConfig},
+    runtime::batch::gather,
+};
+
+/// Maximum number of proposals in one batch.
+const BATCH_MAX: usize = 512;
+/// Maximum number of batches in progress: one is being made durable while the next one is being submitted.
+const BATCHES_MAX: usize = 2;
+/// A batch that takes longer no longer blocks the next one. Without a quorum, no batch would ever finish, and the
+/// proposals behind it must be refused instead of waiting.
+const HOLD_MAX: Duration = Duration::from_millis(50);
+
+/// Why Raft returned no result.
+#[derive(Debug)]
+pub(crate) enum SubmitError {
+    /// This node does not lead, or has no quorum: nothing was appended.
+    NotLeader,
+    /// This node is stopping: nothing was appended.
+    Stopped,
+    /// The entry was appended, but its outcome is unknown.
+    Lost,
+}
+
+struct SubmitRequest {
+    proposal: Proposal,
+    answer: oneshot::Sender<Result<EntryOutcome, SubmitError>>,
+}
+
+/// Submits proposals. Clones share the queue.
+#[derive(Clone)]
+pub(crate) struct Submitter {
+    raft: Raft,
+    queue: mpsc::Sender<SubmitRequest>,
+}
+
+impl Submitter {
+    /// Starts the task that creates the batches. Must be called inside a tokio runtime.
+    pub(crate) fn start(raft: Raft) -> Submitter {
+        // Each proposal holds one of `PENDING_MAX` permits, so the queue has room for all of them.
+        let (queue, waiting) = mpsc::channel(PENDING_MAX);
+        kv_process::spawn(run(raft.clone(), waiting));
+        Submitter { raft, queue }
+    }
+
+    /// Appends a proposal to the log and waits until it is applied. If the caller stops waiting, the outcome is
+    /// unknown.
+    ///
+    /// # Errors
+    /// See [`SubmitError`].
+    pub(crate) async fn submit(&self, proposal: Proposal) -> Result<EntryOutcome, SubmitError> {
+        let (answer, result) = oneshot::channel();
+        self.queue
+            .send(SubmitRequest { proposal, answer })
+            .await
+            .map_err(|_| SubmitError::Stopped)?;
+        result.await.unwrap_or(Err(SubmitError::Lost))
+    }
+
+    /// Like [`Submitter::submit`], but only if this node leads in the given term, and without batching.
+    ///
+    /// # Errors
+    /// See [`SubmitError`].
+    pub(crate) async fn submit_in_term(
+        &self,
+        proposal: Proposal,
+        term: u64,
+    ) -> Result<EntryOutcome, SubmitError> {
+        let (responder, result) = ProgressResponder::complete_only();
+        let write = self.raft.write(proposal).with_leader(term).responder(responder);
+        let Some(Ok(())) = closing::unless_closed(&self.raft, write.into_future()).await else {
+            return Err(SubmitError::Stopped);
+        };
+        match result.await {
+            Ok(Ok(response)) => Ok(response.data),
+            Ok(Err(error)) => Err(refusal(&error)),
+            Err(_) => Err(SubmitError::Lost),
+        }
+    }
+}
+
+async fn run(raft: Raft, mut queue: mpsc::Receiver<SubmitRequest>) {
+    let window = Arc::new(Semaphore::new(BATCHES_MAX));
+    let mut batch = Vec::new();
+    loop {
+        let Ok(permit) = window.clone().acquire_owned().await else {
+            return;
+        };
+        if !gather(&mut queue, &mut batch, BATCH_MAX).await {
+            return;
+        }
+        // Proposals whose callers have stopped waiting are not submitted.
+        batch.retain(|waiting| !waiting.answer.is_closed());
+        tokio::spawn(submit(raft.clone(), std::mem::take(&mut batch), permit));
+    }
+}
+
+async fn submit(raft: Raft, batch: Vec<SubmitRequest>, permit: OwnedSemaphorePermit) {
+    let (proposals, answers): (Vec<_>, Vec<_>) = batch
+        .into_iter()
+        .map(|waiting| (waiting.proposal, waiting.answer))
+        .unzip();
+    let Some(Ok(results)) = closing::unless_closed(&raft, raft.client_write_many(proposals)).await else {
+        for answer in answers {
+            // The caller may have timed out.
+            let _ = answer.send(Err(SubmitError::Stopped));
+        }
+        return;
+    };
+    let deliver = deliver(results, answers);
+    tokio::pin!(deliver);
+    if tokio::time::timeout(HOLD_MAX, &mut deliver).await.is_err() {
+        drop(permit);
+        deliver.await;
+    }
+}
+
+/// Returns the results to the callers. If Raft stops, the results end early, and the remaining outcomes are
+/// unknown.
+async fn deliver<S>(results: S, answers: Vec<oneshot::Sender<Result<EntryOutcome, SubmitError>>>)
+where
+    S: Stream<Item = Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>>,
+{
+    let results = results.fuse();
+    tokio::pin!(results);
+    for answer in answers {
+        let result = match results.next().await {
+            Some(Ok(result)) => outcome(result),
+            Some(Err(_)) | None => Err(SubmitError::Lost),
+        };
+        // The caller may have timed out.
+        let _ = answer.send(result);
+    }
+}
+
+fn outcome(result: WriteResult<TypeConfig>) -> Result<EntryOutcome, SubmitError> {
+    match result {
+        Ok(response) => Ok(response.response),
+        Err(error) => Err(refusal(&error)),
+    }
+}
+
+fn refusal(error: &ClientWriteError<TypeConfig>) -> SubmitError {
+    match error {
+        ClientWriteError::ForwardToLeader(_) => SubmitError::NotLeader,
+        _ => SubmitError::Lost,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn remaining_outcomes_are_unknown_when_raft_stops() {
+        let ended = futures::stream::unfold((), |()| std::future::ready(None));
+        let (answers, results): (Vec<_>, Vec<_>) = (0..2).map(|_| oneshot::channel()).unzip();
+        deliver(ended, answers).await;
+        for result in results {
+            assert!(matches!(result.await, Ok(Err(SubmitError::Lost))));
+        }
+    }
+}

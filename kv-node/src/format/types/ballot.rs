@@ -1,0 +1,18 @@
+//! The ballot on which founders agree. It is stored in the data directory, and sent between nodes.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Member;
+
+/// A proposal to found a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ballot {
+    /// The node that wrote it. Ballots are ordered by author.
+    pub author: u64,
+    /// The ID of the new cluster.
+    pub cluster_id: u64,
+    /// The first voters.
+    pub founders: BTreeMap<u64, Member>,
+}

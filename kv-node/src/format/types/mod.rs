@@ -1,0 +1,92 @@
+//! The values that are stored or sent, as the rest of the node uses them: openraft's types with this node's parameters,
+//! and the types that they contain. The other modules of `format` encode them.
+
+use std::fmt;
+
+use bytes::Bytes;
+use kv_core::{Command, Outcome};
+
+mod attempt;
+mod ballot;
+mod member;
+mod point;
+
+use crate::format::{self, FormatError};
+pub use attempt::{Attempt, ProposeError};
+pub(crate) use ballot::Ballot;
+pub use member::Member;
+pub(crate) use member::MemberRole;
+pub(crate) use point::RaftPoint;
+
+openraft::declare_raft_types!(
+    /// At most one leader per term, as in the Raft paper, so a log ID consists of a term and an index.
+    pub TypeConfig:
+        D = Proposal,
+        R = EntryOutcome,
+        NodeId = u64,
+        Node = Member,
+        LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
+);
+
+/// Term and index of an entry.
+pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
+/// A log entry.
+pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
+/// The payload of an entry.
+pub(crate) type Payload = openraft::alias::PayloadOf<TypeConfig>;
+/// A vote: term, candidate, and whether a quorum granted it.
+pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
+/// A membership and the id of the entry that set it.
+pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
+/// Identity of a snapshot.
+pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
+
+/// A command as stored in the log. The node that receives the request encodes it once; each node decodes it to
+/// apply it. The log, the network and the followers carry the bytes unchanged.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Proposal {
+    /// A frame of [`crate::format`] around a [`Command`].
+    pub encoded: Bytes,
+}
+
+impl Proposal {
+    /// Encodes a command.
+    ///
+    /// # Errors
+    /// If it exceeds the maximum frame size, which request limits prevent.
+    pub fn new(command: &Command) -> Result<Proposal, FormatError> {
+        Ok(Proposal {
+            encoded: format::encode(command)?,
+        })
+    }
+
+    /// Whether the log accepts it: there, a command is one byte longer. Raft stops if the log refuses an entry.
+    pub(crate) fn fits_log(&self) -> bool {
+        self.encoded.len() < format::MAX_ENTRY_BYTES
+    }
+
+    /// Decodes the command.
+    ///
+    /// # Errors
+    /// If the bytes are not a command that this release knows. That is a bug, because only valid commands are
+    /// proposed.
+    pub fn command(&self) -> Result<Command, FormatError> {
+        format::decode_command(&self.encoded)
+    }
+}
+
+impl fmt::Debug for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Proposal({} bytes)", self.encoded.len())
+    }
+}
+
+impl fmt::Display for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+/// The result of applying an entry: an outcome for a command, `None` for Raft's own entries.
+#[derive(Debug, Clone)]
+pub struct EntryOutcome(pub Option<Outcome>);

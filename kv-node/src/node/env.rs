@@ -1,0 +1,61 @@
+//! The parts of a machine that a node uses: disk, network and clocks. The simulation replaces all of them.
+
+use std::sync::Arc;
+
+use super::faults::Faults;
+use crate::{
+    consensus::{
+        clock::Monotonic,
+        peer::network::{self, Dial},
+    },
+    data_dir::{
+        quota::{self, FreeBytes},
+        storage::{self, Caches, OpenLog, OpenStore},
+    },
+    runtime::wall_clock::{UnixClock, system_clock},
+};
+
+/// Access to disk, network and clocks.
+#[derive(Clone)]
+pub struct Env {
+    /// Opens the log in a directory.
+    pub log: OpenLog,
+    /// Opens the store of a cluster in a directory.
+    pub store: OpenStore,
+    /// Connects to peers.
+    pub dial: Dial,
+    /// Returns the free disk space in the data directory, in bytes.
+    pub free_bytes: FreeBytes,
+    /// The wall clock.
+    pub unix_time: UnixClock,
+    /// The monotonic clock, by which leases expire.
+    pub monotonic: Monotonic,
+    /// Faults that `quorate demo` can inject.
+    pub faults: Option<Faults>,
+}
+
+impl Env {
+    /// The real disk, network and clocks.
+    pub fn real() -> Env {
+        Env::with_caches(storage::CACHES_BYTES)
+    }
+
+    /// Like [`Env::real`], with caches of this total size.
+    pub(crate) fn with_caches(bytes: u64) -> Env {
+        let caches = Caches::within(bytes);
+        Env {
+            log: Arc::new(move |dir, options| storage::open_log_in(dir, caches.of_log(options))),
+            store: Arc::new(move |dir, cluster_id| {
+                storage::open_store_with(dir, caches.of_store(cluster_id))
+            }),
+            dial: Arc::new(network::dial),
+            free_bytes: Arc::new(quota::free_bytes_of_node),
+            unix_time: system_clock(),
+            monotonic: {
+                let started = std::time::Instant::now();
+                Arc::new(move || started.elapsed())
+            },
+            faults: None,
+        }
+    }
+}

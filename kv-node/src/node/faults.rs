@@ -1,0 +1,227 @@
+//! Faults for demonstrations: a node that cannot reach its peers, or whose disk is slow.
+//!
+//! Only `quorate demo` uses them. They replace the same parts of the machine as the simulation does ([`crate::Env`]), so
+//! other nodes have no code for them. Any client of the peer port can inject them.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    ops::Range,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use axum::{Json, Router, extract::State, routing::put};
+use futures::{FutureExt, StreamExt, stream};
+use http::Uri;
+use http_body::Frame;
+use http_body_util::{BodyStream, StreamBody};
+use kv_wal::{Disk, DiskFile, RealDisk, Wal};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tonic::{ConnectError, body::Body, transport::Endpoint};
+use tower::{ServiceExt, util::BoxCloneSyncService};
+
+use super::env::Env;
+use crate::{
+    consensus::peer::network::{CarryError, Dial, Transport},
+    data_dir::storage::StorageError,
+};
+
+/// The path on the peer port.
+const PATH: &str = "/quorate/faults";
+
+/// The faults of a node. Clones share them.
+#[derive(Clone, Default)]
+pub struct Faults {
+    /// The addresses that the node cannot reach, each `host:port`.
+    unreachable: watch::Sender<BTreeSet<String>>,
+    sync_delay_ms: Arc<AtomicU64>,
+}
+
+/// The faults as the demo sets them. They replace the previous ones.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FaultSettings {
+    /// The peers that the node cannot reach, each `host:port`.
+    pub unreachable: BTreeSet<String>,
+    /// How much longer every sync of the log takes.
+    pub sync_delay_ms: u64,
+}
+
+impl Faults {
+    /// The real machine, with these faults.
+    pub(crate) fn on(&self, real: Env) -> Env {
+        Env {
+            dial: self.dial(real.dial),
+            log: {
+                let delay_ms = self.sync_delay_ms.clone();
+                Arc::new(move |dir: &Path, options| {
+                    let disk = SlowDisk {
+                        disk: RealDisk::new(dir).map_err(StorageError::LogDisk)?,
+                        delay_ms: delay_ms.clone(),
+                    };
+                    Ok(Wal::open(Arc::new(disk), options)?)
+                })
+            },
+            faults: Some(self.clone()),
+            ..real
+        }
+    }
+
+    /// The route on the peer port.
+    pub(crate) fn router(&self) -> Router {
+        let set = async |State(faults): State<Faults>, Json(settings): Json<FaultSettings>| {
+            let FaultSettings {
+                unreachable,
+                sync_delay_ms,
+            } = settings;
+            let delay_before = faults.sync_delay_ms.swap(sync_delay_ms, Ordering::Relaxed);
+            // The demo repeats them all the time.
+            let is_new = faults.unreachable.send_if_modified(|before| {
+                let is_new = *before != unreachable;
+                before.clone_from(&unreachable);
+                is_new
+            });
+            if is_new || delay_before != sync_delay_ms {
+                tracing::warn!(?unreachable, sync_delay_ms, "injected faults have changed");
+            }
+            Json(())
+        };
+        Router::new().route(PATH, put(set)).with_state(self.clone())
+    }
+
+    fn dial(&self, real: Dial) -> Dial {
+        let faults = self.clone();
+        Arc::new(move |endpoint: Endpoint, connector| {
+            let (faults, uri) = (faults.clone(), endpoint.uri().clone());
+            let transport = real(endpoint, connector);
+            BoxCloneSyncService::new(tower::service_fn(move |request| {
+                send(faults.clone(), uri.clone(), transport.clone(), request)
+            }))
+        })
+    }
+
+    fn is_cut(&self, uri: &Uri) -> bool {
+        uri.authority()
+            .is_some_and(|address| self.unreachable.borrow().contains(address.as_str()))
+    }
+
+    /// Completes when an address becomes unreachable.
+    async fn cut(self, uri: Uri) {
+        let mut unreachable = self.unreachable.subscribe();
+        let is_cut = |cut: &BTreeSet<String>| {
+            uri.authority()
+                .is_some_and(|address| cut.contains(address.as_str()))
+        };
+        // The sender is part of `self`.
+        let _ = unreachable.wait_for(is_cut).await;
+    }
+}
+
+/// Sends a call. It breaks off, with its response, when the peer becomes unreachable.
+async fn send(
+    faults: Faults,
+    uri: Uri,
+    transport: Transport,
+    request: http::Request<Body>,
+) -> Result<http::Response<Body>, CarryError> {
+    let cut_off = || io::Error::other("cut off").into();
+    if faults.is_cut(&uri) {
+        return Err(CarryError(ConnectError(cut_off()).into()));
+    }
+    let response = tokio::select! {
+        response = transport.oneshot(request) => response?,
+        () = faults.clone().cut(uri.clone()) => return Err(CarryError(cut_off())),
+    };
+    let cut = faults.cut(uri).boxed();
+    Ok(response.map(|body| {
+        let frames = stream::unfold(Some((BodyStream::new(body), cut)), |state| async {
+            let (mut body, mut cut) = state?;
+            let frame: Option<Result<Frame<_>, tonic::Status>> = tokio::select! {
+                frame = body.next() => frame,
+                () = &mut cut => return Some((Err(tonic::Status::unavailable("cut off")), None)),
+            };
+            Some((frame?, Some((body, cut))))
+        });
+        Body::new(StreamBody::new(frames.boxed()))
+    }))
+}
+
+/// A disk whose syncs take longer.
+struct SlowDisk {
+    disk: RealDisk,
+    delay_ms: Arc<AtomicU64>,
+}
+
+impl SlowDisk {
+    fn slow(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+        Arc::new(SlowFile {
+            file,
+            delay_ms: self.delay_ms.clone(),
+        })
+    }
+}
+
+impl Disk for SlowDisk {
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.disk.list()
+    }
+
+    fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk.create(name).map(|file| self.slow(file))
+    }
+
+    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk.open(name).map(|file| self.slow(file))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.disk.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.disk.remove(name)
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        self.disk.sync_dir()
+    }
+}
+
+struct SlowFile {
+    file: Arc<dyn DiskFile>,
+    delay_ms: Arc<AtomicU64>,
+}
+
+impl DiskFile for SlowFile {
+    fn size(&self) -> io::Result<u64> {
+        self.file.size()
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(buffer, offset)
+    }
+
+    fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
+        self.file.write_all_at(data, offset)
+    }
+
+    fn allocate(&self, size: u64) -> io::Result<()> {
+        self.file.allocate(size)
+    }
+
+    fn clear(&self, range: Range<u64>) -> io::Result<()> {
+        self.file.clear(range)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        // The log syncs on a thread of its own.
+        std::thread::sleep(Duration::from_millis(self.delay_ms.load(Ordering::Relaxed)));
+        self.file.sync_data()
+    }
+}

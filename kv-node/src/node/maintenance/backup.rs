@@ -1,0 +1,292 @@
+//! Creates backups, and starts a cluster from one.
+//!
+//! A backup is the state of the store at a single revision, as a database of etcd ([`kv_backup`]).
+//!
+//! To restore it, it is copied into the data directory of every founder of a new cluster. Its hash is part of the IDs
+//! of the cluster and its members, so founders without the backup, or with a different one, belong to another cluster
+//! and are rejected. Each founder loads the data before it takes part, as if the first entry of the log had contained
+//! it. The founders are those of the node's flags, unless the restore has named them ([`Founder`]).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File},
+    io::{self, BufReader},
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures::Stream;
+use kv_backup::{
+    BackupError, Changes, Founder, RESTORE_FILE,
+    etcd::{self, Database},
+    legacy::Decoder,
+};
+use kv_core::{MetadataEntry, Record, Revision};
+use kv_process::panics::as_here;
+use kv_store::{AppliedPoint, Install, SnapshotError, Store, StoreFault};
+use openraft::{Membership, errors::MembershipError};
+use tokio::{runtime::Handle, sync::mpsc};
+
+use crate::{
+    format::{
+        self, FormatError,
+        types::{LogId, Member, RaftPoint, StoredMembership},
+    },
+    telemetry::metrics,
+};
+
+/// Number of pieces buffered for a slow client.
+const QUEUE_PIECES: usize = 2;
+/// A client that reads nothing for this long gets no more. Until a backup ends, nothing that it contains can be compacted, so
+/// the store would grow up to its quota.
+const UNREAD_MAX: Duration = Duration::from_secs(120);
+
+/// A piece of a backup that is being sent.
+#[derive(Debug)]
+pub(crate) struct Piece {
+    /// The bytes.
+    pub bytes: Bytes,
+    /// Number of bytes that follow this piece; 0 only for the last one.
+    pub remaining_bytes: u64,
+}
+
+/// Streams a backup of the current state of a store. A separate thread reads the store, no faster than the client
+/// receives it.
+pub(crate) fn stream(store: Store) -> impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static {
+    let (sender, receiver) = mpsc::channel(QUEUE_PIECES);
+    let runtime = Handle::current();
+    tokio::task::spawn_blocking(as_here(move || {
+        // This fails once the client has disconnected, or if it does not read. The end is missing then.
+        let send = |piece| runtime.block_on(sender.send_timeout(piece, UNREAD_MAX)).is_ok();
+        let started = Instant::now();
+        match write(&store, &mut |piece| send(Ok(piece))) {
+            Ok(()) => metrics::backup_took(started.elapsed()),
+            Err(fault) => {
+                send(Err(fault));
+            }
+        }
+    }));
+    tokio_stream::wrappers::ReceiverStream::new(receiver)
+}
+
+/// Passes the pieces of a backup to `send` until it returns `false`.
+pub(crate) fn write(store: &Store, send: &mut impl FnMut(Piece) -> bool) -> Result<(), StoreFault> {
+    let view = store.snapshot()?;
+    let header = view.header();
+    let point = RaftPoint::decode(&header.raft).map_err(|error| StoreFault::Damaged(error.to_string()))?;
+    let applied = point
+        .last_applied
+        .map_or((0, 0), |id| (id.index, **id.committed_leader_id()));
+    let state = etcd::State {
+        compacted: header.compacted,
+        applied,
+        metadata: view.metadata().to_vec(),
+    };
+    etcd::write(&state, || view.records(), &mut |bytes, remaining_bytes| {
+        send(Piece {
+            bytes: bytes.into(),
+            remaining_bytes,
+        })
+    })
+}
+
+/// Why a backup in a data directory cannot be restored.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("{}", .0.display())]
+    File(PathBuf, #[source] io::Error),
+    #[error("{} cannot be restored", .0.display())]
+    Unreadable(PathBuf, #[source] BackupError),
+    #[error(transparent)]
+    Contents(#[from] BackupError),
+    #[error("the backup contains no snapshot")]
+    Empty,
+    #[error("the backup to start from is missing from {}: restore it again into an empty data directory", .0.display())]
+    Missing(PathBuf),
+    #[error(
+        "a backup must be restored on all members of a new cluster: start them with --initial-cluster and --initial-cluster-state new, or give --name, --initial-cluster and --initial-advertise-peer-urls to `snapshot restore`"
+    )]
+    NotFounding,
+    #[error("{} has been used before: a backup can only be restored into an empty data directory", .0.display())]
+    UsedDir(PathBuf),
+    #[error(transparent)]
+    Founders(#[from] MembershipError<u64>),
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    #[error(transparent)]
+    Store(#[from] SnapshotError),
+}
+
+/// A complete backup in a data directory.
+#[derive(Debug, Clone)]
+pub(crate) struct Backup {
+    dir: PathBuf,
+    changes: Changes,
+}
+
+impl Backup {
+    /// Finds the backup in a data directory, if there is one.
+    ///
+    /// # Errors
+    /// When the directory cannot be read.
+    pub(crate) fn find(dir: &Path) -> Result<Option<Backup>, RestoreError> {
+        let path = dir.join(RESTORE_FILE);
+        if !path
+            .try_exists()
+            .map_err(|error| RestoreError::File(path, error))?
+        {
+            return Ok(None);
+        }
+        let changes = Changes::load(dir).map_err(|error| RestoreError::File(Changes::file(dir), error))?;
+        Ok(Some(Backup {
+            dir: dir.to_owned(),
+            changes,
+        }))
+    }
+
+    /// Identifies the backup and the changes to it. Reads all of it.
+    ///
+    /// # Errors
+    /// When it cannot be read, or is damaged.
+    pub(crate) fn hash(&self) -> Result<String, RestoreError> {
+        let hash = Backup::hash_of(&self.dir.join(RESTORE_FILE))?;
+        Ok(match self.changes.revisions_skipped {
+            0 => hash,
+            skipped => format!("{hash}+{skipped}"),
+        })
+    }
+
+    /// The hash of a backup. Reads all of it.
+    ///
+    /// # Errors
+    /// As [`Backup::hash`].
+    pub(crate) fn hash_of(path: &Path) -> Result<String, RestoreError> {
+        let hash = kv_backup::Backup::hash_of(path);
+        let hash = hash.map_err(|error| RestoreError::Unreadable(path.to_owned(), error))?;
+        Ok(hash.to_string())
+    }
+
+    /// Restores the backup durably into an empty store, as the initial state of a cluster with these founders.
+    ///
+    /// # Errors
+    /// When the store cannot be written, or a newer release created the backup.
+    pub(crate) fn restore(&self, store: &Store, founders: BTreeMap<u64, Member>) -> Result<(), RestoreError> {
+        let first = LogId::new_term_index(0, 0);
+        let membership = Membership::new(vec![founders.keys().copied().collect()], founders)?;
+        let point = RaftPoint {
+            last_applied: Some(first),
+            membership: StoredMembership::new(Some(first), membership),
+        };
+        let point = AppliedPoint {
+            index: 0,
+            raft: format::encode(&point)?,
+        };
+        let install = match kv_backup::Backup::open(&self.dir.join(RESTORE_FILE))? {
+            kv_backup::Backup::Etcd(database) => self.import(&database, store, point)?,
+            kv_backup::Backup::Legacy(decoder) => install_legacy(*decoder, store, point)?,
+        };
+        let revision = install.header().revision;
+        store.install(install.finish()?)?;
+        tracing::info!(revision, "restored the backup");
+        Ok(())
+    }
+
+    fn import(
+        &self,
+        database: &Database<File>,
+        store: &Store,
+        point: AppliedPoint,
+    ) -> Result<Install, RestoreError> {
+        let summary = database.check()?;
+        let (revision, compacted) = match self.changes.revisions_skipped {
+            0 => (summary.revision, summary.compacted),
+            skipped => (summary.revision + skipped, summary.revision + skipped),
+        };
+        let mut install = store.begin_import(revision, compacted, point)?;
+        let mut leases = BTreeSet::new();
+        for entry in database.metadata()? {
+            if let MetadataEntry::Lease { id, .. } = &entry {
+                leases.insert(*id);
+            }
+            install.import_metadata(&entry)?;
+        }
+        let orphans = orphans(database, &leases)?;
+        if !orphans.is_empty() {
+            tracing::warn!(
+                keys = orphans.len(),
+                "the backup contains keys whose lease is missing: keeping them without a lease"
+            );
+        }
+        for record in database.records() {
+            let (at, mut record) = record?;
+            if let Record::Put(kv) = &mut record
+                && orphans.get(&kv.key[..]) == Some(&at)
+            {
+                kv.lease = 0;
+            }
+            install.import_record(at, &record)?;
+        }
+        Ok(install)
+    }
+
+    /// Removes the backup from the data directory, once its contents are in the store.
+    ///
+    /// # Errors
+    /// When the file cannot be removed.
+    pub(crate) fn remove(&self) -> Result<(), RestoreError> {
+        let backup = self.dir.join(RESTORE_FILE);
+        fs::remove_file(&backup).map_err(|error| RestoreError::File(backup, error))?;
+        let beside = [Changes::file(&self.dir), Founder::file(&self.dir)];
+        beside
+            .into_iter()
+            .try_for_each(|file| match fs::remove_file(&file) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(RestoreError::File(file, error)),
+                _ => Ok(()),
+            })
+    }
+}
+
+/// The keys whose last write names a lease that does not exist. Some bugs of etcd have left such keys behind, which it
+/// then keeps forever.
+fn orphans(
+    database: &Database<File>,
+    leases: &BTreeSet<i64>,
+) -> Result<BTreeMap<Vec<u8>, Revision>, RestoreError> {
+    let mut orphans = BTreeMap::new();
+    for record in database.records() {
+        let (at, record) = record?;
+        match &record {
+            Record::Put(kv) if kv.lease != 0 && !leases.contains(&kv.lease) => {
+                orphans.insert(kv.key.to_vec(), at);
+            }
+            record => {
+                orphans.remove(&record.key()[..]);
+            }
+        }
+    }
+    Ok(orphans)
+}
+
+/// Restores a backup that release 0.1 wrote: a snapshot of the store.
+fn install_legacy(
+    mut decoder: Decoder<BufReader<File>>,
+    store: &Store,
+    point: AppliedPoint,
+) -> Result<Install, RestoreError> {
+    let header = decoder.next()?.ok_or(RestoreError::Empty)?;
+    let mut install = store.begin_restore(format::decode(&header)?, point)?;
+    while let Some(chunk) = decoder.next()? {
+        install.push(&chunk.into())?;
+    }
+    Ok(install)
+}
+
+/// The token from which the IDs of a static cluster are derived. If the cluster is restored from a backup, it
+/// includes the hash of the backup.
+pub(crate) fn founding_token(token: &str, restored: Option<&str>) -> String {
+    match restored {
+        Some(hash) => format!("{token} restored from {hash}"),
+        None => token.to_owned(),
+    }
+}

@@ -1,0 +1,236 @@
+//! Auto-compaction: every node records revisions, and the leader proposes a compaction when one is due.
+//!
+//! The records are kept in the data directory. Otherwise, nothing would ever be compacted in a cluster that restarts more
+//! often than its retention period, such as every night.
+
+use std::{
+    collections::VecDeque,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use kv_core::{Command, Compact};
+use kv_process::private;
+use tokio::time::Instant;
+
+use super::retention::Retention;
+use crate::{
+    consensus::raft::leader::Leader,
+    node::Node,
+    runtime::{blocking::spawn_blocking, wall_clock::UnixClock},
+};
+
+/// The file in the data directory with the recorded revisions.
+pub(crate) const FILE: &str = "revisions.json";
+/// Minimum time between writes to it.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The revisions that were current at certain times, oldest first. The times are Unix time.
+type RecordedRevisions = VecDeque<(Duration, i64)>;
+
+/// Decides when to compact to which revision.
+#[derive(Debug)]
+struct Compactor {
+    retention: Retention,
+    /// The recorded revisions, limited to what the retention period needs.
+    seen: RecordedRevisions,
+    /// When a compaction was last due.
+    last: Duration,
+}
+
+impl Compactor {
+    /// Continues with revisions that were recorded before a restart. `now` and `revision` are the current ones.
+    fn new(retention: Retention, mut seen: RecordedRevisions, now: Duration, revision: i64) -> Compactor {
+        // If the clock was set back, the records are treated as new, so nothing is compacted too early.
+        seen.iter_mut().for_each(|(at, _)| *at = now.min(*at));
+        seen.retain(|(_, recorded)| *recorded <= revision);
+        Compactor {
+            retention,
+            seen,
+            last: Duration::ZERO,
+        }
+    }
+
+    /// The recorded revisions by the wall clock. It differs from `now` if it was set, or if the machine was suspended.
+    fn seen_at(&self, now: Duration, unix_time: Duration) -> RecordedRevisions {
+        let at = |at| unix_time.saturating_sub(now.saturating_sub(at));
+        self.seen
+            .iter()
+            .map(|(seen, revision)| (at(*seen), *revision))
+            .collect()
+    }
+
+    /// Records the current revision, and returns the revision to compact to if a compaction is due. `now` must not
+    /// decrease between calls.
+    fn see(&mut self, now: Duration, revision: i64) -> Option<i64> {
+        let due = now.saturating_sub(self.last) >= self.retention.interval();
+        let keep_from = match self.retention {
+            Retention::Revisions(kept) => Some(revision - kept),
+            Retention::Period(period) => {
+                self.seen.push_back((now, revision));
+                let old = now.checked_sub(period)?;
+                // Keep the revision that was current when the period began, and drop older ones.
+                while self.seen.get(1).is_some_and(|(at, _)| *at <= old) {
+                    self.seen.pop_front();
+                }
+                self.seen
+                    .front()
+                    .filter(|(at, _)| *at <= old)
+                    .map(|(_, revision)| *revision)
+            }
+        };
+        let target = keep_from.filter(|target| due && *target > 0)?;
+        self.last = now;
+        Some(target)
+    }
+}
+
+/// Proposes compactions while this node leads. Every node records revisions, so that a new leader knows the earlier
+/// ones.
+pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_time: UnixClock) {
+    let file = dir.join(FILE);
+    let (began, started) = (unix_time(), Instant::now());
+    let seen = load(&file).await;
+    let mut compactor = Compactor::new(retention, seen, began, node.store().revision());
+    let (mut last, mut saved) = (0, None);
+    loop {
+        tokio::time::sleep(retention.pause()).await;
+        // The wall clock may be set while the node runs, so time comes from the monotonic clock.
+        let now = began + started.elapsed();
+        let target = compactor.see(now, node.store().revision());
+        if !compactor.seen.is_empty() && saved.is_none_or(|saved| now - saved >= SAVE_INTERVAL) {
+            save(&file, compactor.seen_at(now, unix_time())).await;
+            saved = Some(now);
+        }
+        let Some(target) = target else { continue };
+        if target <= last.max(node.store().compacted()) || node.inner.leadership.current() != Leader::Here {
+            continue;
+        }
+        let command = Command::Compact(Compact { revision: target });
+        match node
+            .propose(command, Instant::now() + node.limits().request_timeout)
+            .await
+        {
+            Ok(outcome) => {
+                last = target;
+                tracing::info!(revision = target, result = ?outcome.result, "auto-compaction finished");
+            }
+            Err(error) => tracing::warn!(%error, revision = target, "auto-compaction failed"),
+        }
+    }
+}
+
+/// The recorded revisions; none if there is no file, or if it cannot be read.
+async fn load(file: &Path) -> RecordedRevisions {
+    let path = file.to_owned();
+    let read = spawn_blocking(move || match std::fs::read(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(RecordedRevisions::new()),
+        content => Ok::<_, std::io::Error>(serde_json::from_slice(&content?)?),
+    });
+    read.await.map_err(Into::into).flatten().unwrap_or_else(|error| {
+        let file = file.display();
+        tracing::warn!(%error, %file, "cannot read the revision timestamps; auto-compaction starts from now");
+        RecordedRevisions::new()
+    })
+}
+
+async fn save(file: &Path, seen: RecordedRevisions) {
+    let path = file.to_owned();
+    let saved = spawn_blocking(move || private::replace(&path, &serde_json::to_vec(&seen)?)).await;
+    if let Err(error) = saved.map_err(Into::into).flatten() {
+        let file = file.display();
+        tracing::warn!(%error, %file, "cannot save the revision timestamps, which auto-compaction needs after a restart");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    fn compactor(retention: Retention) -> Compactor {
+        Compactor::new(retention, RecordedRevisions::new(), Duration::ZERO, 0)
+    }
+
+    /// Revision n is written in minute n.
+    fn compactions(retention: Retention, minutes: u32) -> Vec<(u32, i64)> {
+        let mut compactor = compactor(retention);
+        let see = |minute: u32| Some((minute, compactor.see(MINUTE * minute, i64::from(minute))?));
+        (1..=minutes).filter_map(see).collect()
+    }
+
+    #[test]
+    fn keeps_a_period_of_history() {
+        let short = compactions(Retention::Period(30 * MINUTE), 120);
+        assert_eq!(short, [(31, 1), (61, 31), (91, 61)]);
+        // Long periods are compacted every hour.
+        let long = compactions(Retention::Period(180 * MINUTE), 400);
+        assert_eq!(long, [(181, 1), (241, 61), (301, 121), (361, 181)]);
+    }
+
+    #[test]
+    fn keeps_a_number_of_revisions() {
+        assert_eq!(
+            compactions(Retention::Revisions(12), 25),
+            [(13, 1), (18, 6), (23, 11)]
+        );
+    }
+
+    #[test]
+    fn remembers_no_more_than_the_period() {
+        let mut compactor = compactor(Retention::Period(30 * MINUTE));
+        for minute in 1..10_000 {
+            compactor.see(MINUTE * minute, i64::from(minute));
+            assert!(compactor.seen.len() <= 32);
+        }
+    }
+
+    #[test]
+    fn restarts_do_not_prevent_compactions() {
+        let retention = Retention::Period(180 * MINUTE);
+        let (mut seen, mut compacted) = (RecordedRevisions::new(), Vec::new());
+        for minute in 1..400_u32 {
+            // The node restarts every minute.
+            let (now, revision) = (MINUTE * minute, i64::from(minute));
+            let mut compactor = Compactor::new(retention, seen.clone(), now, revision);
+            compacted.extend(compactor.see(now, revision));
+            seen = compactor.seen;
+        }
+        assert_eq!((compacted.first(), compacted.last()), (Some(&1), Some(&219)));
+    }
+
+    #[test]
+    fn a_clock_that_was_set_back_compacts_nothing_early() {
+        let seen = RecordedRevisions::from([(MINUTE * 900, 1), (MINUTE * 1000, 2)]);
+        let mut compactor = Compactor::new(Retention::Period(30 * MINUTE), seen, MINUTE * 10, 5);
+        assert_eq!(compactor.see(MINUTE * 39, 6), None);
+        assert_eq!(compactor.see(MINUTE * 41, 7), Some(2));
+    }
+
+    /// The monotonic clock stops while a machine is suspended.
+    #[test]
+    fn a_suspended_machine_compacts_nothing_early() {
+        let retention = Retention::Period(60 * MINUTE);
+        let mut compactor = compactor(retention);
+        compactor.see(MINUTE * 5, 1);
+        // Suspended for ten hours, then restarted seven minutes after revision 2.
+        compactor.see(MINUTE * 6, 2);
+        let seen = compactor.seen_at(MINUTE * 6, MINUTE * 606);
+        let mut compactor = Compactor::new(retention, seen, MINUTE * 613, 3);
+        assert_eq!(compactor.see(MINUTE * 613, 3), None);
+        assert_eq!(compactor.see(MINUTE * 666, 4), Some(2));
+    }
+
+    #[tokio::test]
+    async fn revisions_are_read_as_they_were_saved() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(FILE);
+        assert!(load(&file).await.is_empty());
+        let seen = RecordedRevisions::from([(MINUTE, 1), (Duration::from_millis(61_500), 2)]);
+        save(&file, seen.clone()).await;
+        assert_eq!(load(&file).await, seen);
+        std::fs::write(&file, "[").unwrap();
+        assert!(load(&file).await.is_empty());
+    }
+}

@@ -1,0 +1,11 @@
+//! What a node does besides serving requests: it limits its disk usage, compacts old revisions, compares itself with the
+//! other members, raises alarms, and streams backups.
+
+pub(crate) mod alarms;
+pub(crate) mod backup;
+pub(crate) mod compaction;
+pub(crate) mod corruption;
+pub(crate) mod log_size;
+pub(crate) mod retention;
+pub(crate) mod schedule;
+pub(crate) mod sweep;

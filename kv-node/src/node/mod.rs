@@ -1,0 +1,474 @@
+//! A running node, as its APIs and tests use it, and its background work. [`crate::startup::running`] starts it.
+//!
+//! May import `cluster` and the layers below it.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | this one | [`Node`] |
+//! | `maintenance` | compaction, backups, alarms, comparing members |
+//! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
+
+use std::{sync::Arc, time::Duration};
+
+use kv_core::{Alarm, AlarmKind, AuthError, Caller, Command, Outcome};
+use kv_store::{Store, StoreFault};
+use kv_wal::Wal;
+use openraft::{ServerState, async_runtime::watch::WatchReceiver};
+use tokio::{sync::watch, time::Instant};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+pub(crate) mod env;
+pub(crate) mod faults;
+pub(crate) mod maintenance;
+
+use crate::{
+    cluster::{
+        lease::renew::Renewer,
+        membership::{Membership, Refused, rules::Change},
+        status::{Applying, Check, MemberInfo, Status, alarm_text},
+    },
+    consensus::{
+        clock::ClusterClock,
+        raft::{
+            Raft, handover,
+            leader::{LeaderContact, Leadership},
+        },
+        read_index::ReadIndex,
+        write::propose::Proposer,
+    },
+    data_dir::quota::Space,
+    security::auth::Authenticator,
+    telemetry::instruments::Instruments,
+    watch::Hub,
+};
+
+pub(crate) use crate::cluster::membership::{changes::ChangeError, rules::Changed};
+pub(crate) use crate::{consensus::read_index::ReadBarrierError, format::types::ProposeError};
+
+/// The IDs of a node and its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ids {
+    /// The cluster.
+    pub cluster_id: u64,
+    /// The member.
+    pub member_id: u64,
+}
+
+/// Limits for requests.
+#[derive(Debug, Clone)]
+pub struct Limits {
+    /// Maximum size of a request.
+    pub max_request_bytes: usize,
+    /// Maximum number of operations in a transaction.
+    pub max_txn_ops: usize,
+    /// Maximum duration of a request.
+    pub request_timeout: Duration,
+}
+
+/// A running node. Clones share it.
+#[derive(Clone)]
+pub struct Node {
+    pub(crate) inner: Arc<NodeInner>,
+}
+
+/// The state that the clones of a [`Node`] share.
+pub(crate) struct NodeInner {
+    pub(crate) ids: Ids,
+    pub(crate) limits: Limits,
+    pub(crate) lease_ttl_s_min: i64,
+    pub(crate) leadership: Leadership,
+    pub(crate) heard: LeaderContact,
+    pub(crate) raft: Raft,
+    pub(crate) wal: Wal,
+    pub(crate) store: Store,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) hub: Hub,
+    pub(crate) watch_progress_interval: Duration,
+    /// Whether the node has begun to serve clients.
+    pub(crate) serves: watch::Sender<bool>,
+    /// Whether there has been no leader for some time.
+    pub(crate) leaderless: watch::Sender<bool>,
+    pub(crate) proposer: Proposer,
+    pub(crate) read_index: ReadIndex,
+    pub(crate) clock: ClusterClock,
+    pub(crate) renewer: Renewer,
+    pub(crate) space: Space,
+    pub(crate) membership: Membership,
+    pub(crate) instruments: Instruments,
+    pub(crate) started: Instant,
+    pub(crate) applying: Applying,
+    pub(crate) background: TaskTracker,
+    pub(crate) stop: CancellationToken,
+    /// Why the cluster rejected this node, if it did.
+    pub(crate) refused: watch::Sender<Option<Refused>>,
+}
+
+/// Error message of a removed member.
+pub(crate) const REMOVED: &str = "this member was removed from its cluster, and its data directory cannot be used again: \
+    to bring the machine back, empty the directory and let it join as a new member";
+
+/// Pause before looking for a leader again, unless the leader changes earlier.
+const LEADER_PAUSE: Duration = Duration::from_millis(20);
+/// How often to check whether the store has failed. Without writes, nothing else would notice.
+const STORE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Node {
+    /// Proposes a validated command on behalf of the node itself, without a permission check, and waits until it is
+    /// applied.
+    ///
+    /// # Errors
+    /// See [`ProposeError`], which says whether the command may have been executed.
+    pub async fn propose(&self, command: Command, deadline: Instant) -> Result<Outcome, ProposeError> {
+        self.propose_by(Caller::Node, command, deadline).await
+    }
+
+    /// Like [`Node::propose`], but on behalf of a caller, whose permissions are checked when the command is applied.
+    ///
+    /// # Errors
+    /// As [`Node::propose`].
+    pub(crate) async fn propose_by(
+        &self,
+        caller: Caller,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
+        self.inner.proposer.propose(&command.by(caller), deadline).await
+    }
+
+    /// The caller that a token belongs to; `None` if authentication is disabled, according to the locally applied
+    /// state.
+    ///
+    /// # Errors
+    /// [`AuthError::InvalidToken`].
+    pub(crate) fn caller(&self, token: &[u8]) -> Result<Option<Caller>, AuthError> {
+        self.inner.authenticator.caller(&self.inner.store, token)
+    }
+
+    /// Identifies callers by their tokens.
+    pub(crate) fn authenticator(&self) -> &Authenticator {
+        &self.inner.authenticator
+    }
+
+    /// Waits until this node has applied everything acknowledged before the call.
+    ///
+    /// # Errors
+    /// See [`ReadBarrierError`].
+    pub async fn read_barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
+        self.inner.read_index.barrier(deadline).await
+    }
+
+    /// Waits until this node has applied everything that it acknowledged before it was started.
+    ///
+    /// # Errors
+    /// See [`ReadBarrierError`].
+    pub(crate) async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
+        self.inner.read_index.since_start(deadline).await
+    }
+
+    /// Waits until this node serves clients. Returns `false` at the deadline, and earlier if it finds no leader or stops.
+    pub(crate) async fn serves_by(&self, deadline: Instant) -> bool {
+        let mut serves = self.inner.serves.subscribe();
+        loop {
+            tokio::select! {
+                biased;
+                served = serves.wait_for(|serves| *serves) => return served.is_ok(),
+                () = self.inner.stop.cancelled() => return false,
+                () = tokio::time::sleep_until(deadline.min(self.elected_by())) => {}
+            }
+            if Instant::now() >= deadline || self.leader().is_none() {
+                return false;
+            }
+        }
+    }
+
+    /// The cluster clock, by which leases expire, in milliseconds. Never ahead of the leader's.
+    pub fn clock_ms(&self) -> u64 {
+        self.inner.clock.now_ms()
+    }
+
+    /// The shortest TTL of a lease in seconds. Shorter ones are raised to it.
+    pub(crate) fn lease_ttl_s_min(&self) -> i64 {
+        self.inner.lease_ttl_s_min
+    }
+
+    /// Restarts a lease's TTL, together with all other waiting renewals, and returns it in seconds, or 0 if there is
+    /// no such lease.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub async fn renew_lease(&self, id: i64) -> Result<i64, ProposeError> {
+        self.inner.renewer.renew(id).await
+    }
+
+    /// The applied state.
+    pub fn store(&self) -> &Store {
+        &self.inner.store
+    }
+
+    /// Delivers events to watches.
+    pub fn hub(&self) -> &Hub {
+        &self.inner.hub
+    }
+
+    /// Interval of progress notifications on idle watches.
+    pub(crate) fn watch_progress_interval(&self) -> Duration {
+        self.inner.watch_progress_interval
+    }
+
+    /// The leader, if it has recently shown signs of life.
+    pub fn leader(&self) -> Option<u64> {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        self.inner.leadership.alive(&metrics)
+    }
+
+    /// Whether there is a leader; waits for one that is being elected.
+    pub(crate) async fn is_led(&self) -> bool {
+        let mut leadership = self.inner.leadership.clone();
+        let led = leadership.ask(leadership.give_up(), LEADER_PAUSE, |_| async { self.leader() });
+        let is_led = led.await.is_some();
+        if is_led {
+            // The task that sets this notices a new leader later. Until then, each new stream that requires a leader
+            // would end at once.
+            self.inner.leaderless.send_if_modified(std::mem::take);
+        }
+        is_led
+    }
+
+    /// Deadline for finding a leader, for a request that starts now.
+    pub(crate) fn elected_by(&self) -> Instant {
+        self.inner.leadership.give_up()
+    }
+
+    /// The latest term with a leader known to this node, and that leader, which may be dead.
+    pub fn led(&self) -> Option<(u64, u64)> {
+        let metrics = self.inner.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics
+            .current_leader
+            .map(|leader| (metrics.vote.leader_id.term, leader))
+    }
+
+    /// Reports whether there has been no leader for longer than an election takes.
+    pub(crate) fn leaderless(&self) -> watch::Receiver<bool> {
+        self.inner.leaderless.subscribe()
+    }
+
+    /// Resolves when the node begins to stop.
+    pub(crate) fn stopping(&self) -> CancellationToken {
+        self.inner.stop.clone()
+    }
+
+    /// The log.
+    pub fn wal(&self) -> &Wal {
+        &self.inner.wal
+    }
+
+    /// The cluster ID and member ID.
+    pub fn identity(&self) -> Ids {
+        self.inner.ids
+    }
+
+    /// What this node measures while somebody watches.
+    pub(crate) fn instruments(&self) -> &Instruments {
+        &self.inner.instruments
+    }
+
+    /// Time since this node was started.
+    pub(crate) fn uptime(&self) -> Duration {
+        self.inner.started.elapsed()
+    }
+
+    /// Limits for requests.
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.inner.limits
+    }
+
+    /// Raft's term, for response headers.
+    pub fn term(&self) -> u64 {
+        self.inner
+            .raft
+            .server_metrics()
+            .borrow_watched()
+            .vote
+            .leader_id
+            .term
+    }
+
+    /// Number of proposals waiting on this node.
+    pub fn pending_proposals(&self) -> usize {
+        self.inner.proposer.pending()
+    }
+
+    /// The current state of the node.
+    pub fn status(&self) -> Status {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let (store, space) = (&self.inner.store, &self.inner.space);
+        let mut errors = Vec::new();
+        if let Err(fatal) = &metrics.running_state {
+            errors.push(fatal.to_string());
+        }
+        let alarms = self.alarms();
+        errors.extend(alarms.iter().map(alarm_text));
+        let is_own = |alarm: &Alarm| alarm.member_id == metrics.id && alarm.kind == AlarmKind::NoSpace;
+        if space.is_exhausted() && !alarms.iter().any(is_own) {
+            errors.push("NOSPACE".to_owned());
+        }
+        let size = store.size().unwrap_or_default();
+        Status {
+            leader: self.inner.leadership.alive(&metrics),
+            term: metrics.current_term,
+            last_log_index: metrics.last_log_index.unwrap_or(0),
+            committed_index: metrics.local_committed.map_or(0, |id| id.index),
+            applied_index: metrics.last_applied.map_or(0, |id| id.index),
+            is_learner: metrics.state == ServerState::Learner,
+            db_size_bytes: size.disk_bytes,
+            db_used_bytes: size.used_bytes,
+            quota_bytes: space.quota_bytes(),
+            revision: store.revision(),
+            errors,
+        }
+    }
+
+    /// The raised alarms, according to the locally applied state.
+    pub fn alarms(&self) -> Vec<Alarm> {
+        self.inner.store.with_state(|state| state.alarms().collect())
+    }
+
+    /// Whether the cluster copies another one and waits to be promoted, according to the locally applied state.
+    pub(crate) fn is_standby(&self) -> bool {
+        self.inner.store.with_state(|state| state.source().is_some())
+    }
+
+    /// Whether this node rejects writes that grow the store, for lack of space.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.inner.space.is_exhausted()
+    }
+
+    /// The members, sorted by ID.
+    pub fn members(&self) -> Vec<MemberInfo> {
+        MemberInfo::all(&self.inner.raft)
+    }
+
+    /// Whether the members contain this node with client URLs, which may be those of an earlier start.
+    pub(crate) fn is_listed(&self) -> bool {
+        let is_own = |member: &MemberInfo| member.id == self.inner.ids.member_id;
+        let own = self.members().into_iter().find(is_own);
+        own.is_some_and(|own| !own.client_urls.is_empty())
+    }
+
+    /// Number of voting members.
+    pub fn voters(&self) -> usize {
+        self.inner.raft.voter_ids().count()
+    }
+
+    /// Changes the membership, and waits until this node has applied the change, unless it is the one being removed.
+    ///
+    /// # Errors
+    /// See [`ChangeError`], which says whether the change may have been made.
+    pub async fn change_members(&self, change: Change, deadline: Instant) -> Result<Changed, ChangeError> {
+        let changed = self.inner.membership.ask(change, deadline).await?;
+        let stays = changed
+            .members
+            .iter()
+            .any(|member| member.id == self.identity().member_id);
+        if stays && self.read_barrier(deadline).await.is_err() {
+            return Err(ChangeError::Unknown);
+        }
+        Ok(changed)
+    }
+
+    /// The membership of the cluster.
+    pub fn membership(&self) -> &Membership {
+        &self.inner.membership
+    }
+
+    /// Whether a member votes. A member that a client added as a voter only votes once it has caught up.
+    pub(crate) fn is_voter(&self, id: u64) -> bool {
+        handover::is_voter(&self.inner.raft, id)
+    }
+
+    /// Transfers leadership to a voter, if this node leads. Returns `false` if `to` is not a voter, or has not
+    /// taken over by the deadline.
+    pub async fn transfer_leader(&self, to: u64, deadline: Instant) -> bool {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        handover::transfer_leader(&self.inner.raft, to, timeout).await
+    }
+
+    /// Why this node does not follow a leader, and is none itself.
+    pub(crate) fn unled(&self) -> Option<&'static str> {
+        // A restarted node remembers the leader, which may still look for it at its old address. A rolling restart has
+        // to wait until it counts towards the quorum again.
+        let is_heard = self.inner.leadership.has_heard(self.term());
+        match self.leader() {
+            None => Some("no leader with a quorum"),
+            Some(leader) if leader != self.inner.ids.member_id && !is_heard => {
+                Some("the leader has not reached this node yet")
+            }
+            Some(_) => None,
+        }
+    }
+
+    /// The conditions for being ready.
+    pub fn checks(&self) -> Vec<Check> {
+        let status = self.status();
+        let metrics = self.inner.raft.metrics();
+        let running = metrics
+            .borrow_watched()
+            .running_state
+            .as_ref()
+            .err()
+            .map(ToString::to_string);
+        let log = self.inner.wal.stats();
+        let stalled = log
+            .stalled_for
+            .map(|for_| format!("the disk has been full for {} s", for_.as_secs()));
+        let check = |name, failure| Check { name, failure };
+        vec![
+            check("running", running),
+            check("leader", self.unled().map(str::to_owned)),
+            check("caught_up", self.inner.applying.failure(&status)),
+            check("log", log.failed.or(stalled)),
+            check(
+                "standby",
+                self.is_standby()
+                    .then(|| "the cluster has not been promoted yet".to_owned()),
+            ),
+            check(
+                "stopping",
+                self.inner
+                    .stop
+                    .is_cancelled()
+                    .then(|| "the node is stopping".to_owned()),
+            ),
+        ]
+    }
+
+    /// Resolves when the node can no longer run, with the reason.
+    pub async fn failed(&self) -> String {
+        let mut metrics = self.inner.raft.metrics();
+        let mut refused = self.inner.refused.subscribe();
+        let mut look = tokio::time::interval(STORE_CHECK_INTERVAL);
+        loop {
+            if let Err(fatal) = &metrics.borrow_watched().running_state {
+                return fatal.to_string();
+            }
+            match &*refused.borrow_and_update() {
+                Some(Refused::Never(why)) => return format!("the cluster refuses this node: {why}"),
+                Some(Refused::Removed) => return REMOVED.to_owned(),
+                None => {}
+            }
+            tokio::select! {
+                changed = metrics.changed() => if changed.is_err() {
+                    return "raft has stopped".to_owned();
+                },
+                _ = refused.changed() => {}
+                _ = look.tick() => match self.store().trouble() {
+                    Some(StoreFault::NoSpace { .. }) | None => {}
+                    Some(fault) => return fault.to_string(),
+                },
+            }
+        }
+    }
+}

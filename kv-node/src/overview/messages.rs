@@ -1,0 +1,34 @@
+//! What members tell each other.
+
+use std::collections::BTreeMap;
+
+use kv_proto::cluster::{Event, Node as NodeReport};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    cluster::membership::report::Report,
+    telemetry::instruments::{Durations, LastVote},
+};
+
+/// The response of a member when it is asked for its state.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct StateResponse {
+    pub(super) cluster_id: u64,
+    pub(super) node: NodeReport,
+    /// Durations of requests from clients since the node began to measure.
+    pub(super) writes: Durations,
+    pub(super) reads: Durations,
+    pub(super) ballot: Option<LastVote>,
+    /// Only from the leader: the members as it sees them, and how long they take to answer a heartbeat.
+    pub(super) report: Option<Report>,
+    pub(super) round_trips_us: BTreeMap<u64, u64>,
+    pub(super) events: Vec<Event>,
+}
+
+/// The backups, elections and outages in the timeline of a member. The response contains those of the other one.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SharedEvents {
+    pub(super) cluster_id: u64,
+    pub(super) events: Vec<Event>,
+}

@@ -1,0 +1,11 @@
+//! Threads, tasks, clocks and addresses: small tools that know nothing of a key-value store.
+//!
+//! Imports no other layer.
+
+#[macro_use]
+mod planted;
+
+pub(crate) mod batch;
+pub(crate) mod blocking;
+pub(crate) mod urls;
+pub(crate) mod wall_clock;

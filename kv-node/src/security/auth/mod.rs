@@ -1,0 +1,211 @@
+//! Authentication: passwords, tokens and client certificates. Permissions are checked by `kv_core::Auth`.
+//!
+//! A client exchanges its password for a token, and sends the token with each request.
+//!
+//! - Every node accepts the tokens of all other nodes.
+//! - A token expires if it is not used for its TTL; a JWT expires in any case. It also becomes invalid if the user's
+//!   password is changed, the user is deleted, or authentication is disabled.
+//! - Plain passwords are never written to the log or to disk.
+
+mod jwt;
+mod options;
+mod password_queue;
+mod passwords;
+mod simple;
+mod source;
+
+use std::{sync::Arc, time::Duration};
+
+use kv_core::{AuthError, Caller, PasswordHash, Secret};
+use kv_store::Store;
+
+pub(crate) use jwt::{Jwt, JwtError};
+pub(crate) use options::TokenOptionsError;
+pub use options::{AuthOptions, TokenKind};
+pub(crate) use passwords::{PasswordError, Passwords};
+pub(crate) use simple::Uses;
+pub(crate) use source::{ConnectionInfo, Source};
+
+use crate::runtime::wall_clock::UnixClock;
+
+/// The user that a token was issued to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Bearer {
+    /// The user's name.
+    pub name: String,
+    /// The auth revision at which the user authenticated.
+    pub revision: u64,
+}
+
+/// This node has no key to sign tokens with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("this node can only verify tokens, not sign them")]
+pub struct VerifyOnly;
+
+/// Issues and verifies tokens.
+#[derive(Debug, Clone)]
+pub(crate) enum Tokens {
+    /// Tokens that only this cluster accepts, based on a secret that all its nodes share.
+    Simple {
+        /// Lifetime of a token that is not used.
+        ttl: Duration,
+        /// The tokens that are used on this node.
+        uses: Arc<Uses>,
+    },
+    /// JSON Web Tokens. Other systems can have the key, too.
+    Jwt(Box<Jwt>),
+}
+
+impl Tokens {
+    /// Issues a token for a user who has authenticated.
+    ///
+    /// # Errors
+    /// [`VerifyOnly`] if there is no key to sign with.
+    pub(crate) fn issue(
+        &self,
+        bearer: &Bearer,
+        secret: &Secret,
+        now: Duration,
+    ) -> Result<String, VerifyOnly> {
+        match self {
+            Tokens::Simple { ttl, .. } => Ok(simple::issue(bearer, secret, now + *ttl)),
+            Tokens::Jwt(jwt) => jwt.issue(bearer, now),
+        }
+    }
+
+    /// Returns the user that the token was issued to, or `None` if the token is invalid or has expired. `now` is
+    /// the time since 1970.
+    pub(crate) fn verify(&self, token: &[u8], secret: &Secret, now: Duration) -> Option<Bearer> {
+        match self {
+            Tokens::Simple { ttl, uses } => {
+                let token = simple::read(token, secret)?;
+                uses.accept(&token, *ttl, now).then_some(token.bearer)
+            }
+            Tokens::Jwt(jwt) => jwt.verify(token, now),
+        }
+    }
+}
+
+/// Characters of a user name that are logged. Failed logins can contain any text.
+const LOGGED_NAME_CHARS_MAX: usize = 64;
+
+/// Why a login failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum LoginError {
+    /// The user or the password is wrong, or authentication is disabled.
+    #[error(transparent)]
+    Refused(#[from] AuthError),
+    /// The password was not checked.
+    #[error(transparent)]
+    Password(#[from] PasswordError),
+    /// The password is correct, but this node cannot issue tokens.
+    #[error(transparent)]
+    VerifyOnly(#[from] VerifyOnly),
+}
+
+/// Authenticates clients. Clones share the thread that checks passwords, and its limits.
+#[derive(Clone)]
+pub(crate) struct Authenticator {
+    tokens: Tokens,
+    passwords: Passwords,
+    /// Held while the hash of a user from etcd is replaced.
+    pub(crate) rehashing: Arc<tokio::sync::Mutex<()>>,
+    certificates: bool,
+    now: UnixClock,
+}
+
+impl Authenticator {
+    /// Creates an authenticator with these options and this clock.
+    ///
+    /// # Errors
+    /// See [`JwtError`].
+    pub(crate) fn new(options: &AuthOptions, now: UnixClock) -> Result<Authenticator, JwtError> {
+        Ok(Authenticator {
+            tokens: options.open()?,
+            passwords: Passwords::new(options.bcrypt_cost),
+            rehashing: Arc::default(),
+            certificates: options.client_certificates,
+            now,
+        })
+    }
+
+    /// The caller for a verified client certificate with this common name. Changing the user's password does not
+    /// affect it.
+    pub(crate) fn certified(&self, common_name: &str) -> Caller {
+        if !self.certificates {
+            return Caller::Anonymous;
+        }
+        Caller::User {
+            name: common_name.to_owned(),
+            revision: u64::MAX,
+        }
+    }
+
+    /// The caller for a token, according to the locally applied state; `None` if authentication is disabled.
+    ///
+    /// # Errors
+    /// [`AuthError::InvalidToken`].
+    pub(crate) fn caller(&self, store: &Store, token: &[u8]) -> Result<Option<Caller>, AuthError> {
+        let Some(secret) = store.auth(|auth| auth.secret().copied()) else {
+            return Ok(None);
+        };
+        let bearer = self.tokens.verify(token, &secret, (self.now)());
+        let Bearer { name, revision } = bearer.ok_or(AuthError::InvalidToken)?;
+        store.auth(|auth| auth.caller(&name, revision)).map(Some)
+    }
+
+    /// Checks a password and issues a token, according to the locally applied state. Logs failures.
+    ///
+    /// # Errors
+    /// See [`LoginError`]. Neither the error nor the response time reveals whether the user exists.
+    pub(crate) async fn login(
+        &self,
+        store: &Store,
+        from: Source,
+        name: String,
+        password: String,
+    ) -> Result<String, LoginError> {
+        let (secret, revision, hashed) = store.auth(|auth| {
+            let hashed = auth.user(&name).and_then(|user| user.password.clone());
+            (auth.secret().copied(), auth.revision(), hashed)
+        });
+        let secret = secret.ok_or(AuthError::NotEnabled)?;
+        if !self.passwords.verify(from, &name, password, hashed).await? {
+            // With a separate password, clients send all of `--user NAME:PASSWORD` as the name.
+            let shown = name.split_inclusive(':').next().unwrap_or_default();
+            let user: String = shown.chars().take(LOGGED_NAME_CHARS_MAX).collect();
+            tracing::warn!(?user, %from, "login failed");
+            return Err(AuthError::Failed.into());
+        }
+        // This revision was read before the check: if the password has been changed since, the token is invalid.
+        Ok(self
+            .tokens
+            .issue(&Bearer { name, revision }, &secret, (self.now)())?)
+    }
+
+    /// The user's hash, if it should be replaced once the user has logged in with this password. It may come from etcd.
+    pub(crate) fn outdated_hash(&self, store: &Store, name: &str, password: &str) -> Option<PasswordHash> {
+        let hashed = store.auth(|auth| auth.user(name).and_then(|user| user.password.clone()));
+        hashed.filter(|hashed| self.passwords.is_outdated(password, hashed))
+    }
+
+    /// Whether no client is waiting for its password to be checked.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.passwords.are_idle()
+    }
+
+    /// Hashes a new password; `None` if it is empty. A user without a hash cannot log in.
+    ///
+    /// # Errors
+    /// See [`PasswordError`].
+    pub(crate) async fn hash(
+        &self,
+        from: Source,
+        password: String,
+    ) -> Result<Option<PasswordHash>, PasswordError> {
+        if password.is_empty() {
+            return Ok(None);
+        }
+        self.passwords.hash(from, password).await.map(Some)
+    }
+}

@@ -1,0 +1,105 @@
+//! Where a request comes from.
+
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+};
+
+use http::{Extensions, HeaderMap, HeaderName};
+use kv_serve::client_of;
+
+/// The client's address according to a proxy. The balancer sets it.
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
+/// The connection of a request, stored as a request extension. The client's certificate is a separate extension.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ConnectionInfo {
+    /// The client's address.
+    pub from: SocketAddr,
+    /// Whether it uses TLS.
+    pub by_tls: bool,
+}
+
+/// Where a request comes from, as far as known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Source {
+    /// The other end of the connection.
+    pub peer: Option<IpAddr>,
+    /// The client for which the peer claims to send the request. Any client can send the header.
+    pub client: Option<IpAddr>,
+}
+
+impl Source {
+    /// The source of a request with these headers and extensions.
+    pub(crate) fn of(headers: &HeaderMap, extensions: &Extensions) -> Source {
+        // Set by the JSON gateway, which calls services on behalf of its clients.
+        if let Some(source) = extensions.get::<Source>() {
+            return *source;
+        }
+        let connection = extensions.get::<ConnectionInfo>();
+        // Each proxy appends the address of its own client, so the last address is from our peer.
+        let client = headers
+            .get_all(FORWARDED_FOR)
+            .iter()
+            .next_back()
+            .and_then(|list| list.to_str().ok()?.rsplit(',').next()?.trim().parse().ok());
+        Source {
+            peer: connection.map(|connection| connection.from.ip().to_canonical()),
+            client,
+        }
+    }
+
+    /// The same for all addresses of a host. With IPv6, a host can use any address in its /64 network.
+    #[must_use]
+    pub(crate) fn host(self) -> Source {
+        Source {
+            peer: self.peer.map(client_of),
+            client: self.client.map(client_of),
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.client, self.peer) {
+            (Some(client), Some(peer)) => write!(f, "{client} through {peer}"),
+            (Some(address), None) | (None, Some(address)) => address.fmt(f),
+            (None, None) => f.write_str("unknown"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn source(from: &str, forwarded_for: Option<&'static str>) -> Source {
+        let mut extensions = Extensions::new();
+        extensions.insert(ConnectionInfo {
+            from: from.parse().unwrap(),
+            by_tls: false,
+        });
+        let mut headers = HeaderMap::new();
+        if let Some(list) = forwarded_for {
+            headers.insert(FORWARDED_FOR, list.parse().unwrap());
+        }
+        Source::of(&headers, &extensions)
+    }
+
+    #[test]
+    fn a_client_and_its_proxy() {
+        assert_eq!(source("[::ffff:10.0.0.1]:7", None).to_string(), "10.0.0.1");
+        let behind = source("10.0.0.1:7", Some("1.1.1.1, 10.0.0.9"));
+        assert_eq!(behind.to_string(), "10.0.0.9 through 10.0.0.1");
+        assert_eq!(source("10.0.0.1:7", Some("root\"")).to_string(), "10.0.0.1");
+        assert_eq!(Source::default().to_string(), "unknown");
+    }
+
+    #[test]
+    fn all_addresses_of_an_ipv6_network_are_one_host() {
+        let host = |from| source(from, None).host();
+        assert_eq!(host("[2001:db8::1]:1"), host("[2001:db8::2:3]:4"));
+        assert_ne!(host("[2001:db8::1]:1"), host("[2001:db8:0:1::1]:1"));
+        assert_ne!(host("10.0.0.1:1"), host("10.0.0.2:1"));
+    }
+}

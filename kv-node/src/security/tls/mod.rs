@@ -1,0 +1,512 @@
+//! etcd's TLS flags, and the configuration that they describe.
+
+mod self_signed;
+
+use std::path::{Path, PathBuf};
+
+use kv_process::words::with_causes;
+use kv_tls::{
+    Allowed, CipherSuite, ClientFiles, ClientTls, Flags, Protocols, RevocationFile, ServerFiles, ServerName,
+    ServerTls, TlsError, Version, cipher_suite,
+};
+
+use crate::runtime::urls::{self, Listen};
+use self_signed::Own;
+pub(crate) use self_signed::SelfSignedError;
+
+const CLIENT_FLAGS: Flags = Flags {
+    cert: "--cert-file",
+    key: "--key-file",
+    ca: "--trusted-ca-file",
+    client_auth: "--client-cert-auth",
+};
+const PEER_FLAGS: Flags = Flags {
+    cert: "--peer-cert-file",
+    key: "--peer-key-file",
+    ca: "--peer-trusted-ca-file",
+    client_auth: "--peer-client-cert-auth",
+};
+
+/// Why the TLS flags do not fit together.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsFlagsError {
+    #[error(transparent)]
+    Files(#[from] TlsError),
+    #[error(
+        "--peer-auto-tls cannot be combined with --peer-trusted-ca-file: no CA has issued the certificates that members create \
+         themselves. Use `quorate certs` instead, and --peer-cert-file and --peer-key-file"
+    )]
+    SelfSignedWithCa,
+    #[error("--tls-min-version is newer than --tls-max-version")]
+    NoVersion,
+    #[error("--cipher-suites only restricts TLS 1.2, which --tls-min-version excludes: omit one of them")]
+    SuitesWithoutTls12,
+    #[error("--cipher-suites: none of them is supported, and --tls-max-version excludes TLS 1.3")]
+    NoSuite,
+    #[error("--cipher-suites: {0:?} is not the name of a cipher suite")]
+    UnknownSuite(String),
+    #[error("{flag}: {url} needs a certificate: specify {} and {}", files.cert, files.key)]
+    NoCertificate {
+        flag: &'static str,
+        url: String,
+        files: Flags,
+    },
+    #[error("{0}: {1:?} is not a host name or address")]
+    NotAHost(&'static str, String),
+    #[error(
+        "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive, as in etcd: specify only one of them"
+    )]
+    NamesAndHosts,
+    #[error("{restriction} requires {ca}: without it, no certificates are requested")]
+    NoCa {
+        restriction: &'static str,
+        ca: &'static str,
+    },
+}
+
+/// TLS flags.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[command(next_help_heading = "TLS")]
+pub(crate) struct TlsArgs {
+    /// Certificate to present to clients, for https:// in --listen-client-urls; files are reloaded when they change
+    #[arg(long, env = "QUORATE_CERT_FILE", value_name = "FILE")]
+    pub cert_file: Option<PathBuf>,
+    /// Private key of the certificate
+    #[arg(long, env = "QUORATE_KEY_FILE", value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+    /// Create a self-signed certificate in --data-dir (fixtures/client) if none is given
+    #[arg(
+        long,
+        env = "QUORATE_AUTO_TLS",
+        num_args = 0..=1,
+        require_equals = true,
+        default_value_t = false,
+        default_missing_value = "true"
+    )]
+    pub auto_tls: bool,
+    /// CA certificates for clients; each client must then present a certificate signed by one of them
+    #[arg(long, env = "QUORATE_TRUSTED_CA_FILE", value_name = "FILE")]
+    pub trusted_ca_file: Option<PathBuf>,
+    /// Require clients to present a certificate
+    #[arg(
+        long,
+        env = "QUORATE_CLIENT_CERT_AUTH",
+        num_args = 0..=1,
+        require_equals = true,
+        default_value_t = false,
+        default_missing_value = "true"
+    )]
+    pub client_cert_auth: bool,
+    /// Accept only clients whose certificate is for one of these hosts
+    #[arg(
+        long,
+        env = "QUORATE_CLIENT_CERT_ALLOWED_HOSTNAME",
+        value_name = "HOST,…",
+        value_delimiter = ','
+    )]
+    pub client_cert_allowed_hostname: Vec<String>,
+    /// Revoked client certificates: one or more revocation lists (CRLs) in PEM, or one in DER
+    #[arg(long, env = "QUORATE_CLIENT_CRL_FILE", value_name = "FILE")]
+    pub client_crl_file: Option<PathBuf>,
+    /// Certificate to present to other members, as server and as client
+    #[arg(long, env = "QUORATE_PEER_CERT_FILE", value_name = "FILE")]
+    pub peer_cert_file: Option<PathBuf>,
+    /// Private key of the certificate
+    #[arg(long, env = "QUORATE_PEER_KEY_FILE", value_name = "FILE")]
+    pub peer_key_file: Option<PathBuf>,
+    /// Certificate to present when connecting to other members [default: --peer-cert-file]
+    #[arg(long, env = "QUORATE_PEER_CLIENT_CERT_FILE", value_name = "FILE")]
+    pub peer_client_cert_file: Option<PathBuf>,
+    /// Private key of the certificate
+    #[arg(long, env = "QUORATE_PEER_CLIENT_KEY_FILE", value_name = "FILE")]
+    pub peer_client_key_file: Option<PathBuf>,
+    /// Create a self-signed certificate in --data-dir (fixtures/peer) if none is given. This only encrypts connections:
+    /// members do not verify each other's identity
+    #[arg(
+        long,
+        env = "QUORATE_PEER_AUTO_TLS",
+        num_args = 0..=1,
+        require_equals = true,
+        default_value_t = false,
+        default_missing_value = "true"
+    )]
+    pub peer_auto_tls: bool,
+    /// Validity of self-signed certificates, in years
+    #[arg(long, env = "QUORATE_SELF_SIGNED_CERT_VALIDITY", value_name = "YEARS", default_value = "1", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub self_signed_cert_validity: u16,
+    /// CA certificates for members; each member must then present a certificate signed by one of them. Use a CA that
+    /// signs nothing else: any certificate issued by it gives full access to the data
+    #[arg(long, env = "QUORATE_PEER_TRUSTED_CA_FILE", value_name = "FILE")]
+    pub peer_trusted_ca_file: Option<PathBuf>,
+    /// Require members to present a certificate
+    #[arg(
+        long,
+        env = "QUORATE_PEER_CLIENT_CERT_AUTH",
+        num_args = 0..=1,
+        require_equals = true,
+        default_value_t = false,
+        default_missing_value = "true"
+    )]
+    pub peer_client_cert_auth: bool,
+    /// Accept only members whose certificate has one of these common names
+    #[arg(
+        long,
+        env = "QUORATE_PEER_CERT_ALLOWED_CN",
+        value_name = "NAME,…",
+        value_delimiter = ','
+    )]
+    pub peer_cert_allowed_cn: Vec<String>,
+    /// Accept only members whose certificate is for one of these hosts
+    #[arg(
+        long,
+        env = "QUORATE_PEER_CERT_ALLOWED_HOSTNAME",
+        value_name = "HOST,…",
+        value_delimiter = ','
+    )]
+    pub peer_cert_allowed_hostname: Vec<String>,
+    /// Revoked certificates of members
+    #[arg(long, env = "QUORATE_PEER_CRL_FILE", value_name = "FILE")]
+    pub peer_crl_file: Option<PathBuf>,
+    /// Oldest version of TLS that is accepted, from clients and members: TLS1.2 or TLS1.3 [default: TLS1.2]
+    #[arg(long, env = "QUORATE_TLS_MIN_VERSION", value_name = "VERSION", value_parser = version)]
+    pub tls_min_version: Option<Version>,
+    /// Newest version of TLS that is accepted [default: TLS1.3]
+    #[arg(long, env = "QUORATE_TLS_MAX_VERSION", value_name = "VERSION", value_parser = version)]
+    pub tls_max_version: Option<Version>,
+    /// Cipher suites that are accepted with TLS 1.2 [default: all that are supported]
+    #[arg(
+        long,
+        env = "QUORATE_CIPHER_SUITES",
+        value_name = "NAME,…",
+        value_delimiter = ','
+    )]
+    pub cipher_suites: Vec<String>,
+}
+
+/// The TLS files of a node.
+#[derive(Debug, Clone, Default)]
+pub struct Tls {
+    /// For connections from clients.
+    pub client: Option<ServerFiles>,
+    /// For connections from members.
+    pub peer: Option<ServerFiles>,
+    /// For connections to members.
+    pub dial: Option<ClientFiles>,
+    /// Certificates that the node creates itself.
+    pub own: Own,
+}
+
+impl TlsArgs {
+    /// The files that the flags name, checked against the addresses that the node listens on. `own_urls` are those that it
+    /// advertises, and `peer_urls` those of all members.
+    ///
+    /// # Errors
+    /// When another file or an https URL requires a file that is not given; the message names the flags.
+    pub(crate) fn config(
+        &self,
+        client: &[Listen],
+        peer: &[Listen],
+        own_urls: &[String],
+        peer_urls: &[&str],
+    ) -> Result<Tls, TlsFlagsError> {
+        let (mut clients, makes_client) = self.clients()?;
+        let (mut peers, makes_peer) = self.peers()?;
+        let protocols = self.protocols()?;
+        for files in clients.iter_mut().chain(&mut peers) {
+            files.protocols = protocols.clone();
+        }
+        fits(client, clients.is_some(), "--listen-client-urls", CLIENT_FLAGS)?;
+        fits(peer, peers.is_some(), "--listen-peer-urls", PEER_FLAGS)?;
+        let dials = peers.is_some() || urls::any_https(peer_urls);
+        Ok(Tls {
+            dial: dials.then(|| {
+                self.with_peer_client(ClientFiles {
+                    ca: self.peer_trusted_ca_file.clone(),
+                    // As in etcd, this also restricts the members that the node connects to.
+                    allowed: peers
+                        .as_ref()
+                        .map(|peers| peers.allowed.clone())
+                        .unwrap_or_default(),
+                    cert: self.peer_cert_file.clone(),
+                    key: self.peer_key_file.clone(),
+                    // As in etcd: no CA vouches for the certificates that members create.
+                    insecure_skip_verify: makes_peer,
+                    flags: PEER_FLAGS,
+                })
+            }),
+            own: Own {
+                client: clients.take_if(|_| makes_client),
+                peer: peers.take_if(|_| makes_peer),
+                hosts: urls::hosts(&[client, peer].concat(), own_urls),
+                years: self.self_signed_cert_validity,
+            },
+            client: clients,
+            peer: peers,
+        })
+    }
+
+    /// Replaces the certificate for connections to members with the one that is given only for them. If that cannot be used, the node
+    /// still starts, as it did in releases that ignored these flags.
+    fn with_peer_client(&self, usual: ClientFiles) -> ClientFiles {
+        if self.peer_client_cert_file.is_none() && self.peer_client_key_file.is_none() {
+            return usual;
+        }
+        let files = ClientFiles {
+            cert: self.peer_client_cert_file.clone(),
+            key: self.peer_client_key_file.clone(),
+            flags: Flags {
+                cert: "--peer-client-cert-file",
+                key: "--peer-client-key-file",
+                ..PEER_FLAGS
+            },
+            ..usual.clone()
+        };
+        match ClientTls::load(files.clone()) {
+            Ok(_) => files,
+            Err(error) => {
+                tracing::warn!(
+                    "connecting to members with --peer-cert-file: {}",
+                    with_causes(&error)
+                );
+                usual
+            }
+        }
+    }
+
+    /// The files for connections from clients, and whether the node creates them itself.
+    fn clients(&self) -> Result<(Option<ServerFiles>, bool), TlsFlagsError> {
+        let files = [self.cert_file.clone(), self.key_file.clone()];
+        let makes_own = is_needed("--auto-tls", self.auto_tls, &files);
+        let [cert, key] = if makes_own {
+            self_signed::paths("client")
+        } else {
+            files
+        };
+        let mut files = ServerFiles::of_flags(
+            CLIENT_FLAGS,
+            cert.as_ref(),
+            key.as_ref(),
+            self.trusted_ca_file.as_ref(),
+            self.client_cert_auth,
+        )?;
+        let allowed = Allowed {
+            common_names: Vec::new(),
+            hosts: hosts(
+                "--client-cert-allowed-hostname",
+                &self.client_cert_allowed_hostname,
+            )?,
+            revoked: revoked("--client-crl-file", self.client_crl_file.as_ref()),
+        };
+        restrict(&mut files, allowed, CLIENT_FLAGS)?;
+        Ok((files, makes_own))
+    }
+
+    /// Likewise, for connections from members.
+    fn peers(&self) -> Result<(Option<ServerFiles>, bool), TlsFlagsError> {
+        let files = [self.peer_cert_file.clone(), self.peer_key_file.clone()];
+        let makes_own = is_needed("--peer-auto-tls", self.peer_auto_tls, &files);
+        if makes_own && self.peer_trusted_ca_file.is_some() {
+            return Err(TlsFlagsError::SelfSignedWithCa);
+        }
+        let [cert, key] = if makes_own {
+            self_signed::paths("peer")
+        } else {
+            files
+        };
+        let mut files = ServerFiles::of_flags(
+            PEER_FLAGS,
+            cert.as_ref(),
+            key.as_ref(),
+            self.peer_trusted_ca_file.as_ref(),
+            self.peer_client_cert_auth,
+        )?;
+        let allowed = Allowed {
+            common_names: given(&self.peer_cert_allowed_cn).cloned().collect(),
+            hosts: hosts("--peer-cert-allowed-hostname", &self.peer_cert_allowed_hostname)?,
+            revoked: revoked("--peer-crl-file", self.peer_crl_file.as_ref()),
+        };
+        restrict(&mut files, allowed, PEER_FLAGS)?;
+        Ok((files, makes_own))
+    }
+
+    fn protocols(&self) -> Result<Protocols, TlsFlagsError> {
+        let default = Protocols::default();
+        let protocols = Protocols {
+            min: self.tls_min_version.unwrap_or(default.min),
+            max: self.tls_max_version.unwrap_or(default.max),
+            suites: suites(&self.cipher_suites)?,
+        };
+        if protocols.min > protocols.max {
+            return Err(TlsFlagsError::NoVersion);
+        }
+        if protocols.suites.is_some() && protocols.min != Version::Tls12 {
+            return Err(TlsFlagsError::SuitesWithoutTls12);
+        }
+        if !protocols.are_possible() {
+            return Err(TlsFlagsError::NoSuite);
+        }
+        Ok(protocols)
+    }
+}
+
+/// Whether the node has to create a certificate. As in etcd, given files take precedence.
+fn is_needed(flag: &str, is_given: bool, files: &[Option<PathBuf>; 2]) -> bool {
+    let has_files = files.iter().any(Option::is_some);
+    if is_given && has_files {
+        tracing::warn!("{flag} has no effect: a certificate is configured");
+    }
+    is_given && !has_files
+}
+
+fn version(text: &str) -> Result<Version, &'static str> {
+    match text {
+        "TLS1.2" => Ok(Version::Tls12),
+        "TLS1.3" => Ok(Version::Tls13),
+        _ => Err("expected TLS1.2 or TLS1.3"),
+    }
+}
+
+/// The cipher suites with these names; `None` if there are no names.
+fn suites(names: &[String]) -> Result<Option<Vec<CipherSuite>>, TlsFlagsError> {
+    let suite = |name: &String| {
+        let (suite, is_supported) =
+            cipher_suite(name).ok_or_else(|| TlsFlagsError::UnknownSuite(name.clone()))?;
+        if !is_supported {
+            tracing::warn!("--cipher-suites: {name} is not supported: clients that need it cannot connect");
+        }
+        Ok(suite)
+    };
+    let suites: Vec<CipherSuite> = given(names).map(suite).collect::<Result<_, TlsFlagsError>>()?;
+    Ok((!suites.is_empty()).then_some(suites))
+}
+
+/// As in etcd, https requires a certificate, but a certificate without https only causes a warning.
+fn fits(listen: &[Listen], has_files: bool, flag: &'static str, flags: Flags) -> Result<(), TlsFlagsError> {
+    let cert = flags.cert;
+    for place in listen {
+        if place.https && !has_files {
+            return Err(TlsFlagsError::NoCertificate {
+                flag,
+                url: place.url(true),
+                files: flags,
+            });
+        }
+        if place.http && has_files {
+            let url = place.url(false);
+            tracing::warn!("{flag}: {url} does not use TLS although a certificate is configured ({cert})");
+        }
+    }
+    Ok(())
+}
+
+/// The names given with a flag. As in etcd, empty ones are ignored.
+fn given(names: &[String]) -> impl Iterator<Item = &String> {
+    names.iter().filter(|name| !name.is_empty())
+}
+
+fn hosts(flag: &'static str, names: &[String]) -> Result<Vec<ServerName<'static>>, TlsFlagsError> {
+    let host = |name: &String| {
+        ServerName::try_from(name.clone()).map_err(|_| TlsFlagsError::NotAHost(flag, name.clone()))
+    };
+    given(names).map(host).collect()
+}
+
+fn revoked(flag: &'static str, path: Option<&PathBuf>) -> Option<RevocationFile> {
+    let path = path?.clone();
+    Some(RevocationFile { flag, path })
+}
+
+/// Accepts only these certificates.
+fn restrict(files: &mut Option<ServerFiles>, allowed: Allowed, flags: Flags) -> Result<(), TlsFlagsError> {
+    if !allowed.common_names.is_empty() && !allowed.hosts.is_empty() {
+        return Err(TlsFlagsError::NamesAndHosts);
+    }
+    match files.as_mut().filter(|files| files.trusted_ca.is_some()) {
+        Some(files) => files.allowed = allowed,
+        None => {
+            let unused = match &allowed.revoked {
+                Some(file) => Some(file.flag),
+                None => (!allowed.is_everybody()).then_some("a list of allowed names"),
+            };
+            if let Some(restriction) = unused {
+                return Err(TlsFlagsError::NoCa {
+                    restriction,
+                    ca: flags.ca,
+                });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The loaded files.
+#[derive(Clone, Default)]
+pub(crate) struct Loaded {
+    /// For connections from clients.
+    pub client: Option<ServerTls>,
+    /// For connections from members.
+    pub peer: Option<ServerTls>,
+    /// For connections to members.
+    pub dial: Option<ClientTls>,
+}
+
+impl Tls {
+    /// Reads the files that were given.
+    ///
+    /// # Errors
+    /// When a file cannot be used; the message names the flag and the file.
+    pub(crate) fn load(&self) -> Result<Loaded, TlsError> {
+        Ok(Loaded {
+            client: self.client.clone().map(ServerTls::load).transpose()?,
+            peer: self.peer.clone().map(ServerTls::load).transpose()?,
+            dial: self.dial.clone().map(ClientTls::load).transpose()?,
+        })
+    }
+
+    /// Adds the certificates that the node creates itself, in its data directory.
+    ///
+    /// # Errors
+    /// When they cannot be created or used.
+    pub(crate) fn load_own(&self, loaded: &mut Loaded, data_dir: &Path) -> Result<(), SelfSignedError> {
+        for (files, tls) in [
+            (&self.own.client, &mut loaded.client),
+            (&self.own.peer, &mut loaded.peer),
+        ] {
+            if let Some(files) = files {
+                *tls = Some(self.own.load(files, data_dir)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Warnings about peer ports that others than members can use. This is not an error, because it is etcd's
+    /// default, and in some clusters only the network protects these ports.
+    ///
+    /// # Errors
+    /// When a file cannot be read.
+    pub(crate) fn peer_port_warnings(&self, peer: &[Listen]) -> Result<Vec<String>, TlsError> {
+        let checked = self.peer.as_ref().filter(|files| files.trusted_ca.is_some());
+        let open = peer.iter().filter(|listen| listen.http || checked.is_none());
+        let mut warnings: Vec<String> = open
+            .map(|Listen { address, .. }| {
+                format!(
+                    "peer port {address} (--listen-peer-urls) accepts connections without a certificate: anyone who can \
+                     reach it can read and change all data. Restrict access to it, or use https:// URLs and certificates \
+                     (`quorate certs` creates them and prints the flags)"
+                )
+            })
+            .collect();
+        if let (Some(client), Some(peer)) = (&self.client, checked)
+            && peer.allowed.is_everybody()
+            && client.shares_trust_with(peer)?
+        {
+            warnings.push(
+                "--trusted-ca-file and --peer-trusted-ca-file have a CA in common: anyone with a client certificate can \
+                 connect as a member, and read and change all data. Use a separate CA for members (`quorate certs` \
+                 creates both), or restrict them with --peer-cert-allowed-cn or --peer-cert-allowed-hostname"
+                    .to_owned(),
+            );
+        }
+        Ok(warnings)
+    }
+}

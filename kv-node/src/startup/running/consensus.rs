@@ -1,0 +1,163 @@
+//! Starts Raft.
+
+use std::sync::Arc;
+
+use kv_store::Store;
+use kv_wal::Wal;
+use openraft::{Config as RaftConfig, SnapshotPolicy};
+use tokio::{sync::watch, time::Instant};
+use tokio_util::task::TaskTracker;
+
+use super::{Running, error::RunError};
+use crate::{
+    cli::config::Config,
+    cluster::{control::ControlClient, lease::renew::Renewer, membership::Membership},
+    consensus::{
+        clock::ClusterClock,
+        peer::network::Network,
+        raft::{
+            Raft,
+            leader::{LeaderContact, Leadership},
+            log_store::{APPEND_ENTRIES_MAX, LogStore},
+            state_machine::StateMachine,
+        },
+        read_index::ReadIndex,
+        write::propose::Proposer,
+    },
+    data_dir::{quota::Space, storage::StorageError},
+    node::{Ids, Node, NodeInner},
+    security::auth::Authenticator,
+    telemetry::instruments::Instruments,
+    watch::Hub,
+};
+
+/// The components that Raft needs.
+pub(super) struct Parts {
+    pub(super) wal: Wal,
+    pub(super) store: Store,
+    pub(super) network: Network,
+    pub(super) client: ControlClient,
+    pub(super) authenticator: Authenticator,
+    pub(super) clock: ClusterClock,
+    pub(super) instruments: Instruments,
+}
+
+impl Running {
+    /// Starts Raft. The node does not serve clients yet.
+    pub(super) async fn start_raft(&self, ids: Ids, parts: Parts) -> Result<Node, RunError> {
+        let Parts {
+            wal,
+            store,
+            network,
+            client,
+            authenticator,
+            clock,
+            instruments,
+        } = parts;
+        let (applied, applied_rx) = watch::channel(None);
+        let hub = Hub::new(store.clone());
+        let machine = StateMachine::new(
+            store.clone(),
+            hub.clone(),
+            Arc::new(applied),
+            clock.clone(),
+            network.transfers().clone(),
+            instruments.clone(),
+        )
+        .map_err(StorageError::from)?;
+        let config = raft_config(&self.config, ids.cluster_id);
+        planted!("openraft-times-elections" => let config = crate::consensus::planted::with_elections(config));
+        let raft = Raft::new(
+            ids.member_id,
+            Arc::new(config.validate().map_err(|error| RunError::Raft(error.into()))?),
+            network.clone(),
+            LogStore::measured_by(wal.clone(), instruments.clone(), network.extent().clone()),
+            machine,
+        )
+        .await
+        .map_err(|error| RunError::Raft(error.into()))?;
+        let space = Space::new(wal.clone(), store.clone(), self.config.quota_bytes);
+        let timeout = self.config.limits.request_timeout;
+        let heard = LeaderContact::now();
+        let (_, election) = self.config.timing();
+        let leadership = Leadership::new(&raft, heard.clone(), election);
+        let read_index = ReadIndex::start(raft.clone(), leadership.clone(), network.clone(), applied_rx);
+        let proposer = Proposer::new(
+            raft.clone(),
+            leadership.clone(),
+            network,
+            read_index.clone(),
+            space.clone(),
+            clock.clone(),
+            timeout,
+        );
+        let renewer = Renewer::start(proposer.clone(), timeout);
+        let membership = Membership::new(
+            ids.cluster_id,
+            raft.clone(),
+            leadership.clone(),
+            client,
+            self.config.max_learners,
+            self.config.autopilot,
+        );
+        Ok(Node {
+            inner: Arc::new(NodeInner {
+                ids,
+                limits: self.config.limits.clone(),
+                lease_ttl_s_min: self.config.lease_ttl_s_min(),
+                leadership,
+                heard,
+                raft,
+                wal,
+                store,
+                authenticator,
+                hub,
+                watch_progress_interval: self.config.watch_progress_interval,
+                serves: watch::Sender::new(false),
+                leaderless: watch::Sender::new(false),
+                proposer,
+                read_index,
+                clock,
+                renewer,
+                space,
+                membership,
+                instruments,
+                started: Instant::now(),
+                applying: Default::default(),
+                background: TaskTracker::new(),
+                stop: self.stop.clone(),
+                refused: watch::Sender::new(None),
+            }),
+        })
+    }
+}
+
+fn raft_config(config: &Config, cluster_id: u64) -> RaftConfig {
+    RaftConfig {
+        cluster_name: format!("{cluster_id:x}"),
+        // `raft::elections` holds elections and sends heartbeats. openraft only uses the heartbeat interval as the
+        // timeout for a heartbeat's response, and the longest election timeout as the duration of a leader's lease.
+        enable_elect: false,
+        // Nothing else needs ticks, and they never stop: while Raft waits for a full disk, they would fill its queue of
+        // notifications within two hours. Then it could not continue, because only Raft itself empties that queue.
+        enable_tick: false,
+        heartbeat_interval: (config.election_timeout_ms / 2).max(config.heartbeat_interval_ms),
+        election_timeout_min: config.election_timeout_ms - 1,
+        election_timeout_max: config.election_timeout_ms,
+        max_payload_entries: APPEND_ENTRIES_MAX,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_count),
+        max_in_snapshot_log_to_keep: config.snapshot_count,
+        purge_batch_size: (config.snapshot_count / 10).max(1),
+        // Long enough for any snapshot. The stream has its own timeouts.
+        install_snapshot_timeout: 600_000,
+        enable_pre_vote: Some(true),
+        // A restarted leader needs a new election, because its store may be behind its log.
+        enable_leader_restore: Some(false),
+        // A leader that lost its quorum pauses its heartbeats at intervals, so that the others can elect a new one
+        // (openraft #2080). This is the shortest interval that openraft allows: the leader's lease plus the longest
+        // election timeout.
+        quorum_loss_probe_interval: Some(config.election_timeout_ms * 2),
+        backoff: "100ms".to_owned(),
+        ..RaftConfig::default()
+    }
+}

@@ -1,0 +1,146 @@
+//! Why a node does not start, or cannot continue.
+
+use std::{error::Error, io, path::PathBuf};
+
+use kv_store::OpenError;
+use kv_tls::TlsError;
+use tokio::task::JoinError;
+
+use crate::{
+    api::server::ListenError,
+    cli::ConfigError,
+    cluster::bootstrap::BootstrapError,
+    data_dir::{identity::DirError, log_dir::LogDirError, storage::StorageError},
+    node::{REMOVED, maintenance::backup::RestoreError},
+    security::{auth::JwtError, tls::SelfSignedError},
+};
+
+/// Why a node does not start, or cannot continue. The messages of its sources give the details.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RunError {
+    /// The flags are invalid. Nothing has been written.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// `--initial-cluster` does not list this node as it is configured. Nothing has been written.
+    #[error(transparent)]
+    NotListed(BootstrapError),
+    /// A certificate or a key cannot be read.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The node cannot create its own certificate.
+    #[error(transparent)]
+    SelfSigned(#[from] SelfSignedError),
+    /// This URL uses TLS, and there is no certificate.
+    #[error("{0} needs a certificate")]
+    NoCertificate(String),
+    /// The keys for tokens cannot be used.
+    #[error("--auth-token")]
+    Token(#[from] JwtError),
+    /// A port cannot be opened.
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    /// The log is not where it should be.
+    #[error(transparent)]
+    LogDir(#[from] LogDirError),
+    /// This identity file does not belong to the log beside it.
+    #[error(
+        "{} contains no cluster ID, but there is a log beside it: restore this file from a backup, or start the node with --join and an \
+         empty data directory",
+        .0.display()
+    )]
+    IdentityLost(PathBuf),
+    /// The member was removed from its cluster.
+    #[error("{REMOVED}")]
+    Removed,
+    /// The member with this ID has lost votes or entries that other members have seen.
+    #[error(
+        "the data directory is an older copy (a restored disk or virtual machine), or the end of its log is lost. This member \
+         may have forgotten votes and writes, so it must not go on: run `quorate member remove {0:x}`, empty the directory, \
+         run `quorate member add`, and start the node with the settings that this prints, which include \
+         --initial-cluster-state existing. If the other members have no quorum, run `quorate recover` on the one with the \
+         newest data"
+    )]
+    RolledBack(u64),
+    /// The log or the store cannot be used.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The backup in the data directory cannot be restored.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    /// The node cannot become a member.
+    #[error(transparent)]
+    Bootstrap(#[from] BootstrapError),
+    /// Raft does not start.
+    #[error(transparent)]
+    Raft(Box<dyn Error + Send + Sync>),
+    /// Raft does not accept the first entry of the log.
+    #[error("cannot create the cluster")]
+    Initialize(#[source] Box<dyn Error + Send + Sync>),
+    /// A task has panicked, or the runtime is stopping.
+    #[error(transparent)]
+    Task(#[from] JoinError),
+    /// The node ran, and had to stop for this reason.
+    #[error("the node cannot continue: {0}")]
+    Failed(String),
+}
+
+impl RunError {
+    /// Whether the command line is at fault, so that a restart cannot help.
+    pub fn is_usage(&self) -> bool {
+        matches!(self, RunError::Config(_) | RunError::NotListed(_))
+    }
+
+    /// Whether the node could start if there were more space on its disk.
+    pub(super) fn is_full_disk(&self) -> bool {
+        let causes = std::iter::successors(self.source(), |&error| error.source());
+        let mut of_system = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+        matches!(
+            self,
+            RunError::Storage(StorageError::Store(OpenError::NoSpace { .. }))
+        ) || of_system.any(|error| error.kind() == io::ErrorKind::StorageFull)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A transparent variant would hide the system's error from `source`.
+    #[test]
+    fn a_full_disk_is_recognized_in_every_layer() {
+        let errors = |kind: io::ErrorKind| -> [RunError; 7] {
+            let dir = || DirError::Io {
+                path: "d".into(),
+                source: kind.into(),
+            };
+            let log = kv_wal::OpenError::Io {
+                what: "d".into(),
+                source: kind.into(),
+            };
+            [
+                dir().into(),
+                BootstrapError::from(dir()).into(),
+                StorageError::from(log).into(),
+                StorageError::LogDisk(kind.into()).into(),
+                StorageError::SetAside(kind.into()).into(),
+                RestoreError::File("d".into(), kind.into()).into(),
+                SelfSignedError::Create("d".into(), kind.into()).into(),
+            ]
+        };
+        let store = OpenError::NoSpace {
+            dir: "d".into(),
+            free_bytes: 0,
+        };
+        assert!(RunError::from(StorageError::from(store)).is_full_disk());
+        for error in errors(io::ErrorKind::StorageFull) {
+            assert!(error.is_full_disk(), "{error:?}");
+        }
+        for error in errors(io::ErrorKind::PermissionDenied) {
+            assert!(!error.is_full_disk(), "{error:?}");
+        }
+    }
+}

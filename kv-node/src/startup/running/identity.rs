@@ -1,0 +1,268 @@
+//! The identity of a node, and how it finds its cluster.
+
+use kv_backup::Founder;
+use kv_store::Store;
+use kv_wal::Wal;
+
+use super::{Running, error::RunError};
+use crate::{
+    cli::config::Config,
+    cluster::{
+        bootstrap::{self, Bootstrap, BootstrapError, Start, founding},
+        control::ControlClient,
+    },
+    data_dir::{
+        identity::{DataDir, Identity},
+        last_start::LastStart,
+    },
+    node::{
+        Node,
+        maintenance::backup::{self, Backup, RestoreError},
+    },
+};
+
+/// The stored identity, or a new one. `own` is what it is to remember of the flags, and `backup` the hash of the backup from
+/// which the cluster is to be created.
+pub(super) fn identify(
+    dir: &DataDir,
+    config: &Config,
+    own: Option<LastStart>,
+    backup: Option<String>,
+) -> Result<Identity, RunError> {
+    let stored = match load(dir, config)? {
+        Some(identity) if is_outdated(&identity, config)? => {
+            // Only the identity: a log or a store beside it belongs to an earlier identity whose file was lost, and may
+            // be the last copy.
+            dir.forget()?;
+            None
+        }
+        stored => stored,
+    };
+    let Some(mut identity) = stored else {
+        let mut identity = new_identity(config, backup)?;
+        identity.last_start = own;
+        // Stored before anything is created under this ID, in particular the log. The ID of a founder comes from the
+        // static list. It is only stored once the node may use it: a member that lost its data is rejected, and must not
+        // have its old ID when it is started again to join.
+        if !founds(config) {
+            dir.save(&identity)?;
+        }
+        return Ok(identity);
+    };
+    if backup.is_some() && backup != identity.restored {
+        return Err(RestoreError::UsedDir(config.data_dir.clone()).into());
+    }
+    if identity.removed {
+        return Err(RunError::Removed);
+    }
+    check_name(&identity, config)?;
+    if identity.last_start != own {
+        identity.last_start = own;
+        // A full disk must not keep a member from starting. The next change of the identity stores this as well.
+        if let Err(error) = dir.save(&identity) {
+            tracing::warn!(%error, "cannot record the name and addresses of this node");
+        }
+    }
+    Ok(identity)
+}
+
+/// `--name` renames a member, as in etcd. But with the name of another member, the data directories have been mixed up.
+fn check_name(identity: &Identity, config: &Config) -> Result<(), BootstrapError> {
+    // A member that a client has added has no name until this node has received the membership.
+    let owner = identity.members.get(&identity.node_id);
+    let Some(owner) = owner.filter(|owner| owner.is_started() && owner.name != config.name) else {
+        return Ok(());
+    };
+    let Bootstrap::Static { members, .. } = &config.bootstrap else {
+        return Ok(());
+    };
+    let is_taken = identity.members.values().any(|other| other.name == config.name);
+    if is_taken || members.contains_key(&owner.name) {
+        let (owner, name) = (owner.name.clone(), config.name.clone());
+        return Err(BootstrapError::OtherMember { owner, name });
+    }
+    Ok(())
+}
+
+/// How a node continues that stopped after it had found its cluster, but before its log had an entry. `None` if its flags
+/// lead there as well; others, such as none at all, could describe a new cluster.
+fn interrupted(identity: Identity, config: &Config) -> Option<Start> {
+    if let Some(ballot) = identity.ballot {
+        return Some(Start::Found(ballot.founders));
+    }
+    // A member has client URLs once it has announced itself, which needs a log.
+    let is_founder = identity.members.contains_key(&identity.node_id)
+        && identity
+            .members
+            .values()
+            .all(|member| member.client_urls.is_empty());
+    let has_same_flags = match &config.bootstrap {
+        Bootstrap::Static { existing: true, .. } => !is_founder,
+        Bootstrap::Static { members, token, .. } => {
+            let token = backup::founding_token(token, identity.restored.as_deref());
+            let ids = bootstrap::static_ids(members, &token, &config.name, &config.peer_urls);
+            ids.is_ok_and(|ids| {
+                (Some(ids.cluster_id), ids.node_id) == (identity.cluster_id, identity.node_id)
+            })
+        }
+        Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => false,
+    };
+    (!has_same_flags).then_some(match is_founder {
+        true => Start::Found(identity.members),
+        false => Start::Join,
+    })
+}
+
+/// Whether this node creates a cluster from a static list.
+fn founds(config: &Config) -> bool {
+    matches!(config.bootstrap, Bootstrap::Static { existing: false, .. })
+}
+
+/// Loads the stored identity. If the member has left its cluster, its directory is emptied for a new member, unless
+/// the static list would give it the old ID again.
+fn load(dir: &DataDir, config: &Config) -> Result<Option<Identity>, RunError> {
+    let identity = dir.load()?;
+    if founds(config) || !identity.as_ref().is_some_and(|identity| identity.left) {
+        return Ok(identity);
+    }
+    tracing::info!("this member has left its cluster: rejoining as a new member, without the old data");
+    dir.clear()?;
+    Ok(None)
+}
+
+/// Whether an identity was made with other flags, such as a wrong token, and the node has only waited for the other
+/// founders since. Nothing depends on it then.
+fn is_outdated(identity: &Identity, config: &Config) -> Result<bool, RunError> {
+    let has_waited = identity.cluster_id.is_none() && identity.ballot.is_none() && !identity.log_created;
+    if !founds(config) || !has_waited || identity.removed {
+        return Ok(false);
+    }
+    Ok(new_identity(config, identity.restored.clone())?.node_id != identity.node_id)
+}
+
+/// Checks that `--initial-cluster` lists this node with the URLs that it advertises.
+pub(super) fn check_founding(config: &Config) -> Result<(), BootstrapError> {
+    if let Bootstrap::Static {
+        members,
+        token,
+        existing: false,
+    } = &config.bootstrap
+    {
+        bootstrap::static_ids(members, token, &config.name, &config.peer_urls)?;
+    }
+    Ok(())
+}
+
+/// A new identity; `backup` is the hash of the backup from which the cluster is to be created.
+fn new_identity(config: &Config, backup: Option<String>) -> Result<Identity, RunError> {
+    let node_id = match &config.bootstrap {
+        Bootstrap::Static {
+            members,
+            token,
+            existing: false,
+        } => {
+            let token = backup::founding_token(token, backup.as_deref());
+            bootstrap::static_ids(members, &token, &config.name, &config.peer_urls)?.node_id
+        }
+        _ if backup.is_some() => return Err(RestoreError::NotFounding.into()),
+        Bootstrap::Static { .. } | Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => {
+            rand::random::<u64>().max(1)
+        }
+    };
+    let mut identity = Identity::new(node_id);
+    identity.restored = backup;
+    Ok(identity)
+}
+
+impl Running {
+    /// Decides how this node starts: it creates a cluster with other founders, joins one, or continues from its log.
+    pub(super) async fn bootstrap(
+        &self,
+        client: &ControlClient,
+        log_is_empty: bool,
+        was_settled: bool,
+    ) -> Result<Start, RunError> {
+        if !log_is_empty {
+            if !was_settled {
+                return Err(RunError::IdentityLost(self.config.data_dir.join("identity.json")));
+            }
+            let urls = self.config.bootstrap.discovery_urls().await;
+            founding::check_same_cluster(&self.local, client, &urls).await?;
+            return Ok(Start::Restart);
+        }
+        let identity = self.local.lock().identity().clone();
+        if was_settled && let Some(start) = interrupted(identity.clone(), &self.config) {
+            return Ok(start);
+        }
+        match &self.config.bootstrap {
+            Bootstrap::Static {
+                members,
+                existing: true,
+                ..
+            } => {
+                let others: Vec<String> = members.values().flatten().cloned().collect();
+                Ok(founding::found_or_join(&self.local, client, &others, None, &self.progress).await?)
+            }
+            Bootstrap::Static { members, token, .. } => {
+                let token = backup::founding_token(token, identity.restored.as_deref());
+                let ids = bootstrap::static_ids(members, &token, &self.config.name, &self.config.peer_urls)?;
+                let replaces = identity.restored.is_some() && Founder::file(&self.config.data_dir).exists();
+                Ok(founding::found_static(&self.local, client, ids, replaces, &self.progress).await?)
+            }
+            Bootstrap::Dynamic { join, expect } => {
+                Ok(founding::found_or_join(&self.local, client, join, *expect, &self.progress).await?)
+            }
+            Bootstrap::Srv {
+                domain,
+                suffix,
+                existing,
+            } => {
+                let listed = founding::listed(domain, suffix, &self.progress).await;
+                let expect = (!existing).then_some(listed.len());
+                Ok(founding::found_or_join(&self.local, client, &listed, expect, &self.progress).await?)
+            }
+        }
+    }
+
+    /// Restores the backup from which this cluster is created, if there is one and it has not been restored yet.
+    pub(super) async fn restore(&self, wal: &Wal, store: &Store, start: &Start) -> Result<(), RunError> {
+        if self.local.lock().identity().restored.is_none() {
+            return Ok(());
+        }
+        let is_new = wal.last().is_none() && wal.vote().is_none() && store.applied().is_none();
+        let (dir, store) = (self.config.data_dir.clone(), store.clone());
+        let founders = match start {
+            Start::Found(founders) if is_new => Some(founders.clone()),
+            _ => None,
+        };
+        if founders.is_some() {
+            tracing::info!("restoring the backup from which the cluster is created");
+            self.progress.send_replace("restoring a backup".to_owned());
+        }
+        tokio::task::spawn_blocking(move || {
+            let backup = Backup::find(&dir)?;
+            match (founders, backup) {
+                (Some(founders), Some(backup)) => {
+                    backup.restore(&store, founders)?;
+                    Ok(backup.remove()?)
+                }
+                (Some(_), None) => Err(RestoreError::Missing(dir).into()),
+                (None, Some(backup)) => Ok(backup.remove()?),
+                (None, None) => Ok(()),
+            }
+        })
+        .await?
+    }
+
+    /// Writes the first entry of the log. Every founder can do this, because the entry is the same.
+    pub(super) async fn found(&self, node: &Node, start: &Start) -> Result<(), RunError> {
+        let Start::Found(members) = start else {
+            return Ok(());
+        };
+        use openraft::errors::{InitializeError, RaftError};
+        match node.inner.raft.initialize(members.clone()).await {
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            Err(error) => Err(RunError::Initialize(error.into())),
+        }
+    }
+}

@@ -1,0 +1,437 @@
+//! Starts and stops a node: data directory, ports, bootstrap, storage, consensus, APIs. Stopping happens in an order
+//! that completes requests in progress.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `identity` | the identity of the node, and how it finds its cluster |
+//! | `consensus` | starts Raft |
+//! | `error` | why a node does not start, or cannot continue |
+//! | `opening` | when the node begins to serve clients |
+//! | `rolled_back` | keeps a member with an older copy of its disk out |
+//! | `serving` | the APIs and background tasks |
+//! | `stopping` | leaving the cluster and stopping |
+
+use std::{
+    path::PathBuf,
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use kv_process::{stop::Deadline, words::with_causes};
+use kv_serve::Listener;
+use kv_store::{EngineError, StoreFault};
+use kv_tls::{ClientTls, ServerTls};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+mod consensus;
+mod error;
+mod identity;
+mod opening;
+mod rolled_back;
+mod service_manager;
+mod serving;
+mod stopping;
+
+use crate::{
+    api::{
+        self,
+        server::{
+            self, Bounds, Security,
+            switch::{Front, Port, ProbesOnly},
+        },
+    },
+    cli::config::Config,
+    cluster::{
+        bootstrap::Start,
+        control::{self, Calls, Control, ControlClient, Local},
+    },
+    consensus::{
+        clock::ClusterClock,
+        peer::{network::Network, service::PeerServerGuarded},
+        reconcile::reconcile,
+    },
+    data_dir::{identity::DataDir, last_start::LastStart, log_dir, shared, storage},
+    format::types::Member,
+    node::{Ids, Node, env::Env, maintenance::backup::Backup},
+    runtime::{
+        blocking::{block_in_place, spawn_blocking},
+        urls::Listen,
+    },
+    security::auth::Authenticator,
+    telemetry::{instruments::Instruments, metrics},
+};
+use consensus::Parts;
+pub use error::RunError;
+use serving::Around;
+
+/// Runs a node until `shutdown` resolves or it must stop.
+///
+/// # Errors
+/// When it cannot start, or its log or store failed.
+pub async fn run(
+    config: Config,
+    env: Env,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), RunError> {
+    run_as(config, FromFlags::default(), env, shutdown).await
+}
+
+/// What flags say besides a [`Config`], which cannot get new fields because programs construct it.
+#[derive(Clone, Default)]
+pub(crate) struct FromFlags {
+    /// What the data directory is to remember of them.
+    pub(crate) own: Option<LastStart>,
+    /// `--wal-dir`.
+    pub(crate) wal_dir: Option<PathBuf>,
+}
+
+/// Like [`run`], for a configuration that comes from flags.
+pub(crate) async fn run_as(
+    config: Config,
+    flags: FromFlags,
+    env: Env,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), RunError> {
+    tokio::pin!(shutdown);
+    let mut has_run = false;
+    loop {
+        match Box::pin(run_once(
+            config.clone(),
+            flags.clone(),
+            env.clone(),
+            shutdown.as_mut(),
+        ))
+        .await
+        {
+            Ok(Ended::Asked) => return Ok(()),
+            Ok(Ended::ToStartAgain(why)) => {
+                tracing::warn!("restarting from the data directory: {why}");
+                has_run = true;
+            }
+            // The disk is full again.
+            Err(error) if has_run && error.is_full_disk() => {
+                tracing::warn!("waiting for disk space: {}", with_causes(&error));
+                service_manager::wait();
+                tokio::select! {
+                    () = tokio::time::sleep(ROOM_RETRY) => {}
+                    () = shutdown.as_mut() => return Ok(()),
+                }
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Time limit for stopping, even if something hangs. It is shorter than the timeouts after which systemd and
+/// Docker, as configured, kill the process.
+const STOP_WITHIN: Duration = Duration::from_secs(25);
+
+/// How often a node whose disk was full tries to start again.
+const ROOM_RETRY: Duration = Duration::from_secs(1);
+
+/// Why a node stopped without an error.
+enum Ended {
+    Asked,
+    /// The store only has to be reopened, or the next start decides what becomes of the member.
+    ToStartAgain(String),
+}
+
+async fn run_once(
+    config: Config,
+    flags: FromFlags,
+    env: Env,
+    mut shutdown: Pin<&mut (impl Future<Output = ()> + Send)>,
+) -> Result<Ended, RunError> {
+    let mut running = Box::pin(Running::open_ports(config, flags)).await?;
+    let node = tokio::select! {
+        node = running.start(env.clone()) => match node {
+            Ok(node) => node,
+            Err(error @ RunError::RolledBack(_)) => {
+                let rejoins = running.give_up_membership(&env).await;
+                running.close().await;
+                block_in_place(|| running.local.lock().release());
+                let why = "the data directory is an older copy, so this node joins as a new member";
+                return if rejoins? { Ok(Ended::ToStartAgain(why.to_owned())) } else { Err(error) };
+            }
+            Err(error) => {
+                running.close().await;
+                block_in_place(|| running.local.lock().release());
+                return Err(error);
+            }
+        },
+        () = &mut shutdown => {
+            running.close().await;
+            return Ok(Ended::Asked);
+        }
+    };
+    // In a separate task, because every log entry wakes it, and this thread should not be woken that often.
+    let watched = node.clone();
+    let failed = tokio::spawn(async move { watched.failed().await });
+    let failure = tokio::select! {
+        () = &mut shutdown => None,
+        failure = failed => Some(failure?),
+    };
+    let deadline = Deadline::new(STOP_WITHIN);
+    if failure.is_none() && running.config.leave_on_terminate {
+        running.leave(&node).await;
+    }
+    let trouble = node.store().trouble();
+    let is_rolled_back = running.local.lock().identity().rolled_back;
+    running.stop(&node).await;
+    // Dropping the last reference closes the store. This can hang as well, so the deadline still applies.
+    drop(node);
+    drop(deadline);
+    match (failure, trouble) {
+        (None, _) => Ok(Ended::Asked),
+        (Some(_), _) if is_rolled_back => Ok(Ended::ToStartAgain("it is an older copy".to_owned())),
+        (Some(_), Some(fault @ StoreFault::Engine(EngineError::SpaceRanOut(_)))) => {
+            Ok(Ended::ToStartAgain(fault.to_string()))
+        }
+        (Some(failure), _) => Err(RunError::Failed(failure)),
+    }
+}
+
+/// The service of a peer port.
+pub type PeerPort = Front<PeerServerGuarded>;
+
+/// A node's ports and data directory. They are open before Raft starts.
+pub struct Running {
+    config: Config,
+    dial: Option<ClientTls>,
+    local: Arc<Mutex<Local>>,
+    control: Control,
+    peers: Port<PeerPort>,
+    clients: Port<api::ClientPort>,
+    admission: api::Admission,
+    progress: watch::Sender<String>,
+    /// Stops the client ports, and signals that the node is stopping.
+    stop: CancellationToken,
+    client_servers: TaskTracker,
+    /// Stops the peer ports. Cancelled after Raft has stopped.
+    stop_peers: CancellationToken,
+    peer_servers: TaskTracker,
+}
+
+impl Running {
+    /// Locks the data directory, opens the ports, and starts answering requests.
+    ///
+    /// # Errors
+    /// When the data directory cannot be used, or a port cannot be opened.
+    pub async fn open(config: Config) -> Result<Running, RunError> {
+        // This future contains the configuration several times.
+        Box::pin(Running::open_ports(config, FromFlags::default())).await
+    }
+
+    async fn open_ports(mut config: Config, flags: FromFlags) -> Result<Running, RunError> {
+        // Invalid flags must be found before anything is written to disk.
+        let mut tls = config.tls.load()?;
+        for warning in config.tls.peer_port_warnings(&config.listen_peer)? {
+            tracing::warn!("{warning}");
+        }
+        if !DataDir::is_used(&config.data_dir) {
+            identity::check_founding(&config).map_err(RunError::NotListed)?;
+        }
+        let mut dir = match config.shares_data_dir {
+            false => DataDir::open(&config.data_dir)?,
+            true => {
+                let (path, dir) = shared::take(&config.data_dir)?;
+                tracing::info!(data_dir = %path.display(), "using a data directory");
+                config.data_dir = path;
+                dir
+            }
+        };
+        let has_log = dir.load()?.is_some_and(|identity| identity.log_created);
+        dir.hold(log_dir::place(
+            &config.data_dir,
+            flags.wal_dir.as_deref(),
+            has_log,
+        )?);
+        config.tls.load_own(&mut tls, &config.data_dir)?;
+        let backup = Backup::find(&config.data_dir)?;
+        let backup = backup.map(|backup| backup.hash()).transpose()?;
+        let peer_ports = listen_all(&config.listen_peer, &tls.peer, "--listen-peer-urls").await?;
+        let client_ports = listen_all(&config.listen_client, &tls.client, "--listen-client-urls").await?;
+        let metrics_ports = listen_all(&config.listen_metrics, &tls.client, "--listen-metrics-urls").await?;
+        let running = Running::with(config, flags.own, dir, backup, tls.dial)?;
+        let for_members = Bounds::for_members();
+        let for_clients = Bounds::for_clients(kv_serve::raise_open_files());
+        let for_probes = Bounds::for_probes();
+        for (port, security) in peer_ports {
+            running.peer_servers.spawn(server::serve(
+                port,
+                security,
+                for_members.clone(),
+                running.config.browsers.for_peers().before(running.peers.clone()),
+                running.stop_peers.clone(),
+                // No grace period: these streams never end, and Raft has stopped before.
+                Duration::ZERO,
+            ));
+        }
+        for (port, security) in metrics_ports {
+            running.client_servers.spawn(server::serve(
+                port,
+                security,
+                for_probes.clone(),
+                ProbesOnly(running.clients.clone()),
+                running.stop.clone(),
+                server::DRAIN_TIMEOUT,
+            ));
+        }
+        for (port, security) in client_ports {
+            running.client_servers.spawn(server::serve(
+                port,
+                security,
+                for_clients.clone(),
+                running.config.browsers.before(running.clients.clone()),
+                running.stop.clone(),
+                server::DRAIN_TIMEOUT,
+            ));
+        }
+        Ok(running)
+    }
+
+    /// A node without ports. The caller passes requests to [`Running::peers`] and [`Running::clients`].
+    ///
+    /// # Errors
+    /// When the data directory cannot be used.
+    pub fn without_ports(config: Config, dir: DataDir) -> Result<Running, RunError> {
+        Running::with(config, None, dir, None, None)
+    }
+
+    /// `backup` is the hash of the backup from which the cluster is to be created.
+    fn with(
+        config: Config,
+        own: Option<LastStart>,
+        dir: DataDir,
+        backup: Option<String>,
+        dial: Option<ClientTls>,
+    ) -> Result<Running, RunError> {
+        let identity = identity::identify(&dir, &config, own, backup)?;
+        let member = Member {
+            name: config.name.clone(),
+            peer_urls: config.peer_urls.clone(),
+            client_urls: config.client_urls.clone(),
+            zone: config.zone.clone(),
+            ..Member::default()
+        };
+        let local = Arc::new(Mutex::new(Local::new(dir, identity, member)));
+        let control = Control {
+            local: local.clone(),
+            members: Arc::new(OnceLock::new()),
+        };
+        let progress = watch::Sender::new("starting".to_owned());
+        let admission = api::Admission::new(progress.subscribe());
+        Ok(Running {
+            peers: Port::new(
+                control
+                    .add_to(Calls::while_starting())
+                    .router()
+                    .fallback(async || control::starting().into_http::<axum::body::Body>()),
+            ),
+            clients: Port::new(admission.router()),
+            admission,
+            control,
+            config,
+            dial,
+            local,
+            progress,
+            stop: CancellationToken::new(),
+            client_servers: TaskTracker::new(),
+            stop_peers: CancellationToken::new(),
+            peer_servers: TaskTracker::new(),
+        })
+    }
+
+    /// The service of the peer port.
+    pub fn peers(&self) -> Port<PeerPort> {
+        self.peers.clone()
+    }
+
+    /// The service of the client port.
+    pub fn clients(&self) -> Port<api::ClientPort> {
+        self.clients.clone()
+    }
+
+    /// Creates or joins the cluster, or continues as a member, and starts serving. Calls of clients that need the
+    /// data wait, or are turned away, until the node has caught up.
+    ///
+    /// # Errors
+    /// When the log or the store cannot be used, or the node cannot become a member.
+    pub async fn start(&mut self, env: Env) -> Result<Node, RunError> {
+        let client = ControlClient::new(env.dial.clone(), self.dial.clone());
+        let authenticator = Authenticator::new(&self.config.auth, env.unix_time.clone())?;
+        let identity = self.local.lock().identity().clone();
+        let was_settled = identity.cluster_id.is_some();
+        // A node without a log bootstraps first, because the cluster may have reserved an ID for it.
+        let first = match identity.log_created {
+            false => Some(self.bootstrap(&client, true, was_settled).await?),
+            true => None,
+        };
+        let identity = self.local.lock().identity().clone();
+        let dir = self.config.data_dir.clone();
+        let on_sync = metrics::wal_sync_observer();
+        let wal = storage::open_log(&env.log, &dir.join(log_dir::LOG), &identity, on_sync)?;
+        self.local.lock().update(|identity| identity.log_created = true)?;
+        let start = match first {
+            Some(start) => start,
+            None => {
+                let log_is_empty = wal.last().is_none() && wal.vote().is_none();
+                self.bootstrap(&client, log_is_empty, was_settled).await?
+            }
+        };
+        if start == Start::Join {
+            self.local.lock().update(|identity| identity.joining = true)?;
+        }
+        let identity = self.local.lock().identity().clone();
+        let cluster_id = identity.cluster_id.expect("bootstrap stores the cluster ID");
+        let (_, election) = self.config.timing();
+        let network = Network::new(cluster_id, identity.node_id, env.dial.clone(), self.dial.clone())
+            .with_election_timeout(election);
+        let store = spawn_blocking(move || (env.store)(&dir.join("store"), cluster_id)).await??;
+        self.restore(&wal, &store, &start).await?;
+        reconcile(&wal, &store, &identity, &network, &self.progress).await?;
+        self.check_promises(&client, &wal, &store).await?;
+        let ids = Ids {
+            cluster_id,
+            member_id: identity.node_id,
+        };
+        let parts = Parts {
+            wal,
+            store,
+            network: network.clone(),
+            client: client.clone(),
+            authenticator,
+            clock: ClusterClock::new(env.monotonic),
+            instruments: Instruments::new(env.unix_time.clone()),
+        };
+        let node = self.start_raft(ids, parts).await?;
+        self.found(&node, &start).await?;
+        let around = Around {
+            network,
+            client,
+            free_bytes: env.free_bytes,
+            unix_time: env.unix_time,
+            faults: env.faults,
+        };
+        self.serve(&node, around, identity.joining);
+        Ok(node)
+    }
+}
+
+async fn listen_all(
+    places: &[Listen],
+    tls: &Option<ServerTls>,
+    flag: &'static str,
+) -> Result<Vec<(Listener, Security)>, RunError> {
+    let mut listeners = Vec::new();
+    for place in places {
+        let security =
+            server::security(place, tls.as_ref()).ok_or_else(|| RunError::NoCertificate(place.url(true)))?;
+        let bound = server::listen(place, flag).await?;
+        listeners.extend(bound.into_iter().map(|listener| (listener, security.clone())));
+    }
+    Ok(listeners)
+}

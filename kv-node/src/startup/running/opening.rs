@@ -1,0 +1,40 @@
+//! Decides when a node that was started begins to serve clients: as in etcd, once the list of members has its client URLs
+//! and it has caught up.
+
+use openraft::async_runtime::watch::WatchReceiver;
+
+use crate::{
+    api::{ClientPort, server::switch::Port},
+    consensus::raft::Raft,
+    node::Node,
+};
+
+/// Waits for that, and then lets `service` answer all requests to `port`.
+pub(super) async fn open(node: Node, client_urls: Vec<String>, port: Port<ClientPort>, service: ClientPort) {
+    let inner = &node.inner;
+    let mut metrics = inner.raft.server_metrics();
+    loop {
+        if !inner.read_index.catch_up(inner.limits.request_timeout).await {
+            return;
+        }
+        if is_published(&inner.raft, &client_urls) {
+            break;
+        }
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+    port.set(service);
+    inner.serves.send_replace(true);
+    tracing::info!("caught up: ready for clients");
+}
+
+fn is_published(raft: &Raft, client_urls: &[String]) -> bool {
+    let metrics = raft.server_metrics();
+    let metrics = metrics.borrow_watched();
+    let own = metrics
+        .committed_membership_config
+        .membership()
+        .get_node(raft.node_id());
+    own.is_some_and(|own| own.is_started() && own.client_urls == client_urls)
+}

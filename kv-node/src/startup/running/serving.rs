@@ -1,0 +1,221 @@
+//! Starts the APIs and the background tasks.
+
+use std::sync::Arc;
+
+use axum::Router;
+use futures::future::BoxFuture;
+use kv_process::panics::contained;
+
+use super::{Running, opening, rolled_back, service_manager};
+use crate::{
+    api::{self, server::switch::Front},
+    cluster::{
+        control::{Calls, ControlClient, MemberRequest, Speaks},
+        lease::expire::Expiry,
+        membership::{Announced, Refused, copies},
+    },
+    consensus::{
+        peer::{network::Network, service::PeerService},
+        raft::{
+            Raft, closing, elections, handover, heartbeats::Answerer, leader_changes,
+            snapshot_transfer::receive::Arrivals,
+        },
+    },
+    data_dir::quota::FreeBytes,
+    node::{
+        Ids, Node,
+        faults::Faults,
+        maintenance::{alarms, compaction, corruption, log_size, schedule, sweep},
+    },
+    overview::{self, Overview},
+    runtime::{blocking::block_in_place, wall_clock::UnixClock},
+};
+
+/// What the APIs and background tasks need besides the [`Node`].
+pub(super) struct Around {
+    pub(super) network: Network,
+    pub(super) client: ControlClient,
+    pub(super) free_bytes: FreeBytes,
+    pub(super) unix_time: UnixClock,
+    pub(super) faults: Option<Faults>,
+}
+
+impl Running {
+    /// Starts to serve peers and clients, and starts the background tasks.
+    pub(super) fn serve(&self, node: &Node, around: Around, join: bool) {
+        let Around {
+            network,
+            client,
+            free_bytes,
+            unix_time,
+            faults,
+        } = around;
+        let overview = Overview::new(
+            node.clone(),
+            network.clone(),
+            client.clone(),
+            self.config.data_dir.clone(),
+            free_bytes.clone(),
+        );
+        let inner = &node.inner;
+        let Ids {
+            cluster_id,
+            member_id,
+        } = inner.ids;
+        let heartbeats = Answerer::new(inner.raft.clone(), inner.wal.clone());
+        self.background(node, self.fail_if_rolled_back(node, heartbeats.clone()));
+        let peer = PeerService {
+            raft: inner.raft.clone(),
+            store: inner.store.clone(),
+            proposer: inner.proposer.clone(),
+            read_index: inner.read_index.clone(),
+            heard: inner.heard.clone(),
+            space: inner.space.clone(),
+            promises: network.promises().clone(),
+            heartbeats,
+            arrivals: Arrivals::default(),
+            instruments: inner.instruments.clone(),
+            appending: Default::default(),
+            stop: closing::token(&inner.raft),
+        };
+        let calls = self.control.add_to(Calls::when_up());
+        let calls = corruption::add_to(calls, cluster_id, inner.store.clone());
+        let calls = rolled_back::add_to(calls, cluster_id, network.promises());
+        let calls = overview.add_to(calls);
+        self.peers.set(Front {
+            path: "/quorate.peer.v1.Peer/",
+            grpc: peer.into_server(cluster_id, member_id),
+            rest: calls
+                .router()
+                .merge(faults.as_ref().map_or_else(Router::new, Faults::router)),
+        });
+        let (transfers, stop) = (network.transfers().clone(), self.stop_peers.clone());
+        inner.background.spawn(async move {
+            stop.cancelled().await;
+            transfers.close();
+        });
+        let membership = inner.membership.clone();
+        assert!(
+            self.control.members.set(Arc::new(membership.clone())).is_ok(),
+            "a node starts once"
+        );
+        let member = self.local.lock().seen().member;
+        let client_urls = member.client_urls.clone();
+        let request = MemberRequest {
+            speaks: Speaks::OURS,
+            cluster_id,
+            node_id: member_id,
+            member,
+            join,
+        };
+        let announced = Announced {
+            membership: membership.clone(),
+            request,
+            local: self.local.clone(),
+            bootstrap: self.config.bootstrap.clone(),
+            heard: inner.heard.clone(),
+            network: network.clone(),
+        };
+        let (refused, local) = (inner.refused.clone(), self.local.clone());
+        let read_index = inner.read_index.clone();
+        self.background(node, async move {
+            let why = announced.keep().await;
+            read_index.note_removal();
+            if why == Refused::Removed
+                && let Err(error) = block_in_place(|| {
+                    // If this node had asked to leave, and stopped before the response arrived, it has left.
+                    local.lock().update(|identity| {
+                        (identity.removed, identity.left) = (true, identity.leaving);
+                    })
+                })
+            {
+                tracing::warn!(%error, "cannot record the removal");
+            }
+            refused.send_replace(Some(why));
+        });
+        let (heartbeat, election) = self.config.timing();
+        self.background(
+            node,
+            elections::run(inner.raft.clone(), inner.heard.clone(), heartbeat, election),
+        );
+        self.background(node, membership.pilot(network.transfers().clone()));
+        let dir = self.config.data_dir.clone();
+        self.background(node, inner.space.clone().watch(dir, free_bytes));
+        self.background(node, alarms::run(node.clone()));
+        if let Some(retention) = self.config.retention {
+            let dir = self.config.data_dir.clone();
+            self.background(node, compaction::run(node.clone(), retention, dir, unix_time));
+        }
+        if let Some(schedule) = self.config.backups.clone() {
+            self.background(node, schedule::run(node.clone(), schedule));
+        }
+        let checks = self.config.corruption_checks;
+        self.background(node, corruption::run(node.clone(), client, checks));
+        self.background(node, sweep::sweep(inner.store.clone(), inner.space.quota_bytes()));
+        self.background(
+            node,
+            log_size::bound_log(
+                inner.raft.clone(),
+                inner.wal.clone(),
+                inner.space.clone(),
+                network.clone(),
+                self.config.log_bytes_max,
+            ),
+        );
+        let expiry = Expiry {
+            store: inner.store.clone(),
+            clock: inner.clock.clone(),
+            leadership: inner.leadership.clone(),
+            read_index: inner.read_index.clone(),
+            proposer: inner.proposer.clone(),
+        };
+        self.background(node, expiry.run());
+        self.background(
+            node,
+            leader_changes::notice_no_leader(
+                inner.raft.clone(),
+                inner.leadership.clone(),
+                inner.leaderless.clone(),
+                election,
+            ),
+        );
+        self.background(
+            node,
+            handover::leave_stuck_disk(inner.raft.clone(), inner.wal.clone()),
+        );
+        self.background(
+            node,
+            contained(overview::record(node.clone(), self.config.name.clone())),
+        );
+        self.background(node, contained(overview.clone().share_events()));
+        self.background(node, leader_changes::count_leader_changes(inner.raft.clone()));
+        self.background(
+            node,
+            copies::remember_members(inner.raft.clone(), network, self.local.clone()),
+        );
+        let service = api::client_port(node.clone(), overview, faults.is_some());
+        self.admission.start(node.clone(), service.clone());
+        self.background(
+            node,
+            opening::open(node.clone(), client_urls, self.clients.clone(), service),
+        );
+        self.background(node, service_manager::inform(node.clone()));
+        tracing::info!(
+            cluster_id = format!("{cluster_id:x}"),
+            member_id = format!("{member_id:x}"),
+            name = self.config.name,
+            clients = self.config.client_urls.join(","),
+            "serving"
+        );
+    }
+
+    fn background(&self, node: &Node, task: impl Future<Output = ()> + Send + 'static) {
+        // Boxed first, so that tokio's code for a task is compiled once and not for each caller.
+        let task = until_closed(Box::pin(task), node.inner.raft.clone());
+        node.inner.background.spawn(task);
+    }
+}
+
+async fn until_closed(task: BoxFuture<'static, ()>, raft: Raft) {
+    closing::unless_closed(&raft, task).await;
+}

@@ -1,0 +1,132 @@
+//! Leaves the cluster and stops, in an order that completes requests in progress.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Running;
+use crate::{
+    cluster::membership::{
+        changes::ChangeError,
+        rules::{Change, Refusal},
+    },
+    consensus::raft::{closing, handover},
+    data_dir::identity::Identity,
+    node::Node,
+    runtime::blocking::{block_in_place, spawn_blocking},
+};
+
+/// Timeout for stopping Raft, and then for closing the log and the store.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for answering the proposals that other nodes have forwarded to this one, before Raft stops.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node tries to leave its cluster. After that, it stops and remains a member.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Running {
+    /// Leaves the cluster for good and returns `true`. If that would break the quorum or `--min-voters`, or fails,
+    /// the node stays a member.
+    pub async fn leave(&self, node: &Node) -> bool {
+        let leave = Change::Leave {
+            id: node.identity().member_id,
+        };
+        // The response can be lost, or this node can crash before it arrives. At its next start, the node then
+        // finds out that it has left.
+        self.note(|identity| identity.leaving = true);
+        let deadline = Instant::now() + LEAVE_TIMEOUT;
+        let why = loop {
+            match node.change_members(leave.clone(), deadline).await {
+                // If it is no longer a member, an earlier attempt to leave has succeeded.
+                Ok(_) | Err(ChangeError::Refused(Refusal::NotFound)) => break None,
+                Err(ChangeError::Unknown) if Instant::now() < deadline => {}
+                Err(error) => break Some(error),
+            }
+        };
+        if let Some(why) = why {
+            tracing::warn!(%why, "stopping without leaving the cluster");
+            return false;
+        }
+        tracing::info!("this node has left its cluster");
+        node.inner.read_index.note_removal();
+        self.note(|identity| (identity.removed, identity.left) = (true, true));
+        true
+    }
+
+    fn note(&self, change: impl FnOnce(&mut Identity)) {
+        if let Err(error) = block_in_place(|| self.local.lock().update(change)) {
+            tracing::warn!(%error, "cannot record that this node has left");
+        }
+    }
+
+    /// Transfers leadership, lets requests finish, then stops Raft, closes the log and unlocks the data directory.
+    pub async fn stop(self, node: &Node) {
+        handover::hand_over(&node.inner.raft).await;
+        self.stop.cancel();
+        self.client_servers.close();
+        self.client_servers.wait().await;
+        // Other nodes receive the outcomes of their proposals, which the new leader may not have committed yet.
+        if tokio::time::timeout(ANSWER_TIMEOUT, node.inner.proposer.answered())
+            .await
+            .is_err()
+        {
+            tracing::warn!(
+                "stopping before all proposals of other nodes are answered: their outcome is unknown"
+            );
+        }
+        // The peer ports stay open for a moment, to deliver those outcomes.
+        closing::token(&node.inner.raft).cancel();
+        // Raft may be waiting for a full disk; closing the log then unblocks it. A separate task, which is never
+        // cancelled, awaits the shutdown: openraft panics if others await it after the first future has been
+        // dropped.
+        let raft = node.inner.raft.clone();
+        let stopped = tokio::spawn(async move { raft.shutdown().await });
+        match tokio::time::timeout(STOP_TIMEOUT, stopped).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => tracing::error!(%error, "Raft did not stop cleanly"),
+            Err(_) => tracing::warn!("Raft did not stop in time: closing the log"),
+        }
+        self.close().await;
+        node.inner.background.close();
+        node.inner.background.wait().await;
+        let store = node.inner.store.clone();
+        let wal = node.inner.wal.clone();
+        let local = self.local.clone();
+        let closed = spawn_blocking(move || {
+            let synced = store.sync();
+            wal.close();
+            local.lock().release();
+            synced
+        });
+        match tokio::time::timeout(STOP_TIMEOUT, closed).await {
+            Ok(Ok(Ok(_))) => {}
+            Ok(Ok(Err(error))) => {
+                tracing::warn!(%error, "cannot sync the store; the missing writes will be replayed from the log")
+            }
+            Ok(Err(_)) | Err(_) => {
+                tracing::warn!("the disk does not respond; missing writes will be replayed from the log")
+            }
+        }
+        tracing::info!("stopped");
+    }
+
+    /// Stops everything at once, without notifying other nodes or using the disk. The simulation does this with the
+    /// remains of a crashed node.
+    pub async fn abandon(self, node: Option<Node>) {
+        self.stop.cancel();
+        self.stop_peers.cancel();
+        if let Some(node) = node {
+            closing::token(&node.inner.raft).cancel();
+            // If the log has failed, this returns an error, but Raft stops nevertheless.
+            let _ = node.inner.raft.shutdown().await;
+        }
+    }
+
+    pub(super) async fn close(&self) {
+        self.stop.cancel();
+        self.stop_peers.cancel();
+        for servers in [&self.client_servers, &self.peer_servers] {
+            servers.close();
+            servers.wait().await;
+        }
+    }
+}

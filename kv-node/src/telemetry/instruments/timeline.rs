@@ -1,0 +1,181 @@
+//! What has happened, as far as this node knows.
+
+use kv_proto::cluster::Event;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::runtime::wall_clock::{UnixClock, system_clock};
+
+/// Number of events that are kept.
+const EVENTS_MAX: usize = 100;
+
+const BACKUP: &str = "backup";
+const ELECTION: &str = "election";
+const OUTAGE: &str = "outage";
+
+/// The kind of an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// This node was elected as leader.
+    Election,
+    /// A member was added, removed, or changed its role.
+    Member,
+    /// This node lost or regained contact with the leader.
+    Health,
+    /// The member with this ID stopped responding to the leader.
+    Outage(u64),
+    /// It responds again.
+    Recovery(u64),
+    /// An alarm was raised or disarmed.
+    Alarm,
+    /// A backup was taken.
+    Backup,
+    /// A node was started.
+    Start,
+}
+
+/// The latest events, the oldest first.
+pub(crate) struct Timeline {
+    clock: UnixClock,
+    events: Mutex<Vec<Event>>,
+    more_to_share: Notify,
+}
+
+impl Default for Timeline {
+    fn default() -> Timeline {
+        Timeline::new(system_clock())
+    }
+}
+
+impl Timeline {
+    /// An empty timeline, whose events are dated by this clock.
+    pub(crate) fn new(clock: UnixClock) -> Timeline {
+        Timeline {
+            clock,
+            events: Mutex::default(),
+            more_to_share: Notify::new(),
+        }
+    }
+
+    /// The time in milliseconds since 1970.
+    pub(crate) fn now_ms(&self) -> u64 {
+        u64::try_from((self.clock)().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Adds an event that happens now.
+    pub(crate) fn note(&self, kind: Kind, text: String) {
+        let (name, member) = match kind {
+            Kind::Election => (ELECTION, None),
+            Kind::Member => ("member", None),
+            Kind::Health => ("health", None),
+            Kind::Outage(id) => (OUTAGE, Some(id)),
+            Kind::Recovery(id) => ("recovery", Some(id)),
+            Kind::Alarm => ("alarm", None),
+            Kind::Backup => (BACKUP, None),
+            Kind::Start => ("start", None),
+        };
+        // The previous leader's clock may be ahead, but a recovery must still follow its outage.
+        let previous = member.and_then(|id| Some(latest_of(&self.events.lock(), id)?.at_unix_ms));
+        let event = Event {
+            at_unix_ms: self.now_ms().max(previous.map_or(0, |at| at.saturating_add(1))),
+            kind: name.to_owned(),
+            text,
+            member: member.map(|id| format!("{id:x}")),
+        };
+        let is_shared = is_shared(&event);
+        self.add([event]);
+        if is_shared {
+            self.more_to_share.notify_one();
+        }
+    }
+
+    /// Adds events that may be old or already known.
+    pub(crate) fn add(&self, new: impl IntoIterator<Item = Event>) {
+        let mut events = self.events.lock();
+        events.extend(new);
+        events.sort_by(|a, b| (a.at_unix_ms, &a.text).cmp(&(b.at_unix_ms, &b.text)));
+        events.dedup();
+        let excess = events.len().saturating_sub(EVENTS_MAX);
+        events.drain(..excess);
+    }
+
+    /// All events that are kept.
+    pub(crate) fn events(&self) -> Vec<Event> {
+        self.events.lock().clone()
+    }
+
+    /// Those that only one member notices, and passes on to the others.
+    pub(crate) fn shared(&self) -> Vec<Event> {
+        let events = self.events.lock();
+        events.iter().filter(|event| is_shared(event)).cloned().collect()
+    }
+
+    /// Waits until this node has noted such an event since the last call.
+    pub(crate) async fn has_more_to_share(&self) {
+        self.more_to_share.notified().await;
+    }
+}
+
+fn is_shared(event: &Event) -> bool {
+    [BACKUP, ELECTION].contains(&&*event.kind) || event.member.is_some()
+}
+
+/// When a leader noted that a member had stopped responding, in milliseconds since 1970. `None` if it has recovered since.
+pub(crate) fn outage_since(events: &[Event], member: u64) -> Option<u64> {
+    let outage = latest_of(events, member).filter(|event| event.kind == OUTAGE);
+    outage.map(|event| event.at_unix_ms)
+}
+
+/// The latest outage or recovery of a member.
+fn latest_of(events: &[Event], member: u64) -> Option<&Event> {
+    let id = Some(format!("{member:x}"));
+    let events = events.iter().filter(|event| event.member == id);
+    events.max_by_key(|event| event.at_unix_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn backup(at_unix_ms: u64) -> Event {
+        Event {
+            at_unix_ms,
+            kind: "backup".to_owned(),
+            text: format!("A backup of revision {at_unix_ms} was taken"),
+            member: None,
+        }
+    }
+
+    #[test]
+    fn a_recovery_ends_an_outage_from_a_clock_that_is_ahead() {
+        let timeline = Timeline::default();
+        let in_an_hour = timeline.now_ms() + 3_600_000;
+        timeline.add([Event {
+            at_unix_ms: in_an_hour,
+            kind: OUTAGE.to_owned(),
+            text: "n3 stopped responding".to_owned(),
+            member: Some("3".to_owned()),
+        }]);
+        assert_eq!(outage_since(&timeline.events(), 3), Some(in_an_hour));
+        assert_eq!(outage_since(&timeline.events(), 2), None);
+        timeline.note(Kind::Recovery(3), "n3 responds again".to_owned());
+        assert_eq!(outage_since(&timeline.shared(), 3), None);
+    }
+
+    #[test]
+    fn old_events_are_added_once_and_never_replace_later_ones() {
+        let timeline = Timeline::default();
+        timeline.note(Kind::Start, "n1 was started".to_owned());
+        timeline.add([backup(2), backup(1)]);
+        timeline.add([backup(2)]);
+        assert_eq!(timeline.shared(), [backup(1), backup(2)]);
+        assert_eq!(timeline.events().len(), 3);
+
+        timeline.add((3..EVENTS_MAX as u64 + 2).map(backup));
+        timeline.add([backup(1)]);
+        let events = timeline.events();
+        assert_eq!(events.len(), EVENTS_MAX);
+        assert_eq!(events[0], backup(3));
+        assert_eq!(events[EVENTS_MAX - 1].kind, "start");
+    }
+}

@@ -1,0 +1,316 @@
+//! Metrics that all nodes in this process share. Each node shows them on its `/metrics` page, where `crate::api` adds its
+//! own.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use kv_proto::Method;
+use metrics::{
+    Counter, Histogram, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
+};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use parking_lot::Mutex;
+
+use super::{leases, operations};
+
+/// How often samples are merged into the buckets of their histograms, so that they do not accumulate if the metrics
+/// are never scraped.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Upper bounds for durations, in seconds: etcd's (1 ms doubled up to 8.192 s) and three smaller ones for fast disks.
+const DURATION_BUCKETS: [f64; 17] = [
+    0.000_125, 0.000_25, 0.000_5, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512,
+    1.024, 2.048, 4.096, 8.192,
+];
+
+/// Upper bounds for the TTLs of leases, in seconds: etcd's, up to 97 days.
+const TTL_BUCKETS: [f64; 24] = doubled_from(1.0);
+/// Upper bounds for round trips between members, in seconds: etcd's, up to 3.3 s.
+const ROUND_TRIP_BUCKETS: [f64; 16] = doubled_from(0.000_1);
+
+/// Upper bounds for the duration of gRPC calls, in seconds: etcd's, which are the defaults of Prometheus' library for Go.
+const CALL_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
+/// Bounds that are each twice the one before.
+const fn doubled_from<const COUNT: usize>(first: f64) -> [f64; COUNT] {
+    let mut bounds = [first; COUNT];
+    let mut at = 1;
+    while at < COUNT {
+        bounds[at] = bounds[at - 1] * 2.0;
+        at += 1;
+    }
+    bounds
+}
+
+const BACKUPS: &str = "etcd_disk_backend_snapshot_duration_seconds";
+const CALLS: &str = "grpc_server_handling_seconds";
+const HEARTBEAT_FAILURES: &str = "etcd_server_heartbeat_send_failures_total";
+const FAILED_READ_INDEXES: &str = "etcd_server_read_indexes_failed_total";
+const SLOW_READ_INDEXES: &str = "etcd_server_slow_read_indexes_total";
+const ROUND_TRIP: &str = "etcd_network_peer_round_trip_time_seconds";
+const SEND_FAILURES: &str = "etcd_network_peer_sent_failures_total";
+const RECEIVED: &str = "etcd_network_client_grpc_received_bytes_total";
+const SENT: &str = "etcd_network_client_grpc_sent_bytes_total";
+const PEER_RECEIVED: &str = "etcd_network_peer_received_bytes_total";
+const PEER_SENT: &str = "etcd_network_peer_sent_bytes_total";
+const ACTIVE_PEERS: &str = "etcd_network_active_peers";
+const SLOW_APPLIES: &str = "etcd_server_slow_apply_total";
+const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
+const AUTOPILOT_ACTIONS: &str = "quorate_autopilot_actions_total";
+const WAL_SYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
+
+/// Whether the duration of gRPC calls is measured.
+static MEASURES_CALLS: AtomicBool = AtomicBool::new(false);
+static PROCESS: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
+
+/// Installs the process's recorder; further calls do nothing.
+///
+/// Handles that the macros of `metrics` create before this call count nothing, so call it first. If the program has
+/// installed its own recorder, that one stays, and `/metrics` does not show its metrics.
+pub(crate) fn install() {
+    PROCESS.get_or_init(|| {
+        let recorder = PrometheusBuilder::new()
+            .set_buckets_for_metric(Matcher::Suffix("_duration_seconds".into()), &DURATION_BUCKETS)
+            .and_then(|builder| {
+                builder.set_buckets_for_metric(Matcher::Full(leases::TTL.into()), &TTL_BUCKETS)
+            })
+            .and_then(|builder| {
+                builder.set_buckets_for_metric(Matcher::Full(ROUND_TRIP.into()), &ROUND_TRIP_BUCKETS)
+            })
+            .and_then(|builder| builder.set_buckets_for_metric(Matcher::Full(CALLS.into()), &CALL_BUCKETS))
+            .expect("there are buckets")
+            .build_recorder();
+        let handle = recorder.handle();
+        metrics::set_global_recorder(recorder).ok()?;
+        describe_process();
+        let upkeep = handle.clone();
+        let started = thread::Builder::new().name("metrics-upkeep".into()).spawn(move || {
+            loop {
+                thread::sleep(UPKEEP_INTERVAL);
+                upkeep.run_upkeep();
+            }
+        });
+        if let Err(error) = started {
+            tracing::warn!(%error, "cannot start a thread for metrics; histograms are only processed when scraped");
+        }
+        Some(handle)
+    });
+}
+
+/// Describes the metrics of the layers below the API.
+fn describe_process() {
+    describe_histogram!(WAL_SYNC, "Duration of syncing the log to disk.");
+    describe_counter!(LEADER_CHANGES, "Number of leader changes seen.");
+    describe_counter!(
+        AUTOPILOT_ACTIONS,
+        "Membership changes made by autopilot while this node was the leader."
+    );
+    describe_histogram!(
+        kv_store::COMMIT_DURATION,
+        "Duration of writing a batch to the store."
+    );
+    describe_histogram!(ROUND_TRIP, "Round trip of a heartbeat to another member.");
+    describe_counter!(SEND_FAILURES, "Heartbeats that another member did not answer.");
+    describe_counter!(RECEIVED, "Bytes of gRPC messages received from clients.");
+    describe_counter!(SENT, "Bytes of gRPC messages sent to clients.");
+    describe_counter!(
+        PEER_RECEIVED,
+        "Bytes of gRPC messages received from another member."
+    );
+    describe_counter!(PEER_SENT, "Bytes of gRPC messages sent to another member.");
+    describe_gauge!(
+        ACTIVE_PEERS,
+        "On the leader, 1 for each member that answers heartbeats, else 0."
+    );
+    describe_counter!(
+        SLOW_APPLIES,
+        "Batches of log entries that took more than 100 ms to apply."
+    );
+    describe_histogram!(BACKUPS, "Duration of sending or saving a backup.");
+    describe_histogram!(CALLS, "Duration of gRPC calls.");
+    describe_counter!(
+        HEARTBEAT_FAILURES,
+        "Heartbeats of this leader that a member did not answer."
+    );
+    describe_counter!(
+        FAILED_READ_INDEXES,
+        "Linearizable reads that found no leader in time."
+    );
+    describe_counter!(
+        SLOW_READ_INDEXES,
+        "Linearizable reads that waited for more than 500 ms before they could begin."
+    );
+    leases::describe();
+    operations::describe();
+    slow_applies().increment(0);
+    for name in [HEARTBEAT_FAILURES, FAILED_READ_INDEXES, SLOW_READ_INDEXES] {
+        counter!(name).increment(0);
+    }
+}
+
+/// Records a heartbeat from the leader `from` to another member: its round trip, if it was answered.
+pub(crate) fn heartbeat(from: u64, to: u64, round_trip: Option<Duration>) {
+    let (from, to) = (format!("{from:x}"), format!("{to:x}"));
+    let is_active = if round_trip.is_some() { 1.0 } else { 0.0 };
+    gauge!(ACTIVE_PEERS, "Local" => from, "Remote" => to.clone()).set(is_active);
+    match round_trip {
+        Some(took) => histogram!(ROUND_TRIP, "To" => to).record(took),
+        None => {
+            counter!(SEND_FAILURES, "To" => to).increment(1);
+            counter!(HEARTBEAT_FAILURES).increment(1);
+        }
+    }
+}
+
+/// Counts a linearizable read that waited long, or failed.
+pub(crate) fn late_read_index(is_failed: bool) {
+    counter!(if is_failed {
+        FAILED_READ_INDEXES
+    } else {
+        SLOW_READ_INDEXES
+    })
+    .increment(1);
+}
+
+/// Records how long a backup took.
+pub(crate) fn backup_took(took: Duration) {
+    histogram!(BACKUPS).record(took);
+}
+
+/// Measures how long the gRPC calls of this process take, as etcd does with `--metrics extensive`.
+pub(crate) fn measure_calls() {
+    MEASURES_CALLS.store(true, Ordering::Relaxed);
+}
+
+/// The histogram for the calls of a method, if they are measured.
+pub(crate) fn calls(method: Method) -> Option<Histogram> {
+    install();
+    MEASURES_CALLS.load(Ordering::Relaxed).then(|| {
+        histogram!(
+            CALLS,
+            "grpc_method" => method.name(), "grpc_service" => method.service(), "grpc_type" => method.kind().name()
+        )
+    })
+}
+
+/// Counts batches that took long to apply.
+pub(crate) fn slow_applies() -> Counter {
+    counter!(SLOW_APPLIES)
+}
+
+/// The most members whose bytes are counted separately. Far more than a cluster has.
+const MEMBERS_MAX: usize = 256;
+
+/// Counts the bytes of gRPC messages from and to clients, or another member.
+#[derive(Debug)]
+pub(crate) struct Traffic {
+    /// Bytes received.
+    pub(crate) received: Counter,
+    /// Bytes sent.
+    pub(crate) sent: Counter,
+}
+
+impl Traffic {
+    /// The counters for another member; `None` if there are too many.
+    pub(crate) fn with_member(id: u64) -> Option<&'static Traffic> {
+        static MEMBERS: Mutex<BTreeMap<u64, &'static Traffic>> = Mutex::new(BTreeMap::new());
+        let mut members = MEMBERS.lock();
+        if let Some(known) = members.get(&id) {
+            return Some(known);
+        }
+        if members.len() >= MEMBERS_MAX {
+            return None;
+        }
+        install();
+        let name = format!("{id:x}");
+        let traffic: &Traffic = Box::leak(Box::new(Traffic {
+            received: counter!(PEER_RECEIVED, "From" => name.clone()),
+            sent: counter!(PEER_SENT, "To" => name),
+        }));
+        members.insert(id, traffic);
+        Some(traffic)
+    }
+
+    /// The counters for clients.
+    pub(crate) fn get() -> &'static Traffic {
+        static ALL: OnceLock<Traffic> = OnceLock::new();
+        ALL.get_or_init(|| {
+            install();
+            Traffic {
+                received: counter!(RECEIVED),
+                sent: counter!(SENT),
+            }
+        })
+    }
+}
+
+/// For [`kv_wal::Options::on_sync`]: records the duration of each sync in a histogram.
+pub(crate) fn wal_sync_observer() -> kv_wal::SyncObserver {
+    install();
+    let syncs = histogram!(WAL_SYNC);
+    Arc::new(move |took| syncs.record(took))
+}
+
+/// Counts leader changes seen by this process.
+pub(crate) fn leader_changes() -> Counter {
+    install();
+    counter!(LEADER_CHANGES)
+}
+
+/// Counts autopilot's changes of one kind.
+pub(crate) fn autopilot_actions(action: &'static str) -> Counter {
+    install();
+    counter!(AUTOPILOT_ACTIONS, "action" => action)
+}
+
+/// The recorded metrics in Prometheus' text format. Empty if the program has installed its own recorder.
+pub(crate) fn render() -> String {
+    PROCESS
+        .get()
+        .and_then(Option::as_ref)
+        .map(PrometheusHandle::render)
+        .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_program_counts_is_shown() {
+        install();
+        install();
+        metrics::counter!("quorate_test_total").increment(3);
+        metrics::histogram!("quorate_test_duration_seconds").record(0.0003);
+        measure_calls();
+        calls(Method::ALL[0]).unwrap().record(0.003);
+        let page = PROCESS
+            .get()
+            .and_then(Option::as_ref)
+            .map(PrometheusHandle::render)
+            .unwrap();
+        assert!(page.contains("quorate_test_total 3"), "{page}");
+        assert!(
+            page.contains("quorate_test_duration_seconds_bucket{le=\"0.0005\"} 1"),
+            "{page}"
+        );
+        assert!(
+            page.contains("quorate_test_duration_seconds_bucket{le=\"0.00025\"} 0"),
+            "{page}"
+        );
+        let of_calls = page
+            .lines()
+            .find(|line| line.starts_with("grpc_server_handling_seconds_bucket"));
+        assert!(
+            of_calls.is_some_and(|line| line.ends_with("le=\"0.005\"} 1")),
+            "{page}"
+        );
+    }
+}

@@ -1,0 +1,17 @@
+//! What a node measures. The other layers report here, and `api::metrics` and `overview` show the results.
+//!
+//! May import `runtime`.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `metrics` | the Prometheus recorder of the process, and the metrics of disk, network and Raft |
+//! | `operations`, `leases` | counts of what the applied commands did |
+//! | `instruments` | what the console shows: durations of requests, stages of log entries, busy keys, the timeline |
+//!
+//! Metrics that need the types of the API are in `api::metrics`: calls by gRPC code, and gauges that are read from the
+//! node when the page is requested.
+
+pub(crate) mod instruments;
+pub(crate) mod leases;
+pub(crate) mod metrics;
+pub(crate) mod operations;
