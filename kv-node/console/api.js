@@ -1,4 +1,4 @@
-// Requests to the node that served this page. Everything here is public API: see docs/guide.md.
+// Requests to the node that served this page. Everything here is public API: see docs/how-to/console.md.
 
 /** How often a request is repeated after a login. */
 const ATTEMPTS_MAX = 3;

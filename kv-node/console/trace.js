@@ -1,4 +1,6 @@
 // Follows one write: writes a test key, and draws when each member received, stored and applied it.
+// This also works while the page is read-only, so that newcomers can follow a write at once: the key is a new one below
+// quorate/trace/, and is deleted again.
 
 import { reason, request } from "./api.js";
 import { duration, h, say } from "./dom.js";

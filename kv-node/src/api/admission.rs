@@ -1,7 +1,8 @@
 //! Keeps clients away from a node until it has caught up, so that they use the other members.
 //!
 //! etcd accepts no connections until then. A node does, because it answers probes and tells its state. So it turns away
-//! single calls, before they are executed, in the way that makes each kind of client try another member.
+//! single calls, before they are executed, in the way that makes each kind of client try another member. The
+//! error depends on the client: etcd's Go client repeats a write after only one text, and our earlier releases after others.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,9 @@
 //! Operations shared by all protocols of the API: linearizable reads, proposals, limits and response headers.
+//!
+//! They are apart from `session`, because probes and metrics use them without a caller.
+//!
+//! A read of a single key runs on the worker thread, also if its value has to come from the disk: handing it over would
+//! wake a thread for every read. Scans and transactions go through [`block_in_place`].
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Like `consensus/planted.rs`, for mistakes that need the internals of the API.
+//! What the known mistakes of the API do, see tests/planted.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! Command lines of etcd: Go's forms of flags, `ETCD_…` variables and `--config-file`. They are rewritten to the form that
-//! clap expects before it parses them, so that whatever starts etcd can start a node.
+//! clap expects before it parses them, so that whatever starts etcd can start a node, and all other code knows only
+//! one form.
 
 mod bounds;
 mod file;

@@ -13,8 +13,6 @@
 
 pub(crate) mod clock;
 pub(crate) mod peer;
-#[cfg(feature = "planted")]
-pub(crate) mod planted;
 pub(crate) mod raft;
 pub(crate) mod read_index;
 pub(crate) mod reconcile;

@@ -210,7 +210,7 @@ fn round_timeout(leadership: &Leadership) -> Duration {
 }
 
 async fn confirm(raft: &Raft) -> Result<u64, ReadBarrierError> {
-    planted!("read-without-quorum" => return Ok(crate::consensus::planted::unconfirmed(raft)));
+    planted!("read-without-quorum" => return Ok(unconfirmed(raft)));
     let confirmed = unless_closed(raft, raft.get_read_log_id(ReadPolicy::ReadIndex)).await;
     match confirmed.ok_or(ReadBarrierError::Stopped)? {
         Ok((read, _)) => Ok(read.log_id().index),
@@ -275,4 +275,13 @@ impl Rounds {
             Leader::Unknown => Err(ReadBarrierError::NoLeader),
         }
     }
+}
+
+/// A planted mistake: the read index of a node that does not ask the others whether it still leads.
+#[cfg(feature = "planted")]
+fn unconfirmed(raft: &Raft) -> u64 {
+    use openraft::async_runtime::watch::WatchReceiver;
+
+    let applied = raft.metrics().borrow_watched().last_applied;
+    applied.map_or(0, |applied| applied.index)
 }

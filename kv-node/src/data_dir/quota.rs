@@ -1,5 +1,7 @@
 //! Checks whether there is space for writes: on the disk, in the quota, and in the queue of log entries that wait
 //! for the disk.
+//!
+//! The leader decides whether a write is refused. A follower with a full disk pauses until there is space.
 
 use std::{
     path::Path,

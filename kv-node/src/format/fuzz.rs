@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use kv_core::{Command, Effects, KeyValue, LeaseExpire, LeaseGrant, Limits, Put, Revision, State, Values};
 
-use crate::format;
 use crate::format::{self, Record, types::Attempt};
 
 /// Records by revision.

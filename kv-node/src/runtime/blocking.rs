@@ -1,4 +1,6 @@
 //! The threads of a node's runtime, and work that would block them.
+//!
+//! A runtime with one thread runs such work inline, which makes the simulation possible.
 
 use std::any::Any;
 

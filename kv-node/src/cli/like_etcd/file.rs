@@ -1,4 +1,6 @@
 //! Turns a configuration file of etcd into flags. Each value must have the type of its flag.
+//!
+//! Merge keys are applied here: in etcd a merge also replaces the keys before it, and in the YAML library it does not.
 
 use std::{any::TypeId, collections::BTreeMap, io, path::PathBuf, time::Duration};
 

@@ -8,6 +8,9 @@
 //! | `client` | sends calls |
 //! | `messages` | requests and responses |
 //! | `local` | what a node knows about itself |
+//!
+//! The messages are JSON inside gRPC, so that nodes pass on fields that only later releases know. Their headers name no
+//! cluster and no node, because a new node knows neither.
 
 use std::sync::Arc;
 

@@ -245,7 +245,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
             let mut client = self.client()?;
-            planted!("unanswered-append-counts" => return Ok(crate::consensus::planted::counted(client, first, input)));
+            planted!("unanswered-append-counts" => return Ok(counted(client, first, input)));
             let (promises, target) = (self.network.promises().clone(), self.target);
             let term = first.vote.leader_id.term;
             let flow = Flow::default();
@@ -335,7 +335,7 @@ impl NetVote<TypeConfig> for Connection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let send = async |mut client: Client, frame| client.vote(frame).await;
         let answer: Result<VoteResponse<_>, _> = self.call(RPCTypes::Vote, &request, &option, send).await;
-        planted!("vote-request-is-grant" if answer.is_err() => return Ok(crate::consensus::planted::granted(&request)));
+        planted!("vote-request-is-grant" if answer.is_err() => return Ok(granted(&request)));
         if answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
             let promise = Promise::vote(request.vote.leader_id.term);
             self.network.promises().note(self.target, promise);
@@ -350,7 +350,7 @@ impl NetVote<TypeConfig> for Connection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let send = async |mut client: Client, frame| client.pre_vote(frame).await;
         let answer: Result<VoteResponse<_>, _> = self.call(RPCTypes::Vote, &request, &option, send).await;
-        planted!("vote-request-is-grant" if answer.is_err() => return Ok(crate::consensus::planted::granted(&request)));
+        planted!("vote-request-is-grant" if answer.is_err() => return Ok(granted(&request)));
         answer
     }
 }
@@ -364,6 +364,41 @@ impl NetTransferLeader<TypeConfig> for Connection {
         let send = async |mut client: Client, frame| client.transfer_leader(frame).await;
         self.call(RPCTypes::TransferLeader, &request, &option, send).await
     }
+}
+
+/// A planted mistake: the response of a peer that votes for this node.
+#[cfg(feature = "planted")]
+fn granted(request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
+    VoteResponse::new(request.vote, None, true)
+}
+
+/// A planted mistake: sends requests and treats each as acknowledged immediately.
+#[cfg(feature = "planted")]
+fn counted<'s, S>(
+    mut client: Client,
+    first: AppendEntriesRequest<TypeConfig>,
+    input: S,
+) -> BoxStream<'s, AppendAnswer>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+{
+    let (sender, frames) = tokio::sync::mpsc::channel(64);
+    tokio::spawn(async move {
+        let frames = tokio_stream::wrappers::ReceiverStream::new(frames);
+        if let Ok(mut answers) = open_append(&mut client, frames).await {
+            while answers.next().await.is_some() {}
+        }
+    });
+    let requests = futures::stream::once(std::future::ready(first)).chain(input);
+    Box::pin(requests.then(move |request| {
+        let sender = sender.clone();
+        async move {
+            let last = request.entries.last().map(|entry| entry.log_id);
+            let payload = format::encode(&request).unwrap_or_default();
+            let _ = sender.send(Frame { payload }).await;
+            Ok(Ok(last.or(request.prev_log_id)))
+        }
+    }))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Guards against two faults of openraft 0.10.0-alpha.37 that can lose acknowledged writes. openraft 0.10.2 has neither.
-//! `peer/flow.rs` guards against a third one.
+//! `consensus/peer/flow.rs` guards against a third one.
 
 use openraft::{
     errors::Fatal,

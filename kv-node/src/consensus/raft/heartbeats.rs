@@ -1,9 +1,9 @@
 //! Sends and answers heartbeats without waiting for the disk or for other requests.
 //!
 //! openraft opens a stream for each heartbeat and each confirmation of a read, gives up after one heartbeat
-//! interval, and responds only after the log has flushed all earlier entries. Here, they share one gRPC stream per
-//! peer, which survives late responses, and a follower responds immediately if the response does not depend on its
-//! disk.
+//! interval, and responds only after the log has flushed all earlier entries, which costs busy machines their leaders.
+//! Here, they share one gRPC stream per peer, which survives late responses, and a follower responds immediately if the
+//! response does not depend on its disk.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -3,6 +3,8 @@
 //! Votes, appends, truncations and purges go through the single queue of the write-ahead log, so they reach the
 //! disk in the order in which openraft issued them. `append` returns before the flush; the log's thread calls the
 //! callback after it.
+//!
+//! The committed index is not stored: a restarted node applies what the next leader reports as committed.
 
 use std::{
     fmt::Debug,
@@ -242,7 +244,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .into_iter()
             .map(|entry| to_wal(&entry))
             .collect::<io::Result<Vec<_>>>()?;
-        planted!("flushed-early" => return crate::consensus::planted::unflushed(&self.wal, entries, callback));
+        planted!("flushed-early" => return unflushed(&self.wal, entries, callback));
         let last = entries.last().map_or(0, |entry| entry.position.index);
         self.instruments.reached(Stage::Appended, last);
         let instruments = self.instruments.clone();
@@ -272,4 +274,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.wal.purge(position(&log_id), |_| {});
         Ok(())
     }
+}
+
+/// A planted mistake: appends entries, and reports them as flushed before they are.
+#[cfg(feature = "planted")]
+fn unflushed(wal: &Wal, entries: Vec<kv_wal::Entry>, callback: IOFlushed<TypeConfig>) -> io::Result<()> {
+    wal.append(entries, |_| {});
+    callback.io_completed(Ok(()));
+    Ok(())
 }

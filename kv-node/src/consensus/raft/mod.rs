@@ -1,4 +1,7 @@
 //! Consensus with openraft: elections, the log, the state machine and snapshots.
+//!
+//! openraft is pinned to an alpha of 0.10, because 0.9 appends one entry per write and has corrupted clusters. [`guards`]
+//! and `peer::flow` guard against three known faults of that alpha.
 
 pub(crate) mod closing;
 pub(crate) mod elections;

@@ -256,7 +256,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         block_in_place(|| self.store.install(*prepared)).map_err(io::Error::other)?;
         self.hub.replaced(self.store.revision());
         let point = RaftPoint::of(&self.store)?;
-        planted!("membership-before-snapshot" => let point = crate::consensus::planted::half_new(&self.point, point));
+        planted!("membership-before-snapshot" => let point = half_new(&self.point, point));
         self.point = point;
         assert_eq!(
             self.point.last_applied, meta.last_log_id,
@@ -332,5 +332,14 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             "log would be purged too far"
         );
         Ok(snapshot)
+    }
+}
+
+/// A planted mistake: the point of a new snapshot, but with the membership before it.
+#[cfg(feature = "planted")]
+fn half_new(before: &RaftPoint, point: RaftPoint) -> RaftPoint {
+    RaftPoint {
+        membership: before.membership.clone(),
+        ..point
     }
 }

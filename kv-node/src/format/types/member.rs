@@ -1,4 +1,9 @@
 //! The data of a member in the cluster's membership.
+//!
+//! A member has up to three sets of peer URLs: those that clients see, those that its node advertises, and those at which
+//! it ran before a `member update`. The last two are empty unless a client has updated the member. The advertised ones tell
+//! a stale flag from a changed one. Calls go only from the caller to a member's address, so the former ones are used until
+//! the node has been found at the new ones (`cluster::membership::moves`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

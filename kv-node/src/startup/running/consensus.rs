@@ -66,7 +66,7 @@ impl Running {
         )
         .map_err(StorageError::from)?;
         let config = raft_config(&self.config, ids.cluster_id);
-        planted!("openraft-times-elections" => let config = crate::consensus::planted::with_elections(config));
+        planted!("openraft-times-elections" => let config = with_elections(config));
         let raft = Raft::new(
             ids.member_id,
             Arc::new(config.validate().map_err(|error| RunError::Raft(error.into()))?),
@@ -159,5 +159,18 @@ fn raft_config(config: &Config, cluster_id: u64) -> RaftConfig {
         quorum_loss_probe_interval: Some(config.election_timeout_ms * 2),
         backoff: "100ms".to_owned(),
         ..RaftConfig::default()
+    }
+}
+
+/// A planted mistake: lets openraft time the elections, with the timeouts that Quorate used to have.
+#[cfg(feature = "planted")]
+fn with_elections(raft: RaftConfig) -> RaftConfig {
+    RaftConfig {
+        enable_elect: true,
+        enable_tick: true,
+        heartbeat_interval: 50,
+        election_timeout_min: 84,
+        election_timeout_max: 250,
+        ..raft
     }
 }

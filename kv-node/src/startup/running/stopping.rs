@@ -1,4 +1,7 @@
 //! Leaves the cluster and stops, in an order that completes requests in progress.
+//!
+//! A leader first answers what other nodes have forwarded to it, and refuses further writes. Otherwise a rolling restart
+//! would leave writes with unknown outcomes.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Transfers snapshots between nodes, and limits the transfer rate.
+//!
+//! A snapshot is not a file, but a pinned view of the store that is streamed.
 
 pub(crate) mod pace;
 pub(crate) mod receive;

@@ -1,9 +1,9 @@
 //! Which snapshots are being sent, and which of them can be resumed.
 //!
 //! When a transfer is interrupted, its view of the store is kept for a while, and openraft gets the same view when it
-//! asks for a snapshot again. A new view would have another log index, so the transfer could not be resumed. While a
-//! snapshot is being sent or can be resumed, the log is not purged: the receiver needs the entries that follow the
-//! snapshot.
+//! asks for a snapshot again. Resuming with a newer view would miss deletions that were compacted since. While a
+//! snapshot is being sent or can be resumed, the log is not purged, unless the disk is nearly full: the receiver needs the
+//! entries that follow the snapshot.
 
 use std::{sync::Arc, time::Duration};
 
