@@ -70,10 +70,11 @@ pub use cluster::{
 };
 pub use consensus::read_index::ReadBarrierError;
 pub use format::types::ProposeError;
+#[cfg(feature = "faults")]
+pub use node::faults::FaultSettings;
 pub use node::{
     Limits, Node,
     env::Env,
-    faults::FaultSettings,
     maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
 };
 pub use runtime::{blocking::worker_threads, urls::Listen};
@@ -86,7 +87,6 @@ pub use startup::{
     running::{PeerPort, RunError, Running, run as run_node},
 };
 
-use node::faults::Faults;
 use startup::running;
 
 /// Internals for the simulation and this crate's integration tests. They change without notice.
@@ -130,13 +130,14 @@ pub async fn run(args: cli::Args, shutdown: impl Future<Output = ()> + Send) -> 
     if args.metrics == "extensive" {
         telemetry::metrics::measure_calls();
     }
-    let (is_demo, real) = (args.demo, Env::with_caches(args.memory_budget));
+    let env = Env::with_caches(args.memory_budget);
+    #[cfg(feature = "faults")]
+    let env = match args.demo {
+        true => node::faults::Faults::default().on(env),
+        false => env,
+    };
     let wal_dir = args.wal_dir();
     let (config, own) = args.resolve()?;
-    let env = match is_demo {
-        true => Faults::default().on(real),
-        false => real,
-    };
     let own = Some(own);
     running::run_as(config, running::FromFlags { own, wal_dir }, env, shutdown).await
 }

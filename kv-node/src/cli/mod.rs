@@ -328,7 +328,8 @@ pub struct Args {
     #[command(flatten)]
     pub log: LogArgs,
     /// Let `quorate demo` inject faults; only with loopback addresses
-    #[arg(long, hide = true)]
+    #[cfg_attr(feature = "faults", arg(long, hide = true))]
+    #[cfg_attr(not(feature = "faults"), arg(skip))]
     pub demo: bool,
     /// TLS flags.
     #[command(flatten)]

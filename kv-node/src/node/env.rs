@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+#[cfg(feature = "faults")]
 use super::faults::Faults;
 use crate::{
     consensus::{
@@ -31,6 +32,7 @@ pub struct Env {
     /// The monotonic clock, by which leases expire.
     pub monotonic: Monotonic,
     /// Faults that `quorate demo` can inject.
+    #[cfg(feature = "faults")]
     pub faults: Option<Faults>,
 }
 
@@ -55,6 +57,7 @@ impl Env {
                 let started = std::time::Instant::now();
                 Arc::new(move || started.elapsed())
             },
+            #[cfg(feature = "faults")]
             faults: None,
         }
     }

@@ -18,6 +18,7 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) mod env;
+#[cfg(feature = "faults")]
 pub(crate) mod faults;
 pub(crate) mod maintenance;
 

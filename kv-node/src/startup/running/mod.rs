@@ -414,7 +414,10 @@ impl Running {
             client,
             free_bytes: env.free_bytes,
             unix_time: env.unix_time,
-            faults: env.faults,
+            #[cfg(feature = "faults")]
+            faults: env.faults.map(|faults| faults.router()),
+            #[cfg(not(feature = "faults"))]
+            faults: None,
         };
         self.serve(&node, around, identity.joining);
         Ok(node)

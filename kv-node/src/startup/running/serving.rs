@@ -24,7 +24,6 @@ use crate::{
     data_dir::quota::FreeBytes,
     node::{
         Ids, Node,
-        faults::Faults,
         maintenance::{alarms, compaction, corruption, log_size, schedule, sweep},
     },
     overview::{self, Overview},
@@ -37,7 +36,8 @@ pub(super) struct Around {
     pub(super) client: ControlClient,
     pub(super) free_bytes: FreeBytes,
     pub(super) unix_time: UnixClock,
-    pub(super) faults: Option<Faults>,
+    /// The route that injects faults, on a node of the demo.
+    pub(super) faults: Option<Router>,
 }
 
 impl Running {
@@ -85,9 +85,7 @@ impl Running {
         self.peers.set(Front {
             path: "/quorate.peer.v1.Peer/",
             grpc: peer.into_server(cluster_id, member_id),
-            rest: calls
-                .router()
-                .merge(faults.as_ref().map_or_else(Router::new, Faults::router)),
+            rest: calls.router().merge(faults.clone().unwrap_or_default()),
         });
         let (transfers, stop) = (network.transfers().clone(), self.stop_peers.clone());
         inner.background.spawn(async move {
