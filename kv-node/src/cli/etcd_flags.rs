@@ -58,9 +58,8 @@ const V2: Unsupported = Unsupported::Refused("there is no v2 API");
 const V2_API: Unsupported =
     Unsupported::NoEffect("there is no v2 API, so requests to /v2/ fail: let clients use v3");
 const V2_PROXY: Unsupported = Unsupported::NoEffect("there is no v2 proxy");
-const TRACING: Unsupported = Unsupported::NoEffect(
-    "to export traces, set OTEL_EXPORTER_OTLP_ENDPOINT to the HTTP port of the collector",
-);
+const TRACING: Unsupported =
+    Unsupported::NoEffect("to export traces, set OTEL_EXPORTER_OTLP_ENDPOINT to the URL of the collector");
 const DURATIONS: Unsupported = Unsupported::NoEffect("/metrics shows durations");
 const HASHES: Unsupported = Unsupported::NoEffect("--corrupt-check-time compares the data of all members");
 const PEER_CONNECTIONS: Unsupported =
@@ -187,7 +186,7 @@ const FLAGS: &[Flag] = &[
     flag(
         "downgrade-check-time",
         &[],
-        Unsupported::NoEffect("there is no older version to downgrade to"),
+        Unsupported::NoEffect("the call Downgrade is always refused"),
     ),
     flag(
         "bootstrap-defrag-threshold-megabytes",
@@ -209,7 +208,7 @@ const FLAGS: &[Flag] = &[
     flag(
         "experimental-downgrade-check-time",
         &[],
-        Unsupported::NoEffect("there is no older version to downgrade to"),
+        Unsupported::NoEffect("the call Downgrade is always refused"),
     ),
     switch(
         "enable-grpc-gateway",

@@ -8,7 +8,8 @@
 use tokio::sync::mpsc;
 
 /// How often all ready tasks get a turn: first those of connections, which read requests, and then those of the
-/// requests, which put them into the queue.
+/// requests, which put them into the queue. A third turn makes no measurable difference, and neither does waiting for a
+/// batch to fill.
 const TURNS: usize = 2;
 
 /// Waits for an item in a queue and adds it to `batch`, together with the items of all requests that have already
