@@ -133,15 +133,14 @@ fn is_switch(arg: &Arg) -> bool {
 }
 
 fn names(arg: &Arg) -> String {
-    let mut names: Vec<_> = arg
-        .get_short()
-        .map(|short| format!("-{short}"))
-        .into_iter()
-        .collect();
-    names.push(match arg.get_long() {
+    let long = match arg.get_long() {
         Some(long) if is_switch(arg) => format!("--{long}"),
         _ => arg.to_string(),
-    });
+    };
+    let mut names = vec![match arg.get_short() {
+        Some(short) => format!("-{short}, {long}"),
+        None => long,
+    }];
     let aliases = arg.get_all_aliases().unwrap_or_default();
     names.extend(aliases.iter().map(|alias| format!("--{alias}")));
     names.extend(arg.get_env().map(|name| name.display().to_string()));

@@ -8,7 +8,7 @@ use clap_mangen::{
     roff::{Roff, roman},
 };
 
-use super::{notes, path, usage};
+use super::{is_laid_out, notes, path, usage};
 
 pub(super) fn page(command: &Command) -> io::Result<String> {
     // clap_mangen would list every flag in the synopsis, and reflow the tables and examples in the notes.
@@ -28,9 +28,8 @@ pub(super) fn page(command: &Command) -> io::Result<String> {
         end.control("SH", ["NOTES"]);
     }
     for paragraph in notes.split_terminator("\n\n") {
-        let is_laid_out = paragraph.contains("\n ");
-        end.control("PP", [])
-            .control(if is_laid_out { "nf" } else { "fi" }, []);
+        let filling = if is_laid_out(paragraph) { "nf" } else { "fi" };
+        end.control("PP", []).control(filling, []);
         for line in paragraph.lines() {
             end.text([roman(line)]);
         }

@@ -4,19 +4,20 @@ use std::sync::LazyLock;
 
 use regex::{Captures, Regex};
 
+use super::is_laid_out;
+
 /// The first line of a generated page.
 pub(super) const NOTICE: &str =
     "<!-- Generated from the help texts in the code by scripts/reference. Do not edit. -->";
 
-/// Code in backquotes, a flag, a variable, or a URL, which must not become a link.
-static CODE: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"`[^`]*`|\B--[a-z][a-z0-9-]*|\$?\b[A-Z]+(_[A-Z]+)+\b|\b[a-z]+://(\S*[^\s,.;:)])?").unwrap()
-});
+/// Code in backquotes, an example in quotes, a flag, a variable, or a URL, which must not become a link.
+const CODE: &str =
+    r"`[^`]*`|\B'\w+=[^']*'|\B--[a-z][a-z0-9-]*|\$?\b[A-Z]+(_[A-Z]+)+\b|\b[a-z]+://(\S*[^\s,.;:)])?";
 
 /// Text on one line, in which nothing is taken for markup.
 pub(super) fn text(plain: &str) -> String {
     static PARTS: LazyLock<Regex> =
-        LazyLock::new(|| Regex::new(&format!(r"(?<code>{})|[\\*<\[\]]", CODE.as_str())).unwrap());
+        LazyLock::new(|| Regex::new(&format!(r"(?<code>{CODE})|[\\*<\[\]]")).unwrap());
     let line = plain.split_whitespace().collect::<Vec<_>>().join(" ");
     let convert = |part: &Captures| match part.name("code") {
         Some(word) => code(word.as_str().trim_matches('`')),
@@ -29,13 +30,15 @@ pub(super) fn code(word: &str) -> String {
     format!("`{word}`")
 }
 
-/// Paragraphs, of which those with indented lines keep their layout.
+/// Paragraphs. Consecutive ones that are laid out become one block.
 pub(super) fn paragraphs(plain: &str) -> Vec<String> {
-    let convert = |paragraph: &str| match paragraph.contains("\n ") {
-        true => block(paragraph),
-        false => text(paragraph),
+    let paragraphs: Vec<_> = plain.trim().split_terminator("\n\n").collect();
+    let groups = paragraphs.chunk_by(|one, next| is_laid_out(one) && is_laid_out(next));
+    let convert = |group: &[&str]| match is_laid_out(group[0]) {
+        true => block(&group.join("\n\n")),
+        false => text(group[0]),
     };
-    plain.trim().split_terminator("\n\n").map(convert).collect()
+    groups.map(convert).collect()
 }
 
 pub(super) fn block(lines: &str) -> String {

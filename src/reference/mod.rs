@@ -65,6 +65,11 @@ fn notes(command: &Command) -> String {
     notes.map(ToString::to_string).unwrap_or_default()
 }
 
+/// Whether a paragraph is a table or an example, whose lines must stay as they are.
+fn is_laid_out(paragraph: &str) -> bool {
+    paragraph.lines().any(|line| line.starts_with(' '))
+}
+
 /// The arguments and flags that are for users. etcd's flags without effect have no help, and a page of their own.
 fn documented(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| {
