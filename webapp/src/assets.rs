@@ -49,6 +49,14 @@ pub(crate) async fn icon() -> impl IntoResponse {
     ([(CONTENT_TYPE, "image/svg+xml"), (CACHE_CONTROL, CACHE)], ICON)
 }
 
+/// The OpenAPI document. `tests/system/surface/openapi` checks it against the running app.
+pub(crate) async fn openapi() -> impl IntoResponse {
+    (
+        [(CONTENT_TYPE, "application/json")],
+        include_str!("../assets/openapi.json"),
+    )
+}
+
 /// The 64-bit FNV-1a hash, computed at compile time.
 const fn fnv1a(bytes: &[u8]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;

@@ -30,6 +30,7 @@ impl App {
             .route(assets::STYLE_PATH, get(assets::style))
             .route(assets::SCRIPT_PATH, get(assets::script))
             .route(assets::ICON_PATH, get(assets::icon))
+            .route("/openapi.json", get(assets::openapi))
             .route("/livez", get(health::livez))
             .route("/readyz", get(health::readyz))
             .route("/metrics", get(health::metrics))

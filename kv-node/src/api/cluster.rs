@@ -13,7 +13,7 @@ use std::{convert::Infallible, time::Duration};
 use axum::{
     Json, Router,
     body::Body,
-    extract::{Path, State},
+    extract::{Path, State, rejection::PathRejection},
     response::{
         IntoResponse, Response,
         sse::{Event, KeepAlive, Sse},
@@ -84,12 +84,16 @@ async fn shown(session: &Session) -> fn(ReportJson) -> Bytes {
     }
 }
 
-async fn lead(State(cluster): State<Cluster>, Path(id): Path<String>, request: Request<Body>) -> Response {
+async fn lead(
+    State(cluster): State<Cluster>,
+    id: Result<Path<String>, PathRejection>,
+    request: Request<Body>,
+) -> Response {
     let session = cluster.api.session_of(request.headers(), request.extensions());
     if let Err(refused) = session.allow_change().await {
         return Problem::from(refused).into_response();
     }
-    let Some(member) = kv_process::numbers::id(&id) else {
+    let Some(member) = id.ok().and_then(|id| kv_process::numbers::id(&id)) else {
         return Problem::bad_request("bad_id", "expected a member ID in hexadecimal").into_response();
     };
     match cluster.overview.lead(member).await {

@@ -16,6 +16,7 @@
 //! | `guard`, `browsers` | who may call which method, and from which web pages |
 //! | `large_responses` | fairness between clients that request large responses |
 //! | `cluster`, `console` | the state of the whole cluster, and the web page that shows it |
+//! | `openapi` | `/openapi.json`, which describes the HTTP routes |
 //! | `standby` | how a cluster copies another one |
 //! | `health` | gRPC's standard health service |
 //! | `probes`, `metrics`, `autopilot` | `/health`, `/livez`, `/readyz`, `/version`, `/metrics`, `/v1/cluster/autopilot` |
@@ -39,6 +40,7 @@ mod guard;
 mod health;
 mod large_responses;
 mod metrics;
+mod openapi;
 #[cfg(feature = "planted")]
 mod planted;
 mod probes;
@@ -72,7 +74,9 @@ pub(crate) fn client_port(node: Node, overview: Overview, is_demo: bool) -> Clie
         .merge(standby::router())
         .with_state(api.clone())
         .merge(cluster::router(api.clone(), overview))
-        .merge(console::router(is_demo));
+        .merge(openapi::router())
+        .merge(console::router(is_demo))
+        .method_not_allowed_fallback(problem::wrong_method);
     let others = etcd::router(&api);
     let gateway = gateway::router(
         api.clone(),

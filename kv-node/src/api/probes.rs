@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use super::{
     calls::{Api, Consistency},
-    errors::ApiError,
+    errors::{ApiError, Executed},
     problem::Problem,
     version::{ETCD_CLUSTER_VERSION, ETCD_VERSION},
 };
@@ -36,8 +36,9 @@ use crate::cluster::status::Check;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The paths that the response to an unknown path lists.
-const PATHS: [&str; 13] = [
+const PATHS: [&str; 14] = [
     "/console",
+    "/openapi.json",
     "/v1/kv/{key}",
     "/v1/kv/?prefix=",
     "/v1/cluster",
@@ -88,6 +89,7 @@ pub(super) async fn not_found(request: http::Request<axum::body::Body>) -> Respo
     let body = json!({
         "error": "no_such_path",
         "message": format!("there is nothing at {path}{why}"),
+        "outcome": Executed::No.as_str(),
         "paths": PATHS,
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()

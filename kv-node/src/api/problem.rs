@@ -64,6 +64,12 @@ impl Problem {
     }
 }
 
+/// The response to a method that a route does not support. The router adds the header `Allow`.
+pub(super) async fn wrong_method(method: Method) -> Problem {
+    let message = format!("{method} is not allowed here; see the Allow header");
+    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
+}
+
 impl From<BodyError> for Problem {
     fn from(error: BodyError) -> Problem {
         match error {

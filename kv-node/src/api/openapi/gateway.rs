@@ -1,0 +1,120 @@
+//! Derives the paths and schemas of the JSON gateway from the protobuf descriptors, which the gateway itself is driven by.
+//!
+//! The schemas give the form in which the gateway writes a message. It also reads others, such as numbers without quotes.
+
+use kv_proto::Method;
+use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
+use serde_json::{Value, json};
+
+/// Adds all methods that have a path. `notes` is `gateway.yaml`: what the descriptors do not say.
+pub(super) fn add(document: &mut Value, notes: &Value) {
+    let pool = DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET);
+    let pool = pool.expect("the generated descriptors are valid");
+    for method in Method::ALL {
+        let service = pool.get_service_by_name(method.service());
+        let found = service.and_then(|service| service.methods().find(|found| found.name() == method.name()));
+        let descriptor = found.expect("every method has a descriptor");
+        for (index, path) in method.gateway_paths().iter().enumerate() {
+            let mut operation = operation(&descriptor, &notes["methods"][method.name()]);
+            if index > 0 {
+                let usual = method.gateway_paths()[0];
+                operation["operationId"] = format!("{}{}", method.name(), index + 1).into();
+                operation["summary"] = format!("Older path of `/v3/{usual}`").into();
+                operation["deprecated"] = true.into();
+            }
+            document["paths"][format!("/v3/{path}")]["post"] = operation;
+            for message in [descriptor.input(), descriptor.output()] {
+                add_schema(&mut document["components"]["schemas"], &message, &notes["fields"]);
+            }
+        }
+    }
+}
+
+fn operation(method: &MethodDescriptor, note: &Value) -> Value {
+    let (description, schema) = match method.is_server_streaming() {
+        false => ("The response.", reference(&method.output())),
+        true => (
+            "A stream with one such object in each line. An error ends it.",
+            json!({"type": "object", "properties": {
+                "result": reference(&method.output()),
+                "error": {"$ref": "#/components/schemas/StreamError"},
+            }}),
+        ),
+    };
+    let example = note.get("example").cloned().unwrap_or_else(|| json!({}));
+    let mut operation = json!({
+        "operationId": method.name(),
+        "tags": [format!("etcd {}", method.parent_service().name())],
+        "x-stream": method.is_server_streaming(),
+        "requestBody": {"content": {"application/json": {"schema": reference(&method.input()), "example": example}}},
+        "responses": {
+            "200": {"description": description, "content": {"application/json": {"schema": schema}}},
+            "4XX": {"$ref": "#/components/responses/GatewayRefusal"},
+            "5XX": {"$ref": "#/components/responses/GatewayFailure"},
+        },
+    });
+    for field in ["summary", "description", "x-access", "security"] {
+        if let Some(value) = note.get(field) {
+            operation[field] = value.clone();
+        }
+    }
+    operation
+}
+
+fn reference(message: &MessageDescriptor) -> Value {
+    json!({"$ref": format!("#/components/schemas/{}", message.full_name())})
+}
+
+/// Adds the schema of a message, and those of all messages in it.
+fn add_schema(schemas: &mut Value, message: &MessageDescriptor, notes: &Value) {
+    let name = message.full_name();
+    // Transactions contain themselves.
+    if schemas.get(name).is_some() {
+        return;
+    }
+    schemas[name] = json!({"type": "object", "properties": {}});
+    if let Some(choice) = message.oneofs().next() {
+        let fields: Vec<_> = choice
+            .fields()
+            .map(|field| format!("`{}`", field.name()))
+            .collect();
+        schemas[name]["description"] = format!("At most one of {} is set.", fields.join(", ")).into();
+    }
+    for field in message.fields() {
+        let mut schema = field_schema(&field);
+        let own_note = notes.get(format!("{}.{}", message.name(), field.name()));
+        if let Some(note) = own_note.or_else(|| notes.get(field.name())) {
+            schema["description"] = note.clone();
+        }
+        schemas[name]["properties"][field.name()] = schema;
+        if let Kind::Message(inner) = field.kind() {
+            add_schema(schemas, &inner, notes);
+        }
+    }
+}
+
+fn field_schema(field: &FieldDescriptor) -> Value {
+    let single = match field.kind() {
+        Kind::Message(message) => reference(&message),
+        Kind::Enum(kind) => {
+            let names: Vec<_> = kind.values().map(|value| value.name().to_owned()).collect();
+            json!({"type": "string", "enum": names})
+        }
+        Kind::Bool => json!({"type": "boolean"}),
+        Kind::String => json!({"type": "string"}),
+        Kind::Bytes => json!({"type": "string", "format": "byte"}),
+        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => {
+            json!({"type": "string", "format": "int64", "pattern": "^-?[0-9]{1,19}$"})
+        }
+        Kind::Uint64 | Kind::Fixed64 => {
+            json!({"type": "string", "format": "uint64", "pattern": "^[0-9]{1,20}$"})
+        }
+        Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => json!({"type": "integer", "format": "int32"}),
+        Kind::Uint32 | Kind::Fixed32 => json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}),
+        Kind::Float | Kind::Double => json!({"type": "number"}),
+    };
+    match field.is_list() {
+        true => json!({"type": "array", "items": single}),
+        false => single,
+    }
+}

@@ -1,0 +1,974 @@
+# The OpenAPI document of a node, without etcd's JSON gateway, which gateway.rs adds.
+#
+# x-access says who may call an operation while authentication is enabled: anyone, user, keys or root (see `info`).
+# x-stream marks responses that are streams. The tests check both.
+
+openapi: 3.1.0
+info:
+  title: Quorate node
+  version: set by mod.rs
+  description: |
+    A node serves these routes on its client port (2379 by default), and so does the balancer in front of it. Any node accepts any
+    request. Every `GET` also works as `HEAD`. Later releases may add fields to responses, and values to fields that are text.
+
+    ### Authentication
+
+    While authentication is enabled, get a token from `POST /v3/auth/authenticate`, and send it as `Authorization: TOKEN`.
+    A client certificate whose common name is a user also works. Each route names who may call it:
+
+    | access | who |
+    | --- | --- |
+    | anyone | needs no token |
+    | user | every user |
+    | keys | users with permission for the keys concerned |
+    | root | users with the role `root` |
+
+    ### Errors and their outcome
+
+    Below `/v1`, an error is `{"error": NAME, "message": TEXT, "outcome": OUTCOME}`. If the outcome is `not executed`, nothing has
+    changed, and the request can be sent again. If it is `unknown`, the write may have happened or may still happen: read the key
+    before you repeat it, or repeat it with `If-Match`.
+
+    Below `/v3`, an error is etcd's `{"error": TEXT, "code": GRPC_CODE, "message": TEXT}`, which states no outcome. After a status of
+    500 or more, treat the outcome of a write as unknown: a timeout has the same status 503 as a missing leader.
+
+    Any route can refuse a browser: with 403 `another_origin` unless `--cors` allows the page, and with 421 `unknown_host` unless
+    the host name is the node's own or in `--host-whitelist`.
+
+    ### Limits
+
+    A key and its value may have `--max-request-bytes` together (1.5 MiB by default). A request, including the upload of its body,
+    may take `--request-timeout` (5 s by default). Streams, and the wait for a lock or an election, have no time limit.
+
+    ### etcd's JSON gateway
+
+    The routes below `/v3` are etcd's gRPC methods. They also exist below `/v3beta`, and accept WebSockets. Keys and values are
+    base64, 64-bit integers are strings, and fields that are zero or empty are omitted. Requests may also use numbers for integers
+    and enums, and field names in camel case. Unknown fields are ignored, and an empty body means `{}`.
+servers:
+  - url: /
+security:
+  - {}
+  - token: []
+tags:
+  - {name: Keys, description: "Each key has a path, and values are sent as they are."}
+  - {name: Cluster, description: "The state of the whole cluster. IDs are hexadecimal."}
+  - {name: Probes, description: "The state of the node that responds."}
+  - {name: etcd KV, description: "Ranges and transactions."}
+  - {name: etcd Watch, description: "Changes as they happen."}
+  - {name: etcd Lease, description: "Keys that expire."}
+  - {name: etcd Lock, description: "Locks that end with a lease."}
+  - {name: etcd Election, description: "Leader elections for applications."}
+  - {name: etcd Cluster, description: "Members. IDs are decimal."}
+  - {name: etcd Maintenance, description: "Alarms, backups and checksums."}
+  - {name: etcd Auth, description: "Users and roles."}
+
+paths:
+  /v1/kv/{key}:
+    parameters:
+      - name: key
+        in: path
+        required: true
+        description: The rest of the path, percent-decoded. It can contain slashes and any bytes.
+        schema: {type: string, minLength: 1}
+        example: greeting
+    get:
+      operationId: getKey
+      tags: [Keys]
+      summary: Read a key
+      x-access: keys
+      parameters:
+        - {$ref: "#/components/parameters/rev"}
+        - {$ref: "#/components/parameters/consistency"}
+        - {$ref: "#/components/parameters/Quorate-Consistency"}
+        - name: If-None-Match
+          in: header
+          description: ETags of values that the client already has.
+          schema: {type: string}
+      responses:
+        "200":
+          description: The value.
+          headers:
+            ETag: {$ref: "#/components/headers/ETag"}
+            Quorate-Revision: {$ref: "#/components/headers/Quorate-Revision"}
+            Quorate-Mod-Revision: {$ref: "#/components/headers/Quorate-Mod-Revision"}
+            Quorate-Create-Revision: {description: The revision that created the key., required: true, schema: {type: integer}}
+            Quorate-Version: {description: The number of writes since then., required: true, schema: {type: integer}}
+            Quorate-Lease: {description: "The ID of its lease, if it has one.", schema: {type: integer}}
+          content: {application/octet-stream: {}}
+        "304": {description: The key still has an ETag of `If-None-Match`.}
+        "404": {$ref: "#/components/responses/KeyNotFound"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "410": {$ref: "#/components/responses/Compacted"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+    put:
+      operationId: putKey
+      tags: [Keys]
+      summary: Write a key
+      x-access: keys
+      parameters:
+        - {$ref: "#/components/parameters/prev"}
+        - {$ref: "#/components/parameters/If-Match"}
+        - name: If-None-Match
+          in: header
+          description: Write only if the key does not exist. Cannot be combined with `If-Match`.
+          schema: {type: string, enum: ["*"]}
+      requestBody:
+        description: The value, with any content type.
+        content: {application/octet-stream: {schema: {type: string, format: binary}, example: hello}}
+      responses:
+        "200":
+          description: The key was written.
+          headers:
+            ETag: {$ref: "#/components/headers/ETag"}
+            Quorate-Revision: {$ref: "#/components/headers/Quorate-Revision"}
+            Quorate-Mod-Revision: {$ref: "#/components/headers/Quorate-Mod-Revision"}
+          content: {application/json: {schema: {$ref: "#/components/schemas/Written"}}}
+        "201":
+          description: The key was created, as `If-None-Match` demanded.
+          headers:
+            ETag: {$ref: "#/components/headers/ETag"}
+            Quorate-Revision: {$ref: "#/components/headers/Quorate-Revision"}
+            Quorate-Mod-Revision: {$ref: "#/components/headers/Quorate-Mod-Revision"}
+          content: {application/json: {schema: {$ref: "#/components/schemas/Written"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "408": {$ref: "#/components/responses/BodyTimedOut"}
+        "412": {$ref: "#/components/responses/PreconditionFailed"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        "507": {$ref: "#/components/responses/NoSpace"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+    delete:
+      operationId: deleteKey
+      tags: [Keys]
+      summary: Delete a key
+      x-access: keys
+      parameters:
+        - {$ref: "#/components/parameters/prev"}
+        - {$ref: "#/components/parameters/If-Match"}
+      responses:
+        "200":
+          description: The key was deleted.
+          headers:
+            Quorate-Revision: {$ref: "#/components/headers/Quorate-Revision"}
+          content: {application/json: {schema: {$ref: "#/components/schemas/Written"}}}
+        "404": {$ref: "#/components/responses/KeyNotFound"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "412": {$ref: "#/components/responses/PreconditionFailed"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/kv:
+    get:
+      operationId: listKeys
+      tags: [Keys]
+      summary: List keys by prefix, in pages
+      description: >-
+        Also at `/v1/kv/`. The list is sorted by key, and all its pages show the same revision. A page ends early once its keys and
+        values exceed 4 MiB.
+      x-access: keys
+      parameters:
+        - name: prefix
+          in: query
+          description: Only keys that begin with these bytes.
+          schema: {type: string}
+          example: app/
+        - name: limit
+          in: query
+          description: The number of keys on a page.
+          schema: {type: integer, minimum: 1, maximum: 1000, default: 100}
+        - name: cursor
+          in: query
+          description: The `cursor` of the previous page.
+          schema: {type: string}
+        - name: keys_only
+          in: query
+          description: Omit the values.
+          allowEmptyValue: true
+          schema: {type: boolean}
+        - name: delimiter
+          in: query
+          description: >-
+            List one level, like a folder: keys that contain the delimiter after the prefix are grouped in `prefixes`. This takes the
+            same time however many keys there are below.
+          schema: {type: string, minLength: 1}
+        - {$ref: "#/components/parameters/rev"}
+        - {$ref: "#/components/parameters/consistency"}
+        - {$ref: "#/components/parameters/Quorate-Consistency"}
+      responses:
+        "200":
+          description: A page; with `delimiter`, a level.
+          headers:
+            Quorate-Revision: {$ref: "#/components/headers/Quorate-Revision"}
+          content:
+            application/json:
+              schema:
+                oneOf: [{$ref: "#/components/schemas/Page"}, {$ref: "#/components/schemas/Level"}]
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "410": {$ref: "#/components/responses/Compacted"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/cluster:
+    get:
+      operationId: getCluster
+      tags: [Cluster]
+      summary: Show the members, their health, and what needs attention
+      description: Also works without a leader.
+      x-access: user
+      responses:
+        "200":
+          description: The cluster as this node sees it.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ClusterState"}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/cluster/events:
+    get:
+      operationId: followCluster
+      tags: [Cluster]
+      summary: Follow the state of the cluster
+      x-access: user
+      x-stream: true
+      responses:
+        "200":
+          description: >-
+            Server-sent events, once a second and whenever the leader or the members change. The data of each is the JSON of
+            `GET /v1/cluster`.
+          content: {text/event-stream: {}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/cluster/autopilot:
+    get:
+      operationId: getAutopilot
+      tags: [Cluster]
+      summary: Show the changes of members that the leader plans and has made
+      x-access: user
+      responses:
+        "200":
+          description: The leader's report.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Autopilot"}}}
+        "502":
+          description: "`leader_does_not_tell`: the leader did not return a report."
+          content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/cluster/revisions:
+    get:
+      operationId: getRevisionAges
+      tags: [Cluster]
+      summary: Show how old revisions are
+      description: A key was written after the last item with a lower revision than its own, and before the next one.
+      x-access: user
+      responses:
+        "200":
+          description: Samples since the start of this node, the oldest first.
+          content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Age"}}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/cluster/leader/{id}:
+    post:
+      operationId: transferLeadership
+      tags: [Cluster]
+      summary: Make a member the leader
+      x-access: root
+      parameters:
+        - name: id
+          in: path
+          required: true
+          description: The ID of the member, in hexadecimal.
+          schema: {type: string}
+          example: 8e9e05c52164694d
+      responses:
+        "204": {description: The member is the leader.}
+        "409":
+          description: "`not_transferred`: the member is not the leader yet. Only a voter that has caught up can take over."
+          content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/cluster/trace:
+    post:
+      operationId: traceWrite
+      tags: [Cluster]
+      summary: Time the stages of one write on all members
+      description: Writes a new key below `quorate/trace/`, and deletes it again.
+      x-access: keys
+      responses:
+        "200":
+          description: The stages.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Trace"}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        "507": {$ref: "#/components/responses/NoSpace"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/cluster/standby:
+    get:
+      operationId: getStandby
+      tags: [Cluster]
+      summary: Show how far a standby has copied another cluster
+      x-access: root
+      responses:
+        "200":
+          description: The state of the copy.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Standby"}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+    post:
+      operationId: changeStandby
+      tags: [Cluster]
+      summary: Change a standby; only for `quorate migrate`
+      x-access: root
+      requestBody:
+        description: A change of up to 31 MiB, in the internal format of the node's release.
+        required: true
+        content: {application/octet-stream: {schema: {type: string, format: binary}}}
+      responses:
+        "200":
+          description: The state of the copy after the change.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Standby"}}}
+        "409":
+          description: "`not_standby`, `not_empty`, `other_revision`, `other_cutover`: the change does not fit the cluster's state."
+          content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "408": {$ref: "#/components/responses/BodyTimedOut"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        "507": {$ref: "#/components/responses/NoSpace"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /health:
+    get:
+      operationId: getHealth
+      tags: [Probes]
+      summary: Check that a read succeeds, as in etcd
+      x-access: anyone
+      security: []
+      parameters:
+        - name: serializable
+          in: query
+          description: With `true`, a local read is enough, and no leader is needed.
+          schema: {type: string}
+        - name: exclude
+          in: query
+          description: "Alarms to ignore: `NOSPACE`, `CORRUPT`."
+          schema: {type: array, items: {type: string}}
+      responses:
+        "200":
+          description: The node is healthy.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Health"}}}
+        "503":
+          description: There is no leader, an alarm is raised, the read failed, or the node is starting.
+          content:
+            application/json:
+              schema:
+                oneOf: [{$ref: "#/components/schemas/Health"}, {$ref: "#/components/schemas/Problem"}]
+
+  /livez:
+    get:
+      operationId: getLiveness
+      tags: [Probes]
+      summary: Check that the process works; if not, restart it
+      x-access: anyone
+      security: []
+      parameters: [{$ref: "#/components/parameters/verbose"}, {$ref: "#/components/parameters/exclude"}]
+      responses:
+        "200": {$ref: "#/components/responses/ChecksPassed"}
+        "404": {$ref: "#/components/responses/NoSuchCheck"}
+        "503": {$ref: "#/components/responses/ChecksFailed"}
+
+  /livez/{check}:
+    get:
+      operationId: getLivenessCheck
+      tags: [Probes]
+      summary: Run one check of `/livez`
+      x-access: anyone
+      security: []
+      parameters: [{$ref: "#/components/parameters/check"}, {$ref: "#/components/parameters/verbose"}]
+      responses:
+        "200": {$ref: "#/components/responses/ChecksPassed"}
+        "400": {$ref: "#/components/responses/CheckNotText"}
+        "404": {$ref: "#/components/responses/NoSuchCheck"}
+        "503": {$ref: "#/components/responses/ChecksFailed"}
+
+  /readyz:
+    get:
+      operationId: getReadiness
+      tags: [Probes]
+      summary: Check that requests can be served
+      x-access: anyone
+      security: []
+      parameters: [{$ref: "#/components/parameters/verbose"}, {$ref: "#/components/parameters/exclude"}]
+      responses:
+        "200": {$ref: "#/components/responses/ChecksPassed"}
+        "404": {$ref: "#/components/responses/NoSuchCheck"}
+        "503": {$ref: "#/components/responses/ChecksFailed"}
+
+  /readyz/{check}:
+    get:
+      operationId: getReadinessCheck
+      tags: [Probes]
+      summary: Run one check of `/readyz`
+      x-access: anyone
+      security: []
+      parameters: [{$ref: "#/components/parameters/check"}, {$ref: "#/components/parameters/verbose"}]
+      responses:
+        "200": {$ref: "#/components/responses/ChecksPassed"}
+        "400": {$ref: "#/components/responses/CheckNotText"}
+        "404": {$ref: "#/components/responses/NoSuchCheck"}
+        "503": {$ref: "#/components/responses/ChecksFailed"}
+
+  /version:
+    get:
+      operationId: getVersion
+      tags: [Probes]
+      summary: Show the versions of Quorate and of its etcd API
+      x-access: anyone
+      security: []
+      responses:
+        "200":
+          description: The versions.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Version"}}}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
+  /metrics:
+    get:
+      operationId: getMetrics
+      tags: [Probes]
+      summary: Get the metrics for Prometheus
+      x-access: anyone
+      security: []
+      responses:
+        "200":
+          description: The metrics in Prometheus' text format.
+          content: {text/plain: {}}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
+  /openapi.json:
+    get:
+      operationId: getOpenApi
+      tags: [Probes]
+      summary: Get the OpenAPI document
+      x-access: anyone
+      security: []
+      responses:
+        "200":
+          description: The document.
+          content: {application/json: {}}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
+components:
+  securitySchemes:
+    token:
+      type: apiKey
+      in: header
+      name: Authorization
+      description: The token from `POST /v3/auth/authenticate`. Only needed while authentication is enabled.
+
+  parameters:
+    rev:
+      name: rev
+      in: query
+      description: Read at this revision instead of the current one.
+      schema: {type: integer, format: int64, minimum: 1}
+    consistency:
+      name: consistency
+      in: query
+      description: A serializable read uses this node's copy, which needs no quorum but can be stale.
+      schema: {type: string, enum: [linearizable, serializable], default: linearizable}
+    Quorate-Consistency:
+      name: Quorate-Consistency
+      in: header
+      description: Takes the same values as `consistency`, and is ignored if that is given.
+      schema: {type: string}
+    prev:
+      name: prev
+      in: query
+      description: Return the previous value. `?prev` alone means true.
+      allowEmptyValue: true
+      schema: {type: boolean}
+    If-Match:
+      name: If-Match
+      in: header
+      description: Only if the key has this ETag, such as `"7"` with the quotes. With `*`, only if it exists.
+      schema: {type: string, pattern: '^(\*|"[0-9]+")$'}
+    check:
+      name: check
+      in: path
+      required: true
+      description: The name of a check, as `?verbose` lists them.
+      schema: {type: string}
+      example: serializable_read
+    verbose:
+      name: verbose
+      in: query
+      description: With `true` or no value, list the checks even if all have passed.
+      schema: {type: string}
+    exclude:
+      name: exclude
+      in: query
+      description: Checks to leave out.
+      schema: {type: array, items: {type: string}}
+
+  headers:
+    ETag:
+      description: The revision of the key's last write, in quotes.
+      required: true
+      schema: {type: string, pattern: '^"[0-9]+"$'}
+    Quorate-Revision:
+      description: The current revision of the store.
+      required: true
+      schema: {type: integer}
+    Quorate-Mod-Revision:
+      description: The revision of the key's last write.
+      required: true
+      schema: {type: integer}
+    Retry-After:
+      description: Seconds to wait before the next attempt.
+      schema: {type: integer}
+
+  responses:
+    BadRequest:
+      description: The request is invalid, and `message` says why. Unknown and repeated query parameters are errors below `/v1/kv`.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    Unauthorized:
+      description: "`user_empty`, `invalid_auth_token`, `old_auth_revision`: the token is missing or no longer valid. Log in again."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    Forbidden:
+      description: "`permission_denied`: the user lacks permission."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    KeyNotFound:
+      description: "`key_not_found`: there is no such key."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    BodyTimedOut:
+      description: "`body_timed_out`: the body did not arrive in time."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    Compacted:
+      description: "`compacted`: the revision no longer exists. Start a list again from its first page."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    PreconditionFailed:
+      description: "`precondition_failed`: the condition does not hold. `mod_revision` is that of the key."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    TooLarge:
+      description: "`request_too_large`: the request exceeds the limit."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    TooManyRequests:
+      description: "`too_many_requests`: too many requests are waiting. Try again."
+      headers: {Retry-After: {$ref: "#/components/headers/Retry-After"}}
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    Unavailable:
+      description: "`no_leader`, `starting`, `catching_up`, `stopped` and others: not executed. Try again, or try another node."
+      headers: {Retry-After: {$ref: "#/components/headers/Retry-After"}}
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    TimedOut:
+      description: "`timed_out`, `leader_lost`, `connection_lost`: the outcome of a write is unknown."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    NoSpace:
+      description: "`no_space`: the disk or the quota is full."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    OtherProblem:
+      description: Another error, such as 500 if the store is damaged. See its `outcome`.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    ChecksPassed:
+      description: "`ok`."
+      content: {text/plain: {}}
+    ChecksFailed:
+      description: "A line for each check: `[+]NAME ok` or `[-]NAME failed: REASON`. While the node starts, it can be JSON instead."
+      content:
+        text/plain: {}
+        application/json: {schema: {$ref: "#/components/schemas/Problem"}}
+    NoSuchCheck:
+      description: There is no such check, or all are excluded.
+      content: {text/plain: {}}
+    CheckNotText:
+      description: The name is not UTF-8.
+      content: {text/plain: {}}
+    GatewayRefusal:
+      description: >-
+        The request was refused. The status follows from the gRPC code: 400 (invalid, not possible now, or no token), 401 (invalid
+        token), 403 (no permission), 404 (not found), 408 (incomplete body), 429 (too large, too many, or no space).
+      content: {application/json: {schema: {$ref: "#/components/schemas/GatewayError"}}}
+    GatewayFailure:
+      description: >-
+        503 without a leader and after a timeout; the outcome of a write may be unknown. As in etcd, locks and elections also report
+        refusals with 500.
+      content: {application/json: {schema: {$ref: "#/components/schemas/GatewayError"}}}
+
+  schemas:
+    Problem:
+      description: An error.
+      type: object
+      required: [error, message, outcome]
+      properties:
+        error: {type: string, description: A name for programs.}
+        message: {type: string, description: An explanation for people.}
+        outcome: {type: string, enum: [not executed, unknown], description: Whether the request may have been executed.}
+        mod_revision: {type: [integer, "null"], format: int64, description: "Only with 412; null if there is no such key."}
+      examples:
+        - {error: key_not_found, message: there is no such key, outcome: not executed}
+
+    GatewayError:
+      description: An error of the gateway.
+      type: object
+      required: [error, message]
+      properties:
+        error: {type: string, description: "The same as `message`."}
+        message: {type: string, description: "etcd's text for the error."}
+        code: {type: integer, format: int64, description: "The gRPC code."}
+
+    StreamError:
+      description: An error after a stream has begun.
+      type: object
+      required: [grpc_code, http_code, http_status, message]
+      properties:
+        grpc_code: {type: integer, format: int64}
+        http_code: {type: integer, format: int64}
+        http_status: {type: string}
+        message: {type: string}
+
+    Written:
+      description: The result of a write.
+      type: object
+      required: [revision]
+      properties:
+        revision: {type: integer, format: int64, description: "The revision of the write."}
+        deleted: {type: integer, format: int64, description: "1 after a deletion."}
+        prev:
+          anyOf: [{$ref: "#/components/schemas/Item"}, {type: "null"}]
+          description: "Only with `?prev`; null if the key was new."
+
+    Item:
+      description: A key with its value.
+      type: object
+      required: [create_revision, mod_revision, version]
+      properties:
+        key: {type: string}
+        key_base64: {type: string, format: byte, description: "Instead of `key`, if that is not UTF-8."}
+        value: {type: string}
+        value_base64: {type: string, format: byte, description: "Instead of `value`, if that is not UTF-8."}
+        create_revision: {type: integer, format: int64, description: "The revision that created the key."}
+        mod_revision: {type: integer, format: int64, description: "The revision of its last write."}
+        version: {type: integer, format: int64, description: "The number of writes since it was created."}
+        lease: {type: integer, format: int64, description: "The ID of its lease."}
+
+    Page:
+      description: A page of a list.
+      type: object
+      required: [revision, items, more, remaining]
+      properties:
+        revision: {type: integer, format: int64, description: "The revision that the list shows."}
+        items: {type: array, items: {$ref: "#/components/schemas/Item"}}
+        more: {type: boolean, description: "Whether there is another page."}
+        remaining: {type: integer, format: int64, description: "The number of keys after this page."}
+        cursor: {type: string, description: "For the next page."}
+
+    Level:
+      description: A page of a list with a delimiter.
+      type: object
+      required: [revision, items, prefixes, more]
+      properties:
+        revision: {type: integer, format: int64, description: "The revision that the list shows."}
+        items:
+          type: array
+          items: {$ref: "#/components/schemas/Name"}
+          description: "The keys without the delimiter after the prefix."
+        prefixes: {type: array, items: {$ref: "#/components/schemas/Name"}, description: "The common beginnings of all other keys."}
+        more: {type: boolean, description: "Whether there is another page."}
+        cursor: {type: string, description: "For the next page."}
+
+    Name:
+      description: A key or a prefix.
+      type: object
+      properties:
+        key: {type: string}
+        key_base64: {type: string, format: byte, description: "Instead of `key`, if that is not UTF-8."}
+
+    Health:
+      description: The result of a health check.
+      type: object
+      required: [health, reason]
+      properties:
+        health: {type: string, description: "`true` or `false`, as text."}
+        reason: {type: string, description: "Why it is not healthy."}
+
+    Version:
+      description: The versions of a node.
+      type: object
+      required: [quorate, etcdserver, etcdcluster]
+      properties:
+        quorate: {type: string, description: "The release."}
+        etcdserver: {type: string, description: "The release of etcd whose API this is."}
+        etcdcluster: {type: string, description: "The same with the patch level 0."}
+
+    ClusterState:
+      description: A cluster as one of its members sees it.
+      type: object
+      required: [cluster_id, reported_by, at_unix_ms, leader, term, voters, failure_tolerance, summary, problems, alarms, members,
+        timeline, busiest, hides_busiest]
+      properties:
+        cluster_id: {type: string}
+        reported_by: {type: string, description: "The ID of the member that made this report."}
+        at_unix_ms: {type: integer, format: int64, description: "When it was made."}
+        leader: {type: [string, "null"], description: "Null if no leader reaches a quorum."}
+        term: {type: integer, format: int64, description: "The latest term that any member has reported."}
+        voters: {type: integer, format: int64}
+        failure_tolerance:
+          type: [integer, "null"]
+          format: int64
+          description: "How many more voters can fail; null without a leader."
+        summary: {type: string, description: "The state in a sentence."}
+        problems: {type: array, items: {$ref: "#/components/schemas/Finding"}, description: "The most urgent first."}
+        alarms: {type: array, items: {$ref: "#/components/schemas/Alarm"}}
+        members: {type: array, items: {$ref: "#/components/schemas/Member"}}
+        timeline: {type: array, items: {$ref: "#/components/schemas/Event"}, description: "The newest first."}
+        busiest: {type: array, items: {$ref: "#/components/schemas/BusyPrefix"}, description: "The prefixes with the most writes."}
+        hides_busiest: {type: boolean, description: "Whether `busiest` is empty because the caller lacks the role root."}
+
+    Finding:
+      description: Something that needs attention.
+      type: object
+      required: [severity, text, fix]
+      properties:
+        severity: {type: string, description: "`error` if requests fail, else `warning`."}
+        text: {type: string, description: "What is wrong."}
+        fix: {type: string, description: "What to do."}
+        command: {type: string, description: "A command that does it."}
+        unreachable: {type: array, items: {type: string}, description: "The IDs of the members whose return would end it."}
+
+    Alarm:
+      description: A raised alarm.
+      type: object
+      required: [member, kind]
+      properties:
+        member: {type: string}
+        kind: {type: string, description: "`NOSPACE` or `CORRUPT`."}
+
+    Member:
+      description: A member.
+      type: object
+      required: [id, name, zone, role, health, silent_for_ms, silent_for_at_least, client_urls, peer_urls, next, voted_for_leader,
+        round_trip_us, lag, age_ms, node, load]
+      properties:
+        id: {type: string}
+        name: {type: string, description: "Empty until it has started once."}
+        zone: {type: string, description: "Its failure domain."}
+        role: {type: string, description: "`leader`, `voter` or `learner`."}
+        health: {type: string, description: "`healthy`, `catching_up`, `stalled`, `silent`, `unstarted` or `no_leader`."}
+        silent_for_ms: {type: [integer, "null"], format: int64}
+        silent_for_at_least: {type: boolean, description: "Whether it may have been silent for longer."}
+        client_urls: {type: array, items: {type: string}}
+        peer_urls: {type: array, items: {type: string}}
+        next: {type: [string, "null"], description: "The change that autopilot plans, in words."}
+        voted_for_leader: {type: [boolean, "null"]}
+        round_trip_us: {type: [integer, "null"], format: int64, description: "Of a heartbeat from the leader."}
+        lag: {type: [integer, "null"], format: int64, description: "How many of the leader's entries it lacks."}
+        age_ms: {type: [integer, "null"], format: int64, description: "The age of `node` and `load`."}
+        node: {anyOf: [{$ref: "#/components/schemas/NodeState"}, {type: "null"}]}
+        load: {anyOf: [{$ref: "#/components/schemas/Load"}, {type: "null"}]}
+
+    NodeState:
+      description: What a member last said about itself.
+      type: object
+      required: [version, uptime_ms, term, leader, log, revision, keys, db_bytes, db_used_bytes, quota_bytes, log_bytes,
+        free_bytes, memory_bytes, pending, watches, failing]
+      properties:
+        version: {type: string}
+        uptime_ms: {type: integer, format: int64}
+        term: {type: integer, format: int64}
+        leader: {type: [string, "null"]}
+        log: {$ref: "#/components/schemas/Log"}
+        revision: {type: integer, format: int64}
+        keys: {type: integer, format: int64}
+        db_bytes: {type: integer, format: int64, description: "The size of the store on disk."}
+        db_used_bytes: {type: integer, format: int64, description: "The part of it that is in use."}
+        quota_bytes: {type: integer, format: int64}
+        log_bytes: {type: integer, format: int64}
+        free_bytes: {type: [integer, "null"], format: int64, description: "Free space on the disk."}
+        memory_bytes: {type: [integer, "null"], format: int64, description: "Resident memory."}
+        pending: {type: integer, format: int64, description: "Writes that are waiting."}
+        watches: {type: integer, format: int64}
+        failing: {type: array, items: {type: string}, description: "Readiness checks that fail, with the reasons."}
+        backup_failure: {type: string, description: "Why the last scheduled backup failed."}
+
+    Log:
+      description: Indexes in the Raft log of a member; 0 if there is no such entry.
+      type: object
+      required: [first, last, committed, applied, snapshot, terms]
+      properties:
+        first: {type: integer, format: int64}
+        last: {type: integer, format: int64}
+        committed: {type: integer, format: int64}
+        applied: {type: integer, format: int64}
+        snapshot: {type: integer, format: int64, description: "The last entry in the latest snapshot."}
+        terms: {type: array, items: {$ref: "#/components/schemas/Term"}, description: "The latest terms, in ascending order."}
+
+    Term:
+      description: Where a term begins in a log.
+      type: object
+      required: [term, from]
+      properties:
+        term: {type: integer, format: int64}
+        from: {type: integer, format: int64}
+
+    Load:
+      description: Requests from clients in the last second.
+      type: object
+      required: [writes_per_s, reads_per_s, write_p50_us, write_p99_us, read_p50_us, read_p99_us]
+      properties:
+        writes_per_s: {type: number}
+        reads_per_s: {type: number}
+        write_p50_us: {type: [integer, "null"], format: int64}
+        write_p99_us: {type: [integer, "null"], format: int64}
+        read_p50_us: {type: [integer, "null"], format: int64}
+        read_p99_us: {type: [integer, "null"], format: int64}
+
+    Event:
+      description: Something that happened in the cluster.
+      type: object
+      required: [at_unix_ms, kind, text]
+      properties:
+        at_unix_ms: {type: integer, format: int64}
+        kind:
+          type: string
+          description: "`election`, `member`, `health`, `outage`, `recovery`, `alarm`, `backup`, `start` or `autopilot`."
+        text: {type: string}
+        member: {type: string, description: "The ID of the member of an `outage` or `recovery`."}
+
+    BusyPrefix:
+      description: A prefix or key with many writes.
+      type: object
+      required: [prefix, writes_per_s]
+      properties:
+        prefix: {type: string}
+        writes_per_s: {type: number, description: "Estimated from a sample."}
+
+    Age:
+      description: How old a revision is.
+      type: object
+      required: [revision, age_ms]
+      properties:
+        revision: {type: integer, format: int64}
+        age_ms: {type: integer, format: int64, description: "How long ago it was the latest one."}
+
+    Trace:
+      description: The stages of one write.
+      type: object
+      required: [key, revision, index, received_by, total_us, steps]
+      properties:
+        key: {type: string}
+        revision: {type: integer, format: int64}
+        index: {type: integer, format: int64, description: "Its entry in the Raft log."}
+        received_by: {type: string, description: "The name of the member that received the request."}
+        total_us: {type: integer, format: int64}
+        steps: {type: array, items: {$ref: "#/components/schemas/TraceStep"}}
+
+    TraceStep:
+      description: A stage of a write.
+      type: object
+      required: [at_us, member, stage]
+      properties:
+        at_us: {type: integer, format: int64, description: "Since the request arrived; estimated for other members."}
+        member: {type: string, description: "Its name."}
+        stage:
+          type: string
+          description: "`received`, `forwarded`, `appended`, `synced`, `committed`, `applied`, `watched` or `answered`."
+
+    Standby:
+      description: How far a standby has copied another cluster.
+      type: object
+      required: [source, backup_revision, has_cutover, revision, auth_revision, auth_enabled]
+      properties:
+        source: {type: [string, "null"], description: "The ID of that cluster; null if this one is not a standby."}
+        backup_revision: {type: integer, format: int64, description: "The revision with which the copy began."}
+        has_cutover: {type: boolean, description: "Whether a cutover has begun and not ended."}
+        revision: {type: integer, format: int64, description: "The revision that the copy has reached."}
+        auth_revision: {type: integer, format: int64, description: "The revision of its users and roles."}
+        auth_enabled: {type: boolean}
+
+    Autopilot:
+      description: The leader's view of the members.
+      type: object
+      required: [cluster_id, leader, term, healthy, failure_tolerance, min_voters, max_voters, reap_after_ms, members, decisions]
+      properties:
+        cluster_id: {type: string}
+        leader: {type: string}
+        term: {type: integer, format: int64}
+        healthy: {type: boolean, description: "Whether all members respond and have caught up."}
+        failure_tolerance: {type: integer, format: int64, description: "How many more voters can fail."}
+        min_voters: {type: integer, format: int64}
+        max_voters: {type: integer, format: int64}
+        reap_after_ms: {type: integer, format: int64, description: "`--reap-after`; 0 means never."}
+        members: {type: array, items: {$ref: "#/components/schemas/AutopilotMember"}}
+        decisions: {type: array, items: {$ref: "#/components/schemas/Decision"}, description: "The newest first."}
+
+    AutopilotMember:
+      description: A member as the leader sees it.
+      type: object
+      required: [id, name, zone, role, health, for_ms, next]
+      properties:
+        id: {type: string}
+        name: {type: string}
+        zone: {type: string}
+        role: {type: string, description: "`leader`, `voter` or `learner`."}
+        health: {type: string, description: "`healthy`, `catching_up`, `stalled`, `silent`, `unstarted` or `no_quorum`."}
+        for_ms: {type: integer, format: int64, description: "For how long it has been responding, silent or stalled."}
+        next: {anyOf: [{$ref: "#/components/schemas/Plan"}, {type: "null"}]}
+
+    Plan:
+      description: What happens to a member if nothing changes.
+      type: object
+      required: [action]
+      properties:
+        action: {type: string, description: "`promote`, `replace`, `remove` or `keep`."}
+        in_ms: {type: integer, format: int64, description: "Absent unless it depends only on time."}
+        by: {type: string, description: "The ID of the member that replaces it."}
+        why: {type: string, description: "Why it is kept, or the condition for the change."}
+
+    Decision:
+      description: A change that autopilot has made.
+      type: object
+      required: [at_unix_ms, action, members, ids]
+      properties:
+        at_unix_ms: {type: integer, format: int64}
+        action: {type: string, description: "`promote`, `replace` or `remove`."}
+        members: {type: array, items: {type: string}, description: "Their names; a replaced member comes first."}
+        ids: {type: array, items: {type: string}}
+        error: {type: string, description: "Why the change may have failed."}
