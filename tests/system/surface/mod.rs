@@ -7,6 +7,7 @@ mod exit_codes;
 mod fields;
 mod links;
 mod metrics;
+mod openapi;
 mod program;
 mod reports;
 mod routes;

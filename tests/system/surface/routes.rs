@@ -12,7 +12,7 @@ use crate::harness::eventually;
 /// response, and headers can follow in further lines.
 type Requests = &'static [&'static str];
 
-const REST: Requests = &[
+pub(super) const REST: Requests = &[
     r#"POST /v3/lease/grant {"TTL": 3600, "ID": 7}"#,
     r#"POST /v3/kv/put {"key": "YQ==", "value": "YQ==", "lease": 7}"#,
     // Key and value are not UTF-8.
@@ -35,7 +35,7 @@ const REST: Requests = &[
     "DELETE /v1/kv/a?prev",
 ];
 /// Whether a path of the gateway exists is seen in `rpc`. These are for the fields of some responses.
-const GATEWAY: Requests = &[
+pub(super) const GATEWAY: Requests = &[
     r#"POST /v3/kv/put {"key": "YQ==", "value": "YQ==", "lease": 7}"#,
     r#"POST /v3/kv/put {"key": "YQ==", "value": "YQ==", "lease": 7, "prev_kv": true}"#,
     r#"POST /v3/kv/range {"key": "AA==", "range_end": "AA==", "limit": 1}"#,
@@ -47,7 +47,7 @@ const GATEWAY: Requests = &[
     "POST /v3/cluster/member/list {}",
     "POST /v3/maintenance/status {}",
 ];
-const PROBES: Requests = &[
+pub(super) const PROBES: Requests = &[
     "GET /health",
     "GET /livez",
     "GET /livez/running",
@@ -64,17 +64,20 @@ const PROBES: Requests = &[
     "GET /readyz/stopping",
     "GET /metrics",
     "GET /version",
+    "GET /openapi.json",
     "GET /missing",
 ];
 /// Of the console's files only the pages are listed: what they load is their own business.
-const CONSOLE: Requests = &[
+pub(super) const CONSOLE: Requests = &[
     "GET /\nAccept: text/html",
     "OPTIONS /",
     "GET /console",
     "GET /console/",
     "GET /console/index.html",
     "GET /console/raft.html",
+    "GET /v1/cluster",
     "GET /v1/cluster/events",
+    "GET /v1/cluster/revisions",
     "GET /v1/cluster/standby",
     "POST /v1/cluster/standby invalid",
     "POST /v1/cluster/trace",
@@ -91,7 +94,7 @@ const BALANCER: Requests = &[
     "GET /livez",
     "GET /readyz",
 ];
-const WEB: Requests = &[
+pub(super) const WEB: Requests = &[
     "GET /",
     "POST /names name=ann",
     "GET /names?name=ann",
@@ -107,6 +110,7 @@ const WEB: Requests = &[
     "GET /assets/style.css",
     "GET /assets/live.js",
     "GET /assets/icon.svg",
+    "GET /openapi.json",
     "GET /livez",
     "GET /readyz",
     "GET /metrics",
@@ -131,6 +135,10 @@ impl Observer {
             self.routes
                 .insert(format!("{name} {method} {target} -> {status}"));
             let path = target.split('?').next().unwrap_or_default();
+            // How a document is worded is not promised.
+            if path == "/openapi.json" {
+                continue;
+            }
             let source = format!("{name} {method} {path} -> {status}");
             let json = json_of(response).await;
             self.fields.extend(fields::of(&source, &json));

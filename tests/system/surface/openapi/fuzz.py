@@ -1,0 +1,43 @@
+"""Runs schemathesis against a server, with the document that it serves: fuzz.py CONFIGURATION URL
+
+QUORATE_OPENAPI_CASES=N makes the run longer: N random cases for each operation instead of 10.
+QUORATE_OPENAPI_SEED chooses other cases.
+"""
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from document import fetch, operations
+
+
+def tighten(document):
+    """Clients must expect new fields and rare errors. Here they mean that the document is incomplete."""
+    for name, schema in document["components"]["schemas"].items():
+        # The names of protobuf's messages contain a dot. They are also requests, in which unknown fields are allowed.
+        if "." not in name:
+            schema["additionalProperties"] = False
+    for _, _, operation in operations(document):
+        operation["responses"].pop("default", None)
+
+
+def main(configuration, url):
+    document = fetch(url)
+    tighten(document)
+    cases = os.environ.get("QUORATE_OPENAPI_CASES")
+    command = [sys.executable, "-m", "schemathesis.cli", "--config-file", Path(configuration).resolve(), "run", "openapi.json"]
+    command += ["--url", url, "--seed", os.environ.get("QUORATE_OPENAPI_SEED", "1"), "--max-examples", cases or "10"]
+    command += ["--generation-database", "none", "--generation-with-security-parameters", "false", "--max-redirects", "0"]
+    # Health checks are about the speed of the generators, which depends on the machine.
+    command += ["--suppress-health-check", "all", "--request-timeout", "120", "--no-color"]
+    variables = os.environ | {"NO_PROXY": "*", "no_proxy": "*", "PYTHONHASHSEED": "0"}
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "openapi.json").write_text(json.dumps(document))
+        return subprocess.run(command, cwd=folder, env=variables, check=False).returncode
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))
