@@ -68,7 +68,8 @@ class Part:
         return {name for name in schemas if "." in name} - contained
 
     def operation(self, method, path, operation):
-        yield f"### {self.prefix}{method} {path}"
+        # As code, because mdBook takes braces at the end of a heading for attributes.
+        yield f"### {self.prefix}`{method} {path}`"
         yield f"{operation['summary']}. {operation.get('description', '')}".strip()
         if operation.get("deprecated"):
             return
