@@ -1,4 +1,4 @@
-"""The metrics of all servers."""
+"""The metrics of all servers. tests/system/surface/metrics.rs compares the page with what real servers report."""
 
 import re
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-//! The names, types and labels of metrics.
+//! The names, types and labels of metrics: those of releases remain, and the reference has them all.
 
 use quorate_surface::{Entries, Kind, check};
 use regex::Regex;
@@ -36,18 +36,48 @@ fn parse(server: &str, page: &str) -> Entries {
     entries
 }
 
+/// Checks that a server reports each metric as the reference describes it, which is generated from the sources.
+fn check_reference(page: &str) {
+    let reference = include_str!("../../../docs/reference/metrics.md");
+    let row = |name: &str| {
+        let start = format!("| `{name}` |");
+        reference.lines().find(|row| row.starts_with(&start))
+    };
+    for entry in parse("", page) {
+        let (name, expected) = match entry.trim().split_once([' ', '{']).unwrap() {
+            (_, "le}") => continue,
+            (name, label) if label.ends_with('}') => (name, format!("`{}`", label.trim_end_matches('}'))),
+            (name, kind) => {
+                assert!(
+                    page.contains(&format!("# HELP {name} ")),
+                    "{name} has no help text"
+                );
+                (name, format!("| {kind} |"))
+            }
+        };
+        // The series of a histogram have a suffix.
+        let row = row(name).or_else(|| row(name.rsplit_once('_')?.0));
+        assert!(
+            row.is_some_and(|row| row.contains(&expected)),
+            "docs/reference/metrics.md lacks{entry}: run scripts/reference, or correct scripts/refdocs/metrics.py"
+        );
+    }
+}
+
 /// The metrics of a server, once it has the awaited ones.
 async fn once_there(server: &Server, awaited: &[&str]) -> Entries {
     let name = &server.process.name;
-    eventually(&format!("the metrics of the {name}"), WITHIN, || async {
+    let page = eventually(&format!("the metrics of the {name}"), WITHIN, || async {
         let page = server.text("/metrics").await?;
         // Cheaper than parsing a thousand lines each time.
         match awaited.iter().find(|metric| !page.contains(**metric)) {
             Some(metric) => Err(format!("{metric} is missing")),
-            None => Ok(parse(name, &page)),
+            None => Ok(page),
         }
     })
-    .await
+    .await;
+    check_reference(&page);
+    parse(name, &page)
 }
 
 #[tokio::test]
