@@ -13,7 +13,6 @@
 
 x-quorate: &quorate
   image: ${QUORATE_IMAGE:-quorate}
-  build: .
   restart: unless-stopped
   stop_grace_period: 30s
   read_only: true
@@ -29,6 +28,8 @@ x-check: &check
 services:
   kv-node:
     <<: *quorate
+    # Only here, because concurrent builds of one image collide. The other services depend on this one.
+    build: .
     # All replicas have the same command. Each derives its name and addresses from its host name, and `kv-node` resolves
     # to all replicas. A replica cannot know whether it is stopped temporarily or scaled away. Therefore it leaves the
     # cluster when it stops, unless too few voters would remain, and joins again when it is restarted.

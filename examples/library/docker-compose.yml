@@ -2,9 +2,6 @@
 
 x-common: &common
   image: ${LIBRARY_IMAGE:-quorate-examples}
-  build:
-    context: ../..
-    dockerfile: examples/Dockerfile
   restart: unless-stopped
 
 x-service: &service
@@ -18,6 +15,10 @@ x-service: &service
 services:
   node:
     <<: *common
+    # Only here, because concurrent builds of one image collide. The other services depend on this one.
+    build:
+      context: ../..
+      dockerfile: examples/Dockerfile
     command:
       - quorate
       - node

@@ -17,9 +17,6 @@
 
 x-common: &common
   image: ${SHOP_IMAGE:-quorate-examples}
-  build:
-    context: ../..
-    dockerfile: examples/Dockerfile
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
@@ -40,6 +37,10 @@ x-service: &service
 services:
   node:
     <<: *common
+    # Only here, because concurrent builds of one image collide. The other services depend on this one.
+    build:
+      context: ../..
+      dockerfile: examples/Dockerfile
     command:
       - quorate
       - node
@@ -131,6 +132,7 @@ services:
     <<: *common
     command: [shop, provider, --listen-provider=0.0.0.0:3900]
     environment: *logs
+    depends_on: [node]
 
 volumes:
   data:
