@@ -1,4 +1,5 @@
-# One image for every part of the system. It contains the binary `quorate`, whose subcommand selects the part.
+# One image for every part of the system. It contains the binary `quorate`, whose subcommand selects the part. It also
+# runs as `etcd` and `etcdctl`.
 #
 #   docker build -t quorate .                     compiles in the builder stage
 #   docker build -t quorate -f Dockerfile \
@@ -27,6 +28,18 @@ FROM debian:bookworm-slim
 RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
     || { apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*; }
 COPY --from=builder /out/quorate /usr/local/bin/quorate
+# etcd's image has no entrypoint, so commands that were written for it begin with the program. Without a command, a node
+# runs. Its defaults are variables, because flags would override the container's ETCD_… and QUORATE_… variables.
+# The script is written here, because the context of a prebuilt binary has no other file.
+RUN cd /usr/local/bin && ln -s quorate etcd && ln -s quorate etcdctl \
+    && printf '%s\n' '#!/bin/sh' \
+        'case ${1:-} in etcd | etcdctl | quorate | /usr/local/bin/*) exec "$@" ;; esac' \
+        '[ $# = 0 ] || exec quorate "$@"' \
+        'export ETCD_DATA_DIR="${ETCD_DATA_DIR:-/var/lib/quorate}"' \
+        'export ETCD_LISTEN_CLIENT_URLS="${ETCD_LISTEN_CLIENT_URLS:-http://0.0.0.0:2379}"' \
+        'export ETCD_LISTEN_PEER_URLS="${ETCD_LISTEN_PEER_URLS:-http://0.0.0.0:2380}"' \
+        'exec quorate node' >entrypoint \
+    && chmod 0755 entrypoint
 # Owned by the user that runs the servers. New volumes that are mounted here get the same owner.
 COPY --from=builder --chown=10001:10001 /out/data /var/lib/quorate
 USER 10001:10001
@@ -35,6 +48,4 @@ WORKDIR /var/lib/quorate
 HEALTHCHECK --interval=3s --timeout=4s --start-period=30s --retries=3 \
     CMD ["quorate", "health", "http://127.0.0.1:2379/readyz"]
 EXPOSE 2379 2380 3000 8080 8404
-ENTRYPOINT ["quorate"]
-CMD ["node", "--data-dir", "/var/lib/quorate", \
-     "--listen-client-urls", "http://0.0.0.0:2379", "--listen-peer-urls", "http://0.0.0.0:2380"]
+ENTRYPOINT ["/usr/local/bin/entrypoint"]

@@ -2,7 +2,7 @@
 //!
 //! The client's commands keep their own parser and global options: `quorate get k` equals `kv-client get k`. The first
 //! word of a command line selects the parser. If this program is called through a link named `kv-node`, `kv-client`,
-//! `loadbalancer` or `webapp`, it behaves like that program. As `etcd`, it is a node.
+//! `loadbalancer` or `webapp`, it behaves like that program. As `etcd`, it is a node, and as `etcdctl`, the client.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -104,6 +104,11 @@ fn arguments() -> Vec<OsString> {
         arguments.insert(1, command.into());
     }
     arguments
+}
+
+/// Whether this program was called through a link named `etcdctl`.
+pub(crate) fn is_etcdctl() -> bool {
+    is_called(&arguments(), crate::etcdctl::NAME)
 }
 
 fn is_called(arguments: &[OsString], name: &str) -> bool {

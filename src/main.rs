@@ -8,6 +8,7 @@
 mod certs;
 mod cli;
 mod demo;
+mod etcdctl;
 mod health;
 mod http_get;
 mod logging;
@@ -64,7 +65,10 @@ async fn execute(invocation: Invocation) -> anyhow::Result<ExitCode> {
     match invocation {
         Invocation::Client(args) => {
             log(kv_process::log_filter_of_env(LevelFilter::ERROR));
-            Ok(kv_cli::run(*args).await)
+            Ok(match cli::is_etcdctl() {
+                true => etcdctl::run(*args).await,
+                false => kv_cli::run(*args).await,
+            })
         }
         Invocation::Own(command, warnings) => Box::pin(run(*command, warnings)).await,
     }

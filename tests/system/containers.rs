@@ -374,6 +374,47 @@ fn has_ca_certificates(image: &str) {
     assert!(problem.contains("refused"), "{problem}");
 }
 
+/// The image runs with the commands, variables and probes of manifests that were written for etcd.
+async fn the_image_replaces_that_of_etcd(image: &str) {
+    let starts: [&[&str]; 4] = [
+        // Kubernetes' `command`.
+        &["--entrypoint", "etcd", image],
+        // Compose's `command`.
+        &[image, "etcd"],
+        &[image, "/usr/local/bin/etcd"],
+        &[image],
+    ];
+    for start in starts {
+        let run = ["run", "--detach", "--network=none", "--no-healthcheck"];
+        let variables = ["--env=ETCD_NAME=e1", "--env=ETCD_DATA_DIR=/tmp/etcd"];
+        let container = Container(docker(&[&run[..], &variables, start].concat()));
+        let etcdctl = ["exec", &container.0, "/usr/local/bin/etcdctl"];
+        let has_success = |args: &[&str]| succeeds("docker", &[&etcdctl, args].concat());
+        eventually(&format!("{start:?} is healthy"), WITHIN, || async {
+            let is_healthy = has_success(&["endpoint", "health"]);
+            is_healthy.then_some(()).ok_or("not healthy".to_owned())
+        })
+        .await;
+        let patient = [&etcdctl[..], &["--dial-timeout=30s", "--command-timeout=60s"]].concat();
+        let members = docker(&[&patient[..], &["member", "list"]].concat());
+        assert!(members.contains(", started, e1, "), "{start:?}: {members}");
+        assert_eq!(docker(&[&patient[..], &["get", "missing"]].concat()), "");
+        assert!(!has_success(&["lease", "revoke", "1"]));
+        docker(&["exec", &container.0, "test", "-d", "/tmp/etcd/wal"]);
+    }
+}
+
+/// The ID of a container. Dropping it removes the container.
+struct Container(String);
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        if !succeeds("docker", &["rm", "--force", &self.0]) {
+            eprintln!("could not remove the container {}", self.0);
+        }
+    }
+}
+
 /// Runs one step and prints how long it took.
 fn step<T>(what: &str, action: impl FnOnce() -> T) -> T {
     let started = Instant::now();
@@ -406,6 +447,7 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
     let Some(project) = Project::up("", "Dockerfile", &["quorate"]) else {
         return;
     };
+    the_image_replaces_that_of_etcd(&project.image).await;
     project.healthy("kv-node", 3).await;
     project.healthy("loadbalancer", 1).await;
     project.healthy("webapp", 2).await;
@@ -555,6 +597,17 @@ async fn the_library_lends_in_containers() {
     let book = answer(&library, 201, "/books", "", Some(&book)).await;
     let loan = json!({"user_id": ada["user_id"], "book_id": book["book_id"]});
     answer(&library, 201, "/loans", "", Some(&loan)).await;
+}
+
+/// Concurrent builds of one image collide.
+#[test]
+fn one_service_builds_the_image() {
+    for folder in ["", "examples/shop", "examples/library"] {
+        let file = std::fs::read_to_string(Path::new(ROOT).join(folder).join("docker-compose.yml")).unwrap();
+        let (shared, services) = file.split_once("\nservices:\n").unwrap();
+        let builds = |part: &str| part.matches(" build:").count();
+        assert_eq!((builds(shared), builds(services)), (0, 1), "{folder}");
+    }
 }
 
 /// A crate that is missing in the build context would otherwise only be noticed by a build from source.
