@@ -41,17 +41,27 @@ spec:
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "2381"}
     spec:
       securityContext: {fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch}
-      # No machine may take the quorum with it. A node whose machine is drained therefore waits until that is back.
       topologySpreadConstraints:
+        # No machine may take the quorum with it. A node whose machine is drained therefore waits until that is back.
+        # Tainted machines count as empty, so for all nodes this rule would allow only one per machine. With
+        # `nodeTaintsPolicy: Honor`, a drain would put two of three nodes on one machine, where they would stay.
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
-          labelSelector: &nodes
-            matchLabels: {app.kubernetes.io/name: quorate, app.kubernetes.io/component: kv-node}
+          labelSelector:
+            matchExpressions:
+              - {key: statefulset.kubernetes.io/pod-name, operator: In, values: [kv-node-0, kv-node-1, kv-node-2]}
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector: *nodes
+          labelSelector: &nodes
+            matchLabels: {app.kubernetes.io/name: quorate, app.kubernetes.io/component: kv-node}
+      # Spreads further nodes. A third constraint would not: the scheduler skips all soft ones if machines have no zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: *nodes}
       containers:
         - name: quorate
           args: [node]
