@@ -14,6 +14,8 @@ CALL_SECONDS_MAX = 70
 COMPACTION_INTERVAL = "90s"
 # The check of the shop would wait for the default of 15 s.
 AUTOSCALER_INTERVAL = "1s"
+# No kubelet confirms that a machine is still ready.
+MACHINE_GRACE_PERIOD = "24h"
 
 
 class ControlPlane:
@@ -40,6 +42,7 @@ class ControlPlane:
         # These two exit when they cannot renew their leases for 10 s.
         plugins = self._kubeadm.folder / "volume-plugins"
         flags = {"secure-port": 0, "flex-volume-plugin-dir": plugins, "horizontal-pod-autoscaler-sync-period": AUTOSCALER_INTERVAL}
+        flags["node-monitor-grace-period"] = MACHINE_GRACE_PERIOD
         self._start("kube-controller-manager", flags, is_supervised=True)
         self._start("kube-scheduler", {"secure-port": 0}, is_supervised=True)
 
@@ -49,7 +52,10 @@ class ControlPlane:
     def create(self, path: str, body: dict[str, Any]) -> Any:
         """Creates an object, and returns it. A busy machine may cause an election even before the first fault."""
         self._answer("POST", path, body, accepted=409)
-        return self._answer("GET", f"{path}/{body['metadata']['name']}").json()
+        return self.get(f"{path}/{body['metadata']['name']}")
+
+    def get(self, path: str) -> Any:
+        return self._answer("GET", path).json()
 
     def cache_fills(self) -> int:
         """How often the API server has listed a whole resource to fill its cache. It does when its watch fails."""

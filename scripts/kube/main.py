@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from . import preflight, programs, shop, trial
+from . import manifests, preflight, programs, shop, trial
 from .faults import FAULTS, Fault
 from .processes import Failure, exit_on_signals, say
 from .store import Kind
@@ -19,7 +19,12 @@ def main(description: str) -> int:
     exit_on_signals()
     try:
         kubernetes = programs.kubernetes()
-        if args.command == "preflight":
+        if args.command == "install":
+            programs.helm()
+        elif args.command == "manifests":
+            with trial.cluster_on(_kind("quorate"), kubernetes) as cluster:
+                _check_manifests(cluster, kubernetes)
+        elif args.command == "preflight":
             preflight.enter(kubernetes, programs.quorate())
         elif args.command == "up":
             _keep_running(_kind(args.stores[0]), kubernetes)
@@ -34,7 +39,7 @@ def main(description: str) -> int:
 def _parse(description: str) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("command", nargs="?", default="run", choices=["run", "up", "preflight", "install"])
+    add("command", nargs="?", default="run", choices=["run", "up", "manifests", "preflight", "install"])
     add("--short", action="store_true", help="what scripts/test runs; the flags below take precedence")
     add("--stores", type=_some_of(STORES), help="some of quorate,balancer,etcd; balancer is Quorate behind its balancer")
     add("--faults", type=_some_of(FAULTS), help=f"some of {','.join(FAULTS)}")
@@ -92,11 +97,16 @@ def _compare(kinds: list[Kind], kubernetes: Path, faults: list[Fault], pods: int
             with trial.cluster_on(kind, kubernetes) as cluster:
                 columns[kind.title] = trial.run(cluster, faults, pods)
                 if kind.name == "quorate":
-                    shop.check(cluster.plane, cluster.processes, kubernetes)
+                    _check_manifests(cluster, kubernetes)
     finally:
         # A failure of a later store does not cost the results of the earlier ones.
         if columns:
             print(f"\n{trial.table(columns)}", flush=True)
+
+
+def _check_manifests(cluster: trial.Cluster, kubernetes: Path) -> None:
+    shop.check(cluster.plane, cluster.processes, kubernetes)
+    manifests.check(cluster.plane, cluster.processes, kubernetes)
 
 
 def _keep_running(kind: Kind, kubernetes: Path) -> None:

@@ -8,22 +8,31 @@ from pathlib import Path
 from .processes import ROOT, Failure, output_of, say
 
 KUBERNETES_VERSION = "1.34.3"
+HELM_VERSION = "4.2.0"
 ETCD_PACKAGE = "3.5.30-2"
 
 
 def kubernetes() -> Path:
     """The folder with kubeadm, kubectl and the control plane."""
-    prefix = ROOT / f"target/kubernetes-{KUBERNETES_VERSION}"
+    return _from_conda("kubernetes", KUBERNETES_VERSION, ["kubernetes-server", "kubernetes-client"], "kubectl").parent
+
+
+def helm() -> Path:
+    return _from_conda("helm", HELM_VERSION, ["kubernetes-helm"], "helm")
+
+
+def _from_conda(name: str, version: str, packages: list[str], program: str) -> Path:
+    prefix = ROOT / f"target/{name}-{version}"
     finished = prefix / "installed"
-    if not finished.exists() or not (prefix / "bin/kubectl").exists():
+    if not finished.exists() or not (prefix / "bin" / program).exists():
         if not shutil.which("micromamba"):
-            raise Failure("micromamba is missing, which installs Kubernetes from conda-forge")
-        say(f"installing Kubernetes {KUBERNETES_VERSION}")
+            raise Failure(f"micromamba is missing, which installs {name} from conda-forge")
+        say(f"installing {name} {version}")
         shutil.rmtree(prefix, ignore_errors=True)
-        packages = [f"kubernetes-{part}={KUBERNETES_VERSION}" for part in ["server", "client"]]
-        output_of(["micromamba", "create", "--yes", "--quiet", "--prefix", prefix, "-c", "conda-forge", *packages])
+        pinned = [f"{package}={version}" for package in packages]
+        output_of(["micromamba", "create", "--yes", "--quiet", "--prefix", prefix, "-c", "conda-forge", *pinned])
         finished.touch()
-    return prefix / "bin"
+    return prefix / "bin" / program
 
 
 def quorate() -> Path:

@@ -1,0 +1,37 @@
+{{- $rbac := .Values.auth.rbac }}
+{{- $name := include "quorate.fullname" . }}
+{{- if and $rbac.create (not $rbac.existingSecret) }}
+---
+apiVersion: v1
+kind: Secret
+{{- /* The volumes outlast the release, and nobody could log in to their data without the passwords. */}}
+{{ include "quorate.metadata" (dict "root" . "component" "kv-node" "annotations" (dict "helm.sh/resource-policy" "keep")) }}
+data:
+  {{- range $user := list "root" "balancer" "webapp" }}
+  {{- $key := include "quorate.passwordKey" (list $ $user) }}
+  {{- $given := eq $user "root" | ternary $rbac.rootPassword "" | b64enc }}
+  {{ quote $key }}: {{ $given | default (include "quorate.installed" (list $ $name $key)) | default (randAlphaNum 32 | b64enc) | quote }}
+  {{- end }}
+{{- end }}
+{{- $key := .Values.auth.token.privateKey }}
+{{- if and (include "quorate.signsTokens" .) (not $key.existingSecret) }}
+---
+apiVersion: v1
+kind: Secret
+{{ include "quorate.metadata" (dict "root" . "component" "kv-node" "suffix" "-jwt-token") }}
+data:
+  {{- with include "quorate.installed" (list . (print $name "-jwt-token") $key.filename) }}
+  {{ quote $key.filename }}: {{ quote . }}
+  {{- else }}
+  {{ quote $key.filename }}: {{ genPrivateKey "rsa" | b64enc | quote }}
+  {{- end }}
+{{- end }}
+{{- if .Values.serviceAccount.create }}
+{{- with .Values.serviceAccount }}
+---
+apiVersion: v1
+kind: ServiceAccount
+{{ include "quorate.metadata" (dict "root" $ "component" "" "name" .name "labels" .labels "annotations" .annotations) }}
+automountServiceAccountToken: {{ .automountServiceAccountToken }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,136 @@
+"""Installs the Kustomize base and the Helm chart on three workers and a tainted machine, and checks where the nodes are placed."""
+
+import json
+from collections import Counter
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from . import programs
+from .control_plane import ControlPlane
+from .processes import ROOT, Failure, Processes, output_of, say
+
+CHART = ROOT / "deploy/helm/quorate"
+WORKERS = ["worker-1", "worker-2", "worker-3"]
+# Enough for the base, the chart and the shop.
+VOLUMES = 20
+POLL_SECONDS = 0.5
+
+
+@dataclass(frozen=True)
+class Namespace:
+    name: str
+    plane: ControlPlane
+    processes: Processes
+    programs: Path
+
+    def create(self) -> None:
+        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+        self.plane.create("/api/v1/namespaces", {"metadata": {"name": self.name, "labels": labels}})
+
+    def kubectl(self, *arguments: str | Path) -> str:
+        flags = ["--kubeconfig", str(self.plane.kubeconfig), "--cache-dir", str(self.processes.folder / "kubectl")]
+        return output_of([self.programs / "kubectl", *flags, "--namespace", self.name, *arguments])
+
+    def helm(self, *arguments: str | Path) -> str:
+        env = {"HOME": str(self.processes.folder), "KUBECONFIG": str(self.plane.kubeconfig)}
+        return output_of([programs.helm(), "--namespace", self.name, *arguments], env)
+
+    def get(self, group: str, path: str) -> Any:
+        return self.plane.get(f"{group}/namespaces/{self.name}/{path}")
+
+    def nodes(self) -> list[Any]:
+        return list(self.get("/api/v1", "pods?labelSelector=app.kubernetes.io/component=kv-node")["items"])
+
+    def expect_nodes(self, per_worker: list[int]) -> None:
+        def placed() -> Counter[str]:
+            return Counter(pod["spec"]["nodeName"] for pod in self.nodes() if "nodeName" in pod["spec"])
+
+        count = sum(per_worker)
+        self.processes.wait_until(f"{count} nodes in {self.name} have a machine", lambda: placed().total() == count, POLL_SECONDS)
+        if sorted(placed()[worker] for worker in WORKERS) != per_worker:
+            raise Failure(f"the nodes in {self.name} are not spread as {per_worker}: {dict(placed())}")
+
+    def expect_waiting_after_drain(self) -> None:
+        """A second node on one of the other two workers would stay there, and that machine would hold the quorum."""
+        pod = self.nodes()[0]
+        name, machine = pod["metadata"]["name"], pod["spec"]["nodeName"]
+
+        def is_refused() -> bool:
+            for node in self.nodes():
+                if node["metadata"]["name"] == name:
+                    if "nodeName" in node["spec"]:
+                        raise Failure(f"{name} has moved to {node['spec']['nodeName']}, which has another node")
+                    return "topology spread" in json.dumps(node["status"])
+            return False
+
+        self.kubectl("cordon", machine)
+        self.kubectl("delete", "pod", name, "--force", "--grace-period=0", "--wait=false")
+        self.processes.wait_until(f"the scheduler finds no machine for {name}", is_refused, POLL_SECONDS)
+        self.kubectl("uncordon", machine)
+        self.expect_nodes([1, 1, 1])
+
+
+def check(plane: ControlPlane, processes: Processes, kubernetes: Path) -> None:
+    base, chart = (Namespace(name, plane, processes, kubernetes) for name in ["base", "chart"])
+    _create_machines_and_volumes(plane)
+    _check_base(base)
+    _check_chart(chart)
+    say("base and chart are admitted, spread three and five nodes, and keep them apart in a drain")
+
+
+def _create_machines_and_volumes(plane: ControlPlane) -> None:
+    resources = {"cpu": "64", "memory": "256Gi", "pods": "1000"}
+    status = {"capacity": resources, "allocatable": resources, "conditions": [{"type": "Ready", "status": "True"}]}
+    for name in [*WORKERS, "control-plane"]:
+        taints = [] if name in WORKERS else [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]
+        metadata = {"name": name, "labels": {"kubernetes.io/hostname": name}}
+        plane.create("/api/v1/nodes", {"metadata": metadata, "spec": {"taints": taints}, "status": status})
+    for number in range(VOLUMES):
+        spec = {"capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/never-mounted"}}
+        plane.create("/api/v1/persistentvolumes", {"metadata": {"name": f"volume-{number}"}, "spec": spec})
+
+
+def _check_base(namespace: Namespace) -> None:
+    say("applying the Kustomize base")
+    namespace.create()
+    namespace.kubectl("apply", "--validate=strict", "--warnings-as-errors", "--kustomize", ROOT / "deploy/kubernetes/base")
+    namespace.expect_nodes([1, 1, 1])
+    namespace.expect_waiting_after_drain()
+    namespace.kubectl("scale", "statefulset/kv-node", "--replicas=5")
+    namespace.expect_nodes([1, 2, 2])
+
+
+def _check_chart(namespace: Namespace) -> None:
+    def upgrade(nodes: int) -> None:
+        values = CHART.parent / "examples/production.yaml"
+        namespace.helm("upgrade", "--install", "quorate", CHART, "--values", values, f"--set=replicaCount={nodes}")
+
+    def what_scaling_keeps() -> tuple[Any, Any]:
+        template = namespace.get("/apis/apps/v1", "statefulsets/quorate")["spec"]["template"]
+        return template, namespace.get("/api/v1", "secrets/quorate")["data"]
+
+    def has_other_pods() -> bool:
+        parts = Counter(pod["metadata"]["labels"]["app.kubernetes.io/component"] for pod in namespace.get("/api/v1", "pods")["items"])
+        # A deployment without `replicas` begins with one. Only the autoscaler makes it two.
+        return parts["balancer"] == parts["webapp"] == 2 and parts["backup"] > 0
+
+    say("installing the Helm chart")
+    namespace.create()
+    upgrade(3)
+    namespace.kubectl("create", "job", "backup", "--from=cronjob/quorate-backup")
+    namespace.expect_nodes([1, 1, 1])
+    namespace.expect_waiting_after_drain()
+    before = what_scaling_keeps()
+    upgrade(5)
+    namespace.expect_nodes([1, 2, 2])
+    if what_scaling_keeps() != before:
+        raise Failure("scaling the chart restarts its nodes, or changes their passwords")
+    namespace.processes.wait_until("balancers, web apps and a backup have pods", has_other_pods, POLL_SECONDS)
+    try:
+        upgrade(2)
+    except Failure as refusal:
+        if "would lose the quorum" not in str(refusal):
+            raise
+    else:
+        raise Failure("the chart was scaled from five nodes to two")
