@@ -40,6 +40,13 @@ jobs:
           name: kubernetes-logs
           path: target/kubernetes-logs
 
+  without-demo:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo clippy --locked -p quorate --no-default-features -- -D warnings
+
   advisories:
     runs-on: ubuntu-24.04
     steps:

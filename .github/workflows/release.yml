@@ -1,10 +1,11 @@
-# Packages each tagged version on both architectures, and publishes the files with the tag.
+# Packages each tagged version on both architectures. Publishes the files with the tag, and the image and the Helm chart as
+# packages of this repository. GitHub may create those as private: make them public after the first release.
 name: release
 on:
   push:
     tags: ["v*"]
 permissions:
-  contents: write
+  contents: read
 jobs:
   package:
     strategy:
@@ -16,11 +17,38 @@ jobs:
       - uses: actions/checkout@v4
       - run: scripts/release
       - run: scripts/try-demo target/dist/quorate
-      - run: |
-          # The notes are the version's section of the changelog. The other job may create the release first.
-          gh release view "$GITHUB_REF_NAME" ||
-            sed -n "/^## ${GITHUB_REF_NAME#v} (/,/^## /{/^## /!p}" CHANGELOG.md |
-            gh release create "$GITHUB_REF_NAME" --notes-file - || true
-          gh release upload "$GITHUB_REF_NAME" target/release-*/*
-        env:
-          GH_TOKEN: ${{ github.token }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.runner }}
+          path: target/release-*/*
+          if-no-files-found: error
+
+  publish:
+    needs: package
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      REGISTRY: ghcr.io
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          path: target
+          merge-multiple: true
+      - name: Push the image and the chart
+        run: |
+          docker login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          helm registry login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          scripts/publish "$REGISTRY/$GITHUB_REPOSITORY" "target/release-${GITHUB_REF_NAME#v}"
+      - name: Create the release
+        run: |
+          version=${GITHUB_REF_NAME#v} image=$REGISTRY/${GITHUB_REPOSITORY,,}
+          {
+            sed -n "/^## $version (/,/^## /{/^## /!p}" CHANGELOG.md
+            printf "Or from the registry:\n\n"
+            echo "    docker pull $image:$version"
+            echo "    helm install quorate oci://$image/charts/quorate --version $version"
+          } | gh release create "$GITHUB_REF_NAME" --notes-file - "target/release-$version"/*
