@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::metadata::{MetadataEntry, MetadataKey};
-use crate::{Alarm, AlarmChange, AlarmKind, Command, Effects, Error, Op, Response, StandbyChange, State};
+use crate::{Alarm, AlarmChange, AlarmKind, Command, Effects, Error, Op, Response, StandbyChange};
 
 /// The maximum number of raised alarms. Without a limit, clients could raise one for every possible member ID.
 pub const ALARMS_MAX: usize = 1024;
@@ -16,7 +16,7 @@ pub const ALARMS_MAX: usize = 1024;
 pub(crate) struct Alarms(BTreeMap<(u64, AlarmKind), bool>);
 
 impl Alarms {
-    fn iter(&self) -> impl Iterator<Item = Alarm> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Alarm> {
         let alarm = |(&(member_id, kind), &by_itself): (&(u64, AlarmKind), &bool)| Alarm {
             member_id,
             kind,
@@ -32,6 +32,41 @@ impl Alarms {
     /// Restores an alarm from [`Alarms::metadata`].
     pub(crate) fn restore(&mut self, alarm: Alarm) {
         self.0.insert((alarm.member_id, alarm.kind), alarm.by_itself);
+    }
+
+    /// Raises or clears an alarm and returns it. Raising it again has no effect, except that an alarm raised
+    /// by the member itself becomes the client's if a client raises it, too.
+    pub(crate) fn change(&mut self, change: &AlarmChange, effects: &mut Effects) -> Result<Response, Error> {
+        let Alarm {
+            member_id,
+            kind,
+            by_itself,
+        } = change.alarm;
+        let key = (member_id, kind);
+        let raised = &mut self.0;
+        if !change.raise {
+            let ended = raised.remove(&key);
+            if ended.is_some() {
+                effects.remove(&MetadataKey::Alarm(member_id, kind));
+            }
+            let alarm = ended.map(|by_itself| Alarm {
+                by_itself,
+                ..change.alarm
+            });
+            return Ok(Response::Alarm { alarm });
+        }
+        if !raised.contains_key(&key) && raised.len() >= ALARMS_MAX {
+            return Err(Error::TooManyAlarms);
+        }
+        let by_itself = by_itself && raised.get(&key).copied().unwrap_or(true);
+        let alarm = Alarm {
+            by_itself,
+            ..change.alarm
+        };
+        if raised.insert(key, by_itself) != Some(by_itself) {
+            effects.set(&MetadataEntry::Alarm(alarm));
+        }
+        Ok(Response::Alarm { alarm: Some(alarm) })
     }
 
     /// Rejects commands that the raised alarms forbid.
@@ -83,58 +118,12 @@ impl Command {
     }
 }
 
-impl State {
-    /// The raised alarms, ordered by member.
-    pub fn alarms(&self) -> impl Iterator<Item = Alarm> {
-        self.alarms.iter()
-    }
-
-    /// Raises or clears an alarm and returns it. Raising it again has no effect, except that an alarm raised
-    /// by the member itself becomes the client's if a client raises it, too.
-    pub(crate) fn change_alarm(
-        &mut self,
-        change: &AlarmChange,
-        effects: &mut Effects,
-    ) -> Result<Response, Error> {
-        let Alarm {
-            member_id,
-            kind,
-            by_itself,
-        } = change.alarm;
-        let key = (member_id, kind);
-        let raised = &mut self.alarms.0;
-        if !change.raise {
-            let ended = raised.remove(&key);
-            if ended.is_some() {
-                effects.remove(&MetadataKey::Alarm(member_id, kind));
-            }
-            let alarm = ended.map(|by_itself| Alarm {
-                by_itself,
-                ..change.alarm
-            });
-            return Ok(Response::Alarm { alarm });
-        }
-        if !raised.contains_key(&key) && raised.len() >= ALARMS_MAX {
-            return Err(Error::TooManyAlarms);
-        }
-        let by_itself = by_itself && raised.get(&key).copied().unwrap_or(true);
-        let alarm = Alarm {
-            by_itself,
-            ..change.alarm
-        };
-        if raised.insert(key, by_itself) != Some(by_itself) {
-            effects.set(&MetadataEntry::Alarm(alarm));
-        }
-        Ok(Response::Alarm { alarm: Some(alarm) })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
-        Compact, DeleteRange, KeyValue, LeaseGrant, LeaseRenew, Outcome, Put, Range, Restorer, Revision, Txn,
-        Values,
+        Compact, DeleteRange, KeyValue, LeaseGrant, LeaseRenew, Outcome, Put, Range, Restorer, Revision,
+        State, Txn, Values,
     };
 
     /// A store whose values are never read.

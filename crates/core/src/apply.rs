@@ -2,7 +2,10 @@
 
 use crate::txn::{self, Branch};
 use crate::write::{Stop, Writer};
-use crate::{Caller, Command, Compact, Effects, Error, Outcome, Request, Response, State, Txn, Values};
+use crate::{
+    AuthCommand, Caller, Command, Compact, Effects, Error, MetadataEntry, MetadataKey, Outcome, Request,
+    Response, State, Txn, Values,
+};
 
 impl State {
     /// Applies one committed command.
@@ -44,7 +47,7 @@ impl State {
             Command::LeaseRevoke(revoke) => self.lease_revoke(view, revoke, effects).map_err(Stop::Refused),
             Command::LeaseRenew(renew) => Ok(self.lease_renew(renew, effects)),
             Command::LeaseExpire(expire) => Ok(self.lease_expire(view, expire, effects)),
-            Command::Alarm(change) => self.change_alarm(change, effects).map_err(Stop::Refused),
+            Command::Alarm(change) => self.alarms.change(change, effects).map_err(Stop::Refused),
             Command::Standby(change) => self.change_standby(change, effects).map_err(Stop::Refused),
         };
         match answer {
@@ -116,5 +119,16 @@ impl State {
             revision: self.revision,
             result,
         })
+    }
+
+    /// Changes users or roles, or enables or disables authentication.
+    fn change_auth(&mut self, command: &AuthCommand, effects: &mut Effects) -> Result<Response, Error> {
+        for changed in self.auth.change(command)? {
+            match self.auth.entry(&changed) {
+                Some(entry) => effects.set(&MetadataEntry::Auth(entry)),
+                None => effects.remove(&MetadataKey::Auth(changed.key())),
+            }
+        }
+        Ok(Response::Auth)
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! A standby accepts no writes but copies, which keep their revisions. So a client cannot tell the clusters apart after
 //! the promotion. Leases do not expire in the meantime, because the other cluster decides when they end.
+//!
+//! `quorate migrate` makes etcd reject writes with its own alarm CORRUPT, which is an entry of etcd's log: every write is
+//! either before it, and copied, or rejected. A standby that passed writes on to etcd would avoid the pause, but two places
+//! would then decide on a write.
 
 use crate::auth::AuthRestorer;
 use crate::metadata::{MetadataEntry, MetadataKey};
@@ -144,7 +148,7 @@ impl State {
     }
 
     fn replace_auth(&mut self, entries: &[AuthMetadata], effects: &mut Effects) {
-        for former in self.auth.metadata() {
+        for former in self.auth.metadata().map(MetadataEntry::Auth) {
             effects.remove(&former.key());
         }
         let restored = |entries: &mut dyn Iterator<Item = AuthMetadata>| {
@@ -153,7 +157,7 @@ impl State {
             restorer.finish()
         };
         let given = restored(&mut entries.iter().cloned());
-        let stored: Vec<MetadataEntry> = given.metadata().collect();
+        let stored: Vec<MetadataEntry> = given.metadata().map(MetadataEntry::Auth).collect();
         stored.iter().for_each(|entry| effects.set(entry));
         // Exactly what a restarted node restores.
         self.auth = restored(&mut stored.into_iter().filter_map(|entry| match entry {

@@ -10,6 +10,8 @@
 //! A lookup searches a few hundred neighbouring bytes in each of two to four pages. A B-tree of whole keys, such as the
 //! standard library's, reads some twenty keys instead, each from another place in memory, and needs three times as much
 //! of it.
+//!
+//! The index is the largest part of a node's memory, and no maintained library offers compressed keys with ordered ranges.
 
 use std::{cmp::Ordering, ops::Range};
 

@@ -57,9 +57,11 @@ mod key;
 mod key_map;
 mod key_range;
 mod lease;
+mod lease_table;
 mod level;
 mod metadata;
 mod nesting;
+mod permissions;
 mod plan;
 mod record;
 mod response;
@@ -75,8 +77,8 @@ mod write;
 
 pub use alarm::ALARMS_MAX;
 pub use auth::{
-    Auth, AuthCommand, AuthError, AuthMetadata, AuthMetadataKey, Caller, LeaseKeys, PasswordHash, Permission,
-    PermissionKind, PermissionRange, Request, Secret, Settings, User,
+    Auth, AuthCommand, AuthError, AuthMetadata, AuthMetadataKey, Caller, PasswordHash, Permission,
+    PermissionKind, PermissionRange, Secret, Settings, User,
 };
 pub use command::{
     Alarm, AlarmChange, AlarmKind, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange,
@@ -90,6 +92,7 @@ pub use metadata::{
     LeaseTerm, METADATA_BYTES_MAX, MetadataChange, MetadataEntry, MetadataKey, UnreadableMetadata,
 };
 pub use nesting::NESTING_MAX;
+pub use permissions::{LeaseKeys, Request};
 pub use plan::Plan;
 pub use record::{KeyValue, Record, RecordHead, Revision};
 pub use response::{Outcome, RangeResult, Response};

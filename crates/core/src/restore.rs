@@ -7,7 +7,7 @@ use crate::auth::AuthRestorer;
 use crate::history::Point;
 use crate::index::Index;
 use crate::key::Key;
-use crate::lease::Leases;
+use crate::lease_table::Leases;
 use crate::metadata::{MetadataEntry, MetadataKey};
 use crate::{RecordHead, RestoreError, Revision, Source, State};
 

@@ -2,10 +2,10 @@
 
 use crate::alarm::Alarms;
 use crate::index::Index;
-use crate::lease::Leases;
+use crate::lease_table::Leases;
 use crate::metadata::MetadataEntry;
 use crate::plan::Plan;
-use crate::{Auth, Error, Put, Range, Revision, Source};
+use crate::{Alarm, Auth, Error, Put, Range, Revision, Source};
 
 /// The replicated state without values: revisions, the key index, and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,11 +72,16 @@ impl State {
         &self.auth
     }
 
+    /// The raised alarms, ordered by member.
+    pub fn alarms(&self) -> impl Iterator<Item = Alarm> {
+        self.alarms.iter()
+    }
+
     /// All metadata entries, ordered by key. A snapshot consists of these and the records.
     pub fn metadata(&self) -> impl Iterator<Item = MetadataEntry> {
         self.leases
             .metadata()
-            .chain(self.auth.metadata())
+            .chain(self.auth.metadata().map(MetadataEntry::Auth))
             .chain(self.alarms.metadata())
             .chain(self.source.map(MetadataEntry::Source))
     }

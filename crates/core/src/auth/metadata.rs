@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use super::users::{Changed, Role, Settings};
 use super::{Auth, Permission, User};
-use crate::{MetadataEntry, MetadataKey};
 
 /// A user, a role or the authentication settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +49,7 @@ impl AuthMetadata {
 }
 
 impl AuthMetadataKey {
-    /// Encodes the key, preserving the order. [`MetadataKey::to_bytes`] adds a prefix.
+    /// Encodes the key, preserving the order. `MetadataKey::to_bytes` adds a prefix.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         match self {
             AuthMetadataKey::Settings => vec![1],
@@ -80,20 +79,16 @@ fn user_metadata(name: &str, user: &User) -> AuthMetadata {
 
 impl Auth {
     /// All entries, ordered by key; none if nothing was ever changed.
-    pub(crate) fn metadata(&self) -> impl Iterator<Item = MetadataEntry> {
+    pub(crate) fn metadata(&self) -> impl Iterator<Item = AuthMetadata> {
         let settings = (self.revision() != Auth::new().revision())
             .then(|| AuthMetadata::Settings(self.settings.clone()));
         let users = self.users.iter().map(|(name, user)| user_metadata(name, user));
         let roles = self.roles.iter().map(|(name, role)| role_metadata(name, role));
-        settings
-            .into_iter()
-            .chain(users)
-            .chain(roles)
-            .map(MetadataEntry::Auth)
+        settings.into_iter().chain(users).chain(roles)
     }
 
     /// The current metadata entry of a changed part; `None` if the part was removed.
-    pub(super) fn entry(&self, changed: &Changed) -> Option<AuthMetadata> {
+    pub(crate) fn entry(&self, changed: &Changed) -> Option<AuthMetadata> {
         match changed {
             Changed::Settings => Some(AuthMetadata::Settings(self.settings.clone())),
             Changed::User(name) => self.users.get(name).map(|user| user_metadata(name, user)),
@@ -103,11 +98,11 @@ impl Auth {
 }
 
 impl Changed {
-    pub(super) fn key(self) -> MetadataKey {
-        MetadataKey::Auth(match self {
+    pub(crate) fn key(self) -> AuthMetadataKey {
+        match self {
             Changed::Settings => AuthMetadataKey::Settings,
             Changed::User(name) => AuthMetadataKey::User(name),
             Changed::Role(name) => AuthMetadataKey::Role(name),
-        })
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Users, roles and permissions, and the check of requests against them.
+//! Users, roles and permissions, against which `permissions` checks requests.
 //!
 //! The rules are etcd's: users have roles, roles have permissions for ranges of keys, and the role `root` has
 //! all permissions. All of it is replicated state, which only [`AuthCommand`]s in the log change. So every
@@ -13,18 +13,17 @@
 //! ([`PasswordHash`], [`Secret`]).
 
 mod caller;
-mod change;
-mod check;
 mod command;
 mod error;
 mod metadata;
 mod ranges;
+mod restore;
 mod users;
 
 pub use caller::Caller;
-pub(crate) use change::AuthRestorer;
-pub use check::{LeaseKeys, Request};
 pub use command::{AuthCommand, PasswordHash, Permission, PermissionKind, PermissionRange, Secret};
 pub use error::AuthError;
 pub use metadata::{AuthMetadata, AuthMetadataKey};
+pub(crate) use restore::AuthRestorer;
+pub(crate) use users::Access;
 pub use users::{Auth, Settings, User};

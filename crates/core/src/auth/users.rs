@@ -65,16 +65,16 @@ pub(super) type Role = BTreeMap<PermissionRange, super::PermissionKind>;
 
 /// The combined permissions of a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Access {
+pub(crate) struct Access {
     /// Whether the user has all permissions.
-    pub(super) root: bool,
-    pub(super) read: Ranges,
-    pub(super) write: Ranges,
+    pub(crate) root: bool,
+    pub(crate) read: Ranges,
+    pub(crate) write: Ranges,
 }
 
 /// A part of the state that a command changed, by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Changed {
+pub(crate) enum Changed {
     Settings,
     User(String),
     Role(String),
@@ -173,11 +173,11 @@ impl Auth {
     }
 
     /// The earliest auth revision at which the user can have authenticated with its current credentials.
-    pub(super) fn known_from(&self, user: &User) -> u64 {
+    pub(crate) fn known_from(&self, user: &User) -> u64 {
         user.credentials_revision.max(self.settings.valid_from)
     }
 
-    pub(super) fn access(&self, name: &str) -> Option<&Access> {
+    pub(crate) fn access(&self, name: &str) -> Option<&Access> {
         self.access.get(name)
     }
 
@@ -185,7 +185,7 @@ impl Auth {
     ///
     /// # Errors
     /// Why the change was rejected. The state is unchanged then.
-    pub(super) fn change(&mut self, command: &AuthCommand) -> Result<Vec<Changed>, AuthError> {
+    pub(crate) fn change(&mut self, command: &AuthCommand) -> Result<Vec<Changed>, AuthError> {
         let mut changed = match command {
             AuthCommand::Enable { secret } => return self.enable(*secret),
             AuthCommand::Disable if !self.is_enabled() => return Ok(Vec::new()),

@@ -1,27 +1,9 @@
-//! Changes users and roles in the state, and restores them from their metadata.
+//! Restores users and roles from their metadata.
 
 use std::collections::BTreeMap;
 
 use super::users::{Role, Settings};
-use super::{Auth, AuthCommand, AuthMetadata, User};
-use crate::{Effects, Error, MetadataEntry, Response, State};
-
-impl State {
-    /// Changes users or roles, or enables or disables authentication.
-    pub(crate) fn change_auth(
-        &mut self,
-        command: &AuthCommand,
-        effects: &mut Effects,
-    ) -> Result<Response, Error> {
-        for changed in self.auth.change(command)? {
-            match self.auth.entry(&changed) {
-                Some(entry) => effects.set(&MetadataEntry::Auth(entry)),
-                None => effects.remove(&changed.key()),
-            }
-        }
-        Ok(Response::Auth)
-    }
-}
+use super::{Auth, AuthMetadata, User};
 
 /// Collects metadata into an [`Auth`].
 #[derive(Debug, Default)]

@@ -1,8 +1,7 @@
 //! Checks whether a caller has permission for a request, including nested transactions.
 
-use super::users::Access;
-use super::{Auth, AuthError, Caller};
-use crate::{Command, DeleteRange, KeyRange, Op, Put, Txn};
+use crate::auth::Access;
+use crate::{Auth, AuthError, Caller, Command, DeleteRange, KeyRange, Op, Put, Txn};
 
 /// A request, as far as permissions depend on it.
 #[derive(Clone, Copy, Debug)]

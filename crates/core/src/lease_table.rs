@@ -1,0 +1,182 @@
+//! The table of leases: their terms, their keys, and the order in which they expire. `lease` has the commands.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::key::Key;
+use crate::metadata::{MetadataEntry, MetadataKey};
+use crate::{Effects, LeaseTerm, Record, RestoreError};
+
+/// A lease and the keys attached to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Lease {
+    term: LeaseTerm,
+    keys: BTreeSet<Key>,
+}
+
+/// All leases, and the cluster clock.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Leases {
+    clock_ms: u64,
+    by_id: BTreeMap<i64, Lease>,
+    /// Ordered by expiry, the next one first.
+    by_end: BTreeSet<(u64, i64)>,
+    /// The lease of each attached key.
+    attached: BTreeMap<Key, i64>,
+}
+
+impl Leases {
+    pub(crate) fn exists(&self, id: i64) -> bool {
+        self.by_id.contains_key(&id)
+    }
+
+    pub(crate) fn clock_ms(&self) -> u64 {
+        self.clock_ms
+    }
+
+    pub(crate) fn term(&self, id: i64) -> Option<LeaseTerm> {
+        self.by_id.get(&id).map(|lease| lease.term)
+    }
+
+    pub(crate) fn keys(&self, id: i64) -> impl Iterator<Item = &Key> {
+        self.by_id.get(&id).into_iter().flat_map(|lease| &lease.keys)
+    }
+
+    pub(crate) fn ids(&self) -> impl ExactSizeIterator<Item = i64> {
+        self.by_id.keys().copied()
+    }
+
+    pub(crate) fn ends(&self) -> impl Iterator<Item = (u64, i64)> {
+        self.by_end.iter().copied()
+    }
+
+    /// Advances the clock to a timestamp, unless the clock is already past it.
+    pub(crate) fn tick(&mut self, now_ms: u64, effects: &mut Effects) {
+        if now_ms > self.clock_ms {
+            self.clock_ms = now_ms;
+            effects.set(&MetadataEntry::Clock { ms: now_ms });
+        }
+    }
+
+    pub(crate) fn insert(&mut self, id: i64, term: LeaseTerm) {
+        let keys = BTreeSet::new();
+        assert!(
+            self.by_id.insert(id, Lease { term, keys }).is_none(),
+            "lease {id} already exists"
+        );
+        self.by_end.insert((term.expires_at_ms, id));
+    }
+
+    pub(crate) fn remove(&mut self, id: i64, effects: &mut Effects) {
+        let lease = self.by_id.remove(&id).expect("only existing leases are removed");
+        assert!(lease.keys.is_empty(), "lease {id} still has keys");
+        self.by_end.remove(&(lease.term.expires_at_ms, id));
+        effects.remove(&MetadataKey::Lease(id));
+    }
+
+    /// Creates a lease, or changes its TTL. Its time begins now.
+    pub(crate) fn set(&mut self, id: i64, ttl_s: i64, effects: &mut Effects) {
+        let term = LeaseTerm::new(ttl_s, self.clock_ms);
+        match self.by_id.get_mut(&id) {
+            Some(lease) => {
+                self.by_end.remove(&(lease.term.expires_at_ms, id));
+                self.by_end.insert((term.expires_at_ms, id));
+                lease.term = term;
+            }
+            None => self.insert(id, term),
+        }
+        effects.set(&MetadataEntry::Lease { id, term });
+    }
+
+    /// Sets the TTLs of these leases, and removes all others without keys. Some bugs of etcd have left keys behind whose
+    /// lease is gone, which it then keeps forever. So their lease must not end here, either.
+    pub(crate) fn replace(&mut self, ttls_s: &BTreeMap<i64, i64>, effects: &mut Effects) {
+        let others = self.by_id.iter().filter(|(id, _)| !ttls_s.contains_key(id));
+        let others: Vec<(i64, bool)> = others.map(|(id, lease)| (*id, lease.keys.is_empty())).collect();
+        for (id, is_over) in others {
+            if is_over {
+                self.remove(id, effects);
+            } else {
+                self.set(id, LeaseTerm::TTL_S_MAX, effects);
+            }
+        }
+        for (&id, &ttl_s) in ttls_s {
+            if self.by_id.get(&id).is_none_or(|lease| lease.term.ttl_s != ttl_s) {
+                self.set(id, ttl_s, effects);
+            }
+        }
+    }
+
+    /// Restarts the lease's TTL and returns it, or 0 if there is no such lease, as in etcd.
+    pub(crate) fn renew(&mut self, id: i64, effects: &mut Effects) -> i64 {
+        let Some(lease) = self.by_id.get_mut(&id) else {
+            return 0;
+        };
+        let term = LeaseTerm::new(lease.term.ttl_s, self.clock_ms);
+        if term != lease.term {
+            self.by_end.remove(&(lease.term.expires_at_ms, id));
+            self.by_end.insert((term.expires_at_ms, id));
+            lease.term = term;
+            effects.set(&MetadataEntry::Lease { id, term });
+        }
+        term.ttl_s
+    }
+
+    /// Updates the lease of a key after a write.
+    pub(crate) fn follow(&mut self, record: &Record) {
+        match record {
+            Record::Put(kv) => self.attach(&kv.key, kv.lease),
+            Record::Delete { key } => self.attach(key, 0),
+        }
+    }
+
+    /// Attaches the key to this lease instead of any other; 0 for none.
+    fn attach(&mut self, key: &[u8], lease: i64) {
+        let former = match self.attached.get_mut(key) {
+            Some(id) if *id == lease => return,
+            Some(_) if lease == 0 => self.attached.remove(key),
+            Some(id) => Some(std::mem::replace(id, lease)),
+            None if lease == 0 => return,
+            None => self.attached.insert(key.into(), lease),
+        };
+        if let Some(former) = former {
+            let former = self.by_id.get_mut(&former);
+            former.expect("a key's lease exists").keys.remove(key);
+        }
+        if lease != 0 {
+            let lease = self.by_id.get_mut(&lease);
+            lease
+                .expect("a put names a lease that exists")
+                .keys
+                .insert(key.into());
+        }
+    }
+
+    pub(crate) fn metadata(&self) -> impl Iterator<Item = MetadataEntry> {
+        let clock = (self.clock_ms > 0).then_some(MetadataEntry::Clock { ms: self.clock_ms });
+        let leases = self
+            .by_id
+            .iter()
+            .map(|(&id, lease)| MetadataEntry::Lease { id, term: lease.term });
+        clock.into_iter().chain(leases)
+    }
+
+    pub(crate) fn restore_clock(&mut self, ms: u64) {
+        self.clock_ms = ms;
+    }
+
+    /// Restores a lease. Must be called once for each.
+    pub(crate) fn restore(&mut self, id: i64, term: LeaseTerm) {
+        self.insert(id, term);
+    }
+
+    /// Restores which keys are attached to which lease, once all leases are restored.
+    pub(crate) fn restore_attached(&mut self, attached: BTreeMap<Key, i64>) -> Result<(), RestoreError> {
+        for (key, id) in &attached {
+            let lease = self.by_id.get_mut(id);
+            let lease = lease.ok_or(RestoreError::UnknownLease { lease: *id })?;
+            lease.keys.insert(key.clone());
+        }
+        self.attached = attached;
+        Ok(())
+    }
+}
