@@ -10,8 +10,9 @@ use crate::{
     Drive, HistoryLimits, Options, SnapshotHeader, Store, SweepStep,
     block::Block,
     codec::{self, Key, take_bytes, take_i64, take_varint},
+    current::{Current, FIRST},
     engine::{Batch, KeyRange},
-    home::{self, FIRST},
+    home,
     meta::{Meta, MetadataTally, Tally},
     sim::SimDir,
     snapshot::{CHUNK_HEAD_BYTES, FORMAT, METADATA, RECORDS, TRAILER, seal_chunk},
@@ -99,7 +100,7 @@ pub fn snapshot_seeds() -> Vec<Vec<u8>> {
 
 /// Valid contents of `CURRENT`.
 pub fn current_seeds() -> Vec<Vec<u8>> {
-    let later = home::Current {
+    let later = Current {
         generation: 12,
         durable_index: 34_567,
     };

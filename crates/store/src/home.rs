@@ -27,6 +27,7 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
+    current::{Current, FIRST},
     engine::{
         Batch, CLOSING_POLL, CLOSING_WAIT_MAX, Engine, EngineError, MemEngine, SledEngine, SledOptions,
         ValueLog,
@@ -42,20 +43,6 @@ const SLED_FORMAT: u32 = 2;
 
 /// Size of the batches in which a store of the old format is copied.
 const COPY_BYTES: u64 = 1 << 20;
-
-/// The contents of `CURRENT`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Current {
-    /// The live generation.
-    pub(crate) generation: u64,
-    /// The log index up to which it is durable, 0 at first.
-    pub(crate) durable_index: u64,
-}
-
-pub(crate) const FIRST: Current = Current {
-    generation: 1,
-    durable_index: 0,
-};
 
 /// Where generations are stored.
 #[derive(Debug)]

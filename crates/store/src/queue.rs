@@ -22,6 +22,7 @@ use crate::{AppliedPoint, error::StoreFault};
 /// Bytes of records and metadata beyond which an applier waits for the engine.
 const QUEUED_BYTES_MAX: u64 = 8 << 20;
 /// How long the writer waits for more items before it writes those it has.
+/// Waiting longer would wake sled's threads less often, but the larger batches then delay requests by as much.
 const LINGER: Duration = Duration::from_millis(30);
 /// Number of writes and bytes that are written without waiting for more. They also limit the size of a batch,
 /// unless a single item is larger, because sled answers no reads while it applies a batch.

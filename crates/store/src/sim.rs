@@ -10,8 +10,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
+    current::{Current, FIRST},
     engine::{Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size},
-    home::{Current, FIRST},
 };
 
 /// A simulated directory. Clones share its contents. Use it with

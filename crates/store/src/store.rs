@@ -11,57 +11,25 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{
-    Auth, Caller, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Request, Revision, State, Txn,
+    Auth, Caller, Effects, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Request, Revision,
+    State, Txn,
 };
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
     AppliedPoint, Loaded,
     apply::{self, Applied, CurrentValues, Entry},
-    engine::{Size, SledOptions},
+    engine::Size,
     error::{OpenError, ReadError, StoreFault},
     home::{self, Home, open_error},
     live::{Live, Missing},
     load::{LoadError, load},
+    options::Options,
     prefetch::{fetch, may_take_long, plan_txn},
+    queue::{Change, Item},
     sim::SimDir,
+    sweep::SweepStep,
 };
-
-/// Who writes applied entries to the engine.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Drive {
-    /// The store's own thread.
-    #[default]
-    Thread,
-    /// The caller, through [`Store::drive`] and through calls that would otherwise wait for the thread. For
-    /// simulations, which run everything on one thread and decide when it happens.
-    Caller,
-}
-
-/// Settings of a store.
-#[derive(Debug, Clone)]
-pub struct Options {
-    /// Size of the cache of values in bytes.
-    pub cache_bytes: u64,
-    /// The cluster of this node, if known. A store of another cluster does not open, and a new store is
-    /// marked with it.
-    pub cluster_id: Option<u64>,
-    /// Settings of the engine on disk.
-    pub sled: SledOptions,
-    /// Who writes applied entries to the engine.
-    pub drive: Drive,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            cache_bytes: 48 << 20,
-            cluster_id: None,
-            sled: SledOptions::default(),
-            drive: Drive::default(),
-        }
-    }
-}
 
 /// The result of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -411,7 +379,7 @@ impl Store {
         Ok(read_planned_txn(&live, caller, txn, revisions)?)
     }
 
-    /// With [`Drive::Caller`], writes one batch of applied entries to the engine; false if nothing was
+    /// With [`Drive::Caller`](crate::Drive::Caller), writes one batch of applied entries to the engine; false if nothing was
     /// written. Waits while the disk is full.
     ///
     /// # Errors
@@ -444,6 +412,43 @@ impl Store {
         self.inner.home.record_durable(&live.generation, index)?;
         self.inner.durable.fetch_max(index, Ordering::AcqRel);
         Ok(self.durable_index())
+    }
+
+    /// Removes a slice of the garbage that a compaction left, unless a snapshot is open. Waits if the engine
+    /// is behind.
+    ///
+    /// # Errors
+    /// [`StoreFault`]; the remaining garbage is removed after the next start.
+    pub fn sweep_step(&self) -> Result<SweepStep, StoreFault> {
+        let live = self.live();
+        let mut sweep = live.sweep.lock();
+        live.admit()?;
+        let dropped = {
+            let mut core = live.core.write();
+            if !sweep.is_due(&core.state) {
+                return Ok(SweepStep::Clean);
+            }
+            // Checked with the state locked, as when a pin is set: no later pin can see what is dropped here.
+            if live.is_pinned() {
+                return Ok(SweepStep::Pinned);
+            }
+            sweep.look(&mut core.state);
+            let (dropped, through) = sweep.slice();
+            if !dropped.is_empty() || through.is_some() {
+                live.queue.push(Item::new(
+                    Effects::default(),
+                    Change::Swept {
+                        dropped: dropped.clone(),
+                        through,
+                    },
+                ));
+            }
+            dropped
+        };
+        live.forget(&dropped);
+        // Sweeps no faster than the engine writes, so that the backlog does not just move into the queue.
+        live.wait_written(live.queue.pushed())?;
+        Ok(SweepStep::Removed)
     }
 }
 

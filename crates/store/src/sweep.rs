@@ -3,13 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use kv_core::{Effects, Revision, State};
-
-use crate::{
-    Store,
-    error::StoreFault,
-    queue::{Change, Item},
-};
+use kv_core::{Revision, State};
 
 /// Keys examined per slice, while the state is locked (about 0.1 ms).
 const KEYS_PER_SLICE: usize = 512;
@@ -53,12 +47,15 @@ impl Sweep {
     }
 
     /// Whether there may be garbage.
-    fn is_due(&self, state: &State) -> bool {
+    pub(crate) fn is_due(&self, state: &State) -> bool {
         !self.backlog.is_empty() || self.target.is_some() || self.done < state.compacted()
     }
 
-    /// Examines the next keys.
-    fn look(&mut self, state: &mut State) {
+    /// Examines the next keys, once the garbage among the previous ones is removed.
+    pub(crate) fn look(&mut self, state: &mut State) {
+        if !self.backlog.is_empty() {
+            return;
+        }
         if self.target.is_none() {
             // A compaction during a pass affects only the keys examined after it, and gets its own pass
             // later. The current pass is not restarted: with many keys it would never end before the next
@@ -74,7 +71,7 @@ impl Sweep {
     }
 
     /// The next records to remove, and the compacted revision if they complete its pass.
-    fn slice(&mut self) -> (Vec<Revision>, Option<i64>) {
+    pub(crate) fn slice(&mut self) -> (Vec<Revision>, Option<i64>) {
         let count = self.backlog.len().min(RECORDS_PER_SLICE);
         let dropped = self.backlog.drain(..count).collect();
         let through = self
@@ -85,46 +82,5 @@ impl Sweep {
             self.target = None;
         }
         (dropped, through)
-    }
-}
-
-impl Store {
-    /// Removes a slice of the garbage that a compaction left, unless a snapshot is open. Waits if the engine
-    /// is behind.
-    ///
-    /// # Errors
-    /// [`StoreFault`]; the remaining garbage is removed after the next start.
-    pub fn sweep_step(&self) -> Result<SweepStep, StoreFault> {
-        let live = self.live();
-        let mut sweep = live.sweep.lock();
-        live.admit()?;
-        let dropped = {
-            let mut core = live.core.write();
-            if !sweep.is_due(&core.state) {
-                return Ok(SweepStep::Clean);
-            }
-            // Checked with the state locked, as when a pin is set: no later pin can see what is dropped here.
-            if live.is_pinned() {
-                return Ok(SweepStep::Pinned);
-            }
-            if sweep.backlog.is_empty() {
-                sweep.look(&mut core.state);
-            }
-            let (dropped, through) = sweep.slice();
-            if !dropped.is_empty() || through.is_some() {
-                live.queue.push(Item::new(
-                    Effects::default(),
-                    Change::Swept {
-                        dropped: dropped.clone(),
-                        through,
-                    },
-                ));
-            }
-            dropped
-        };
-        live.forget(&dropped);
-        // Sweeps no faster than the engine writes, so that the backlog does not just move into the queue.
-        live.wait_written(live.queue.pushed())?;
-        Ok(SweepStep::Removed)
     }
 }

@@ -76,7 +76,7 @@ impl OpenError {
     /// Damage in `segment` at `offset`.
     pub(crate) fn damaged(segment: u32, offset: u64, reason: impl Into<String>) -> OpenError {
         OpenError::Damaged {
-            segment: crate::segment::file_name(segment),
+            segment: crate::names::file_name(segment),
             offset,
             reason: reason.into(),
         }

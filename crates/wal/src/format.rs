@@ -19,7 +19,6 @@
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
 
-use crate::options::MAX_STATE_BYTES;
 use crate::types::Position;
 
 /// Newest format version that this program reads, and the one that it writes.
@@ -31,6 +30,8 @@ pub(crate) const RECORD_HEADER_BYTES: u32 = 24;
 /// Size of the position at the start of an entry's payload.
 pub(crate) const ENTRY_PREFIX_BYTES: u32 = 16;
 
+/// Largest vote or committed mark in bytes: both must fit into the header block of a segment.
+pub const MAX_STATE_BYTES: usize = 1024;
 /// The largest index of an entry, and the largest sequence number of the first record of a segment. It is low
 /// enough that no record of a segment can overflow 64 bits. At a million records per second, a log gets there
 /// after 146,000 years.

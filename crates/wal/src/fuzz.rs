@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use bytes::Bytes;
 
 use crate::format::{self, HEADER_BLOCK_BYTES, NUMBER_MAX, RECORD_HEADER_BYTES, encoded_bytes, segment_seed};
-use crate::segment::file_name;
+use crate::names::file_name;
 use crate::sim::SimDisk;
 use crate::writer::OUT_OF_NUMBERS;
 use crate::{Disk, Drive, Driven, Entry, Options, Position, Wal};

@@ -47,6 +47,7 @@ mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod index;
+mod names;
 mod options;
 mod read;
 mod real;
@@ -63,9 +64,8 @@ mod writer;
 
 pub use disk::{Disk, DiskFile};
 pub use error::OpenError;
-pub use options::{
-    Drive, MAX_SEGMENT_BYTES, MAX_STATE_BYTES, Options, Recovery, RequestObserver, Stats, SyncObserver, Torn,
-};
+pub use format::MAX_STATE_BYTES;
+pub use options::{Drive, MAX_SEGMENT_BYTES, Options, Recovery, RequestObserver, Stats, SyncObserver, Torn};
 pub use real::RealDisk;
 pub use types::{Entry, Position};
 pub use wal::Wal;

@@ -7,9 +7,6 @@ use std::time::Duration;
 use crate::error::OpenError;
 use crate::format::{HEADER_BLOCK_BYTES, encoded_bytes, entry_payload_bytes};
 
-/// Largest vote or committed mark in bytes: both must fit into the header block of a segment.
-pub const MAX_STATE_BYTES: usize = 1024;
-
 /// Largest size of a segment in bytes; offsets within a segment have 32 bits.
 pub const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 

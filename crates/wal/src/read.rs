@@ -12,7 +12,7 @@ use crate::format::{
     entry_payload_bytes, segment_seed,
 };
 use crate::index::Durability;
-use crate::segment::file_name;
+use crate::names::file_name;
 use crate::state::State;
 use crate::types::{Entry, Location, Position};
 

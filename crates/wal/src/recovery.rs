@@ -32,10 +32,11 @@ use crate::format::{
     encoded_bytes, segment_seed,
 };
 use crate::index::LogIndex;
+use crate::names::{file_name, parse_name};
 use crate::options::{MAX_SEGMENT_BYTES, Options, Recovery, Torn};
 use crate::replay::Replay;
 use crate::scan::{Behind, Scanner};
-use crate::segment::{activate, file_name, make_spare, parse_name, remove_spare};
+use crate::segment::{activate, make_spare, remove_spare};
 
 /// How much is rewritten or overwritten with zeros at once.
 const REPAIR_BLOCK_BYTES: u32 = 1 << 20;

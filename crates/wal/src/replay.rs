@@ -6,9 +6,8 @@
 
 use bytes::Bytes;
 
-use crate::format::{Kind, LogState, decode_position};
+use crate::format::{Kind, LogState, MAX_STATE_BYTES, decode_position};
 use crate::index::{Durability, LogIndex, Misfit};
-use crate::options::MAX_STATE_BYTES;
 use crate::scan::ScannedRecord;
 use crate::types::{Location, Position};
 

@@ -1,4 +1,4 @@
-//! Segment files: their names and creation.
+//! Creates segment files.
 //!
 //! A segment is created under the name `spare`, allocated in full, given its header, synced, and only then
 //! renamed to its number. So a numbered file without a complete header is damaged.
@@ -9,21 +9,7 @@ use std::sync::Arc;
 use crate::disk::{Disk, DiskFile};
 use crate::error::WriteError;
 use crate::format::SegmentHeader;
-
-/// Name of the preallocated file.
-pub(crate) const SPARE_NAME: &str = "spare";
-
-/// Name of the segment with this number.
-pub(crate) fn file_name(segment: u32) -> String {
-    format!("{segment:010}.wal")
-}
-
-/// Number of the segment with this name; `None` for other files.
-pub(crate) fn parse_name(name: &str) -> Option<u32> {
-    let digits = name.strip_suffix(".wal")?;
-    let number = digits.parse().ok()?;
-    (file_name(number) == name).then_some(number)
-}
+use crate::names::{SPARE_NAME, file_name};
 
 /// Creates and allocates a spare file. An existing one is replaced.
 pub(crate) fn make_spare(disk: &dyn Disk, segment_bytes: u32) -> Result<Arc<dyn DiskFile>, WriteError> {
@@ -61,24 +47,4 @@ pub(crate) fn activate(
     disk.rename(SPARE_NAME, &file_name(header.segment))
         .map_err(WriteError::of_write)?;
     disk.sync_dir().map_err(WriteError::of_sync)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_sort_as_numbers_and_others_are_ignored() {
-        assert!(file_name(9) < file_name(10));
-        assert_eq!(parse_name(&file_name(u32::MAX)), Some(u32::MAX));
-        for name in [
-            "1.wal",
-            "0000000001",
-            "000000000x.wal",
-            "0000000001.wal.bak",
-            SPARE_NAME,
-        ] {
-            assert_eq!(parse_name(name), None, "{name}");
-        }
-    }
 }

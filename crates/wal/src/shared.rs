@@ -28,7 +28,7 @@ impl SharedLog {
         loop {
             let (driven, removal_due) = {
                 let mut writer = self.writer.lock();
-                (writer.step(self, false), writer.removal_due())
+                (writer.step(&self.state, false), writer.removal_due())
             };
             let mut state = self.state.lock();
             match (driven, removal_due) {
@@ -60,7 +60,7 @@ impl SharedLog {
     pub(crate) fn drain(&self) {
         let mut writer = self.writer.lock();
         loop {
-            match writer.step(self, true) {
+            match writer.step(&self.state, true) {
                 Driven::Worked => {}
                 Driven::Failed => return,
                 Driven::Full => {
@@ -68,14 +68,14 @@ impl SharedLog {
                     self.state
                         .lock()
                         .fail(Failure::text(io::ErrorKind::StorageFull, text));
-                    writer.abandon(self);
+                    writer.abandon(&self.state);
                     return;
                 }
                 Driven::Idle => break,
             }
         }
         if let Err(error) = writer.seal() {
-            writer.fail(self, &error);
+            writer.fail(&self.state, &error);
         }
     }
 }

@@ -11,9 +11,10 @@ use parking_lot::{Condvar, Mutex};
 use crate::cache::TailCache;
 use crate::disk::Disk;
 use crate::error::OpenError;
+use crate::format::MAX_STATE_BYTES;
 use crate::format::NUMBER_MAX;
 use crate::index::{Durability, Misfit};
-use crate::options::{Drive, MAX_STATE_BYTES, Options, Recovery, Stats};
+use crate::options::{Drive, Options, Recovery, Stats};
 use crate::read::Plan;
 use crate::recovery::recover;
 use crate::shared::{SharedLog, spawn};
@@ -258,7 +259,11 @@ impl Wal {
             Drive::Caller,
             "the log is driven by its own thread"
         );
-        self.inner.shared.writer.lock().step(&self.inner.shared, false)
+        self.inner
+            .shared
+            .writer
+            .lock()
+            .step(&self.inner.shared.state, false)
     }
 
     /// Writes and syncs all queued requests, and stops the thread. If the disk is full, these requests fail

@@ -10,6 +10,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use crate::disk::{Disk, DiskFile};
 use crate::error::{Failure, WriteError};
 use crate::format::{
@@ -19,8 +21,7 @@ use crate::format::{
 use crate::options::{Options, SyncObserver};
 use crate::recovery::{End, Segment};
 use crate::segment::{activate, make_spare};
-use crate::shared::SharedLog;
-use crate::state::Batch;
+use crate::state::{Batch, State};
 use crate::types::{Location, Position, Record};
 
 /// Size of a write. A batch may need several writes before its sync.
@@ -123,8 +124,8 @@ impl Writer {
     }
 
     /// Writes one batch if there is one. With `all`, also a committed mark that no caller is waiting for.
-    pub(crate) fn step(&mut self, shared: &SharedLog, all: bool) -> Driven {
-        if shared.state.lock().failure().is_some() {
+    pub(crate) fn step(&mut self, shared: &Mutex<State>, all: bool) -> Driven {
+        if shared.lock().failure().is_some() {
             return self.abandon(shared);
         }
         let Some(mut progress) = self.batch.take().or_else(|| self.take(shared, all)) else {
@@ -152,8 +153,8 @@ impl Writer {
         }
     }
 
-    fn take(&self, shared: &SharedLog, all: bool) -> Option<Progress> {
-        let batch = shared.state.lock().take_batch(self.batch_bytes, all)?;
+    fn take(&self, shared: &Mutex<State>, all: bool) -> Option<Progress> {
+        let batch = shared.lock().take_batch(self.batch_bytes, all)?;
         Some(Progress {
             batch,
             encoded: 0,
@@ -321,11 +322,11 @@ impl Writer {
     }
 
     /// The batch is durable: notifies callers in order, and then does work that no caller is waiting for.
-    fn finish(&mut self, shared: &SharedLog, progress: Progress) -> Driven {
+    fn finish(&mut self, shared: &Mutex<State>, progress: Progress) -> Driven {
         self.stall_warned_at = None;
         self.purged = self.state.purged.map(|position| position.index);
         {
-            let mut state = shared.state.lock();
+            let mut state = shared.lock();
             for segment in &self.segments {
                 state
                     .files
@@ -354,10 +355,10 @@ impl Writer {
         counters.last_sync = self.last_sync;
     }
 
-    fn note_stall(&mut self, shared: &SharedLog, error: &std::io::Error) {
+    fn note_stall(&mut self, shared: &Mutex<State>, error: &std::io::Error) {
         let now = Instant::now();
         {
-            let mut state = shared.state.lock();
+            let mut state = shared.lock();
             state.stalled_since.get_or_insert(now);
             state.counters.no_room_ahead = true;
         }
@@ -371,14 +372,14 @@ impl Writer {
     }
 
     /// Ends the log after a permanent error: nothing is retried, and all callers are notified.
-    pub(crate) fn fail(&mut self, shared: &SharedLog, error: &std::io::Error) -> Driven {
+    pub(crate) fn fail(&mut self, shared: &Mutex<State>, error: &std::io::Error) -> Driven {
         tracing::error!(%error, "the log failed and no longer accepts writes");
-        shared.state.lock().fail(Failure::new(error));
+        shared.lock().fail(Failure::new(error));
         self.abandon(shared)
     }
 
     /// Notifies all waiting callers that the log has failed, oldest request first.
-    pub(crate) fn abandon(&mut self, shared: &SharedLog) -> Driven {
+    pub(crate) fn abandon(&mut self, shared: &Mutex<State>) -> Driven {
         let batch = self
             .batch
             .take()
@@ -386,7 +387,7 @@ impl Writer {
             .unwrap_or_default();
         let mut dones = batch.dones;
         let failure = {
-            let mut state = shared.state.lock();
+            let mut state = shared.lock();
             state.mark_durable(&[], batch.bytes);
             dones.extend(state.abandon());
             state.failure().cloned()

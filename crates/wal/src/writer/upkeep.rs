@@ -3,23 +3,25 @@
 
 use std::time::Instant;
 
+use parking_lot::Mutex;
+
 use super::Writer;
 use crate::error::WriteError;
 use crate::format::{HEADER_BLOCK_BYTES, Kind, Placement, encode, encoded_bytes, segment_seed};
 use crate::recovery::{is_oldest_purged, remove_oldest};
 use crate::segment::make_spare;
-use crate::shared::SharedLog;
+use crate::state::State;
 
 /// How much of a segment is cleared at once. The next sync has to wait for this write, so it must be small.
 const CLEAR_BYTES: u32 = 256 << 10;
 
 impl Writer {
     /// Does all of this after a batch. The mark is skipped if requests are waiting.
-    pub(super) fn tidy(&mut self, shared: &SharedLog) -> std::io::Result<()> {
+    pub(super) fn tidy(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
         self.remove_purged(shared)?;
         self.allocate_ahead(shared)?;
         self.clear_ahead();
-        if shared.state.lock().has_work() {
+        if shared.lock().has_work() {
             return Ok(());
         }
         self.mark()
@@ -27,11 +29,11 @@ impl Writer {
 
     /// Deletes segments whose entries are all purged, with a pause between them: the file system needs
     /// milliseconds for each, and a batch that arrives meanwhile has to wait.
-    pub(super) fn remove_purged(&mut self, shared: &SharedLog) -> std::io::Result<()> {
+    pub(super) fn remove_purged(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
         while self.removal_due().is_some_and(|at| at <= Instant::now()) {
             let number = remove_oldest(self.disk.as_ref(), &mut self.segments)?;
             self.removed_at = Some(Instant::now());
-            let mut state = shared.state.lock();
+            let mut state = shared.lock();
             state.files.remove(&number);
             self.publish(&mut state.counters);
         }
@@ -49,7 +51,7 @@ impl Writer {
 
     /// Allocates the next segment once the active one is half full, so that a full disk is noticed here and not
     /// in the middle of a batch.
-    fn allocate_ahead(&mut self, shared: &SharedLog) -> std::io::Result<()> {
+    fn allocate_ahead(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
         let early = self.end.written < self.active().bytes / 2;
         if !early && self.spare.is_none() {
             if self.spare_retry_at.is_some_and(|at| Instant::now() < at) {
@@ -59,7 +61,7 @@ impl Writer {
                 Ok(spare) => self.spare = Some(spare),
                 Err(WriteError::Full(error)) => {
                     self.spare_retry_at = Some(Instant::now() + self.full_retry);
-                    let known = std::mem::replace(&mut shared.state.lock().counters.no_room_ahead, true);
+                    let known = std::mem::replace(&mut shared.lock().counters.no_room_ahead, true);
                     if !known {
                         tracing::warn!(%error, "no space for the next segment of the log");
                     }
@@ -69,7 +71,7 @@ impl Writer {
             }
         }
         self.spare_retry_at = None;
-        shared.state.lock().counters.no_room_ahead = false;
+        shared.lock().counters.no_room_ahead = false;
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use kv_wal::sim::{Crash, Fault, SimDisk};
 use proptest::prelude::*;
 
 use super::*;
-use crate::{home::Current, sim::SimDir};
+use crate::{current::Current, sim::SimDir};
 
 type Map = BTreeMap<Bytes, Bytes>;
 

@@ -1,0 +1,39 @@
+//! The settings of a store.
+
+use crate::engine::SledOptions;
+
+/// Who writes applied entries to the engine.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Drive {
+    /// The store's own thread.
+    #[default]
+    Thread,
+    /// The caller, through [`Store::drive`](crate::Store::drive) and through calls that would otherwise wait for the thread. For
+    /// simulations, which run everything on one thread and decide when it happens.
+    Caller,
+}
+
+/// Settings of a store.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// Size of the cache of values in bytes.
+    pub cache_bytes: u64,
+    /// The cluster of this node, if known. A store of another cluster does not open, and a new store is
+    /// marked with it.
+    pub cluster_id: Option<u64>,
+    /// Settings of the engine on disk.
+    pub sled: SledOptions,
+    /// Who writes applied entries to the engine.
+    pub drive: Drive,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            cache_bytes: 48 << 20,
+            cluster_id: None,
+            sled: SledOptions::default(),
+            drive: Drive::default(),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! The names of the files of a log.
+
+/// Name of the preallocated file.
+pub(crate) const SPARE_NAME: &str = "spare";
+
+/// Name of the segment with this number.
+pub(crate) fn file_name(segment: u32) -> String {
+    format!("{segment:010}.wal")
+}
+
+/// Number of the segment with this name; `None` for other files.
+pub(crate) fn parse_name(name: &str) -> Option<u32> {
+    let digits = name.strip_suffix(".wal")?;
+    let number = digits.parse().ok()?;
+    (file_name(number) == name).then_some(number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_sort_as_numbers_and_others_are_ignored() {
+        assert!(file_name(9) < file_name(10));
+        assert_eq!(parse_name(&file_name(u32::MAX)), Some(u32::MAX));
+        for name in [
+            "1.wal",
+            "0000000001",
+            "000000000x.wal",
+            "0000000001.wal.bak",
+            SPARE_NAME,
+        ] {
+            assert_eq!(parse_name(name), None, "{name}");
+        }
+    }
+}
