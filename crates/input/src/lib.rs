@@ -102,6 +102,23 @@ fn too_large(what: &str, bytes_max: usize) -> io::Error {
     )
 }
 
+/// Quotes that a shell would have removed, and those that word processors make of them.
+const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
+
+/// A value without the spaces, line ends and quotes around it, and without a comment after the quotes. `docker --env-file`, for
+/// example, passes them all on.
+#[must_use]
+pub fn clean(written: &str) -> &str {
+    let is_invisible = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}');
+    let text = written.trim_matches(is_invisible);
+    let unquoted = QUOTES.iter().find_map(|&(open, close)| {
+        let (inside, after) = text.strip_prefix(open)?.split_once(close)?;
+        let is_comment = after.starts_with([' ', '\t']) && after.trim_start().starts_with('#');
+        (after.is_empty() || is_comment).then_some(inside)
+    });
+    unquoted.map_or(text, clean)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

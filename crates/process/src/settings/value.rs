@@ -11,8 +11,6 @@ use clap::{Arg, ArgAction};
 
 /// The most items in a list. Some lists are compared item by item.
 const ITEMS_MAX: usize = 4096;
-/// Quotes that a shell would have removed, and those that word processors make of them.
-const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 
 /// Why a value cannot be used. The message names its flag or variable.
 #[derive(Debug)]
@@ -26,18 +24,10 @@ impl fmt::Display for ValueError {
 
 impl std::error::Error for ValueError {}
 
-/// A value without the spaces, line ends and quotes around it, and without a comment after the quotes. `docker --env-file`, for
-/// example, passes them all on.
+/// A value without the spaces, line ends and quotes around it, and without a comment after the quotes.
 #[must_use]
 pub fn clean(written: &str) -> &str {
-    let is_invisible = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}');
-    let text = written.trim_matches(is_invisible);
-    let unquoted = QUOTES.iter().find_map(|&(open, close)| {
-        let (inside, after) = text.strip_prefix(open)?.split_once(close)?;
-        let is_comment = after.starts_with([' ', '\t']) && after.trim_start().starts_with('#');
-        (after.is_empty() || is_comment).then_some(inside)
-    });
-    unquoted.map_or(text, clean)
+    kv_input::clean(written)
 }
 
 /// Whether a value counts as missing: it is empty once it is clean, and no directory with data has it as its name.

@@ -6,6 +6,9 @@
 //! | `settings` | what they mean |
 //! | `transport` | the connection to the collector |
 //! | `queue` | spans that wait, and what the log says when they are lost |
+//!
+//! The export runs on threads of its own, over our TLS connector. JSON is the default protocol, because collectors that work
+//! with earlier releases may accept nothing else.
 
 mod queue;
 mod settings;

@@ -6,9 +6,8 @@
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
 
+use kv_input::clean;
 use percent_encoding::percent_decode_str;
-
-const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 
 /// Returns the value of a variable.
 pub(super) type Lookup<'a> = &'a dyn Fn(&str) -> Option<OsString>;
@@ -97,14 +96,4 @@ impl<'a> Variables<'a> {
         }
         accepted
     }
-}
-
-/// A value without the spaces, line ends and quotes around it, and without a comment after the quotes.
-fn clean(written: &str) -> &str {
-    let text = written.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'));
-    let inside = QUOTES.iter().find_map(|&(open, close)| {
-        let (inside, after) = text.strip_prefix(open)?.split_once(close)?;
-        (after.is_empty() || after.trim_start().starts_with('#')).then_some(inside)
-    });
-    inside.map_or(text, clean)
 }
