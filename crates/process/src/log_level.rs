@@ -7,6 +7,29 @@ use tracing::level_filters::LevelFilter;
 
 use crate::settings::clean;
 
+/// Modules of `kv_node` that log and have moved, with their former and their current path. Filters may still name the former.
+const MOVED: &[(&str, &str)] = &[
+    ("auth", "security::auth"),
+    ("bootstrap", "cluster::bootstrap"),
+    ("data_dir::storage", "consensus::reconcile"),
+    ("faults", "node::faults"),
+    ("lease", "cluster::lease"),
+    ("maintenance", "node::maintenance"),
+    ("maintenance::quota", "data_dir::quota"),
+    ("membership", "cluster::membership"),
+    ("membership::remember", "cluster::membership::copies"),
+    ("metrics", "telemetry::metrics"),
+    ("peer", "consensus::peer"),
+    ("peer::control", "cluster::control"),
+    ("raft", "consensus::raft"),
+    ("running", "startup::running"),
+    ("running::beginning", "startup::running::identity"),
+    ("server", "api::server"),
+    ("tls", "security::tls"),
+    ("tls::own", "security::tls::self_signed"),
+    ("write", "consensus::write"),
+];
+
 /// Rewrites a level, or a list such as `kv_node=debug,info`, to a filter that has a level for all modules. That is `default` if there is
 /// none, but at most `warn` if levels are only given for modules. `warn` is told about words that are probably misspelled levels.
 pub fn normalize(written: &str, default: LevelFilter, warn: &mut dyn FnMut(String)) -> String {
@@ -24,6 +47,7 @@ pub fn normalize(written: &str, default: LevelFilter, warn: &mut dyn FnMut(Strin
             has_modules = true;
             let wanted = level(clean(wanted)).unwrap_or_else(|| wanted.to_owned());
             directives.push(format!("{}={wanted}", clean(module)));
+            directives.extend(moved(clean(module)).map(|module| format!("{module}={wanted}")));
         } else {
             if !text.contains(['_', ':']) {
                 warn(format!(
@@ -31,6 +55,7 @@ pub fn normalize(written: &str, default: LevelFilter, warn: &mut dyn FnMut(Strin
                 ));
             }
             directives.push(text.to_owned());
+            directives.extend(moved(text));
         }
     }
     if !has_level {
@@ -41,6 +66,18 @@ pub fn normalize(written: &str, default: LevelFilter, warn: &mut dyn FnMut(Strin
         directives.push(others.to_string());
     }
     directives.join(",")
+}
+
+/// The current paths of what a former module of `kv_node` contained.
+fn moved(module: &str) -> impl Iterator<Item = String> {
+    let module = module.strip_prefix("kv_node::").unwrap_or_default();
+    MOVED.iter().filter_map(move |(former, current)| {
+        let holds_it = former
+            .strip_prefix(module)
+            .is_some_and(|rest| rest.starts_with("::"));
+        let rest = module.strip_prefix(former).or(holds_it.then_some(""))?;
+        Some(format!("kv_node::{current}{rest}"))
+    })
 }
 
 /// The name that `tracing` has for a level of its own, of etcd or of syslog.
@@ -74,6 +111,31 @@ mod tests {
             let mut count = 0;
             let found = normalize(written, LevelFilter::INFO, &mut |_| count += 1);
             assert_eq!((found.as_str(), count), (expected, warnings), "{written:?}");
+        }
+    }
+
+    #[test]
+    fn former_modules_of_the_node_still_select_their_code() {
+        use tracing::Level;
+
+        for (written, target, is_logged) in [
+            ("kv_node::raft=debug,info", "consensus::raft::elections", true),
+            ("kv_node::raft=debug,info", "consensus::write", false),
+            ("kv_node::raft::elections", "consensus::raft::elections", true),
+            ("kv_node::raft::elections", "consensus::raft::handover", false),
+            ("kv_node::peer=debug", "cluster::control::client", true),
+            ("kv_node::peer::control=debug", "consensus::peer::network", false),
+            (
+                "debug,kv_node::membership=off",
+                "cluster::membership::pilot",
+                false,
+            ),
+            ("kv_node=info,kv_node::consensus=debug", "consensus::raft", true),
+        ] {
+            let filter = normalize(written, LevelFilter::INFO, &mut drop);
+            let filter: tracing_subscriber::filter::Targets = filter.parse().unwrap();
+            let found = filter.would_enable(&format!("kv_node::{target}"), &Level::DEBUG);
+            assert_eq!(found, is_logged, "{written} for {target}");
         }
     }
 }
