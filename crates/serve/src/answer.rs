@@ -11,8 +11,12 @@ use http::{
     header::{CONTENT_TYPE, RETRY_AFTER},
 };
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::combinators::UnsyncBoxBody;
 
-use crate::{AnyBody, BoxError, clients::Underway};
+use crate::clients::Underway;
+
+pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type AnyBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// gRPC's RESOURCE_EXHAUSTED.
 const RESOURCE_EXHAUSTED: &str = "8";

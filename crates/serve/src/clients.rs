@@ -19,14 +19,15 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::{
-    STREAMS_MAX,
-    room::{Place, Room},
-};
+use crate::room::{Place, Room};
 
 /// The bits of an IPv6 address that identify a client, which can choose the other bits freely.
 const IPV6_CLIENT: Ipv6Addr = Ipv6Addr::new(0xffff, 0xffff, 0xffff, 0xffff, 0, 0, 0, 0);
 
+/// Maximum number of concurrent requests on an HTTP/2 connection. A client that reaches it delays further
+/// requests without seeing an error. To prevent that, the server already rejects requests at half of this
+/// number.
+pub(crate) const STREAMS_MAX: u32 = 1 << 15;
 /// Maximum number of concurrent requests on a connection.
 const REQUESTS_MAX: usize = STREAMS_MAX as usize / 2;
 

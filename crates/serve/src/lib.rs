@@ -37,7 +37,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use http::{Request, Response};
 use http_body::Body;
-use http_body_util::{BodyExt, combinators::UnsyncBoxBody};
+use http_body_util::BodyExt;
 use hyper::{
     body::Incoming,
     server::conn::{http1, http2},
@@ -52,10 +52,10 @@ use kv_tls::{AnyStream, PeerCertificate, ServerTls, begins_tls};
 use tokio::{io::AsyncWriteExt, net::TcpStream, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use answer::{Answer, TOO_MANY_CONNECTIONS, too_many_requests};
+use answer::{Answer, AnyBody, BoxError, TOO_MANY_CONNECTIONS, too_many_requests};
 use authority::{AnyAuthority, PAYLOAD_BYTES_MAX};
 pub use clients::{Clients, client_of};
-use clients::{Connection, Underway};
+use clients::{Connection, STREAMS_MAX, Underway};
 pub use descriptors::raise_open_files;
 use linger::{lend, linger};
 pub use listener::{Listener, LocalListener, notice_disappearance};
@@ -74,10 +74,6 @@ const HTTP1_HEAD_BYTES_MAX: usize = 64 << 10;
 const HTTP1_HEADERS_MAX: usize = 128;
 /// Maximum size of the headers of an HTTP/2 request, which include gRPC metadata. etcd has the same limit.
 const HTTP2_HEAD_BYTES_MAX: u32 = 2 << 20;
-/// Maximum number of concurrent requests on an HTTP/2 connection. A client that reaches it delays further
-/// requests without seeing an error. To prevent that, the server already rejects requests at half of this
-/// number.
-const STREAMS_MAX: u32 = 1 << 15;
 /// Flow-control window of an HTTP/2 connection. This is the largest possible value, so that only the windows of
 /// requests matter.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
@@ -149,13 +145,10 @@ pub struct Sender {
     pub certificate: Option<PeerCertificate>,
 }
 
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
-
 // hyper is generic over the service and the connection. With a single type for each, and boxed futures, it is
 // compiled once here and not again for every server of the workspace.
 type Connect = Arc<dyn Fn(Sender) -> Service + Send + Sync>;
 type Service = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<AnyBody>> + Send>;
-type AnyBody = UnsyncBoxBody<Bytes, BoxError>;
 
 fn with_any_body<B>(response: Response<B>) -> Response<AnyBody>
 where

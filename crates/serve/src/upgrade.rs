@@ -10,7 +10,10 @@ use http::{Response, StatusCode};
 use kv_tls::AnyStream;
 use parking_lot::Mutex;
 
-use crate::{AnyBody, answer::Answer, clients::Underway};
+use crate::{
+    answer::{Answer, AnyBody},
+    clients::Underway,
+};
 
 /// An extension of a response with the status 101: what to do with the connection after it. The body of the response is
 /// not sent, but kept until the connection ends, with everything that it holds.

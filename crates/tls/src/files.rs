@@ -9,7 +9,7 @@ use rustls::{
     crypto::CryptoProvider, pki_types::CertificateDer, server::ParsedCertificate, sign::CertifiedKey,
 };
 
-use crate::{PeerCertificate, TlsError, pem, trust::StandIn};
+use crate::{PeerCertificate, TlsError, pem, stand_in::StandIn};
 
 /// The flags that name the files, for errors.
 #[derive(Debug, Clone, Copy)]

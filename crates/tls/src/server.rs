@@ -2,16 +2,15 @@
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
-use rustls::{ServerConfig, pki_types::CertificateDer, sign::SingleCertAndKey};
+use rustls::{ServerConfig, sign::SingleCertAndKey};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::{
-    Allowed, Flags, Protocols, TlsError,
+    Allowed, Flags, PeerCertificate, Protocols, TlsError,
     error::explain,
     files,
     reload::Reloading,
@@ -118,28 +117,6 @@ impl ServerFiles {
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(config)
-    }
-}
-
-/// The identity in a verified certificate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PeerCertificate {
-    /// The subject's common name; empty if it has none.
-    pub common_name: Arc<str>,
-}
-
-impl PeerCertificate {
-    pub(crate) fn of(certificate: &CertificateDer<'_>) -> PeerCertificate {
-        let subject = X509Certificate::from_der(certificate).ok().map(|(_, parsed)| {
-            // If there are several, the last one counts, as in etcd.
-            let name = parsed.subject().iter_common_name().last();
-            name.and_then(|name| name.as_str().ok())
-                .unwrap_or_default()
-                .to_owned()
-        });
-        PeerCertificate {
-            common_name: subject.unwrap_or_default().into(),
-        }
     }
 }
 

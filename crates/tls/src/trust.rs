@@ -9,7 +9,6 @@
 //! would treat it as a CA.
 
 mod chain;
-mod stand_in;
 
 use std::{env, path::Path, sync::Arc};
 
@@ -32,9 +31,8 @@ use x509_parser::{
     prelude::{FromDer, X509Version},
 };
 
-use crate::{PeerCertificate, RevocationFile, TlsError, files, weak};
+use crate::{PeerCertificate, RevocationFile, TlsError, files, stand_in::StandIn, weak};
 use chain::Chain;
-pub(crate) use stand_in::StandIn;
 
 /// Restricts which of the trusted certificates are accepted: those with one of these names that have not been revoked.
 /// If there are no names, all names are accepted.

@@ -11,7 +11,7 @@ use webpki::{
     VerifiedPath,
 };
 
-use super::stand_in::{OfOriginals, StandIn};
+use crate::stand_in::{OfOriginals, StandIn};
 
 /// What the other side of a connection presents.
 #[derive(Clone, Copy)]

@@ -13,6 +13,9 @@
 //! signed a stand-in. When webpki asks whether a signature is valid for one, [`OfOriginals`] answers whether it is valid for the
 //! certificate that it was made from. A stand-in is therefore only accepted if its issuer has signed a certificate with the same
 //! meaning, and it is never a CA unless that certificate is.
+//!
+//! So one verifier builds all chains. Of the others, openssl needs libclang to build on aws-lc, x509-validator lets version 1
+//! act as a CA, and pkix-path builds no chains.
 
 use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
@@ -51,7 +54,7 @@ pub(crate) struct StandIn<'a> {
 
 /// The part of a certificate that its signature covers.
 #[derive(Debug)]
-pub(super) struct Change<'a> {
+pub(crate) struct Change<'a> {
     /// As the issuer has signed it.
     original: &'a [u8],
     /// As it is in the stand-in.
@@ -65,12 +68,12 @@ impl<'a> StandIn<'a> {
     }
 
     /// For any other certificate of a chain.
-    pub(super) fn issuer(certificate: &'a [u8]) -> StandIn<'a> {
+    pub(crate) fn issuer(certificate: &'a [u8]) -> StandIn<'a> {
         StandIn::new(certificate, Role::Issuer)
     }
 
     /// How it differs from the certificate, if it does.
-    pub(super) fn change(&self) -> Option<&Change<'a>> {
+    pub(crate) fn change(&self) -> Option<&Change<'a>> {
         self.change.as_ref()
     }
 
@@ -130,11 +133,11 @@ fn is_left_out(extension: &[u8], role: Role) -> bool {
 
 /// A signature algorithm that checks the signatures of stand-ins against their originals.
 #[derive(Debug)]
-pub(super) struct OfOriginals<'a> {
+pub(crate) struct OfOriginals<'a> {
     /// The algorithm.
-    pub(super) algorithm: &'a dyn SignatureVerificationAlgorithm,
+    pub(crate) algorithm: &'a dyn SignatureVerificationAlgorithm,
     /// The stand-ins of a chain.
-    pub(super) changes: &'a [&'a Change<'a>],
+    pub(crate) changes: &'a [&'a Change<'a>],
 }
 
 impl SignatureVerificationAlgorithm for OfOriginals<'_> {

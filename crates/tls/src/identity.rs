@@ -1,0 +1,28 @@
+//! Who owns a certificate.
+
+use std::sync::Arc;
+
+use rustls::pki_types::CertificateDer;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+/// The identity in a verified certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerCertificate {
+    /// The subject's common name; empty if it has none.
+    pub common_name: Arc<str>,
+}
+
+impl PeerCertificate {
+    pub(crate) fn of(certificate: &CertificateDer<'_>) -> PeerCertificate {
+        let subject = X509Certificate::from_der(certificate).ok().map(|(_, parsed)| {
+            // If there are several, the last one counts, as in etcd.
+            let name = parsed.subject().iter_common_name().last();
+            name.and_then(|name| name.as_str().ok())
+                .unwrap_or_default()
+                .to_owned()
+        });
+        PeerCertificate {
+            common_name: subject.unwrap_or_default().into(),
+        }
+    }
+}
