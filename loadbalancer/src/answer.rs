@@ -4,14 +4,13 @@
 
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use http::request::Parts;
-use http::{HeaderMap, Response, StatusCode};
+use http::{Response, StatusCode};
 
 use crate::backend::Kind;
 use crate::body::ProxyBody;
+use crate::grpc_status::{UNKNOWN_OUTCOME, add_status};
 use crate::headers::{accepts_html, is_grpc};
 
-/// etcd's message for an unknown outcome, which its clients recognize.
-const UNKNOWN_OUTCOME: &str = "etcdserver: request timed out, possibly due to connection lost";
 /// etcd's message for an overloaded server.
 const TOO_MANY: &str = "etcdserver: too many requests";
 
@@ -270,26 +269,6 @@ fn page(row: &Row) -> String {
          <meta name=\"viewport\" content=\"width=device-width\"><title>{title}</title></head>\n\
          <body><h1>{title}</h1><p>{code}: {text}.</p><p>{advice}</p></body></html>\n"
     )
-}
-
-/// The trailers of a gRPC response that broke off: the connection to the node was lost, or the node has cancelled it. The
-/// request may have been executed, so this must not be the error of a rejected one. With this code, etcd's client libraries
-/// also resume a watch.
-#[must_use]
-pub(crate) fn broken_stream_trailers() -> HeaderMap {
-    let mut trailers = HeaderMap::with_capacity(2);
-    add_status(&mut trailers, tonic::Code::Unavailable, UNKNOWN_OUTCOME);
-    trailers
-}
-
-fn add_status(headers: &mut HeaderMap, code: tonic::Code, message: &'static str) {
-    // A message of printable ASCII without '%' needs no percent-encoding.
-    assert!(
-        message.bytes().all(|b| (b' '..=b'~').contains(&b) && b != b'%'),
-        "{message:?}"
-    );
-    headers.insert("grpc-status", HeaderValue::from(code as i32));
-    headers.insert("grpc-message", HeaderValue::from_static(message));
 }
 
 #[cfg(test)]

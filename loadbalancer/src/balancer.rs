@@ -8,139 +8,30 @@ use std::time::{Duration, Instant};
 
 use http::Request;
 use hyper::body::Incoming;
-use kv_client::{Client, LoginError};
+use kv_client::LoginError;
 use kv_serve::{Clients, Port, Security, Sender, Timing};
-use kv_tls::{ClientTls, ServerTls, TlsError};
+use kv_tls::{ServerTls, TlsError};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::access_log::AccessLog;
 use crate::backend::Kind;
-use crate::check::CheckTiming;
-use crate::files::Files;
-use crate::health::Thresholds;
-use crate::login::Login;
+use crate::config::{Config, Options};
 use crate::pool::Pool;
 use crate::proxy::Proxy;
 use crate::redirect::to_https;
 use crate::resolve::Resolve;
 use crate::routes::Routes;
 use crate::search::Search;
-use crate::seed::Seed;
 use crate::stats::{Stats, StatsPool};
-use crate::upstream::Limits;
-use crate::visitor::{AddressRange, Visitor};
+use crate::visitor::Visitor;
 
 /// Open files reserved per client connection allowed on a listener: there are three listeners, and each client
 /// connection can need another one to a backend.
 const FILES_PER_CONNECTION: usize = 6;
 /// How much of a request body a client can send before the balancer has forwarded it.
 const WINDOW_BYTES: u32 = 64 << 10;
-
-/// Limits of one listener.
-#[derive(Debug, Clone, Copy)]
-pub struct ListenerLimits {
-    /// Maximum number of connections. It is lower if the system does not allow enough open files.
-    pub connections_max: usize,
-    /// Timeout for the first request on a connection.
-    pub first_timeout: Duration,
-}
-
-/// One pool and its listener.
-#[derive(Debug, Clone)]
-pub struct PoolConfig {
-    /// The flag that sets the address, for error messages.
-    pub flag: &'static str,
-    /// Where clients connect.
-    pub listen: SocketAddr,
-    /// Names and addresses of backends.
-    pub seeds: Vec<Seed>,
-    /// The service whose instances are backends too.
-    pub service: Option<String>,
-    /// Whether requests are routed to services by the paths that they announce.
-    pub has_routes: bool,
-    /// TLS for client connections. If set, clients must use it.
-    pub tls: Option<ServerTls>,
-    /// Static files.
-    pub files: Vec<Files>,
-}
-
-/// A listener that redirects clients to HTTPS.
-#[derive(Debug, Clone, Copy)]
-pub struct Redirect {
-    /// Address to listen on.
-    pub listen: SocketAddr,
-    /// The port that clients are sent to.
-    pub https_port: u16,
-}
-
-impl PoolConfig {
-    /// Whether there are any backends to serve.
-    #[must_use]
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.has_rest() || self.has_routes || !self.files.is_empty()
-    }
-
-    /// Whether there are backends for requests that match no path of a service.
-    fn has_rest(&self) -> bool {
-        !self.seeds.is_empty() || self.service.is_some()
-    }
-}
-
-/// Configuration of a balancer.
-#[derive(Debug, Clone)]
-pub struct Config {
-    /// Storage nodes. `None`: no listener for them.
-    pub nodes: Option<PoolConfig>,
-    /// Web apps. `None`: no listener for them.
-    pub web: Option<PoolConfig>,
-    /// Address of the stats listener.
-    pub stats: SocketAddr,
-    /// Redirects clients to HTTPS.
-    pub redirect: Option<Redirect>,
-    /// Interval at which names are resolved and the member list is fetched.
-    pub discovery_interval: Duration,
-    /// Time that requests in flight have to finish on shutdown.
-    pub drain_timeout: Duration,
-    /// Timing of the health checks.
-    pub check: CheckTiming,
-    /// Thresholds for the states up, down and ejected.
-    pub thresholds: Thresholds,
-    /// Limits per backend.
-    pub limits: Limits,
-    /// Limits for clients, per listener.
-    pub listener: ListenerLimits,
-    /// Maximum number of requests in flight per announced path, for all instances of the service together.
-    pub route_in_flight_max: usize,
-    /// Log of the requests on the web listener.
-    pub access_log: Option<Arc<AccessLog>>,
-    /// TLS for connections to backends.
-    pub backend_tls: Option<ClientTls>,
-    /// Client for reading the announcements of services.
-    pub store: Option<Client>,
-    /// Credentials for querying nodes.
-    pub login: Arc<Login>,
-}
-
-/// Settings of a balancer besides its [`Config`]. Start from the default, which is what [`Balancer::start`] uses.
-#[derive(Debug, Clone, Default, clap::Args)]
-#[non_exhaustive]
-pub struct Options {
-    /// Proxies in front of the balancer, such as an ingress: comma-separated addresses or ranges, such as 10.0.0.0/8. Their
-    /// X-Forwarded-* and Forwarded headers are passed on and name the client. Those of other clients are replaced.
-    #[arg(
-        long,
-        value_name = "ADDR[/BITS]",
-        value_delimiter = ',',
-        env = "QUORATE_TRUSTED_PROXIES"
-    )]
-    pub trusted_proxies: Vec<AddressRange>,
-    /// On --listen-http, forward every request, instead of keeping responses that allow it with Cache-Control: s-maxage.
-    #[arg(long, env = "QUORATE_NO_CACHE")]
-    pub no_cache: bool,
-}
 
 /// Errors on startup.
 #[derive(Debug, thiserror::Error)]

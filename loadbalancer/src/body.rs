@@ -12,8 +12,8 @@ use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 
-use crate::answer;
 use crate::backend::{Kind, Lease};
+use crate::grpc_status::broken_stream_trailers;
 use crate::health::FailureKind;
 use crate::replay::{BoxError, Progress, Replay};
 use crate::shares::Share;
@@ -168,7 +168,7 @@ impl BackendBody {
             self.blame(error);
         }
         match (&self.source, self.lease().backend().kind) {
-            (Source::Grpc(_), Kind::Node) => Ok(Frame::trailers(answer::broken_stream_trailers())),
+            (Source::Grpc(_), Kind::Node) => Ok(Frame::trailers(broken_stream_trailers())),
             (Source::Grpc(_), _) if error.reason() == Some(Reason::CANCEL) => Err(cancelled()),
             (Source::Grpc(_), _) => {
                 let mut trailers = HeaderMap::new();

@@ -10,9 +10,10 @@ use kv_client::{Client, Credentials, LoginArgs};
 use kv_tls::address::AddressError;
 
 use crate::access_log::{AccessLog, Format};
-pub use crate::balancer::Options;
-use crate::balancer::{Balancer, Config, ListenerLimits, PoolConfig, Redirect, StartError};
+use crate::balancer::{Balancer, StartError};
 use crate::check::CheckTiming;
+pub use crate::config::Options;
+use crate::config::{Config, ListenerLimits, PoolConfig, Redirect};
 use crate::files::Files;
 use crate::health::Thresholds;
 use crate::login::Login;

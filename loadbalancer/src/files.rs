@@ -14,7 +14,7 @@ use tower_http::services::ServeDir;
 
 use crate::answer::{Trouble, own};
 use crate::body::ProxyBody;
-use crate::routes::{InvalidPath, Path};
+use crate::route_path::{InvalidPath, Path};
 
 /// A folder whose files are served below a path.
 #[derive(Debug, Clone)]

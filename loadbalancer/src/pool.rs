@@ -4,6 +4,11 @@
 //! snapshot of the list ([`Pool::picker_for`]) and tries each backend at most once. Requests are distributed evenly over
 //! the usable backends. If there are none, the unhealthy ones are tried as well: at worst, the client gets the
 //! error that it would get anyway.
+//!
+//! Pages have a rotation of their own. In a single one, a page whose load takes an even number of requests would always come
+//! from the same one of two instances.
+//!
+//! Each announced path has its own pool, so that a slow path does not use up the limit or open the circuit of another.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -9,8 +9,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::balancer::{Config, PoolConfig};
 use crate::check::Checks;
+use crate::config::{Config, PoolConfig};
 use crate::discovery::{Discovery, DiscoveryConfig};
 use crate::pool::Pool;
 use crate::resolve::Resolve;

@@ -1,4 +1,7 @@
 //! The span and the ID of a request on the web listener.
+//!
+//! `traceparent` is written only for spans that are recorded. Backends follow its flag, so a made-up one would overrule their
+//! samplers.
 
 use http::header::CONNECTION;
 use http::{HeaderMap, HeaderValue, Request, Response};

@@ -17,7 +17,7 @@ use http_body::Body;
 use tokio::sync::Semaphore;
 
 use crate::answer::Trouble;
-use crate::proxy::path::without_dot_segments;
+use crate::request_path::without_dot_segments;
 pub(crate) use page::Asked;
 use page::Page;
 pub(crate) use recording::Recorded;

@@ -1,6 +1,5 @@
 //! Answers one request: finds its route, and responds from a folder, from the cache or through [`crate::forward`].
 
-pub(crate) mod path;
 mod target;
 
 use std::sync::Arc;

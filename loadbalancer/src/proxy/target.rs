@@ -6,8 +6,8 @@ use http::header::HOST;
 use http::request::Parts;
 use http::{Method, Uri, Version};
 
-use super::path;
 use crate::answer::Trouble;
+use crate::request_path::{self, Ambiguous};
 use crate::routes::{Routes, Target};
 
 /// The path by which a request is routed. `OPTIONS *` concerns the whole site.
@@ -31,8 +31,8 @@ pub(super) fn normalize(request: &mut Parts, routes: &Routes) -> Result<(), Trou
         let is_for_site = request.method == Method::OPTIONS && uri.path() == "*";
         return is_for_site.then_some(()).ok_or(Trouble::BadTarget);
     }
-    let path = path::normalize(uri.path(), |path| routes.find(path).map(Identity));
-    let path = path.map_err(|path::Ambiguous| Trouble::AmbiguousPath)?;
+    let path = request_path::normalize(uri.path(), |path| routes.find(path).map(Identity));
+    let path = path.map_err(|Ambiguous| Trouble::AmbiguousPath)?;
     // `http://host?query` has an empty path, which `Uri::path` shows as a slash.
     let has_slash = uri
         .path_and_query()

@@ -6,13 +6,17 @@
 //!
 //! Without a reservation, a path stays with its current service as long as that has instances, and otherwise goes to
 //! the service with the oldest claim. Such a path covers nothing below it.
+//!
+//! If the oldest claim always won, a rolling restart would hand the path to another service. If every claim covered the paths
+//! below it, the first service at `/` would lock out all others. Reservations are in the store, so all balancers agree on
+//! them, also after a restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::path::{Path, below, covering};
+use crate::route_path::{Path, below, covering};
 use crate::services::{Announced, Change};
 
 /// The instances and reservations that name each path. A change costs only as much as the paths that it concerns.

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::claims::Claims;
-use super::path::{Path, below};
 use super::table::{Route, Routes};
 use crate::pool::Pool;
+use crate::route_path::{Path, below};
 use crate::services::{Announced, Change, Part, Rejection, off_the_workers};
 
 /// How long a path is kept after its last claim has disappeared.

@@ -5,10 +5,8 @@
 
 mod claims;
 mod keeper;
-mod path;
 mod table;
 
 pub(crate) use self::claims::refused;
 pub(crate) use self::keeper::{Keeper, Open};
-pub(crate) use self::path::{InvalidPath, Path};
 pub(crate) use self::table::{Routes, Target};

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-use super::path::{Path, covering};
 use crate::files::Files;
 use crate::pool::Pool;
+use crate::route_path::{Path, covering};
 use crate::services::{Change, Instance, Rejections};
 
 /// A path and the service that it belongs to.

@@ -8,7 +8,7 @@ use kv_tls::address::{Address, AddressError};
 
 use super::fields::{Fields, FieldsError, HealthPath};
 use crate::protocol::Protocol;
-use crate::routes::{InvalidPath, Path};
+use crate::route_path::{InvalidPath, Path};
 use crate::seed::Seed;
 
 /// The prefix of the keys of all services.

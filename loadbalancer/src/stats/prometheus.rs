@@ -1,4 +1,7 @@
 //! The snapshot in Prometheus's text format. The text is written by the library that the nodes use.
+//!
+//! The library does not count: it cannot take over counts from a histogram, and would store every duration until the next
+//! scrape.
 
 use std::fmt::Display;
 

@@ -3,6 +3,10 @@
 //! Both pools connect before they touch the request, so an unreachable backend costs only the attempt to connect.
 //! Later failures are classified by whether the backend may have executed the request. This determines whether it
 //! can be retried, and what the client is told.
+//!
+//! HTTP/1.1 uses hyper's client: one of our own would save a few microseconds a request, but nobody would fuzz it. HTTP/2
+//! uses h2, because hyper reports some resets as the end of a body, so a truncated response would look complete. The pools
+//! are ours, because hyper-util's cannot choose a connection by whether a request may be repeated.
 
 mod connect;
 mod http1;

@@ -2,6 +2,8 @@
 //!
 //! Requests do not pass through this process, and many servers drop theirs on SIGTERM. But a balancer closes its connections to a
 //! withdrawn instance once they are idle, and Linux lists the connections of a port.
+//!
+//! A fixed pause would be too short for slow requests, or delay every restart.
 
 use std::time::Duration;
 

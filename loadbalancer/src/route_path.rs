@@ -21,7 +21,7 @@ pub struct InvalidPath(String);
 
 impl Path {
     /// The path without a slash at the end.
-    pub(super) fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
@@ -73,14 +73,14 @@ impl Borrow<str> for Path {
 }
 
 /// Everything that could be a [`Path`] that covers a request, longest first.
-pub(super) fn covering(request: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn covering(request: &str) -> impl Iterator<Item = &str> {
     let ends = (0..=request.len().min(PATH_BYTES_MAX)).rev();
     ends.filter(|end| matches!(request.as_bytes().get(*end), None | Some(b'/')))
         .map(|end| &request[..end])
 }
 
 /// The keys of a map that are below a path.
-pub(super) fn below<'a, T>(
+pub(crate) fn below<'a, T>(
     map: &'a BTreeMap<Path, T>,
     path: &Path,
 ) -> impl Iterator<Item = &'a Path> + use<'a, T> {

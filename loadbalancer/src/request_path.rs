@@ -3,6 +3,9 @@
 //! Dot segments are always resolved (RFC 3986, 5.2.4). Servers differ about the rest: some take `%2F` or a backslash for a slash,
 //! drop `;parameters` or merge slashes, and others have IDs that contain all of these. So a path is left alone if its route is the
 //! same in every reading.
+//!
+//! Decoding everything would break IDs with `%2F`, and routing by the decoded path while forwarding the original would let
+//! the two disagree. URL libraries implement only one reading.
 
 use std::borrow::Cow;
 
@@ -28,13 +31,13 @@ const READINGS_MAX: usize = 32;
 
 /// The route of a path depends on who reads it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Ambiguous;
+pub(crate) struct Ambiguous;
 
 /// The path to route and to forward. `route` finds the route of a path by comparing bytes.
 ///
 /// # Errors
 /// If a backend could take the path for one of another route.
-pub(super) fn normalize<R: PartialEq>(
+pub(crate) fn normalize<R: PartialEq>(
     path: &str,
     route: impl Fn(&str) -> R,
 ) -> Result<Cow<'_, str>, Ambiguous> {
