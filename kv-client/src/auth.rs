@@ -3,7 +3,6 @@
 //! The client fetches a token before its first call and uses it for all endpoints. If a server rejects the
 //! token, it has not executed the call, so the client fetches a new token and sends the call once more.
 
-use std::fmt;
 use std::sync::{Mutex, PoisonError};
 
 use http::HeaderValue;
@@ -13,39 +12,8 @@ use tonic::Code;
 
 use crate::call;
 use crate::classify::{Failure, Kind};
+use crate::config::Credentials;
 use crate::connection::Channel;
-
-/// A user name and its password.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Credentials {
-    /// The user's name.
-    pub name: String,
-    /// The password.
-    pub password: String,
-}
-
-impl Credentials {
-    /// From `NAME:PASSWORD`, or from a name and a separate password.
-    pub fn new(user: &str, password: Option<&str>) -> Credentials {
-        let (name, password) = match (password, user.split_once(':')) {
-            (Some(password), _) => (user, password),
-            (None, Some(both)) => both,
-            (None, None) => (user, ""),
-        };
-        Credentials {
-            name: name.to_owned(),
-            password: password.to_owned(),
-        }
-    }
-}
-
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials")
-            .field("name", &self.name)
-            .finish_non_exhaustive()
-    }
-}
 
 /// What is known about the token.
 #[derive(Clone)]

@@ -1,11 +1,12 @@
 //! The configuration of a client.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use kv_tls::{Allowed, ClientFiles, ClientTls, Flags};
 
-use crate::{Credentials, Error};
+use crate::Error;
 
 /// Where to connect, and how long to wait.
 #[derive(Clone, Debug)]
@@ -80,5 +81,37 @@ impl Config {
             credentials: None,
             tls: Tls::default(),
         }
+    }
+}
+
+/// A user name and its password.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credentials {
+    /// The user's name.
+    pub name: String,
+    /// The password.
+    pub password: String,
+}
+
+impl Credentials {
+    /// From `NAME:PASSWORD`, or from a name and a separate password.
+    pub fn new(user: &str, password: Option<&str>) -> Credentials {
+        let (name, password) = match (password, user.split_once(':')) {
+            (Some(password), _) => (user, password),
+            (None, Some(both)) => both,
+            (None, None) => (user, ""),
+        };
+        Credentials {
+            name: name.to_owned(),
+            password: password.to_owned(),
+        }
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
     }
 }

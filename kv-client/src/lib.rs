@@ -33,12 +33,11 @@ pub use kv_proto as proto;
 pub use tonic::Code;
 
 pub use announce::{Announcement, Instance};
-pub use auth::Credentials;
 pub use autopilot::{Autopilot, AutopilotDecision, AutopilotMember};
 pub use breaker::{Breaker, BreakerRules, Circuit};
 pub use client::Client;
 pub use cluster::Snapshot;
-pub use config::{Config, Tls};
+pub use config::{Config, Credentials, Tls};
 pub use documents::{Document, DocumentError, Documents};
 pub use election::{Leadership, Observe};
 pub use error::{Error, LeaseLoss};
@@ -52,7 +51,7 @@ pub use mirror::{Mirror, Mirrored};
 pub use pool::PENALTY;
 pub use watch::{Watch, WatchItem};
 
-/// Compiles the Rust program in docs/clients.md with the examples of this library.
+/// Compiles the Rust program in docs/start/clients.md with the examples of this library.
 #[cfg(doctest)]
 #[doc = include_str!("../clients.md")]
 struct ClientsPage;

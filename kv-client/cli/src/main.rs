@@ -1,5 +1,7 @@
 //! The `kv-client` command, implemented in [`kv_cli`]. Only tests run this program: releases contain a link to
 //! `quorate` instead.
+//!
+//! It exists because cargo gives tests only the programs of their own package.
 
 use std::process::ExitCode;
 

@@ -173,7 +173,7 @@ fn status_cells(endpoint: &str, answer: &Result<&StatusResponse, NoResponse>) ->
         endpoint.to_owned(),
         text::hex(id),
         answer.version.clone(),
-        text::size(answer.db_size),
+        text::size(answer.db_size.cast_unsigned()),
         (answer.leader == id && id != 0).to_string(),
         answer.is_learner.to_string(),
         answer.raft_term.to_string(),

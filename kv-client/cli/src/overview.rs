@@ -131,20 +131,10 @@ fn cells(member: &Member) -> [String; 8] {
         health_since(member),
         member.lag.map_or_else(String::new, |lag| lag.to_string()),
         of_node(|node| node.keys.to_string()),
-        of_node(|node| bytes(node.db_bytes)),
+        of_node(|node| crate::text::binary_size(node.db_bytes)),
         of_node(|node| duration(node.uptime_ms)),
         of_node(|node| node.version.clone()),
     ]
-}
-
-/// `12 MiB`
-pub(super) fn bytes(bytes: u64) -> String {
-    match bytes {
-        ..1024 => format!("{bytes} B"),
-        1024..0x10_0000 => format!("{} KiB", bytes >> 10),
-        0x10_0000..0x4000_0000 => format!("{} MiB", bytes >> 20),
-        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
-    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 
 use clap::{ArgMatches, FromArgMatches};
+use futures::future::LocalBoxFuture;
 use kv_process::{errln, output::is_closed};
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
@@ -23,7 +24,6 @@ use super::{
     global::GlobalArgs,
     help,
     lines::{Lines, SharedStdin},
-    run::report,
     words::{self, shell},
 };
 
@@ -32,17 +32,20 @@ const PROMPT: &str = "kv>";
 /// See [`has_doubtful_value`].
 const DOUBTFUL: &str = "the value would lose quotes or backslashes: put all of it in single quotes to keep them, or leave them out";
 
+/// Runs a command, and prints its error, if any.
+pub(super) type Execute = fn(Args) -> LocalBoxFuture<'static, Exit>;
+
 /// Reads and runs commands until the end of the input.
-pub(super) async fn run(global: &GlobalArgs) -> Outcome {
+pub(super) async fn run(global: &GlobalArgs, execute: Execute) -> Outcome {
     let commands = Commands::new(own_flags(std::env::args_os().skip(1)));
     match std::io::stdin().is_terminal() {
-        true => prompt(&commands, global).await,
-        false => script(&commands, global).await,
+        true => prompt(&commands, global, execute).await,
+        false => script(&commands, global, execute).await,
     }
 }
 
 /// Runs what is typed. The exit code is 0, because all errors have been seen.
-async fn prompt(commands: &Commands, global: &GlobalArgs) -> Outcome {
+async fn prompt(commands: &Commands, global: &GlobalArgs, execute: Execute) -> Outcome {
     let config = Config::builder()
         .max_history_size(history::LINES_MAX)
         .and_then(|builder| builder.history_ignore_dups(true))
@@ -59,7 +62,7 @@ async fn prompt(commands: &Commands, global: &GlobalArgs) -> Outcome {
                 if history::keeps(&line) {
                     let _ = editor.add_history_entry(&line);
                 }
-                if matches!(commands.run(&line, global).await, LineResult::Left) || is_closed() {
+                if matches!(commands.run(&line, global, execute).await, LineResult::Left) || is_closed() {
                     break;
                 }
             }
@@ -77,14 +80,14 @@ async fn prompt(commands: &Commands, global: &GlobalArgs) -> Outcome {
 }
 
 /// Runs the lines of a file or pipe. The exit code is that of the last command that failed.
-async fn script(commands: &Commands, global: &GlobalArgs) -> Outcome {
+async fn script(commands: &Commands, global: &GlobalArgs, execute: Execute) -> Outcome {
     let stopped =
         |what: String| Failure::usage(what, "the commands before it have run, those after it have not");
     let (mut lines, mut exit) = (SharedStdin::for_commands(), Exit::Ok);
     while let Some(line) = tokio::task::block_in_place(|| lines.next_line())
         .map_err(|error| stopped(format!("a line of standard input cannot be read: {error}")))?
     {
-        match commands.run(&line, global).await {
+        match commands.run(&line, global, execute).await {
             LineResult::Left => break,
             LineResult::Ran(Exit::Ok) => {}
             // Its requests would otherwise run as commands, whatever its compares say.
@@ -168,11 +171,11 @@ impl Commands {
         }
     }
 
-    async fn run(&self, line: &str, global: &GlobalArgs) -> LineResult {
+    async fn run(&self, line: &str, global: &GlobalArgs, execute: Execute) -> LineResult {
         match self.read(line) {
             Line::Empty => LineResult::Ran(Exit::Ok),
             Line::Leave => LineResult::Left,
-            Line::Command(args) => LineResult::Ran(one(*args, global).await),
+            Line::Command(args) => LineResult::Ran(one(*args, global, execute).await),
             Line::Wrong(why) => {
                 errln!("error: {why}{}", words::note_on(line));
                 LineResult::Ran(Exit::Usage)
@@ -201,7 +204,7 @@ fn has_doubtful_value(args: &Args, words: &[shell::Word]) -> bool {
 }
 
 /// Runs one command. An interrupt ends it, unless the command has to clean up and handles interrupts itself.
-async fn one(mut args: Args, global: &GlobalArgs) -> Exit {
+async fn one(mut args: Args, global: &GlobalArgs, execute: Execute) -> Exit {
     if args.global.password.is_none() && args.global.user == global.user {
         args.global.password.clone_from(&global.password);
     }
@@ -210,7 +213,7 @@ async fn one(mut args: Args, global: &GlobalArgs) -> Exit {
         args.command,
         Some(Command::Lock(_) | Command::Elect(_) | Command::Migrate(_))
     );
-    let command = Box::pin(report(args));
+    let command = execute(args);
     if listens_itself {
         return command.await;
     }

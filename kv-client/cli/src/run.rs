@@ -40,12 +40,14 @@ pub fn print_completion(shell: clap_complete::Shell, mut command: clap::Command)
 }
 
 /// Runs a command and prints its error, if any.
-pub(super) async fn report(mut args: Args) -> Exit {
-    let outcome = match args.global.ask_password() {
-        Ok(()) => dispatch(&args.global, args.command.as_ref()).await,
-        Err(failure) => Err(failure),
-    };
-    outcome.unwrap_or_else(|failure| explain(&args.global, failure))
+fn report(mut args: Args) -> LocalBoxFuture<'static, Exit> {
+    Box::pin(async move {
+        let outcome = match args.global.ask_password() {
+            Ok(()) => dispatch(&args.global, args.command.as_ref()).await,
+            Err(failure) => Err(failure),
+        };
+        outcome.unwrap_or_else(|failure| explain(&args.global, failure))
+    })
 }
 
 /// Prints a failure, and returns its exit code.
@@ -64,12 +66,12 @@ async fn dispatch(global: &GlobalArgs, command: Option<&Command>) -> Outcome {
         check_form(global.write_out, command)?;
     }
     match command {
-        None if std::io::stdin().is_terminal() => Box::pin(repl::run(global)).await,
+        None if std::io::stdin().is_terminal() => Box::pin(repl::run(global, report)).await,
         None => Err(Failure::usage(
             "no command given",
             "--help lists the commands, and repl reads them from standard input",
         )),
-        Some(Command::Repl) => Box::pin(repl::run(global)).await,
+        Some(Command::Repl) => Box::pin(repl::run(global, report)).await,
         Some(Command::Completion { shell }) => {
             print_completion(*shell, help::command(OWN_NAME));
             Ok(Exit::Ok)

@@ -88,19 +88,25 @@ pub(crate) fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// A size in the largest unit that fits: `20 kB`, `1.3 MB`.
-pub(crate) fn size(bytes: i64) -> String {
-    const UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
-    let mut size = bytes as f64;
-    let mut unit = 0;
-    while size >= 1000.0 && unit + 1 < UNITS.len() {
-        size /= 1000.0;
-        unit += 1;
+/// A size with two digits, as etcdctl and etcdutl print it: `980 B`, `2.1 MB`, `20 kB`.
+pub(crate) fn size(bytes: u64) -> String {
+    if bytes < 10 {
+        return format!("{bytes} B");
     }
-    if unit == 0 || size >= 10.0 {
-        format!("{size:.0} {}", UNITS[unit])
-    } else {
-        format!("{size:.1} {}", UNITS[unit])
+    let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    let unit = bytes.ilog10() / 3;
+    let value = (bytes as f64 / 1000_f64.powi(unit as i32) * 10.0 + 0.5).floor() / 10.0;
+    let digits = usize::from(value < 10.0);
+    format!("{value:.digits$} {}", units[unit as usize])
+}
+
+/// A size in the units of quotas and of the console, for output that etcd's tools do not have: `12 MiB`.
+pub(crate) fn binary_size(bytes: u64) -> String {
+    match bytes {
+        ..1024 => format!("{bytes} B"),
+        1024..0x10_0000 => format!("{} KiB", bytes >> 10),
+        0x10_0000..0x4000_0000 => format!("{} MiB", bytes >> 20),
+        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
     }
 }
 
@@ -140,12 +146,15 @@ mod tests {
     }
 
     #[test]
-    fn sizes() {
+    fn sizes_are_those_of_etcds_tools() {
         for (bytes, expected) in [
             (0, "0 B"),
             (999, "999 B"),
             (20_480, "20 kB"),
             (1_300_000, "1.3 MB"),
+            (2_097_152, "2.1 MB"),
+            (9_960, "10 kB"),
+            (999_960, "1000 kB"),
         ] {
             assert_eq!(size(bytes), expected);
         }

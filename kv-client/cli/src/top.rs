@@ -25,8 +25,9 @@ use super::{
     exit::{Exit, Failure},
     members::parse_member,
     output::print,
-    overview::{bytes, current, headline, name},
+    overview::{current, headline, name},
     snapshot,
+    text::binary_size,
     text::plain_report,
 };
 
@@ -185,7 +186,7 @@ impl Session {
             Action::BackUp(file) => {
                 let endpoint = self.endpoints.first().map_or("", String::as_str);
                 let size = snapshot::save_silently(&self.client, endpoint, &file).await?;
-                return Ok(format!("Saved {} ({}).", file.display(), bytes(size)));
+                return Ok(format!("Saved {} ({}).", file.display(), binary_size(size)));
             }
             Action::ClearAlarms => {
                 let ask = |action: AlarmAction| AlarmRequest {
@@ -461,8 +462,8 @@ fn row(member: &Member) -> Row<'_> {
         ),
         or_nothing(load.map(|load| format!("{:.0}", load.writes_per_s))),
         or_nothing(load.map(|load| format!("{:.0}", load.reads_per_s))),
-        or_nothing(node.map(|node| bytes(node.db_bytes))),
-        or_nothing(node.and_then(|node| node.memory_bytes).map(bytes)),
+        or_nothing(node.map(|node| binary_size(node.db_bytes))),
+        or_nothing(node.and_then(|node| node.memory_bytes).map(binary_size)),
     ]);
     match (member.health.as_str(), member.role.as_str()) {
         ("healthy", "leader") => row.bold(),

@@ -8,6 +8,9 @@
 //!
 //! Where etcdctl drops a quote or splits a word without saying so, that is an error here. It refuses the only additions:
 //! `--flag="value"`, `\'`, and a pair of surrogates as JSON writes it. The shell's `'it'"'"'s'` is one word.
+//!
+//! The prompt has another grammar (`shell`): scripts for etcdctl must mean the same here, whereas its lines are pasted from a
+//! shell.
 
 pub(super) mod shell;
 

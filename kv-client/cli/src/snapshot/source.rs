@@ -13,9 +13,9 @@ use kv_process::private;
 use zip::read::{ZipReadOptions, read_zipfile_from_stream_with_options};
 use zip::{ZipArchive, result::ZipResult};
 
-use super::status::size;
 use super::{unreadable, unwritable};
 use crate::exit::{Exit, Failure};
+use crate::text::size;
 
 /// etcd allocates its file ahead: up to twice what it uses, or in steps of 16 MiB. A stream may be this much longer than twice
 /// its pages.

@@ -15,6 +15,7 @@ use crate::{
     fields::Fields,
     global::{GlobalArgs, WriteOut},
     output::{print, table},
+    text::size,
 };
 
 /// A backup that was checked, with the fields that `etcdutl snapshot status` shows.
@@ -114,35 +115,4 @@ pub(super) fn show(global: &GlobalArgs, checked: &Checked) -> Outcome {
         }
     }
     Ok(Exit::Ok)
-}
-
-/// A size with two digits, as etcdutl prints it: `980 B`, `2.1 MB`, `20 kB`.
-pub(super) fn size(bytes: u64) -> String {
-    if bytes < 10 {
-        return format!("{bytes} B");
-    }
-    let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let unit = bytes.ilog10() / 3;
-    let value = (bytes as f64 / 1000_f64.powi(unit as i32) * 10.0 + 0.5).floor() / 10.0;
-    let digits = usize::from(value < 10.0);
-    format!("{value:.digits$} {}", units[unit as usize])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_are_those_of_etcdutl() {
-        let cases = [
-            (9, "9 B"),
-            (980, "980 B"),
-            (20_480, "20 kB"),
-            (2_097_152, "2.1 MB"),
-            (999_960, "1000 kB"),
-        ];
-        for (bytes, expected) in cases {
-            assert_eq!(size(bytes), expected);
-        }
-    }
 }
