@@ -13,7 +13,7 @@ use kv_process::{errln, outln, settings};
 use loadbalancer::commands;
 
 use crate::{
-    certs, demo, health,
+    certs, health,
     services::{self, WithClient},
     usage::{self, Usage},
     variables,
@@ -42,7 +42,8 @@ struct Own {
 pub(crate) enum OwnCommand {
     /// Start nodes, a balancer and two web apps on this machine
     #[command(after_help = "With --tls or --user, the console has no guided tour, no load and no faults.")]
-    Demo(demo::Args),
+    #[cfg(feature = "demo")]
+    Demo(crate::demo::Args),
     /// Run a storage node
     Node(kv_node::cli::Args),
     /// Create a new cluster from the data of a cluster that lost its quorum
@@ -59,6 +60,7 @@ pub(crate) enum OwnCommand {
     /// Run the web app
     Web(Server<webapp::cli::Args>),
     /// Inject faults into a cluster under load, and check its guarantees
+    #[cfg(feature = "demo")]
     Chaos(quorate_chaos::cli::Args),
     /// Create TLS certificates for nodes, balancers, web apps and clients
     Certs(certs::Args),
@@ -200,7 +202,7 @@ fn node_arguments(arguments: &[OsString], warnings: &mut Vec<String>) -> anyhow:
 
 fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
     let is_node = arguments.get(1).is_some_and(|command| command == NODE);
-    warnings.extend(variables::unknown(&Own::command(), &command()));
+    warnings.extend(variables::unknown(&Own::command(), &command(), is_node));
     let arguments = match is_node {
         true => match node_arguments(arguments, warnings) {
             Ok(arguments) => arguments,

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use http::{Request, StatusCode, Uri, header};
+use http::{StatusCode, Uri};
 use http_body_util::{BodyExt, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use kv_tls::{Alpn, ClientTls, Connector};
-use serde::Serialize;
 
 /// The maximum size of a response.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -47,10 +46,15 @@ pub(crate) async fn get(
 ///
 /// # Errors
 /// If the URL is invalid, or there is no response in time that reports success.
-pub(crate) async fn put_json(url: &str, value: &impl Serialize, within: Duration) -> anyhow::Result<()> {
+#[cfg(feature = "demo")]
+pub(crate) async fn put_json(
+    url: &str,
+    value: &impl serde::Serialize,
+    within: Duration,
+) -> anyhow::Result<()> {
     let client = Client::builder(TokioExecutor::new()).build_http::<String>();
-    let request = Request::put(url)
-        .header(header::CONTENT_TYPE, "application/json")
+    let request = http::Request::put(url)
+        .header(http::header::CONTENT_TYPE, "application/json")
         .body(serde_json::to_string(value)?)?;
     let response = tokio::time::timeout(within, client.request(request)).await??;
     anyhow::ensure!(

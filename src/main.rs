@@ -5,8 +5,10 @@
 // `println!` and `eprintln!` panic if their output is closed: use `outln!` and `errln!`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
+#[cfg_attr(not(feature = "demo"), allow(dead_code))] // The demo makes certificates, too.
 mod certs;
 mod cli;
+#[cfg(feature = "demo")]
 mod demo;
 mod etcdctl;
 mod health;
@@ -22,7 +24,7 @@ use std::{convert::identity, process::ExitCode};
 
 use anyhow::Context;
 use kv_node::cli::LogArgs;
-use kv_process::{errln, lifeline, log, log_level, output::closed};
+use kv_process::{errln, lifeline, log, log_level};
 use tracing_subscriber::filter::LevelFilter;
 
 use cli::{Invocation, OwnCommand, Server};
@@ -93,6 +95,7 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
         warnings.iter().for_each(|warning| errln!("warning: {warning}"));
     }
     match command {
+        #[cfg(feature = "demo")]
         OwnCommand::Demo(args) => return demo::run(args, or_unread(shutdown)).await,
         OwnCommand::Node(args) => {
             let filter = |_| args.log_filter();
@@ -117,6 +120,7 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
         }
         OwnCommand::Services(args) => return services::list(args).await,
         OwnCommand::Certs(args) => certs::run(&args)?,
+        #[cfg(feature = "demo")]
         OwnCommand::Chaos(args) => {
             return Ok(quorate_chaos::cli::run(args, Box::pin(or_unread(shutdown))).await);
         }
@@ -146,6 +150,7 @@ fn start_log(
 }
 
 /// Completes when this process is asked to stop, or when its output is closed.
+#[cfg(feature = "demo")]
 async fn or_unread(shutdown: impl Future<Output = ()>) {
-    tokio::select! { () = shutdown => {}, () = closed() => {} }
+    tokio::select! { () = shutdown => {}, () = kv_process::output::closed() => {} }
 }

@@ -10,7 +10,7 @@ const WITHOUT_FLAG: [&str; 3] = [EXIT_WITH_PARENT, "QUORATE_READ_MEMORY_BYTES", 
 
 /// A warning about `QUORATE_…` variables that no subcommand of `whole` reads, if `running` has such variables. Those of other
 /// subcommands are in order, because programs can share an env file.
-pub(crate) fn unknown(whole: &Command, running: &Command) -> Option<String> {
+pub(crate) fn unknown(whole: &Command, running: &Command, is_node: bool) -> Option<String> {
     let mut own = of(running);
     if !own.iter().any(|name| name == "QUORATE_LOG_LEVEL") {
         return None;
@@ -19,7 +19,7 @@ pub(crate) fn unknown(whole: &Command, running: &Command) -> Option<String> {
     let mut names = settings::variable_names("QUORATE_");
     names.retain(|name| !known.contains(name) && !WITHOUT_FLAG.contains(&name.as_str()));
     own.extend(WITHOUT_FLAG.map(str::to_owned));
-    if running.get_name() == crate::cli::NODE {
+    if is_node {
         own.extend(like_etcd::variables(running));
     }
     warning("Quorate", &names, &own)

@@ -2,6 +2,9 @@
 //!
 //! All children have ended when the demo has ended, however that happens. A child that dies is reported and
 //! restarted. Nothing outside the data directory is changed.
+//!
+//! Nodes are cut off and slowed down through their `Env`, the seam that the simulation uses as well, so a partition needs no
+//! privileges. The load runs only while the console is open.
 
 mod child;
 mod clock;

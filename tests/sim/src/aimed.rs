@@ -10,8 +10,15 @@ use crate::{
 /// One seed in this many has a plan of each kind.
 pub const AIMED_EVERY: u64 = 20;
 
+impl Plan {
+    /// The plan of a seed.
+    pub(crate) fn of(seed: u64, duration_s: u64) -> Plan {
+        aim(Plan::random(seed, duration_s))
+    }
+}
+
 /// Replaces the faults of some seeds.
-pub(crate) fn aim(mut plan: Plan) -> Plan {
+fn aim(mut plan: Plan) -> Plan {
     let aimed = match plan.seed % AIMED_EVERY {
         6 => outages,
         7 => crashed_changes,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{aimed, net::Weather, random::Random};
+use crate::{net::Weather, random::Random};
 
 /// Everything that is chosen before a run begins.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -197,13 +197,8 @@ impl Plan {
         self.duration_s = self.duration_s.min(last_ms / 1000 + 30);
     }
 
-    /// The plan of a seed.
-    pub(crate) fn of(seed: u64, duration_s: u64) -> Plan {
-        aimed::aim(Plan::random(seed, duration_s))
-    }
-
     /// A plan with faults of any kind at any time.
-    fn random(seed: u64, duration_s: u64) -> Plan {
+    pub(crate) fn random(seed: u64, duration_s: u64) -> Plan {
         let mut random = Random::of(seed, "plan");
         let cluster = ClusterSettings::draw(&mut random);
         let load = Load {

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use quorate_checkers::history::{
     Answer, Event, Keys, Outcome, Record, Reply, Request, WatchEnd, WatchResponse,
 };
+use quorate_checkers::wire::{key_value, span};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
@@ -17,7 +18,6 @@ use tonic::{Status, Streaming};
 use crate::{
     clients::Client,
     net::{CLIENTS, Host},
-    wire::{end_of, key_value},
 };
 
 /// The timeout for creating a watch.
@@ -95,7 +95,7 @@ impl Watcher {
     async fn open(&mut self, node: Host) -> Result<(Streaming<pb::WatchResponse>, u64), Status> {
         let host = CLIENTS + self.client.number as usize;
         let mut watches = WatchClient::new(self.client.net.client(host, node));
-        let (key, range_end) = end_of(&self.keys);
+        let (key, range_end) = span(&self.keys);
         let create = pb::WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),

@@ -1,13 +1,13 @@
-//! Converts the requests of a history to etcd's messages, and responses back.
+//! Sends the requests of a history to a simulated node.
 
 use kv_node::internals::Transport;
 use kv_proto::{
     etcdserverpb::{self as pb, kv_client::KvClient, lease_client::LeaseClient},
-    mvccpb,
     v3lockpb::{self as lockpb, lock_client::LockClient},
 };
-use quorate_checkers::history::{
-    Answer, Compare, KeyValue, Keys, Op, OpReply, Reply, Request, Test, TxnReply,
+use quorate_checkers::{
+    history::{Answer, Keys, Reply, Request, TxnReply},
+    wire::{self, compare_and_set, delete, key_values, op_reply, put, range},
 };
 use tonic::{Code, Status};
 
@@ -61,14 +61,9 @@ pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answ
             serializable,
             revision,
         } => {
-            let mut range = range(keys);
-            range.serializable = *serializable;
-            range.revision = revision.unwrap_or(0).cast_signed();
+            let range = range(keys, *serializable, revision.unwrap_or(0));
             let read = kv.range(range).await?.into_inner();
-            answer(
-                read.header,
-                Reply::Read(read.kvs.into_iter().map(key_value).collect()),
-            )
+            answer(read.header, Reply::Read(key_values(read.kvs)))
         }
         Request::Put { key, value, lease } => {
             let written = kv.put(put(key, value, *lease)).await?.into_inner();
@@ -82,20 +77,8 @@ pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answ
             answer(deleted.header, reply)
         }
         Request::CompareAndSet { key, expected, value } => {
-            let is = match expected {
-                Some(value) => Test::Value(value.clone()),
-                None => Test::Version(0),
-            };
             let done = kv
-                .txn(pb::TxnRequest {
-                    compare: vec![compare(&Compare { key: key.clone(), is })],
-                    success: vec![op(&Op::Put {
-                        key: key.clone(),
-                        value: value.clone(),
-                        lease: None,
-                    })],
-                    failure: Vec::new(),
-                })
+                .txn(compare_and_set(key, expected.as_deref(), value))
                 .await?
                 .into_inner();
             let reply = Reply::CompareAndSet {
@@ -104,19 +87,13 @@ pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answ
             answer(done.header, reply)
         }
         Request::Txn(txn) => {
-            let done = kv
-                .txn(pb::TxnRequest {
-                    compare: txn.compares.iter().map(compare).collect(),
-                    success: txn.then.iter().map(op).collect(),
-                    failure: txn.otherwise.iter().map(op).collect(),
-                })
-                .await?
-                .into_inner();
+            let done = kv.txn(wire::txn(txn)).await?.into_inner();
             let results = done
                 .responses
                 .into_iter()
                 .map(op_reply)
-                .collect::<Result<_, _>>()?;
+                .collect::<Option<_>>()
+                .ok_or_else(|| Status::internal("an unexpected response in a transaction"))?;
             let reply = Reply::Txn(TxnReply {
                 succeeded: done.succeeded,
                 results,
@@ -135,7 +112,10 @@ pub(crate) async fn call(transport: Transport, request: &Request) -> Result<Answ
             let held = LockClient::new(transport).lock(asked).await?.into_inner();
             let key = String::from_utf8_lossy(&held.key).into_owned();
             // The fencing number is the create revision of the lock's key, which has to be read.
-            let read = kv.range(range(&Keys::Key(key.clone()))).await?.into_inner();
+            let read = kv
+                .range(range(&Keys::Key(key.clone()), false, 0))
+                .await?
+                .into_inner();
             let created = read
                 .kvs
                 .first()
@@ -209,110 +189,4 @@ fn answer(header: Option<pb::ResponseHeader>, reply: Reply) -> Result<Answer, St
         revision: header.revision.cast_unsigned(),
         reply,
     })
-}
-
-pub(crate) fn end_of(keys: &Keys) -> (Vec<u8>, Vec<u8>) {
-    match keys {
-        Keys::Key(key) => (key.clone().into_bytes(), Vec::new()),
-        // In etcd this means all keys.
-        Keys::Prefix(prefix) if prefix.is_empty() => (vec![0], vec![0]),
-        Keys::Prefix(prefix) => {
-            let mut end = prefix.clone().into_bytes();
-            if let Some(last) = end.last_mut() {
-                *last += 1;
-            }
-            (prefix.clone().into_bytes(), end)
-        }
-    }
-}
-
-pub(crate) fn range(keys: &Keys) -> pb::RangeRequest {
-    let (key, range_end) = end_of(keys);
-    pb::RangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        ..Default::default()
-    }
-}
-
-fn put(key: &str, value: &str, lease: Option<i64>) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into_bytes().into(),
-        value: value.to_owned().into_bytes().into(),
-        lease: lease.unwrap_or(0),
-        ..Default::default()
-    }
-}
-
-fn delete(keys: &Keys) -> pb::DeleteRangeRequest {
-    let (key, range_end) = end_of(keys);
-    pb::DeleteRangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        prev_kv: false,
-    }
-}
-
-fn compare(compare: &Compare) -> pb::Compare {
-    use pb::compare::{CompareTarget, TargetUnion};
-    let (target, union) = match &compare.is {
-        Test::Value(value) => (
-            CompareTarget::Value,
-            TargetUnion::Value(value.clone().into_bytes().into()),
-        ),
-        Test::Version(version) => (
-            CompareTarget::Version,
-            TargetUnion::Version(version.cast_signed()),
-        ),
-        Test::CreateRevision(revision) => (
-            CompareTarget::Create,
-            TargetUnion::CreateRevision(revision.cast_signed()),
-        ),
-        Test::ModRevision(revision) => (
-            CompareTarget::Mod,
-            TargetUnion::ModRevision(revision.cast_signed()),
-        ),
-    };
-    pb::Compare {
-        result: pb::compare::CompareResult::Equal.into(),
-        target: target.into(),
-        key: compare.key.clone().into_bytes().into(),
-        target_union: Some(union),
-        ..Default::default()
-    }
-}
-
-fn op(op: &Op) -> pb::RequestOp {
-    use pb::request_op::Request;
-    let request = match op {
-        Op::Read(keys) => Request::RequestRange(range(keys)),
-        Op::Put { key, value, lease } => Request::RequestPut(put(key, value, *lease)),
-        Op::Delete(keys) => Request::RequestDeleteRange(delete(keys)),
-    };
-    pb::RequestOp {
-        request: Some(request),
-    }
-}
-
-fn op_reply(response: pb::ResponseOp) -> Result<OpReply, Status> {
-    use pb::response_op::Response;
-    match response.response {
-        Some(Response::ResponseRange(read)) => {
-            Ok(OpReply::Read(read.kvs.into_iter().map(key_value).collect()))
-        }
-        Some(Response::ResponsePut(_)) => Ok(OpReply::Put),
-        Some(Response::ResponseDeleteRange(deleted)) => Ok(OpReply::Delete(deleted.deleted.cast_unsigned())),
-        _ => Err(Status::internal("an unexpected response in a transaction")),
-    }
-}
-
-pub(crate) fn key_value(kv: mvccpb::KeyValue) -> KeyValue {
-    KeyValue {
-        key: String::from_utf8_lossy(&kv.key).into_owned(),
-        value: String::from_utf8_lossy(&kv.value).into_owned(),
-        create_revision: kv.create_revision.cast_unsigned(),
-        mod_revision: kv.mod_revision.cast_unsigned(),
-        version: kv.version.cast_unsigned(),
-        lease: (kv.lease != 0).then_some(kv.lease),
-    }
 }

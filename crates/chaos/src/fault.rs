@@ -1,0 +1,361 @@
+//! Describes faults as data, and injects them.
+
+use std::cell::Cell;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use kv_process::outln;
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Build, Cluster, Elections, Part};
+
+/// Interval between the jumps of a wall clock that goes back and forth.
+const STROBE: Duration = Duration::from_secs(2);
+
+/// Interval between checks for an interruption by the user.
+const LOOK: Duration = Duration::from_secs(1);
+/// Interval between progress messages during long faults.
+const PROGRESS: Duration = Duration::from_secs(15);
+
+/// The node affected by a fault.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Victim {
+    /// The name of the node.
+    pub(crate) node: String,
+    /// Whether the node was the leader.
+    pub(crate) leads: bool,
+}
+
+/// What the choice of a fault depends on.
+pub(crate) struct View {
+    /// All nodes.
+    pub(crate) nodes: Vec<String>,
+    /// The leader.
+    pub(crate) leader: String,
+}
+
+/// A fault and its duration.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fault {
+    /// The kind of fault, with its parameters.
+    #[serde(flatten)]
+    pub(crate) what: What,
+    /// The duration in milliseconds.
+    pub(crate) hold_ms: u64,
+}
+
+/// The kind of a fault, with its parameters.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+pub(crate) enum What {
+    /// A node is killed with SIGKILL and restarted.
+    Kill(Victim),
+    /// A node is stopped with SIGSTOP and continued with SIGCONT.
+    Pause(Victim),
+    /// A member is added and removed again.
+    AddNode,
+    /// A member is removed, and an empty one is added.
+    RemoveNode(Victim),
+    /// Packets between some nodes are dropped.
+    Partition {
+        /// A description of the partition.
+        shape: String,
+        /// Pairs of nodes. Packets from the first to the second one are dropped.
+        silences: Vec<(String, String)>,
+    },
+    /// A node is disconnected from all others and from clients.
+    Disconnect(Victim),
+    /// Some of the packets between all nodes are dropped.
+    Loss {
+        /// The percentage of dropped packets.
+        percent: u8,
+    },
+    /// The wall clock of a node is changed.
+    Clock {
+        /// The affected node.
+        victim: Victim,
+        /// The offset in seconds.
+        offset_s: i64,
+        /// Whether the clock jumps back and forth.
+        strobe: bool,
+    },
+    /// Writes to a node's disk are blocked repeatedly.
+    SlowDisk {
+        /// The affected node.
+        victim: Victim,
+        /// How long writes are blocked each time, in milliseconds.
+        frozen_ms: u64,
+        /// How long writes proceed in between, in milliseconds.
+        thawed_ms: u64,
+    },
+    /// The disk of a node is full.
+    FullDisk(Victim),
+    /// A node is killed, and bits in its files are flipped before it restarts.
+    Corrupt {
+        /// The affected node.
+        victim: Victim,
+        /// The damaged part of the data.
+        part: Part,
+        /// The number of flipped bits.
+        bits: u32,
+        /// The seed that determines which bits are flipped.
+        seed: u64,
+    },
+    /// Other programs keep the processors and the nodes' disk busy.
+    Busy {
+        /// Number of spinning threads per processor.
+        spinning: usize,
+        /// Number of threads that write and sync large files.
+        writing: usize,
+    },
+    /// All nodes are restarted one after the other, with SIGTERM.
+    RollingRestart,
+    /// All nodes are replaced by this build, one after the other.
+    Upgrade {
+        /// The names of the nodes, in order.
+        order: Vec<String>,
+    },
+}
+
+/// Additional results of a fault.
+#[derive(Debug, Default)]
+pub(crate) struct Course {
+    /// What happened, as text.
+    pub(crate) note: Option<String>,
+    /// The elections during a fault that should not cause any.
+    pub(crate) elections: Option<Elections>,
+}
+
+impl Fault {
+    /// Injects the fault, undoes it, and waits until every node serves requests again. The fault `Busy` ends early
+    /// if the run is interrupted.
+    pub(crate) async fn run(
+        &self,
+        cluster: &mut Cluster,
+        interrupted: &Cell<bool>,
+    ) -> anyhow::Result<Course> {
+        let hold = Duration::from_millis(self.hold_ms);
+        let mut course = Course::default();
+        match &self.what {
+            What::Kill(victim) => {
+                cluster.kill(&victim.node).await?;
+                tokio::time::sleep(hold).await;
+                cluster.start_node(&victim.node)?;
+            }
+            What::Pause(victim) => {
+                cluster.set_paused(&victim.node, true)?;
+                tokio::time::sleep(hold).await;
+                cluster.set_paused(&victim.node, false)?;
+            }
+            What::AddNode => {
+                let added = cluster.add_node(Build::First).await?;
+                cluster.serves().await?;
+                tokio::time::sleep(hold).await;
+                cluster.remove_node(&added).await?;
+            }
+            What::RemoveNode(victim) => {
+                cluster.remove_node(&victim.node).await?;
+                tokio::time::sleep(hold).await;
+                cluster.add_node(Build::First).await?;
+            }
+            What::Partition { silences, .. } => {
+                cluster.drop_packets(silences, 0)?;
+                tokio::time::sleep(hold).await;
+                cluster.drop_packets(&[], 0)?;
+            }
+            What::Disconnect(victim) => {
+                cluster.disconnect(&victim.node)?;
+                tokio::time::sleep(hold).await;
+                cluster.reconnect(&victim.node)?;
+            }
+            What::Loss { percent } => {
+                cluster.drop_packets(&[], *percent)?;
+                tokio::time::sleep(hold).await;
+                cluster.drop_packets(&[], 0)?;
+            }
+            What::Clock {
+                victim,
+                offset_s,
+                strobe,
+            } => {
+                move_clock(cluster, &victim.node, *offset_s, *strobe, hold).await?;
+            }
+            What::SlowDisk {
+                victim,
+                frozen_ms,
+                thawed_ms,
+            } => {
+                let over = Instant::now() + hold;
+                while Instant::now() < over {
+                    cluster
+                        .freeze_disk(&victim.node, Duration::from_millis(*frozen_ms))
+                        .await?;
+                    tokio::time::sleep(Duration::from_millis(*thawed_ms)).await;
+                }
+            }
+            What::FullDisk(victim) => {
+                cluster.set_disk_full(&victim.node, true)?;
+                tokio::time::sleep(hold).await;
+                cluster.set_disk_full(&victim.node, false)?;
+            }
+            What::Corrupt {
+                victim,
+                part,
+                bits,
+                seed,
+            } => {
+                cluster.kill(&victim.node).await?;
+                let mut rng = StdRng::seed_from_u64(*seed);
+                let flipped = cluster.damage(&victim.node, *part, *bits, &mut rng)?;
+                tokio::time::sleep(hold).await;
+                let after = cluster.start_damaged(&victim.node).await?;
+                course.note = Some(format!("{after} (flipped: {flipped})"));
+            }
+            What::Busy { spinning, writing } => {
+                let neighbours = cluster.crowd(*spinning, *writing)?;
+                let elections = watch_elections(cluster, hold, interrupted).await?;
+                neighbours.end().await?;
+                course.elections = Some(elections);
+                course.note = Some(elections.to_string());
+            }
+            What::RollingRestart => {
+                for node in cluster.names() {
+                    cluster.terminate(&node).await?;
+                    cluster.start_node(&node)?;
+                    cluster.serves().await?;
+                    tokio::time::sleep(hold).await;
+                }
+            }
+            What::Upgrade { order } => upgrade(cluster, order, hold).await?,
+        }
+        cluster.is_whole().await?;
+        Ok(course)
+    }
+}
+
+/// Counts the elections during `hold`, and regularly prints the number.
+async fn watch_elections(
+    cluster: &mut Cluster,
+    hold: Duration,
+    interrupted: &Cell<bool>,
+) -> anyhow::Result<Elections> {
+    let before = cluster.elections().await?;
+    let began = Instant::now();
+    let mut last_report = began;
+    while began.elapsed() < hold && !interrupted.get() {
+        tokio::time::sleep(LOOK.min(hold.saturating_sub(began.elapsed()))).await;
+        cluster.check_alive()?;
+        if last_report.elapsed() >= PROGRESS {
+            last_report = Instant::now();
+            let elections = cluster.elections().await?.since(before);
+            outln!(
+                "           {elections} after {:.0} s",
+                began.elapsed().as_secs_f64()
+            );
+        }
+    }
+    Ok(cluster.elections().await?.since(before))
+}
+
+/// Replaces the nodes by this build, one after the other. While there are nodes of both builds, each build leads
+/// for a while, and sends its data to an empty node of the other build.
+async fn upgrade(cluster: &mut Cluster, order: &[String], hold: Duration) -> anyhow::Result<()> {
+    for (index, node) in order.iter().enumerate() {
+        cluster.terminate(node).await?;
+        cluster.start_upgraded(node)?;
+        cluster.serves().await?;
+        tokio::time::sleep(hold).await;
+        let Some(old) = order.get(index + 1) else { break };
+        for (leader, newcomer) in [(old, Build::This), (node, Build::First)] {
+            cluster.hand_over_to(leader).await?;
+            tokio::time::sleep(hold).await;
+            let added = cluster.add_node(newcomer).await?;
+            cluster.is_whole().await?;
+            tokio::time::sleep(hold).await;
+            cluster.remove_node(&added).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn move_clock(
+    cluster: &mut Cluster,
+    node: &str,
+    offset_s: i64,
+    strobe: bool,
+    hold: Duration,
+) -> anyhow::Result<()> {
+    let over = Instant::now() + hold;
+    let mut moved = true;
+    while Instant::now() < over {
+        cluster.set_clock(node, if moved { offset_s } else { 0 })?;
+        tokio::time::sleep(if strobe { STROBE.min(hold) } else { hold }).await;
+        moved = !moved;
+    }
+    cluster.set_clock(node, 0)
+}
+
+impl fmt::Display for Victim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.leads {
+            true => write!(f, "{} (leader)", self.node),
+            false => f.write_str(&self.node),
+        }
+    }
+}
+
+/// A description for people.
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let seconds = format!("{:.1} s", Duration::from_millis(self.hold_ms).as_secs_f64());
+        match &self.what {
+            What::Kill(victim) => write!(f, "{victim} killed, restarted after {seconds}"),
+            What::Pause(victim) => write!(f, "{victim} frozen for {seconds}"),
+            What::AddNode => write!(f, "a node added and removed again"),
+            What::RemoveNode(victim) => write!(f, "{victim} replaced by an empty node"),
+            What::Partition { shape, .. } => write!(f, "{shape} for {seconds}"),
+            What::Disconnect(victim) => write!(
+                f,
+                "{victim} disconnected from all nodes and clients for {seconds}"
+            ),
+            What::Loss { percent } => {
+                write!(f, "{percent} % of all packets between nodes lost for {seconds}")
+            }
+            What::Clock {
+                victim,
+                offset_s,
+                strobe,
+            } => {
+                let how = if *strobe { "moved back and forth" } else { "moved" };
+                write!(f, "clock of {victim} {how} by {offset_s:+} s for {seconds}")
+            }
+            What::SlowDisk {
+                victim,
+                frozen_ms,
+                thawed_ms,
+            } => write!(
+                f,
+                "disk writes of {victim} blocked for {frozen_ms} ms every {} ms for {seconds}",
+                frozen_ms + thawed_ms
+            ),
+            What::FullDisk(victim) => write!(f, "disk of {victim} full for {seconds}"),
+            What::Corrupt {
+                victim, part, bits, ..
+            } => {
+                let part = match part {
+                    Part::Log => "log",
+                    Part::Store => "store",
+                };
+                write!(f, "{victim} killed and {bits} bits of its {part} flipped")
+            }
+            What::Busy { spinning, writing } => write!(
+                f,
+                "{spinning} threads per processor spin and {writing} write and sync large files for {seconds}"
+            ),
+            What::RollingRestart => write!(f, "all nodes restarted one after the other"),
+            What::Upgrade { order } => write!(f, "{} upgraded in this order", order.join(", ")),
+        }
+    }
+}

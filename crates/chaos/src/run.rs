@@ -1,0 +1,204 @@
+//! Runs the load and the faults on a cluster, and checks the cluster at the end.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use kv_process::outln;
+use quorate_checkers::Check;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use serde::Serialize;
+
+use crate::{
+    abilities::Abilities,
+    cluster::{Cluster, Elections},
+    fault::{Fault, View},
+    final_state,
+    finding::finding,
+    kind::{Kind, Wishes},
+    observer::{Observer, Reign},
+    workload::{self, Load, Recorder, Workload},
+};
+
+/// Load without faults at the beginning of a run.
+const WARM_UP: Duration = Duration::from_secs(1);
+
+/// When the faults end.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Length {
+    /// After this many faults.
+    Rounds(u32),
+    /// After the fault during which this time elapses.
+    Time(Duration),
+}
+
+/// The faults of a run.
+#[derive(Debug, Clone)]
+pub(crate) struct Schedule {
+    /// The kind of faults.
+    pub(crate) kind: Kind,
+    /// The abilities of the cluster.
+    pub(crate) abilities: Abilities,
+    /// Options for some kinds of faults.
+    pub(crate) wishes: Wishes,
+    /// When the faults end.
+    pub(crate) length: Length,
+    /// The time without faults after each fault.
+    pub(crate) pause: Duration,
+    /// The seed of all random choices.
+    pub(crate) seed: u64,
+}
+
+/// An injected fault.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Injected {
+    /// The fault.
+    pub(crate) fault: Fault,
+    /// A description of the fault and its result.
+    pub(crate) words: String,
+    /// When the fault was injected, in nanoseconds since the run began.
+    pub(crate) start_ns: u64,
+    /// When the fault was undone and every node served requests again.
+    pub(crate) end_ns: u64,
+    /// The elections during a fault that should not cause any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) elections: Option<Elections>,
+}
+
+/// The results of a run.
+pub(crate) struct Run {
+    /// The history.
+    pub(crate) recorder: Recorder,
+    /// When the clients were stopped, in nanoseconds since the run began.
+    pub(crate) load_ended_ns: u64,
+    /// All injected faults.
+    pub(crate) faults: Vec<Injected>,
+    /// The leaders during the run.
+    pub(crate) reigns: Vec<Reign>,
+    /// The results of checks on the cluster itself.
+    pub(crate) checks: Vec<Check>,
+    /// Whether the user ended the run early.
+    pub(crate) interrupted: bool,
+}
+
+/// Runs a schedule. If the cluster does not recover, that is a violation in the results and not an error.
+///
+/// # Errors
+/// If the run cannot continue for another reason.
+pub(crate) async fn run(
+    cluster: &mut Cluster,
+    schedule: &Schedule,
+    load: Load,
+    shutdown: impl Future<Output = ()>,
+) -> anyhow::Result<Run> {
+    let recorder = Recorder::new();
+    let before = final_state::members(cluster).await?;
+    let observer = Observer::start(cluster.endpoints(), &recorder);
+    let mut workload = Workload::start(load, &cluster.endpoints(), &recorder);
+    let mut faults = Vec::new();
+    let interrupted = Cell::new(false);
+    let asked_to_end = async {
+        shutdown.await;
+        interrupted.set(true);
+        outln!("Stopping after the current fault.");
+        std::future::pending::<()>().await;
+    };
+    let came_back = tokio::select! {
+        outcome = faults_in_turn(cluster, schedule, &recorder, &interrupted, &mut faults) => outcome,
+        () = asked_to_end => Ok(()),
+    };
+    let mut checks = vec![finding(
+        "every node recovered after every fault",
+        faults.len(),
+        "faults",
+        came_back,
+    )];
+    let healed = async {
+        cluster.undo_all()?;
+        cluster.serves().await
+    };
+    let healed = healed.await;
+    let load_ended_ns = recorder.now_ns();
+    workload.stop_asking().await?;
+    checks.push(finding(
+        "every node serves requests at the end",
+        cluster.nodes().len(),
+        "nodes",
+        healed,
+    ));
+    let endpoints = cluster.endpoints().borrow().clone();
+    let read = workload::read_sets(&endpoints, &recorder).await;
+    checks.push(finding("all sets can be read at the end", 1, "cluster", read));
+    let recorder = workload.stop().await?;
+    let reigns = observer.stop().await?;
+    checks.extend(final_state::check(cluster, &before).await);
+    Ok(Run {
+        recorder,
+        load_ended_ns,
+        faults,
+        reigns,
+        checks,
+        interrupted: interrupted.get(),
+    })
+}
+
+async fn faults_in_turn(
+    cluster: &mut Cluster,
+    schedule: &Schedule,
+    recorder: &Recorder,
+    interrupted: &Cell<bool>,
+    faults: &mut Vec<Injected>,
+) -> anyhow::Result<()> {
+    let mut rng = StdRng::seed_from_u64(schedule.seed);
+    let began = Instant::now();
+    tokio::time::sleep(WARM_UP).await;
+    loop {
+        match schedule.length {
+            Length::Rounds(rounds) if faults.len() >= rounds as usize => return Ok(()),
+            Length::Time(time) if began.elapsed() >= time => return Ok(()),
+            Length::Rounds(_) | Length::Time(_) if interrupted.get() => return Ok(()),
+            Length::Rounds(_) | Length::Time(_) => {}
+        }
+        let view = View {
+            nodes: cluster.names(),
+            leader: cluster.leader().await?,
+        };
+        let fault = schedule
+            .kind
+            .decide(&view, schedule.abilities, schedule.wishes, &mut rng);
+        one(cluster, fault, recorder, interrupted, faults).await?;
+        tokio::time::sleep(schedule.pause).await;
+    }
+}
+
+async fn one(
+    cluster: &mut Cluster,
+    fault: Fault,
+    recorder: &Recorder,
+    interrupted: &Cell<bool>,
+    faults: &mut Vec<Injected>,
+) -> anyhow::Result<()> {
+    let words = fault.to_string();
+    outln!("{:>7.1} s  {words}", recorder.now_ns() as f64 / 1e9);
+    let start_ns = recorder.now_ns();
+    // Added before the fault is injected, so that the report also shows a fault that fails.
+    faults.push(Injected {
+        fault: fault.clone(),
+        words,
+        start_ns,
+        end_ns: start_ns,
+        elections: None,
+    });
+    let done = fault.run(cluster, interrupted).await;
+    if let Some(last) = faults.last_mut() {
+        last.end_ns = recorder.now_ns();
+        if let Ok(course) = &done {
+            last.elections = course.elections;
+            if let Some(note) = &course.note {
+                outln!("           {note}");
+                last.words += &format!(": {note}");
+            }
+        }
+    }
+    done.map(drop)
+}

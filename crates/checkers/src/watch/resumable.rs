@@ -1,0 +1,38 @@
+//! Resumable: a watch that starts at an old revision receives all events from there on and no earlier ones, or an
+//! error if the revision was compacted. (`reliable` checks that no event is missing.)
+
+use crate::history::WatchEnd;
+use crate::session::Session;
+
+pub(super) fn wrong(session: &Session<'_>) -> Option<String> {
+    let start = session.start;
+    if let Some(event) = session.events().find(|event| event.revision() < start) {
+        return Some(format!(
+            "the watch started at revision {start}, but received an event of revision {} ({})",
+            event.revision(),
+            event.key()
+        ));
+    }
+    match session.end {
+        WatchEnd::Compacted { compact_revision } if *compact_revision <= session.delivered_through() => {
+            Some(format!(
+                "the watch was canceled because of a compaction, but its next revision comes after {}, and the oldest \
+             available revision is {compact_revision}",
+                session.delivered_through()
+            ))
+        }
+        _ => None,
+    }
+}
+
+/// Finds revisions that were skipped between two sessions of a watch.
+pub(super) fn gap(before: &Session<'_>, after: &Session<'_>) -> Option<String> {
+    let compacted = matches!(before.end, WatchEnd::Compacted { .. });
+    (after.start > before.delivered_through() + 1 && !compacted).then(|| {
+        format!(
+            "the watch continued at revision {}, although it had only received events up to revision {}",
+            after.start,
+            before.delivered_through()
+        )
+    })
+}
