@@ -25,7 +25,7 @@ use http::{HeaderMap, StatusCode, header::AUTHORIZATION};
 use kv_client::{Client, Document, DocumentError, Documents};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::neighbours::authorization;
+use crate::password::authorization;
 use crate::rules::Stage;
 use crate::search::Search;
 

@@ -12,6 +12,7 @@
 mod books;
 mod loans;
 mod neighbours;
+mod password;
 mod rules;
 mod search;
 mod users;

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use example_service::{Http, Problem, new_secret};
+use example_service::{Http, Problem};
 use http::{Method, StatusCode, header::AUTHORIZATION};
-use kv_client::{Client, Documents};
+use kv_client::Client;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::books::Books;
+use crate::password::authorization;
 use crate::rules::{Loan, Stage};
 use crate::users::Users;
 
@@ -48,18 +49,6 @@ impl Neighbours {
                 send(http, Method::PUT, &path, Some(authorization(store).await?)).await
             }
         }
-    }
-}
-
-/// The header with the password that the services share. It is kept in the store, which visitors cannot reach. The first call creates it.
-pub(crate) async fn authorization(store: &Client) -> Result<String, Problem> {
-    let secrets: Documents<String> = Documents::new(store, "library/secrets/");
-    loop {
-        if let Some(password) = secrets.get("password").await? {
-            return Ok(format!("Bearer {}", password.value));
-        }
-        let new = vec![secrets.put("password", &new_secret())?];
-        store.change_if(vec![secrets.absent("password")], new).await?;
     }
 }
 

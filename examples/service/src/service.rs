@@ -224,6 +224,7 @@ impl Service {
             }
             tokio::time::sleep(LEAVE_PAUSE).await;
         };
+        // As the service of a user would. The ports of `quorate` itself use `kv_serve`.
         let served = axum::serve(listener, router).with_graceful_shutdown(leaving);
         let too_long = async {
             self.stop.cancelled().await;

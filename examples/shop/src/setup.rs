@@ -3,6 +3,9 @@
 //! It can run again at any time. Then it reserves the same paths, and changes nothing else that is already there.
 //!
 //! Its last step enables authentication. So it needs no login itself, and a service that can log in knows that everything is prepared.
+//!
+//! Services wait for that. Nodes check passwords one at a time and with a low priority, so services that started earlier
+//! would all have to log in at once, within what is left of their leases, and in competition with the setup.
 
 use std::io;
 use std::path::Path;

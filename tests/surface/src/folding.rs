@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::Entries;
+/// Things that users can rely on, each as one line of text.
+pub type Entries = std::collections::BTreeSet<String>;
 
 /// What stands between a type and a trait in an entry.
 pub(crate) const IMPLEMENTS: &str = " implements ";

@@ -9,4 +9,5 @@ pub mod items;
 mod listing;
 
 pub use command_line::CommandLine;
-pub use listing::{Entries, Kind, check};
+pub use folding::Entries;
+pub use listing::{Kind, check};

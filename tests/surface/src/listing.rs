@@ -1,19 +1,15 @@
 //! The listings in `releases/`: reading them, writing them, and comparing them with what exists now.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 
-use crate::folding::{fold, unfold};
+use crate::folding::{Entries, fold, unfold};
 
 /// If this variable is set, [`check`] also writes the listing of the release that it names.
 const WRITE: &str = "QUORATE_SURFACE_WRITE";
-
-/// Things that users can rely on, each as one line of text.
-pub type Entries = BTreeSet<String>;
 
 /// A part of the public surface, which has its own file in a listing.
 #[derive(Debug, Clone, Copy)]
