@@ -3,6 +3,9 @@
 # ports are below the range for outgoing connections, so they are still free when a node restarts. The variables
 # $work (a directory) and $quorate (the binary of this tree) must be set. $pids contains the process IDs by node
 # number.
+#
+# They start nodes themselves, unlike the demo and the tests (kv_process::child), because they also start etcd and earlier
+# releases without building this tree.
 
 pids=()
 scheme=http host=127.0.0.1 tls_flags=()

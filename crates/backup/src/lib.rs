@@ -2,6 +2,10 @@
 //!
 //! A backup is a database file of etcd ([`etcd`]), so that etcd's own tools can read it, and etcd can be left and
 //! returned to. Release 0.1 had a format of its own ([`legacy`]).
+//!
+//! A bbolt file begins with the locations of everything else, so a backup reads the store twice: once to count, once to
+//! write. The only library for the format, bbolt-rs, cannot write it in one go, and maps files into memory that it then
+//! trusts.
 
 mod bolt;
 mod error;

@@ -1,4 +1,6 @@
-//! Parses durations as etcd and other Go programs do in their flags. ARCHITECTURE.md says why no library does it.
+//! Parses durations as etcd and other Go programs do in their flags.
+//!
+//! The crate for Go's grammar panics on some input, and the grammar of humantime has no `.5s`.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Reserves ports for servers in tests.
+//!
+//! A server binds its port later, because a node must return on the same port after it was killed, and etcd takes no open
+//! sockets. The reservation keeps out other tests and the kernel's own choices, but not an unrelated server that starts in
+//! between.
 
 use std::{
     io,

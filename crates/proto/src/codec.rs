@@ -2,6 +2,8 @@
 //!
 //! tonic allocates 8 KiB for each message that it encodes or decodes. Most requests and responses have a few
 //! hundred bytes, and the difference is noticeable on a busy node. The buffer grows for larger messages.
+//!
+//! Unary calls use the erased one, because tonic's code would otherwise be compiled once for each of fifty methods.
 
 use std::{future::ready, marker::PhantomData, pin::Pin};
 

@@ -1,4 +1,6 @@
 //! The methods of etcd's services: names, messages, and paths of the JSON gateway.
+//!
+//! This is the only table of them: metrics, the gateway, the client and tests use it.
 
 use prost::Message;
 
