@@ -317,7 +317,6 @@ impl Authority {
                 certificate.der(),
                 key.serialized_der(),
             )
-            .ok()
             .with_context(|| format!("cannot encrypt the key of {user}"))?;
             let (file, password) = bundle_files(&self.dir, name);
             replace(&file, bundle.der, 0o600)?;
