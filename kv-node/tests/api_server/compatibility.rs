@@ -6,6 +6,8 @@ use clap::Args;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 
 const DOCUMENT: &str = include_str!("../../../docs/reference/etcd-compatibility.md");
+/// The flags that have no effect, or are rejected.
+const OTHER_FLAGS: &str = include_str!("../../../docs/reference/etcd-flags.md");
 
 /// The table row with this first cell.
 fn row(first: &str) -> Option<&'static str> {
@@ -68,7 +70,10 @@ fn every_flag_of_etcd_is_known() {
         let is_ours = !known.is_hide_set() && known.get_long() == Some(flag);
         // Most of these flags lost their prefix in etcd 3.6.
         let newer = flag.strip_prefix("experimental-").unwrap_or(flag);
-        let is_listed = |flag: &str| DOCUMENT.contains(&format!("`--{flag}`"));
+        let is_listed = |flag: &str| {
+            let named = format!("`--{flag}`");
+            DOCUMENT.contains(&named) || OTHER_FLAGS.contains(&named)
+        };
         assert!(
             is_ours || is_listed(flag) || is_listed(newer),
             "--{flag} is not in the document"
