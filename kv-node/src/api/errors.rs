@@ -641,6 +641,7 @@ mod tests {
                 error,
                 ApiError::WrongAnswer
                     | ApiError::Members(ChangeError::Unknown)
+                    | ApiError::Upkeep(UpkeepError::TransferTimedOut)
                     | ApiError::Propose(
                         ProposeError::TimedOut
                             | ProposeError::LeaderLost

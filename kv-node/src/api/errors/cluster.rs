@@ -95,9 +95,7 @@ pub(super) fn upkeep(error: UpkeepError) -> Row {
     match error {
         UpkeepError::NotLeader => failed("not_leader", "etcdserver: not leader"),
         UpkeepError::BadTransferee => failed("bad_transferee", "etcdserver: bad leader transferee"),
-        UpkeepError::TransferTimedOut => row(
-            Code::Unavailable,
-            Http::GATEWAY_TIMEOUT,
+        UpkeepError::TransferTimedOut => unknown(
             "transfer_timed_out",
             "etcdserver: request timed out, leader transfer took too long",
         ),
