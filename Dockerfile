@@ -30,6 +30,7 @@ RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
 COPY --from=builder /out/quorate /usr/local/bin/quorate
 # etcd's image has no entrypoint, so commands that were written for it begin with the program. Without a command, a node
 # runs. Its defaults are variables, because flags would override the container's ETCD_… and QUORATE_… variables.
+# Data in /var/lib/quorate wins: earlier images stored it there whatever the variables said.
 # The script is written here, because the context of a prebuilt binary has no other file.
 RUN cd /usr/local/bin && ln -s quorate etcd && ln -s quorate etcdctl \
     && printf '%s\n' '#!/bin/sh' \
@@ -38,6 +39,7 @@ RUN cd /usr/local/bin && ln -s quorate etcd && ln -s quorate etcdctl \
         'export ETCD_DATA_DIR="${ETCD_DATA_DIR:-/var/lib/quorate}"' \
         'export ETCD_LISTEN_CLIENT_URLS="${ETCD_LISTEN_CLIENT_URLS:-http://0.0.0.0:2379}"' \
         'export ETCD_LISTEN_PEER_URLS="${ETCD_LISTEN_PEER_URLS:-http://0.0.0.0:2380}"' \
+        '[ ! -e /var/lib/quorate/identity.json ] || exec quorate node --data-dir /var/lib/quorate' \
         'exec quorate node' >entrypoint \
     && chmod 0755 entrypoint
 # Owned by the user that runs the servers. New volumes that are mounted here get the same owner.
