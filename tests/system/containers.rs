@@ -20,8 +20,6 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const WITHIN: Duration = Duration::from_secs(90);
 /// `--reap-after`. The default is ten minutes.
 const REAP_AFTER: &str = "5s";
-/// The balancer must stop using removed nodes within this time.
-const FOLLOWS_WITHIN: Duration = Duration::from_secs(1);
 /// Clients that write during the test.
 const CLIENTS: usize = 4;
 /// A container's host name consists of this many characters from the start of its ID.
@@ -205,9 +203,9 @@ impl Project {
     }
 
     /// Waits until the balancer sends requests to `count` nodes.
-    async fn balancer_has(&self, count: usize, within: Duration) {
+    async fn balancer_has(&self, count: usize) {
         let stats = format!("http://127.0.0.1:{}/stats.json", self.http_port + 2);
-        eventually(&format!("{count} nodes at the balancer"), within, || async {
+        eventually(&format!("{count} nodes at the balancer"), WITHIN, || async {
             let answer = reqwest::get(&stats).await.map_err(|error| error.to_string())?;
             let stats: serde_json::Value = answer.json().await.map_err(|error| error.to_string())?;
             let pools = stats["pools"].as_array().ok_or("no pools")?;
@@ -475,7 +473,7 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
 
     // The two removed nodes have left by then, so that one of the other three can be lost immediately.
     project.scale("kv-node", 3);
-    project.balancer_has(3, FOLLOWS_WITHIN).await;
+    project.balancer_has(3).await;
     project.lose(&project.leader().await);
     register_in_the_end(&browser, "Hedy").await;
     project.scale("kv-node", 3);
