@@ -204,7 +204,7 @@ impl Forwarded<'_> {
         // There are no connection-specific headers: HTTP/2 forbids them (RFC 9113, 8.2.2), so hyper has rejected them.
         let mut headers = self.parts.headers.clone();
         headers.remove(HOST);
-        headers.insert("x-forwarded-for", self.client.forwarded_for(self.parts));
+        headers.insert("x-forwarded-for", self.client.forwarded_for());
         self.head(Version::HTTP_2, url, headers)
     }
 

@@ -105,7 +105,7 @@ impl Visitor {
     }
 
     /// The value of `X-Forwarded-For`.
-    pub(crate) fn forwarded_for(&self, _request: &Parts) -> HeaderValue {
+    pub(crate) fn forwarded_for(&self) -> HeaderValue {
         self.relay
             .as_ref()
             .map_or(&self.name, |relay| &relay.chain)
@@ -120,7 +120,7 @@ impl Visitor {
         mut add: impl FnMut(HeaderName, HeaderValue),
     ) {
         add(FORWARDED_HOST, self.forwarded_host().cloned().unwrap_or(host));
-        add(FORWARDED_FOR, self.forwarded_for(request));
+        add(FORWARDED_FOR, self.forwarded_for());
         let scheme = if self.is_secure { "https" } else { "http" };
         add(FORWARDED_PROTO, HeaderValue::from_static(scheme));
         if request.headers.contains_key(REAL_IP) {
