@@ -3,10 +3,12 @@
 //! ```text
 //! <dir>/LOCK              locked while a process has the store open
 //! <dir>/CURRENT           names the live generation and its durable index
+//! <dir>/VERIFY            exists if the next open has to read everything, because damage was found
 //! <dir>/generation-N/     an engine: values/ and index-N/, see `engine::value_log`
 //! ```
 //!
-//! A store of format 2, whose engine was sled alone, is copied into a new generation when it is opened.
+//! A store of format 2, whose engine was sled alone, is copied into a new generation when it is opened. A store of format 3
+//! stays in that format, so that the previous release can still open it, until [`Home::upgrade`] is called.
 //!
 //! `CURRENT` is replaced by an atomic rename, synced before and after, so a crash leaves either the old text
 //! or the new one. All other generations are abandoned, and removed at the next open.
@@ -27,7 +29,7 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    current::{Current, FIRST},
+    current::{Current, FIRST, Format},
     engine::{
         Batch, CLOSING_POLL, CLOSING_WAIT_MAX, Engine, EngineError, MemEngine, SledEngine, SledOptions,
         ValueLog,
@@ -37,9 +39,13 @@ use crate::{
 };
 
 /// The version of the whole format: layout, keys, records.
-pub(crate) const FORMAT: u32 = 3;
-/// The same keys and records, with sled alone as the engine.
+pub(crate) const FORMAT: u32 = 4;
+/// The same engine, without compressed blocks and a saved index.
+const PLAIN_FORMAT: u32 = 3;
+/// The keys and records of format 3, with sled alone as the engine.
 const SLED_FORMAT: u32 = 2;
+
+const VERIFY: &str = "VERIFY";
 
 /// Size of the batches in which a store of the old format is copied.
 const COPY_BYTES: u64 = 1 << 20;
@@ -61,6 +67,8 @@ pub(crate) struct DiskHome {
     dir: PathBuf,
     sled: SledOptions,
     current: Mutex<Current>,
+    /// Changed only while `current` is locked.
+    format: Format,
     /// Closing the file unlocks it.
     _lock: File,
 }
@@ -132,7 +140,7 @@ impl Home {
                         reason,
                     });
                 }
-                write(dir, FIRST).map_err(failed)?;
+                write(dir, FORMAT, FIRST).map_err(failed)?;
                 (FORMAT, FIRST)
             }
             Err(error) => return Err(failed(error)),
@@ -147,6 +155,7 @@ impl Home {
             dir: dir.to_owned(),
             sled,
             current: Mutex::new(current),
+            format: Format::new(format == FORMAT),
             _lock: lock,
         };
         if format == SLED_FORMAT {
@@ -162,6 +171,51 @@ impl Home {
             Home::Disk(home) => *home.current.lock(),
             Home::Simulated(dir) => dir.current(),
         }
+    }
+
+    /// What may be written here.
+    pub(crate) fn format(&self) -> Format {
+        match self {
+            Home::Memory | Home::Simulated(_) => Format::new(true),
+            Home::Disk(home) => home.format.clone(),
+        }
+    }
+
+    /// Changes to the current format, which includes all of format 3.
+    pub(crate) fn upgrade(&self) -> Result<(), EngineError> {
+        let Home::Disk(home) = self else { return Ok(()) };
+        let current = home.current.lock();
+        if !home.format.is_current() {
+            write(&home.dir, FORMAT, *current)?;
+            home.format.upgrade();
+        }
+        Ok(())
+    }
+
+    /// Whether damage was found since the store was last read completely.
+    pub(crate) fn is_distrusted(&self) -> bool {
+        match self {
+            Home::Memory => false,
+            Home::Simulated(dir) => dir.is_distrusted(),
+            Home::Disk(home) => home.dir.join(VERIFY).try_exists().unwrap_or(true),
+        }
+    }
+
+    /// Changes the answer of [`Home::is_distrusted`], durably.
+    pub(crate) fn set_distrusted(&self, distrusted: bool) -> io::Result<()> {
+        match self {
+            Home::Memory => {}
+            Home::Simulated(dir) => dir.set_distrusted(distrusted),
+            Home::Disk(home) => {
+                if distrusted {
+                    File::create(home.dir.join(VERIFY))?;
+                } else {
+                    fs::remove_file(home.dir.join(VERIFY))?;
+                }
+                File::open(&home.dir)?.sync_all()?;
+            }
+        }
+        Ok(())
     }
 
     /// Opens the engine of the live generation.
@@ -235,7 +289,7 @@ impl Home {
             Home::Simulated(dir) => dir.set_current(next)?,
             Home::Disk(home) => {
                 let mut current = home.current.lock();
-                write(&home.dir, next)?;
+                home.write(next)?;
                 *current = next;
             }
         }
@@ -261,7 +315,7 @@ impl Home {
             Home::Disk(home) => {
                 let mut current = home.current.lock();
                 if let Some(next) = newer(*current) {
-                    write(&home.dir, next)?;
+                    home.write(next)?;
                     *current = next;
                 }
             }
@@ -271,6 +325,15 @@ impl Home {
 }
 
 impl DiskHome {
+    fn write(&self, current: Current) -> io::Result<()> {
+        let format = if self.format.is_current() {
+            FORMAT
+        } else {
+            PLAIN_FORMAT
+        };
+        write(&self.dir, format, current)
+    }
+
     fn generation_dir(&self, number: u64) -> PathBuf {
         self.dir.join(format!("generation-{number}"))
     }
@@ -317,7 +380,7 @@ impl DiskHome {
         // Before the write, because a failing write may already have replaced `CURRENT`. If it has not, the
         // next open removes the copy.
         copy.keep();
-        write(&self.dir, next)?;
+        self.write(next)?;
         *self.current.lock() = next;
         drop(old);
         fs::remove_dir_all(old_dir)?;
@@ -395,10 +458,10 @@ pub(crate) fn text(format: u32, current: Current) -> String {
     format!("{body}checksum {crc:08x}\n")
 }
 
-fn write(dir: &Path, current: Current) -> io::Result<()> {
+fn write(dir: &Path, format: u32, current: Current) -> io::Result<()> {
     let temporary = dir.join("CURRENT.new");
     let mut file = File::create(&temporary)?;
-    file.write_all(text(FORMAT, current).as_bytes())?;
+    file.write_all(text(format, current).as_bytes())?;
     file.sync_all()?;
     fs::rename(temporary, dir.join("CURRENT"))?;
     File::open(dir)?.sync_all()

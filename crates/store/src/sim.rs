@@ -28,6 +28,7 @@ struct World {
     boot: u64,
     current: Current,
     generations: BTreeMap<u64, EngineContents>,
+    is_distrusted: bool,
     is_full: bool,
     /// Whether a write was attempted while it was full.
     ran_full: bool,
@@ -47,6 +48,7 @@ impl Default for SimDir {
             boot: 0,
             current: FIRST,
             generations: BTreeMap::new(),
+            is_distrusted: false,
             is_full: false,
             ran_full: false,
         };
@@ -131,6 +133,14 @@ impl SimDir {
         world.powered(self.boot)?;
         world.current = current;
         Ok(())
+    }
+
+    pub(crate) fn is_distrusted(&self) -> bool {
+        self.world.lock().is_distrusted
+    }
+
+    pub(crate) fn set_distrusted(&self, distrusted: bool) {
+        self.world.lock().is_distrusted = distrusted;
     }
 
     pub(crate) fn next_generation(&self) -> u64 {

@@ -99,6 +99,10 @@ impl Store {
                 reason,
             },
         })?;
+        if home.is_distrusted() {
+            home.set_distrusted(false)
+                .map_err(|error| open_error(dir, error.into()))?;
+        }
         if let (Some(found), Some(expected)) = (meta.cluster_id, options.cluster_id)
             && found != expected
         {
@@ -142,6 +146,28 @@ impl Store {
     /// If it cannot be renamed.
     pub fn set_aside(dir: &Path) -> io::Result<PathBuf> {
         home::set_aside(dir)
+    }
+
+    /// Makes the next open read and verify everything. Call it when damage was found: that open then fails with
+    /// [`OpenError::Damaged`], unless it can do without the damaged part.
+    pub fn distrust(&self) {
+        if let Err(error) = self.inner.home.set_distrusted(true) {
+            tracing::warn!("cannot note that the next start has to verify the store: {error}");
+        }
+    }
+
+    /// Whether the store has the format of this release. Until then it writes only what the previous release can read: it neither
+    /// compresses values nor saves its index. Never blocks on the disk.
+    pub fn format_is_current(&self) -> bool {
+        self.inner.home.format().is_current()
+    }
+
+    /// Changes to the format of this release, which the previous one cannot open. Nothing is rewritten.
+    ///
+    /// # Errors
+    /// [`StoreFault`]; the call can be repeated.
+    pub fn upgrade_format(&self) -> Result<(), StoreFault> {
+        Ok(self.inner.home.upgrade()?)
     }
 
     pub(crate) fn live(&self) -> Arc<Live> {

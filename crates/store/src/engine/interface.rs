@@ -107,6 +107,16 @@ pub trait Engine: Send + Sync + 'static {
     /// The pairs of a range in key order. Ends at its first error.
     fn scan(&self, range: KeyRange<'_>) -> Scan<'_>;
 
+    /// Calls `visit` with each key of a range, in order, and the length of its value. Unlike [`Engine::scan`], it should not read
+    /// the values: every start calls it for all blocks.
+    ///
+    /// # Errors
+    /// [`EngineError`] if the keys cannot be read.
+    fn lengths(&self, range: KeyRange<'_>, visit: &mut dyn FnMut(&[u8], u64)) -> Result<(), EngineError> {
+        self.scan(range)
+            .try_for_each(|pair| pair.map(|(key, value)| visit(&key, value.len() as u64)))
+    }
+
     /// The last pair of a range.
     ///
     /// # Errors

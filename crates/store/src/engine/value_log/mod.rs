@@ -280,6 +280,20 @@ impl Engine for ValueLog {
         }))
     }
 
+    fn lengths(&self, range: KeyRange<'_>, visit: &mut dyn FnMut(&[u8], u64)) -> Result<(), EngineError> {
+        let to = range.1.map(Bytes::copy_from_slice);
+        let mut next = (!is_empty(&range)).then(|| range.0.map(Bytes::copy_from_slice));
+        while let Some(from) = next {
+            let page = self.page(&from, &to)?;
+            page.entries.for_each(|(key, slot)| match slot {
+                Slot::Inline(value) => visit(&key, value.len() as u64),
+                Slot::Extent(extent) => visit(&key, extent.bytes),
+            });
+            next = page.next;
+        }
+        Ok(())
+    }
+
     fn last(&self, range: KeyRange<'_>) -> Result<Option<(Bytes, Bytes)>, EngineError> {
         if is_empty(&range) {
             return Ok(None);
