@@ -8,6 +8,7 @@
 //! would then decide on a write.
 
 use crate::auth::AuthRestorer;
+use crate::history::NUMBER_MAX;
 use crate::metadata::{MetadataEntry, MetadataKey};
 use crate::restore;
 use crate::{
@@ -115,7 +116,7 @@ impl State {
             .is_some_and(|leases| leases.contains_key(&0));
         let mut auth = copied.auth.iter().flatten().cloned().map(MetadataEntry::Auth);
         if !is_valid(self.revision, records)
-            || copied.revision > restore::NUMBER_MAX
+            || copied.revision > NUMBER_MAX
             || has_no_id
             || !auth.all(|entry| entry.fits())
         {
@@ -174,7 +175,7 @@ fn is_valid(revision: i64, records: &[(Revision, Record)]) -> bool {
         sub: i64::MAX,
     };
     records.iter().all(|(at, record)| {
-        let follows = last < *at && at.main <= restore::NUMBER_MAX;
+        let follows = last < *at && at.main <= NUMBER_MAX;
         last = *at;
         let is_consistent = match record {
             Record::Put(kv) => kv.mod_revision == at.main,

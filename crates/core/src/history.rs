@@ -10,6 +10,10 @@ use thin_vec::ThinVec;
 
 use crate::Revision;
 
+/// The largest revision and version that is accepted. No cluster ever reaches it, and counting up from it
+/// cannot overflow.
+pub(crate) const NUMBER_MAX: i64 = i64::MAX / 2;
+
 /// One write of a key, in 32 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Point {
@@ -101,6 +105,36 @@ impl History {
         }
     }
 
+    /// The history of these writes, which must be in order; `None` if there are none.
+    pub(crate) fn of(points: &[Point]) -> Option<History> {
+        let (&latest, older) = points.split_last()?;
+        let mut history = History::new(latest);
+        if !older.is_empty() {
+            history.older.reserve_exact(older.len());
+            history.older.extend_from_slice(older);
+        }
+        Some(history)
+    }
+
+    /// The writes, oldest first.
+    pub(crate) fn points(&self) -> impl Iterator<Item = &Point> {
+        self.older.iter().chain([&self.latest])
+    }
+
+    /// The number of writes at or below the revision `main`.
+    pub(crate) fn len_through(&self, main: i64) -> usize {
+        self.count_while(|at| at.main <= main)
+    }
+
+    /// A compaction below this revision leaves nothing to sweep.
+    pub(crate) fn garbage_from(&self) -> i64 {
+        let first = self.older.first().unwrap_or(&self.latest);
+        if first.is_deletion() {
+            return first.main;
+        }
+        self.point(1).map_or(i64::MAX, Point::main)
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.older.len() + 1
     }
@@ -156,8 +190,7 @@ impl History {
         if self.latest.main <= main {
             return self.latest.alive();
         }
-        self.point(self.count_while(|at| at.main <= main).checked_sub(1)?)?
-            .alive()
+        self.point(self.len_through(main).checked_sub(1)?)?.alive()
     }
 
     /// The write that a read just before `revision` sees.

@@ -1,6 +1,7 @@
 //! The table of leases: their terms, their keys, and the order in which they expire. `lease` has the commands.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use crate::key::Key;
 use crate::metadata::{MetadataEntry, MetadataKey};
@@ -39,6 +40,14 @@ impl Leases {
 
     pub(crate) fn keys(&self, id: i64) -> impl Iterator<Item = &Key> {
         self.by_id.get(&id).into_iter().flat_map(|lease| &lease.keys)
+    }
+
+    /// The attached keys from `first` on, in order, each with its lease.
+    pub(crate) fn attached_from(&self, first: &[u8]) -> impl Iterator<Item = (&[u8], i64)> + use<'_> {
+        let attached = self
+            .attached
+            .range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
+        attached.map(|(key, id)| (key.as_slice(), *id))
     }
 
     pub(crate) fn ids(&self) -> impl ExactSizeIterator<Item = i64> {

@@ -81,12 +81,10 @@ impl State {
     /// The first key from `from` on that begins with the prefix and exists at the revision.
     fn first_key(&self, from: &[u8], request: &LevelRequest<'_>) -> Option<Vec<u8>> {
         let mut found = None;
-        self.index.visit(KeyRange::From(from), |key, history| {
-            let key = key.to_vec();
-            if key.starts_with(request.prefix) && history.at(request.revision).is_none() {
-                return true;
-            }
-            found = Some(key).filter(|key| key.starts_with(request.prefix));
+        let end = prefix_end(request.prefix);
+        let keys = KeyRange::new(from, &end);
+        self.index.visit(keys, request.revision, |key, _, _| {
+            found = Some(key.to_vec()).filter(|key| key.starts_with(request.prefix));
             false
         });
         found

@@ -48,15 +48,18 @@ impl Plan {
         };
         let mut found: Vec<Point> = Vec::new();
         let mut count = 0;
-        index.visit(keys, |_, history| {
-            if let Some(point) = history.at(at) {
+        if fetch > 0 {
+            index.visit(keys, at, |_, point, _| {
                 count += 1;
-                if found.len() < fetch && passes(range, point) {
+                if passes(range, point) {
                     found.push(*point);
                 }
-            }
-            true
-        });
+                found.len() < fetch
+            });
+        }
+        if found.len() == fetch {
+            count = index.count(keys, at);
+        }
         let by_value = sort(range, limit, &mut found);
         let more = found.len() > limit;
         if by_value.is_none() {
@@ -69,7 +72,7 @@ impl Plan {
             revision: at,
             fetched: 0,
             revisions: found.iter().map(Point::revision).collect(),
-            count,
+            count: i64::try_from(count).expect("a length fits into an i64"),
             more,
             keys_only: range.keys_only,
             by_value,

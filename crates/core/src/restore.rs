@@ -4,23 +4,24 @@ use std::collections::BTreeMap;
 
 use crate::alarm::Alarms;
 use crate::auth::AuthRestorer;
-use crate::history::Point;
-use crate::index::Index;
+use crate::history::{History, NUMBER_MAX, Point};
+use crate::index::{Index, IndexBuilder};
 use crate::key::Key;
 use crate::lease_table::Leases;
 use crate::metadata::{MetadataEntry, MetadataKey};
-use crate::{RecordHead, RestoreError, Revision, Source, State};
-
-/// The largest revision and version that is accepted. No cluster ever reaches it, and counting up from it
-/// cannot overflow.
-pub(crate) const NUMBER_MAX: i64 = i64::MAX / 2;
+use crate::saved_keys::Decoder;
+use crate::{RecordHead, RestoreError, Revision, SavedKeysError, Source, State};
 
 /// Builds a [`State`] from records, in the order of their revisions, and metadata entries, in the order of their keys.
 ///
 /// The records may include some that a sweep had yet to delete. No read can reach them, and the sweep starts
 /// over after a restart.
+///
+/// Saved keys ([`Restorer::push_saved`]) can take the place of the records up to some revision.
 #[derive(Debug)]
 pub struct Restorer {
+    /// The saved keys so far, until the first record moves them to `index`.
+    saved: Option<(Decoder, IndexBuilder)>,
     index: Index,
     last: Revision,
     last_metadata: Option<MetadataKey>,
@@ -41,6 +42,7 @@ impl Restorer {
     /// Starts with an empty state.
     pub fn new() -> Restorer {
         Restorer {
+            saved: Some(Default::default()),
             index: Index::default(),
             last: Revision {
                 main: State::FIRST_REVISION,
@@ -52,6 +54,40 @@ impl Restorer {
             alarms: Alarms::default(),
             source: None,
             attached: BTreeMap::new(),
+        }
+    }
+
+    /// Adds the next slice of [`State::save_keys`]. All slices come before the records, which must then be all those above
+    /// the revision through which the keys were saved.
+    ///
+    /// Calls `keep` once for every write, and leaves out those for which it returns false: the ones that were swept since.
+    ///
+    /// # Errors
+    /// If the slice is invalid or out of order. Some of its keys may have been added.
+    pub fn push_saved(
+        &mut self,
+        mut bytes: &[u8],
+        mut keep: impl FnMut(Revision) -> bool,
+    ) -> Result<(), SavedKeysError> {
+        let (decoder, index) = self.saved.as_mut().ok_or(SavedKeysError::OutOfOrder)?;
+        while !bytes.is_empty() {
+            let saved = decoder.next(&mut bytes, &mut keep)?;
+            let Some(history) = History::of(saved.points) else {
+                continue;
+            };
+            self.last = self.last.max(history.latest().revision());
+            // A deleted key has a lease if it was written again before its slice was saved. That record follows.
+            if saved.lease != 0 && history.live().is_some() {
+                self.attached.insert(saved.key.into(), saved.lease);
+            }
+            index.push(saved.key, history);
+        }
+        Ok(())
+    }
+
+    fn end_saved(&mut self) {
+        if let Some((_, index)) = self.saved.take() {
+            self.index = index.finish();
         }
     }
 
@@ -68,6 +104,7 @@ impl Restorer {
             RecordHead::Delete { .. } => 0,
         };
         let (key, point) = point(at, head)?;
+        self.end_saved();
         self.attach(key, lease);
         self.index.restore(key, point);
         self.last = at;
@@ -120,6 +157,7 @@ impl Restorer {
                 revision,
             });
         }
+        self.end_saved();
         self.leases.restore_attached(self.attached)?;
         Ok(State {
             index: self.index,

@@ -17,7 +17,7 @@ pub struct Swept {
 
 impl State {
     /// Removes records that the compaction has made unreachable from up to `max_keys` keys, starting at
-    /// `cursor`.
+    /// `cursor`. Long runs of keys without such records are passed over, and do not count.
     ///
     /// Start with `None` and continue with [`Swept::next`]. A compaction during a sweep only affects the keys
     /// after the cursor, so start another sweep afterwards. Reads and writes between slices are possible, and

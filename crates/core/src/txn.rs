@@ -109,14 +109,15 @@ pub(crate) fn read<V: Values>(state: &State, values: &V, branch: &Branch<'_>) ->
 fn holds<V: Values>(state: &State, values: &V, compare: &Compare) -> Result<bool, V::Error> {
     let mut any = false;
     let mut answer = Ok(true);
-    state
-        .index
-        .visit(KeyRange::new(&compare.key, &compare.range_end), |_, history| {
-            let Some(point) = history.live() else { return true };
+    state.index.visit(
+        KeyRange::new(&compare.key, &compare.range_end),
+        state.revision,
+        |_, point, _| {
             any = true;
             answer = key_holds(values, compare, point);
             matches!(answer, Ok(true))
-        });
+        },
+    );
     if any { answer } else { Ok(missing_holds(compare)) }
 }
 

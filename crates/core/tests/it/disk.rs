@@ -68,10 +68,30 @@ impl Disk {
         }
     }
 
+    /// Sweeps all keys. Returns the number of slices.
+    pub(crate) fn sweep(&mut self, state: &mut State, max_keys: usize) -> usize {
+        let (mut cursor, mut slices) = (None, 0);
+        while slices == 0 || cursor.is_some() {
+            let swept = state.sweep(cursor, max_keys);
+            self.delete(&swept);
+            (cursor, slices) = (swept.next, slices + 1);
+        }
+        slices
+    }
+
     /// The state after a restart.
     pub(crate) fn restore(&self, state: &State) -> State {
+        self.restore_from(state, &[], 0)
+    }
+
+    /// The state after a restart with keys that were saved through a revision.
+    pub(crate) fn restore_from(&self, state: &State, slices: &[Vec<u8>], through: i64) -> State {
         let mut restorer = Restorer::new();
-        for (at, record) in &self.records {
+        for slice in slices {
+            let keep = |at| self.records.contains_key(&at);
+            restorer.push_saved(slice, keep).expect("the slices are valid");
+        }
+        for (at, record) in self.records.iter().filter(|(at, _)| at.main > through) {
             restorer.push(*at, record.head()).expect("the records are valid");
         }
         for (key, value) in &self.metadata {
@@ -82,4 +102,21 @@ impl Disk {
             .finish(state.revision(), state.compacted())
             .expect("the revisions are valid")
     }
+}
+
+/// Saves all keys, and calls `between` after each slice.
+pub(crate) fn save(
+    state: &mut State,
+    through: i64,
+    max_keys: usize,
+    mut between: impl FnMut(&mut State),
+) -> Vec<Vec<u8>> {
+    let (mut cursor, mut slices) = (None, Vec::new());
+    while slices.is_empty() || cursor.is_some() {
+        let saved = state.save_keys(cursor, through, max_keys);
+        slices.push(saved.bytes);
+        cursor = saved.next;
+        between(state);
+    }
+    slices
 }

@@ -197,15 +197,7 @@ impl World {
             .collect();
         self.check_needed(&kept)?;
         self.check_previous()?;
-        let mut cursor = None;
-        loop {
-            let swept = self.state.sweep(cursor, 3);
-            self.disk.delete(&swept);
-            cursor = swept.next;
-            if cursor.is_none() {
-                break;
-            }
-        }
+        self.disk.sweep(&mut self.state, 3);
         prop_assert_eq!(self.disk.records.keys().copied().collect::<Vec<_>>(), kept);
         Ok(())
     }

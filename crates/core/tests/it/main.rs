@@ -3,8 +3,10 @@
 mod auth;
 mod disk;
 mod generate;
+mod large;
 mod laws;
 mod model;
+mod saved_keys;
 mod scripts;
 mod standby;
 mod validation;

@@ -1,0 +1,159 @@
+//! An ordered map with compressed keys.
+//!
+//! It is a B+ tree. Neighbouring keys usually begin alike, as in `/registry/pods/default/web-1`, so a page stores their
+//! common prefix once, and behind it the rest of each key:
+//!
+//! ```text
+//! /registry/pods/default/web- │ 1 │ 2 │ 3
+//! ```
+//!
+//! A lookup searches a few hundred neighbouring bytes in each of two to four pages. A B-tree of whole keys, such as the
+//! standard library's, reads some twenty keys instead, each from another place in memory, and needs three times as much
+//! of it.
+//!
+//! Every node has a [`Summary`] of the values below it, so that counting and searching can pass over whole subtrees.
+//!
+//! The index is the largest part of a node's memory, and no maintained library offers compressed keys with ordered ranges.
+
+mod build;
+mod node;
+mod page;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use build::Builder;
+pub(crate) use node::Summary;
+use node::{Entries, Node};
+use page::Page;
+pub(crate) use page::{KeyParts, shared};
+
+use crate::KeyRange;
+
+/// The map.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyMap<V, S> {
+    root: Node<V, S>,
+}
+
+impl<V, S: Summary<V>> Default for KeyMap<V, S> {
+    fn default() -> Self {
+        KeyMap {
+            root: Node::default(),
+        }
+    }
+}
+
+impl<V: PartialEq, S: Summary<V>> PartialEq for KeyMap<V, S> {
+    /// Equal maps can distribute their entries differently.
+    fn eq(&self, other: &Self) -> bool {
+        self.entries() == other.entries()
+    }
+}
+
+impl<V: Eq, S: Summary<V>> Eq for KeyMap<V, S> {}
+
+impl<V, S: Summary<V>> From<Builder<V>> for KeyMap<V, S> {
+    fn from(builder: Builder<V>) -> Self {
+        KeyMap {
+            root: builder.finish(),
+        }
+    }
+}
+
+impl<V, S: Summary<V>> KeyMap<V, S> {
+    /// The summary of all values.
+    pub(crate) fn summary(&self) -> &S {
+        &self.root.summary
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&V> {
+        let mut node = &self.root;
+        loop {
+            match &node.entries {
+                Entries::Inner(page) => node = &page.values[page.child(key)],
+                Entries::Leaf(page) => return Some(&page.values[page.find(key).ok()?]),
+            }
+        }
+    }
+
+    /// Adds a key, which must be new.
+    pub(crate) fn insert(&mut self, key: &[u8], value: V, change: S::Change) {
+        if let Some((bound, upper)) = self.root.insert(key, value, change) {
+            let mut page = Page::default();
+            page.insert(0, &[], std::mem::take(&mut self.root));
+            page.insert(1, &bound, upper);
+            self.root = Node::new(Entries::Inner(page));
+        }
+    }
+
+    /// Removes a key, which must exist, and must no longer count in the summaries.
+    pub(crate) fn remove(&mut self, key: &[u8]) {
+        self.root.remove(key);
+        if let Entries::Inner(page) = &mut self.root.entries
+            && page.values.len() == 1
+            && let Some(only) = page.values.pop()
+        {
+            self.root = only;
+        }
+    }
+
+    /// Calls `update` for each entry of a range, in order. It returns what it has changed.
+    pub(crate) fn update(
+        &mut self,
+        range: KeyRange<'_>,
+        mut update: impl FnMut(KeyParts<'_>, &mut V) -> Option<S::Change>,
+    ) {
+        self.root.update(range, &mut update);
+    }
+
+    /// Calls `visit` for each entry of a range, in order, until it returns false. Passes over subtrees for which `enter`
+    /// returns false.
+    pub(crate) fn visit<'a>(
+        &'a self,
+        range: KeyRange<'_>,
+        enter: impl Fn(&S) -> bool,
+        mut visit: impl FnMut(KeyParts<'a>, &'a V) -> bool,
+    ) {
+        self.root.visit(range, &enter, &mut visit);
+    }
+
+    /// Like [`KeyMap::visit`], for changes after which the summaries are still true, but no longer tight. They are then
+    /// tightened, see [`Summary::tighten`].
+    pub(crate) fn tidy(
+        &mut self,
+        range: KeyRange<'_>,
+        enter: impl Fn(&S) -> bool,
+        mut visit: impl FnMut(KeyParts<'_>, &mut V) -> bool,
+    ) {
+        self.root.tidy(range, &enter, &mut visit);
+    }
+
+    /// The number of values in a range for which `counts` holds. `known` returns that number for a subtree, if its summary
+    /// has it.
+    pub(crate) fn count(
+        &self,
+        range: KeyRange<'_>,
+        known: impl Fn(&S) -> Option<usize>,
+        counts: impl Fn(&V) -> bool,
+    ) -> usize {
+        match range {
+            KeyRange::One(key) => usize::from(self.get(key).is_some_and(counts)),
+            KeyRange::From(first) => self.root.count(Some(first), None, &known, &counts),
+            KeyRange::Span(first, end) => self.root.count(Some(first), Some(end), &known, &counts),
+            KeyRange::Nothing => 0,
+        }
+    }
+
+    fn entries(&self) -> Vec<(Vec<u8>, &V)> {
+        let mut entries = Vec::new();
+        self.visit(
+            KeyRange::From(&[]),
+            |_| true,
+            |key, value| {
+                entries.push((key.to_vec(), value));
+                true
+            },
+        );
+        entries
+    }
+}
