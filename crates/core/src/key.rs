@@ -2,14 +2,15 @@
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
+use std::sync::Arc;
 
-/// A key in 24 bytes. Keys of up to 22 bytes are stored inline.
+/// A key in 24 bytes. Keys of up to 22 bytes are stored inline. Clones of a longer key share its bytes.
 ///
 /// An inline key saves an allocation, and a cache miss for each comparison.
 #[derive(Clone)]
 pub(crate) enum Key {
     Inline { len: u8, bytes: [u8; Key::INLINE_BYTES] },
-    Boxed(Box<[u8]>),
+    Shared(Arc<[u8]>),
 }
 
 impl Key {
@@ -18,7 +19,7 @@ impl Key {
     pub(crate) fn as_slice(&self) -> &[u8] {
         match self {
             Key::Inline { len, bytes } => &bytes[..usize::from(*len)],
-            Key::Boxed(bytes) => bytes,
+            Key::Shared(bytes) => bytes,
         }
     }
 }
@@ -31,7 +32,7 @@ impl From<&[u8]> for Key {
                 bytes[..key.len()].copy_from_slice(key);
                 Key::Inline { len, bytes }
             }
-            _ => Key::Boxed(key.into()),
+            _ => Key::Shared(key.into()),
         }
     }
 }

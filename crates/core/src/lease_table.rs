@@ -42,6 +42,11 @@ impl Leases {
         self.by_id.get(&id).into_iter().flat_map(|lease| &lease.keys)
     }
 
+    /// The lease of a key; 0 for none.
+    pub(crate) fn of(&self, key: &[u8]) -> i64 {
+        self.attached.get(key).copied().unwrap_or(0)
+    }
+
     /// The attached keys from `first` on, in order, each with its lease.
     pub(crate) fn attached_from(&self, first: &[u8]) -> impl Iterator<Item = (&[u8], i64)> + use<'_> {
         let attached = self
@@ -140,23 +145,19 @@ impl Leases {
 
     /// Attaches the key to this lease instead of any other; 0 for none.
     fn attach(&mut self, key: &[u8], lease: i64) {
-        let former = match self.attached.get_mut(key) {
-            Some(id) if *id == lease => return,
-            Some(_) if lease == 0 => self.attached.remove(key),
-            Some(id) => Some(std::mem::replace(id, lease)),
-            None if lease == 0 => return,
-            None => self.attached.insert(key.into(), lease),
-        };
-        if let Some(former) = former {
-            let former = self.by_id.get_mut(&former);
-            former.expect("a key's lease exists").keys.remove(key);
+        if self.of(key) == lease {
+            return;
         }
+        let former = self.attached.remove_entry(key).map(|(key, former)| {
+            let former = self.by_id.get_mut(&former);
+            former.expect("a key's lease exists").keys.remove(&key);
+            key
+        });
         if lease != 0 {
+            let key = former.unwrap_or_else(|| key.into());
+            self.attached.insert(key.clone(), lease);
             let lease = self.by_id.get_mut(&lease);
-            lease
-                .expect("a put names a lease that exists")
-                .keys
-                .insert(key.into());
+            lease.expect("a put names a lease that exists").keys.insert(key);
         }
     }
 

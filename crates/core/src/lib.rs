@@ -57,6 +57,7 @@ mod intervals;
 mod key;
 mod key_map;
 mod key_range;
+mod keys_only;
 mod lease;
 mod lease_table;
 mod level;
@@ -89,6 +90,7 @@ pub use command::{
 pub use effects::Effects;
 pub use error::Error;
 pub use key_range::{KeyRange, prefix_end};
+pub use keys_only::KeyLookup;
 pub use level::{Level, LevelEntry, LevelRequest};
 pub use metadata::{
     LeaseTerm, METADATA_BYTES_MAX, MetadataChange, MetadataEntry, MetadataKey, UnreadableMetadata,

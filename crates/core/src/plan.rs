@@ -3,11 +3,17 @@
 //! A plan is made under the lock of the state and needs no I/O. The values are fetched afterwards without a lock,
 //! because a revision never changes. Limits, filters and sorting use the index, so only the values that are returned
 //! are read, except when sorting by value.
+//!
+//! A read of keys without values can be finished from the index, too. It returns to the index for that, a slice at a time:
+//! with a copy of all keys, a plan would keep the lock for longer, and be large before anybody has agreed to its size.
 
 use std::cmp::Reverse;
 
+use bytes::Bytes;
+
 use crate::history::Point;
 use crate::index::Index;
+use crate::keys_only::{KeyCursor, KeyLookup};
 use crate::{KeyRange, KeyValue, Range, RangeResult, Revision, SortOrder, SortTarget, Values};
 
 /// A planned read, which still needs the values.
@@ -23,6 +29,8 @@ pub struct Plan {
     count: i64,
     more: bool,
     keys_only: bool,
+    /// Present if the index can take the place of the values.
+    cursor: Option<Box<KeyCursor>>,
     by_value: Option<ByValue>,
 }
 
@@ -47,11 +55,12 @@ impl Plan {
             fetch_bound(range, limit)
         };
         let mut found: Vec<Point> = Vec::new();
-        let mut count = 0;
+        let (mut count, mut key_bytes) = (0, 0);
         if fetch > 0 {
-            index.visit(keys, at, |_, point, _| {
+            index.visit(keys, at, |key, point, _| {
                 count += 1;
                 if passes(range, point) {
+                    key_bytes += if found.len() < limit { key.len() } else { 0 };
                     found.push(*point);
                 }
                 found.len() < fetch
@@ -65,16 +74,22 @@ impl Plan {
         if by_value.is_none() {
             found.truncate(limit);
         }
-        let bytes = |point: &Point| point.bytes() + size_of::<KeyValue>() as u64;
+        let cursor = (range.keys_only && is_in_key_order(range)).then(|| Box::new(KeyCursor::new(range)));
+        let bytes = match cursor {
+            Some(_) => key_bytes as u64,
+            None => found.iter().map(Point::bytes).sum(),
+        };
+        let bytes = bytes + (found.len() * size_of::<KeyValue>()) as u64;
         Plan {
             header_revision,
-            memory_bytes: usize::try_from(found.iter().map(bytes).sum::<u64>()).unwrap_or(usize::MAX),
+            memory_bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
             revision: at,
             fetched: 0,
             revisions: found.iter().map(Point::revision).collect(),
             count: i64::try_from(count).expect("a length fits into an i64"),
             more,
             keys_only: range.keys_only,
+            cursor,
             by_value,
         }
     }
@@ -84,10 +99,16 @@ impl Plan {
         &self.revisions
     }
 
-    /// How much memory the pairs of [`Plan::revisions`] take once they are read. The values count even if only keys
-    /// are returned, because both are read together.
+    /// How much memory the pairs of [`Plan::revisions`] take once they are read. Unless [`Plan::is_in_index`], the values
+    /// count even if only keys are returned.
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
+    }
+
+    /// Whether this is a read of keys without values, in the order of the keys. [`Plan::finish_with`] and
+    /// [`Plan::next_piece_with`] then only fetch the keys that have been written again since [`Plan::revision`].
+    pub fn is_in_index(&self) -> bool {
+        self.cursor.is_some()
     }
 
     /// Whether there are more keys than the limit allows.
@@ -114,23 +135,56 @@ impl Plan {
     /// # Panics
     /// If the read sorts by value, which needs all values at once.
     pub fn next_piece<V: Values>(&mut self, values: &V, bytes_max: usize) -> Result<Vec<KeyValue>, V::Error> {
+        // The cursor would fall behind.
+        self.cursor = None;
+        self.next_piece_with(|_| {}, values, bytes_max)
+    }
+
+    /// Like [`Plan::next_piece`], with the index in place of the values if [`Plan::is_in_index`]. `look_up` passes its
+    /// argument to [`crate::State::look_up`] of the state that made the plan, which may have advanced since.
+    ///
+    /// # Errors
+    /// As [`Plan::next_piece`].
+    ///
+    /// # Panics
+    /// As [`Plan::next_piece`].
+    pub fn next_piece_with<V: Values>(
+        &mut self,
+        look_up: impl Fn(&mut KeyLookup<'_>),
+        values: &V,
+        bytes_max: usize,
+    ) -> Result<Vec<KeyValue>, V::Error> {
         assert!(
             self.by_value.is_none(),
             "sorting by value needs all values at once"
         );
         let (mut kvs, mut bytes) = (Vec::new(), 0);
-        while bytes < bytes_max
-            && let Some(&at) = self.revisions.get(self.fetched)
-        {
-            let mut kv = values.get(at)?;
-            if self.keys_only {
-                kv.value.clear();
-            }
-            self.fetched += 1;
+        while bytes < bytes_max && !self.is_fetched() {
+            let kv = self.next(&look_up, values)?;
             bytes += kv.key.len() + kv.value.len();
             kvs.push(kv);
         }
         Ok(kvs)
+    }
+
+    fn next<V: Values>(
+        &mut self,
+        look_up: &impl Fn(&mut KeyLookup<'_>),
+        values: &V,
+    ) -> Result<KeyValue, V::Error> {
+        let left = &self.revisions[self.fetched..];
+        let cursor = self.cursor.as_mut();
+        let kv = match cursor.and_then(|cursor| cursor.next(look_up, self.revision, left)) {
+            Some(kv) => kv,
+            None => {
+                // The cursor has already moved on.
+                let kv = values.get(left[0]).inspect_err(|_| self.cursor = None)?;
+                let needs_value = !self.keys_only || self.by_value.is_some();
+                if needs_value { kv } else { without_value(kv) }
+            }
+        };
+        self.fetched += 1;
+        Ok(kv)
     }
 
     /// The number of keys in the range. It is known before any value is read.
@@ -142,12 +196,27 @@ impl Plan {
     ///
     /// # Errors
     /// The error of `values` if one of [`Plan::revisions`] cannot be read.
-    pub fn finish<V: Values>(self, values: &V) -> Result<RangeResult, V::Error> {
-        let mut kvs = self
-            .revisions
-            .iter()
-            .map(|&at| values.get(at))
-            .collect::<Result<Vec<_>, _>>()?;
+    pub fn finish<V: Values>(mut self, values: &V) -> Result<RangeResult, V::Error> {
+        self.cursor = None;
+        self.finish_with(|_| {}, values)
+    }
+
+    /// Like [`Plan::finish`], with the index in place of the values, see [`Plan::next_piece_with`].
+    ///
+    /// # Errors
+    /// As [`Plan::finish`].
+    pub fn finish_with<V: Values>(
+        mut self,
+        look_up: impl Fn(&mut KeyLookup<'_>),
+        values: &V,
+    ) -> Result<RangeResult, V::Error> {
+        if std::mem::take(&mut self.fetched) > 0 {
+            self.cursor = None;
+        }
+        let mut kvs = Vec::with_capacity(self.revisions.len());
+        while !self.is_fetched() {
+            kvs.push(self.next(&look_up, values)?);
+        }
         if let Some(ByValue { descending, limit }) = self.by_value {
             if descending {
                 kvs.sort_by(|a, b| b.value.cmp(&a.value));
@@ -155,9 +224,9 @@ impl Plan {
                 kvs.sort_by(|a, b| a.value.cmp(&b.value));
             }
             kvs.truncate(limit);
-        }
-        if self.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.value.clear());
+            if self.keys_only {
+                kvs = kvs.into_iter().map(without_value).collect();
+            }
         }
         Ok(RangeResult {
             kvs,
@@ -167,14 +236,26 @@ impl Plan {
     }
 }
 
+/// Copies the key, which can share its memory with the value.
+fn without_value(kv: KeyValue) -> KeyValue {
+    KeyValue {
+        key: Bytes::copy_from_slice(&kv.key),
+        value: Bytes::new(),
+        ..kv
+    }
+}
+
+fn is_in_key_order(range: &Range) -> bool {
+    range.sort_target == SortTarget::Key && range.sort_order != SortOrder::Descend
+}
+
 /// How many keys to collect. If the result is in key order, one more than the limit is enough to know whether
 /// there are more.
 ///
 /// Like etcd, this also applies the limit before sorting if there is a sort target without an order, and no filter.
 fn fetch_bound(range: &Range, limit: usize) -> usize {
-    let key_order = range.sort_target == SortTarget::Key && range.sort_order != SortOrder::Descend;
     let cut_first = range.sort_order == SortOrder::None && !has_filter(range);
-    if key_order || cut_first {
+    if is_in_key_order(range) || cut_first {
         limit.saturating_add(1)
     } else {
         usize::MAX

@@ -5,7 +5,7 @@ use crate::index::Index;
 use crate::lease_table::Leases;
 use crate::metadata::MetadataEntry;
 use crate::plan::Plan;
-use crate::{Alarm, Auth, Error, Put, Range, Revision, Source};
+use crate::{Alarm, Auth, Error, KeyLookup, Put, Range, RangeResult, Revision, Source, Values};
 
 /// The replicated state without values: revisions, the key index, and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,6 +109,17 @@ impl State {
             return Err(Error::Compacted);
         }
         Ok(Plan::new(&self.index, range, at, current))
+    }
+
+    /// Looks up the next keys of a read without values, see [`Plan::next_piece_with`]. Takes about 0.1 ms at most, unless the
+    /// read has a filter.
+    pub fn look_up(&self, lookup: &mut KeyLookup<'_>) {
+        lookup.run(&self.index, &self.leases, self.compacted..=self.revision);
+    }
+
+    /// Fetches the values of a plan that this state has just made.
+    pub(crate) fn finish<V: Values>(&self, plan: Plan, values: &V) -> Result<RangeResult, V::Error> {
+        plan.finish_with(|lookup| self.look_up(lookup), values)
     }
 
     /// The revision of the put that `key` held just before the write at `before`. `None` if the key did not

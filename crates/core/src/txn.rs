@@ -93,7 +93,7 @@ pub(crate) fn read<V: Values>(state: &State, values: &V, branch: &Branch<'_>) ->
                 let plan = state
                     .plan(range)
                     .expect("the revision was checked against the same state");
-                (plan.header_revision, Response::Range(plan.finish(values)?))
+                (plan.header_revision, Response::Range(state.finish(plan, values)?))
             }
             TxnStep::Txn(inner) => (0, read(state, values, inner)?),
             TxnStep::Put(_) | TxnStep::DeleteRange(_) => unreachable!("the transaction is read-only"),

@@ -214,7 +214,7 @@ impl<'a, V: Values> Writer<'a, V> {
             let response = match step {
                 TxnStep::Range(range) => {
                     let plan = self.state.plan_at(range, self.visible())?;
-                    Response::Range(plan.finish(&self.overlay()).map_err(Stop::Fault)?)
+                    Response::Range(self.state.finish(plan, &self.overlay()).map_err(Stop::Fault)?)
                 }
                 TxnStep::Put(put) => self.put(put)?,
                 TxnStep::DeleteRange(delete) => self.delete_range(delete)?,

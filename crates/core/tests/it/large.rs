@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::{Command, Compact, DeleteRange, Effects, Op, Put, Range, Record, State, Txn};
+use kv_core::{
+    Command, Compact, DeleteRange, Effects, KeyValue, LeaseGrant, Op, Put, Range, Record, State, Txn,
+};
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
@@ -157,4 +159,70 @@ fn a_sweep_passes_over_keys_without_garbage() {
         world.disk.apply(&mut world.state, &Command::Put(put(number)));
     }
     assert_eq!(world.compact(world.state.revision()), 1);
+}
+
+#[test]
+fn a_read_of_keys_only_fetches_those_that_were_written_again() {
+    let World {
+        mut state, mut disk, ..
+    } = world();
+    disk.apply(
+        &mut state,
+        &Command::LeaseGrant(LeaseGrant {
+            id: 7,
+            ttl_s: 9,
+            now_ms: 0,
+        }),
+    );
+    for number in 0..3000 {
+        let lease = if number % 3 == 0 { 7 } else { 0 };
+        disk.apply(
+            &mut state,
+            &Command::Put(Put {
+                lease,
+                value: "value".into(),
+                ..put(number * 2)
+            }),
+        );
+    }
+    let range = Range {
+        key: key(0),
+        range_end: "\0".into(),
+        keys_only: true,
+        min_mod_revision: 5,
+        limit: 2900,
+        ..Range::default()
+    };
+    let mut plan = state.plan(&range).unwrap();
+    let expected = plan.clone().finish(&disk).unwrap().kvs;
+    assert_eq!(plan.memory_bytes(), 2900 * (key(0).len() + size_of::<KeyValue>()));
+
+    disk.reads_left.set(Some(0));
+    let mut found = plan
+        .next_piece_with(|lookup| state.look_up(lookup), &disk, 100)
+        .unwrap();
+    for command in [
+        Command::Put(put(4002)),
+        Command::Put(put(4003)),
+        Command::DeleteRange(delete(4008, 1)),
+    ] {
+        disk.apply(&mut state, &command);
+    }
+    let mut overtaken = plan.clone();
+    disk.reads_left.set(Some(2));
+    found.extend(
+        plan.next_piece_with(|lookup| state.look_up(lookup), &disk, usize::MAX)
+            .unwrap(),
+    );
+    assert!(found == expected);
+
+    // After a compaction the index may lack keys of that revision, so only the values can tell.
+    let revision = state.revision();
+    disk.apply(&mut state, &Command::Compact(Compact { revision }));
+    state.sweep(None, usize::MAX);
+    disk.reads_left.set(None);
+    let rest = overtaken
+        .next_piece_with(|lookup| state.look_up(lookup), &disk, usize::MAX)
+        .unwrap();
+    assert!(rest.len() > 2800 && expected.ends_with(&rest));
 }

@@ -132,7 +132,10 @@ impl World {
     fn read(&self, range: &Range) -> TestCaseResult {
         let answer = self.state.plan(range).map(|plan| {
             let header_revision = plan.header_revision;
-            (header_revision, plan.finish(&self.disk).expect("no read fails"))
+            let result = plan.clone().finish(&self.disk).expect("no read fails");
+            let with_index = plan.finish_with(|lookup| self.state.look_up(lookup), &self.disk);
+            assert_eq!(with_index.as_ref(), Ok(&result));
+            (header_revision, result)
         });
         prop_assert_eq!(answer, self.model.read(range));
         Ok(())
