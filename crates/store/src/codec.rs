@@ -7,8 +7,15 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use kv_core::Revision;
 
-/// Version of the envelope. Readers reject any other.
-const ENVELOPE_VERSION: u8 = 2;
+/// The version byte of an envelope. Readers reject any other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Layout {
+    /// All values, except …
+    Plain = 2,
+    /// … the blocks of format 4, see `block`.
+    Frames = 3,
+}
+
 /// Version byte and CRC32C.
 pub(crate) const ENVELOPE_BYTES: usize = 1 + 4;
 
@@ -17,6 +24,12 @@ pub(crate) const ENVELOPE_BYTES: usize = 1 + 4;
 pub(crate) enum Key<'a> {
     /// The applied point and related data, see `meta`.
     Meta,
+    /// A dictionary, see `compression`.
+    Dictionary(u32),
+    /// A part of a copy of the index, see `saved_index`.
+    IndexPart { copy: u64, part: u32 },
+    /// Revisions that were swept after the index was saved, with the first of them.
+    Dropped(Revision),
     /// A metadata entry, with its key from kv-core.
     Metadata(&'a [u8]),
     /// A block of records, with the revision of the first one, see `block`.
@@ -24,6 +37,9 @@ pub(crate) enum Key<'a> {
 }
 
 const META_PREFIX: u8 = 0x01;
+const DICTIONARY_PREFIX: u8 = 0x02;
+const INDEX_PART_PREFIX: u8 = 0x03;
+const DROPPED_PREFIX: u8 = 0x04;
 const METADATA_PREFIX: u8 = 0x08;
 const BLOCK_PREFIX: u8 = 0x10;
 
@@ -40,22 +56,46 @@ impl<'a> Key<'a> {
     pub(crate) fn to_bytes(self) -> Bytes {
         match self {
             Key::Meta => Bytes::from_static(&[META_PREFIX]),
-            Key::Metadata(key) => [&[METADATA_PREFIX], key].concat().into(),
-            Key::Block(revision) => {
-                let mut bytes = [BLOCK_PREFIX; 1 + Revision::BYTES];
-                bytes[1..].copy_from_slice(&revision.to_bytes());
-                Bytes::copy_from_slice(&bytes)
+            Key::Dictionary(number) => [&[DICTIONARY_PREFIX][..], &number.to_be_bytes()].concat().into(),
+            Key::IndexPart { copy, part } => {
+                [&[INDEX_PART_PREFIX][..], &copy.to_be_bytes(), &part.to_be_bytes()]
+                    .concat()
+                    .into()
             }
+            Key::Dropped(revision) => [&[DROPPED_PREFIX][..], &revision.to_bytes()].concat().into(),
+            Key::Metadata(key) => [&[METADATA_PREFIX], key].concat().into(),
+            Key::Block(revision) => Bytes::copy_from_slice(&Key::block_bytes(revision)),
         }
     }
 
+    /// The bytes of [`Key::Block`], without an allocation.
+    pub(crate) fn block_bytes(revision: Revision) -> [u8; 1 + Revision::BYTES] {
+        let mut bytes = [BLOCK_PREFIX; 1 + Revision::BYTES];
+        bytes[1..].copy_from_slice(&revision.to_bytes());
+        bytes
+    }
+
     pub(crate) fn from_bytes(bytes: &'a [u8]) -> Result<Key<'a>, Damage> {
+        let revision = |bytes| Revision::from_bytes(bytes).ok_or(Damage("a key that is not a revision"));
+        let number = |bytes: &[u8]| {
+            let bytes = bytes
+                .try_into()
+                .map_err(|_| Damage("a key that is not a number"))?;
+            Ok(u32::from_be_bytes(bytes))
+        };
         match bytes.split_first() {
             Some((&META_PREFIX, [])) => Ok(Key::Meta),
+            Some((&DICTIONARY_PREFIX, rest)) => number(rest).map(Key::Dictionary),
+            Some((&INDEX_PART_PREFIX, rest)) => {
+                let (copy, part) = rest
+                    .split_first_chunk()
+                    .ok_or(Damage("a key that is too short"))?;
+                let (copy, part) = (u64::from_be_bytes(*copy), number(part)?);
+                Ok(Key::IndexPart { copy, part })
+            }
+            Some((&DROPPED_PREFIX, rest)) => revision(rest).map(Key::Dropped),
             Some((&METADATA_PREFIX, key)) => Ok(Key::Metadata(key)),
-            Some((&BLOCK_PREFIX, rest)) => Revision::from_bytes(rest)
-                .map(Key::Block)
-                .ok_or(Damage("a key that is not a revision")),
+            Some((&BLOCK_PREFIX, rest)) => revision(rest).map(Key::Block),
             _ => Err(Damage("an unknown key")),
         }
     }
@@ -68,30 +108,43 @@ pub(crate) struct Damage(pub(crate) &'static str);
 
 /// Wraps a payload for storing under `key`.
 pub(crate) fn seal(key: &[u8], payload: &[u8]) -> Bytes {
+    seal_as(Layout::Plain, key, payload)
+}
+
+/// Like [`seal`], with any layout.
+pub(crate) fn seal_as(layout: Layout, key: &[u8], payload: &[u8]) -> Bytes {
     let mut value = BytesMut::with_capacity(ENVELOPE_BYTES + payload.len());
-    value.put_u8(ENVELOPE_VERSION);
-    value.put_u32_le(checksum(key, payload));
+    value.put_u8(layout as u8);
+    value.put_u32_le(checksum(layout, key, payload));
     value.put_slice(payload);
     value.freeze()
 }
 
 /// The payload of a value found under `key`.
 pub(crate) fn unseal(key: &[u8], value: &Bytes) -> Result<Bytes, Damage> {
+    unseal_any(key, value).map(|(_, payload)| payload)
+}
+
+/// Like [`unseal`], with the layout.
+pub(crate) fn unseal_any(key: &[u8], value: &Bytes) -> Result<(Layout, Bytes), Damage> {
     let Some((head, payload)) = value.split_first_chunk::<ENVELOPE_BYTES>() else {
         return Err(Damage("a value that is too short"));
     };
     let [version, crc @ ..] = *head;
-    if version != ENVELOPE_VERSION {
-        return Err(Damage("a value of an unknown version"));
-    }
-    if u32::from_le_bytes(crc) != checksum(key, payload) {
+    let layout = [Layout::Plain, Layout::Frames]
+        .into_iter()
+        .find(|layout| *layout as u8 == version);
+    let layout = layout.ok_or(Damage("a value of an unknown version"))?;
+    if u32::from_le_bytes(crc) != checksum(layout, key, payload) {
         return Err(Damage("a value whose checksum does not match"));
     }
-    Ok(value.slice(ENVELOPE_BYTES..))
+    Ok((layout, value.slice(ENVELOPE_BYTES..)))
 }
 
-fn checksum(key: &[u8], payload: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&[&[ENVELOPE_VERSION], key].concat()), payload)
+fn checksum(layout: Layout, key: &[u8], payload: &[u8]) -> u32 {
+    [&[layout as u8], key, payload]
+        .into_iter()
+        .fold(0, crc32c::crc32c_append)
 }
 
 /// Writes a number in 1 to 10 bytes, seven bits each, lowest bits first.
@@ -149,6 +202,9 @@ mod tests {
         let metadata: [&[u8]; 5] = [b"", b"\0", b"a", b"ab", b"\xff"];
         prop_oneof![
             Just(Key::Meta),
+            any::<u32>().prop_map(Key::Dictionary),
+            (0..300_u64, any::<u32>()).prop_map(|(copy, part)| Key::IndexPart { copy, part }),
+            (number.clone(), number.clone()).prop_map(|(main, sub)| Key::Dropped(Revision { main, sub })),
             prop::sample::select(metadata.to_vec()).prop_map(Key::Metadata),
             (number.clone(), number).prop_map(|(main, sub)| Key::Block(Revision { main, sub })),
         ]

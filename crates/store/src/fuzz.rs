@@ -8,8 +8,9 @@ use quorate_fuzzing::{join, pieces};
 
 use crate::{
     Drive, HistoryLimits, Options, SnapshotHeader, Store, SweepStep,
-    block::Block,
-    codec::{self, Key, take_bytes, take_i64, take_varint},
+    block::Unpacked,
+    codec::{self, Key, Layout, take_bytes, take_i64, take_varint},
+    compression::Dictionaries,
     current::{Current, FIRST},
     engine::{Batch, KeyRange},
     home,
@@ -215,16 +216,23 @@ fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
     let mut meta = None;
     for (key, value) in &mut pairs {
         let payload = value.slice(codec::ENVELOPE_BYTES.min(value.len())..);
-        *value = codec::seal(key, &payload);
+        let is_framed = value.first() == Some(&(Layout::Frames as u8));
+        *value = codec::seal_as(
+            if is_framed { Layout::Frames } else { Layout::Plain },
+            key,
+            &payload,
+        );
         match Key::from_bytes(key) {
             Ok(Key::Metadata(key)) => metadata.add(key, &payload),
             Ok(Key::Block(_)) => {
-                let records = Block::decode(key, value).expect("it was just sealed");
-                let revisions = records.records().map_while(|entry| Some(entry.ok()?.0));
+                let Ok(block) = Unpacked::of(key, value, &Dictionaries::default()) else {
+                    continue;
+                };
+                let revisions = block.records().map_while(|entry| Some(entry.ok()?.0));
                 revisions.for_each(|at| tally.add(at));
             }
             Ok(Key::Meta) => meta = Some(value),
-            Err(_) => {}
+            Ok(_) | Err(_) => {}
         }
     }
     if let Some(value) = meta
@@ -233,6 +241,8 @@ fn seal_pairs(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
         *value = Meta {
             tally,
             metadata,
+            // Only its checksums tie a saved index to the keys in the blocks.
+            saved: None,
             ..found
         }
         .encode();

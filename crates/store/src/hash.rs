@@ -6,7 +6,7 @@ use kv_core::{Error, Revision};
 
 use crate::{
     Store,
-    block::Block,
+    block::Unpacked,
     codec::Key,
     error::{ReadError, StoreFault},
     live::{Live, Pin},
@@ -18,7 +18,7 @@ const TRIES: u32 = 10;
 /// Blocks that are compared with the state under one lock.
 const BLOCKS_PER_LOCK: usize = 64;
 /// Fewer blocks if they are larger than this together: all of them are in memory.
-const BYTES_PER_LOCK: usize = 1 << 20;
+const BYTES_PER_LOCK: usize = 256 << 10;
 
 /// The hash of the history from the compacted revision to a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,8 +78,9 @@ impl Store {
             .scan((Bound::Included(&from), Bound::Included(&to)))
         {
             let (key, value) = pair.map_err(StoreFault::from)?;
-            bytes += value.len();
-            blocks.push(Block::decode(&key, &value).map_err(StoreFault::from)?);
+            let block = Unpacked::of(&key, &value, &live.dictionaries).map_err(StoreFault::from)?;
+            bytes += block.bytes();
+            blocks.push(block);
             if blocks.len() == BLOCKS_PER_LOCK || bytes >= BYTES_PER_LOCK {
                 if !hash.add(pin.live(), &mut blocks)? {
                     return Ok(None);
@@ -94,7 +95,7 @@ impl Store {
 impl HashKv {
     /// Adds the records of some blocks that the compaction keeps; false if there was another compaction
     /// meanwhile.
-    fn add(&mut self, live: &Live, blocks: &mut Vec<Block>) -> Result<bool, StoreFault> {
+    fn add(&mut self, live: &Live, blocks: &mut Vec<Unpacked>) -> Result<bool, StoreFault> {
         let core = live.core.read();
         if core.state.compacted() != self.compacted {
             return Ok(false);

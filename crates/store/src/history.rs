@@ -5,8 +5,13 @@ use std::ops::{Bound, Range};
 use kv_core::{KeyValue, Record, Revision};
 
 use crate::{
-    Store, block::Block, codec::Key, error::StoreFault, live::Live, queue::Records, record::RecordView,
-    writer::find_block,
+    Store,
+    block::{Block, Unpacked},
+    codec::Key,
+    error::StoreFault,
+    live::Live,
+    queue::Records,
+    record::RecordView,
 };
 
 /// Limits for one call of [`Store::history`]. They can be exceeded, because a revision is never split.
@@ -158,15 +163,13 @@ impl Reading {
         within: Range<Revision>,
         wanted: impl Fn(&[u8]) -> bool,
     ) -> Result<(), StoreFault> {
-        let first = find_block(&*live.engine, within.start)?;
-        let first = first
-            .map_or(Key::Block(within.start), |block| block.key())
-            .to_bytes();
+        let first = Block::find(&*live.engine, within.start)?;
+        let first = Key::Block(first.map_or(within.start, |block| block.first())).to_bytes();
         let end = Key::Block(within.end).to_bytes();
         let range = (Bound::Included(&first[..]), Bound::Excluded(&end[..]));
         for pair in live.engine.scan(range) {
             let (key, value) = pair?;
-            for entry in Block::decode(&key, &value)?.records() {
+            for entry in Unpacked::of(&key, &value, &live.dictionaries)?.records() {
                 let (at, encoded) = entry?;
                 if !within.contains(&at) {
                     continue;

@@ -35,6 +35,7 @@ use crate::{
         ValueLog,
     },
     error::OpenError,
+    options::Tuning,
     sim::SimDir,
 };
 
@@ -170,6 +171,13 @@ impl Home {
             Home::Memory => FIRST,
             Home::Disk(home) => *home.current.lock(),
             Home::Simulated(dir) => dir.current(),
+        }
+    }
+
+    pub(crate) fn tuning(&self) -> Tuning {
+        match self {
+            Home::Memory | Home::Disk(_) => Tuning::REAL,
+            Home::Simulated(_) => Tuning::SIMULATED,
         }
     }
 

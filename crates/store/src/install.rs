@@ -3,19 +3,21 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
-use kv_core::{MetadataEntry, Record, Revision, State};
+use kv_core::{MetadataEntry, Record, Revision};
 
 use crate::{
     AppliedPoint, SnapshotHeader, Store,
-    block::Builder,
-    codec::{self, Damage, Key, take_bytes, take_i64, take_varint},
+    block::{Builder, Draft},
+    codec::{self, Damage, Key, Layout, take_bytes, take_i64, take_varint},
     engine::{Batch, Engine},
     error::{SnapshotError, StoreFault},
     home::Generation,
     live::Live,
-    load::{LoadError, load},
+    load::{Contents, Reading, load},
     meta::{Meta, MetadataTally, Tally},
+    options::Tuning,
     record,
+    saved_index::{self, Saving},
     snapshot::{FORMAT, METADATA, RECORDS, SnapshotProgress, TRAILER, unseal_chunk},
 };
 
@@ -39,6 +41,7 @@ pub struct Install {
     tally: Tally,
     metadata: MetadataTally,
     builder: Builder,
+    tuning: Tuning,
     batch: Batch,
     ended: bool,
     engine: Arc<dyn Engine>,
@@ -49,8 +52,7 @@ pub struct Install {
 /// A snapshot that is complete, verified and durable, but not live yet. If dropped, it leaves nothing behind.
 pub struct PreparedSnapshot {
     header: SnapshotHeader,
-    state: State,
-    meta: Meta,
+    contents: Contents,
     engine: Arc<dyn Engine>,
     generation: Generation,
 }
@@ -81,7 +83,8 @@ impl Store {
         }
         self.check_not_stale(&header)?;
         let cluster_id = header.cluster_id.or(self.live().cluster_id);
-        let (engine, generation) = self.inner.home.create_next()?;
+        let home = &self.inner.home;
+        let (engine, generation) = home.create_next()?;
         Ok(Install {
             hasher: header.hasher(),
             header,
@@ -90,7 +93,8 @@ impl Store {
             last: Revision::default(),
             tally: Tally::default(),
             metadata: MetadataTally::default(),
-            builder: Builder::default(),
+            builder: Builder::new(home.format(), Arc::default(), home.tuning().sample_bytes),
+            tuning: home.tuning(),
             batch: Batch::default(),
             ended: false,
             engine,
@@ -173,13 +177,18 @@ impl Store {
         self.check_not_stale(&prepared.header)?;
         let PreparedSnapshot {
             header,
-            state,
-            meta,
+            contents,
             engine,
             generation,
         } = prepared;
         self.inner.home.switch(&generation, header.index)?;
-        let live = Live::start(engine, generation, state, meta, &self.inner.options)?;
+        let live = Live::start(
+            engine,
+            generation,
+            contents,
+            &self.inner.home,
+            &self.inner.options,
+        )?;
         let old = std::mem::replace(&mut *self.inner.live.write(), Arc::new(live));
         self.inner.durable.fetch_max(header.index, Ordering::AcqRel);
         old.generation.abandon();
@@ -292,10 +301,15 @@ impl Install {
         }
         self.last = at;
         self.tally.add(at);
-        if let Some((key, value)) = self.builder.push_encoded(at, encoded) {
-            self.batch.put(key, value);
+        if let Some(full) = self.builder.push_encoded(at, encoded) {
+            self.put_block(&full);
         }
         Ok(())
+    }
+
+    fn put_block(&mut self, draft: &Draft) {
+        let (key, value) = draft.seal();
+        self.batch.put(key, value);
     }
 
     fn take_trailer(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
@@ -318,7 +332,7 @@ impl Install {
         if self.batch.bytes() >= BATCH_BYTES {
             self.write()?;
         }
-        Ok(())
+        Ok(self.builder.compressor.learn(&*self.engine)?)
     }
 
     fn write(&mut self) -> Result<(), SnapshotError> {
@@ -334,9 +348,7 @@ impl Install {
         if !self.ended {
             return Err(Damage("its end is missing").into());
         }
-        if let Some((key, value)) = self.builder.finish() {
-            self.batch.put(key, value);
-        }
+        self.builder.finish().for_each(|draft| self.put_block(&draft));
         let SnapshotHeader {
             index,
             raft,
@@ -355,10 +367,13 @@ impl Install {
         self.batch.put(Key::Meta.to_bytes(), meta.encode());
         self.write()?;
         self.engine.sync()?;
-        let (state, meta, _) = load(&*self.engine, index).map_err(|error| match error {
-            LoadError::Engine(error) => SnapshotError::StoreFault(StoreFault::from(error)),
-            LoadError::Damaged(reason) => SnapshotError::Damaged(reason),
+        let mut contents = load(&*self.engine, index, Reading::Everything).map_err(|fault| match fault {
+            StoreFault::Damaged(reason) => SnapshotError::Damaged(reason),
+            fault => fault.into(),
         })?;
+        if self.builder.layout() == Layout::Frames && contents.staleness(self.tuning).is_due() {
+            self.save_index(&mut contents)?;
+        }
         let Install {
             header,
             engine,
@@ -367,10 +382,24 @@ impl Install {
         } = self;
         Ok(PreparedSnapshot {
             header,
-            state,
-            meta,
+            contents,
             engine,
             generation,
         })
+    }
+
+    /// Spares the first start after a restore from reading everything once more.
+    fn save_index(&mut self, contents: &mut Contents) -> Result<(), SnapshotError> {
+        let Contents { state, meta, .. } = contents;
+        let mut saving = Saving::new(state);
+        while let Some((part, keys)) = saving.next_part(state) {
+            saved_index::put_part(part, &keys, &mut self.builder.compressor, meta, &mut self.batch);
+            self.write()?;
+        }
+        saved_index::publish(&*self.engine, saving.through, saving.parts, meta, &mut self.batch)?;
+        self.batch.put(Key::Meta.to_bytes(), meta.encode());
+        self.write()?;
+        contents.replay_ns = 0;
+        Ok(self.engine.sync()?)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! apply ─→ kv_core::State ─→ queue ─→ writer thread ─→ engine (value files and sled, or memory)
-//!            │ plan            │ records              │ blocks of records
+//!            │ plan            │ records              │ compressed blocks of records
 //! range ─────┴─ values: queue, then cache, then engine, with no lock held
 //! ```
 //!
@@ -20,6 +20,7 @@ mod planted;
 mod apply;
 mod block;
 mod codec;
+mod compression;
 mod current;
 mod engine;
 mod error;
@@ -37,10 +38,13 @@ mod pieces;
 mod prefetch;
 mod queue;
 mod record;
+mod removal;
+mod saved_index;
 pub mod sim;
 mod snapshot;
 mod store;
 mod sweep;
+mod upkeep;
 mod writer;
 
 pub use apply::{Applied, Entry};

@@ -22,13 +22,16 @@ use quick_cache::{
 
 use crate::{
     AppliedPoint, Drive, Options,
+    block::{Block, Builder},
+    compression::Dictionaries,
     engine::{Engine, EngineError},
     error::{ReadError, StoreFault},
-    home::Generation,
-    meta::Meta,
+    home::{Generation, Home},
+    load::Contents,
     queue::Queue,
-    sweep::Sweep,
-    writer::{Writer, find_block},
+    saved_index::Staleness,
+    sweep::{Sweep, Upkeep},
+    writer::Writer,
 };
 
 /// Data that changes together, under one lock.
@@ -53,7 +56,7 @@ impl Weighter<Revision, KeyValue> for Weight {
 /// Who writes the queue to the engine.
 enum Driver {
     Thread(Option<JoinHandle<()>>),
-    Caller(Mutex<Writer>),
+    Caller(Box<Mutex<Writer>>),
 }
 
 pub(crate) struct Live {
@@ -61,7 +64,9 @@ pub(crate) struct Live {
     pub(crate) queue: Arc<Queue>,
     /// Values by revision. The value of a revision never changes, so the cache is never stale.
     cache: Cache<Revision, KeyValue, Weight, FixedState>,
-    pub(crate) sweep: Mutex<Sweep>,
+    pub(crate) dictionaries: Arc<Dictionaries>,
+    pub(crate) upkeep: Mutex<Upkeep>,
+    pub(crate) staleness: Arc<Staleness>,
     /// Number of [`Pin`]s, which prevent sweeps. Changed with the core locked.
     pins: AtomicUsize,
     writer: Driver,
@@ -73,15 +78,26 @@ pub(crate) struct Live {
 
 /// Expected size of a value, from which the cache derives the size of its tables.
 const TYPICAL_VALUE_BYTES: u64 = 512;
+/// A read is cached unless it takes more than this part of the cache …
+const READ_CACHE_SHARE: u64 = 4;
+/// … or this part, if it is one page of several.
+const PAGE_CACHE_SHARE: u64 = 512;
 
 impl Live {
     pub(crate) fn start(
         engine: Arc<dyn Engine>,
         generation: Generation,
-        state: State,
-        meta: Meta,
+        contents: Contents,
+        home: &Home,
         options: &Options,
     ) -> Result<Live, StoreFault> {
+        let staleness = Arc::new(contents.staleness(home.tuning()));
+        let Contents {
+            state,
+            meta,
+            dictionaries,
+            ..
+        } = contents;
         let cache_bytes = options.cache_bytes;
         let queue = Arc::new(Queue::default());
         let entries = usize::try_from(cache_bytes / TYPICAL_VALUE_BYTES).unwrap_or(usize::MAX);
@@ -91,10 +107,11 @@ impl Live {
         };
         let sweep = Sweep::new(meta.swept);
         let cluster_id = meta.cluster_id;
-        let writer = Writer::new(queue.clone(), engine.clone(), meta);
+        let builder = Builder::new(home.format(), dictionaries.clone(), home.tuning().sample_bytes);
+        let writer = Writer::new(queue.clone(), engine.clone(), meta, builder, staleness.clone());
         let writer = match options.drive {
             Drive::Thread => Driver::Thread(Some(writer.start().map_err(EngineError::from)?)),
-            Drive::Caller => Driver::Caller(Mutex::new(writer)),
+            Drive::Caller => Driver::Caller(Box::new(Mutex::new(writer))),
         };
         Ok(Live {
             core: RwLock::new(core),
@@ -106,7 +123,9 @@ impl Live {
                 FixedState::default(),
                 DefaultLifecycle::default(),
             ),
-            sweep: Mutex::new(sweep),
+            dictionaries,
+            upkeep: Mutex::new(Upkeep { sweep, saving: None }),
+            staleness,
             pins: AtomicUsize::new(0),
             writer,
             cluster_id,
@@ -125,6 +144,23 @@ impl Live {
 
     /// The value of a revision; `None` if there is none, or it was removed.
     pub(crate) fn value(&self, at: Revision) -> Result<Option<KeyValue>, StoreFault> {
+        self.read(at, true)
+    }
+
+    /// The values for a plan. Those of a long list bypass the cache: they would only replace the values that are read often.
+    pub(crate) fn values_for(&self, plan: &Plan) -> PlanValues<'_> {
+        let share = if plan.more() {
+            PAGE_CACHE_SHARE
+        } else {
+            READ_CACHE_SHARE
+        };
+        PlanValues {
+            live: self,
+            is_cached: plan.memory_bytes() as u64 <= self.cache.capacity() / share,
+        }
+    }
+
+    fn read(&self, at: Revision, is_cached: bool) -> Result<Option<KeyValue>, StoreFault> {
         // The queue first: a record leaves it only once the engine has it.
         match self.queue.find(at) {
             Some(Record::Put(kv)) => return Ok(Some(kv)),
@@ -134,11 +170,11 @@ impl Live {
         if let Some(kv) = self.cache.get(&at) {
             return Ok(Some(kv));
         }
-        let Some(block) = find_block(&*self.engine, at)? else {
+        let Some(block) = Block::find(&*self.engine, at)? else {
             return Ok(None);
         };
-        let kv = block.find(at)?.and_then(|record| record.to_key_value(at));
-        if let Some(kv) = &kv {
+        let kv = block.value(at, &self.dictionaries)?;
+        if is_cached && let Some(kv) = &kv {
             self.cache.insert(at, kv.clone());
         }
         Ok(kv)
@@ -234,7 +270,25 @@ impl Values for Live {
     type Error = Missing;
 
     fn get(&self, at: Revision) -> Result<KeyValue, Missing> {
-        match self.value(at) {
+        PlanValues {
+            live: self,
+            is_cached: true,
+        }
+        .get(at)
+    }
+}
+
+/// See [`Live::values_for`].
+pub(crate) struct PlanValues<'a> {
+    live: &'a Live,
+    is_cached: bool,
+}
+
+impl Values for PlanValues<'_> {
+    type Error = Missing;
+
+    fn get(&self, at: Revision) -> Result<KeyValue, Missing> {
+        match self.live.read(at, self.is_cached) {
             Ok(Some(kv)) => Ok(kv),
             Ok(None) => Err(Missing::Gone(at)),
             Err(fault) => Err(Missing::StoreFault(fault)),

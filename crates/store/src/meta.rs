@@ -4,7 +4,7 @@
 use bytes::{BufMut, Bytes};
 use kv_core::{Revision, State};
 
-use crate::codec::{self, Damage, Key, put_varint, take_bytes, take_varint};
+use crate::codec::{self, Damage, Key, put_varint, take_bytes, take_i64, take_varint};
 
 /// The last log entry that the store has applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +37,33 @@ impl Tally {
         self.records -= 1;
         self.sum = self.sum.wrapping_sub(spread(at));
     }
+}
+
+/// A sum over the keys and lengths of all blocks. It detects missing and outdated ones without reading any.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct BlockTally(u64);
+
+impl BlockTally {
+    pub(crate) fn add(&mut self, first: Revision, bytes: u64) {
+        self.0 = self.0.wrapping_add(BlockTally::term(first, bytes));
+    }
+
+    pub(crate) fn remove(&mut self, first: Revision, bytes: u64) {
+        self.0 = self.0.wrapping_sub(BlockTally::term(first, bytes));
+    }
+
+    fn term(first: Revision, bytes: u64) -> u64 {
+        (spread(first) | 1).wrapping_mul(bytes)
+    }
+}
+
+/// Names the saved index, see `saved_index`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SavedIndex {
+    pub(crate) copy: u64,
+    pub(crate) parts: u32,
+    /// The last revision that it contains.
+    pub(crate) through: i64,
 }
 
 /// Hashes a revision to 64 bits (with the finalizer of splitmix64), so that different sets have different
@@ -96,6 +123,10 @@ pub(crate) struct Meta {
     pub(crate) swept: i64,
     pub(crate) tally: Tally,
     pub(crate) metadata: MetadataTally,
+    /// Only in format 4.
+    pub(crate) saved: Option<SavedIndex>,
+    /// Stored only with `saved`. Without it, a start reads all blocks anyway.
+    pub(crate) blocks: BlockTally,
 }
 
 impl Meta {
@@ -109,6 +140,8 @@ impl Meta {
             swept: State::NEVER_COMPACTED,
             tally: Tally::default(),
             metadata: MetadataTally::default(),
+            saved: None,
+            blocks: BlockTally::default(),
         }
     }
 
@@ -118,7 +151,9 @@ impl Meta {
             None => (0, &[][..]),
         };
         let mut out = Vec::with_capacity(64 + raft.len());
-        let flags = u8::from(self.cluster_id.is_some()) | u8::from(self.applied.is_some()) << 1;
+        let flags = u8::from(self.cluster_id.is_some())
+            | u8::from(self.applied.is_some()) << 1
+            | u8::from(self.saved.is_some()) << 2;
         out.put_u8(flags);
         out.put_u64_le(self.cluster_id.unwrap_or(0));
         put_varint(&mut out, index);
@@ -129,6 +164,12 @@ impl Meta {
         out.put_u64_le(self.tally.sum);
         put_varint(&mut out, self.metadata.entries);
         out.put_u64_le(self.metadata.sum);
+        if let Some(saved) = self.saved {
+            for number in [saved.copy, saved.parts.into(), saved.through.cast_unsigned()] {
+                put_varint(&mut out, number);
+            }
+            out.put_u64_le(self.blocks.0);
+        }
         out.put_slice(raft);
         codec::seal(&Key::Meta.to_bytes(), &out)
     }
@@ -152,6 +193,10 @@ impl Meta {
             entries: take_varint(&mut input)?,
             sum: take_u64(&mut input)?,
         };
+        let (saved, blocks) = match flags & 4 != 0 {
+            true => (Some(take_saved(&mut input)?), BlockTally(take_u64(&mut input)?)),
+            false => (None, BlockTally::default()),
+        };
         let raft = payload.slice(payload.len() - input.len()..);
         Ok(Meta {
             cluster_id: (flags & 1 != 0).then_some(cluster_id),
@@ -161,8 +206,18 @@ impl Meta {
             swept,
             tally,
             metadata,
+            saved,
+            blocks,
         })
     }
+}
+
+fn take_saved(input: &mut &[u8]) -> Result<SavedIndex, Damage> {
+    Ok(SavedIndex {
+        copy: take_varint(input)?,
+        parts: u32::try_from(take_varint(input)?).map_err(|_| Damage("too many parts"))?,
+        through: take_i64(input)?,
+    })
 }
 
 fn take_u64(input: &mut &[u8]) -> Result<u64, Damage> {
@@ -194,6 +249,12 @@ mod tests {
             swept: 16,
             tally,
             metadata,
+            saved: Some(SavedIndex {
+                copy: 3,
+                parts: 200,
+                through: 1 << 39,
+            }),
+            blocks: BlockTally(u64::MAX),
         };
         assert_eq!(Meta::decode(&meta.encode()), Ok(meta.clone()));
         let empty = Meta::empty(None);

@@ -13,6 +13,27 @@ pub enum Drive {
     Caller,
 }
 
+/// Amounts of data at which a store does background work.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Tuning {
+    /// How much a dictionary is learned from.
+    pub(crate) sample_bytes: usize,
+    /// How much time a start must lose before the index is saved.
+    pub(crate) replay_ns: u64,
+}
+
+impl Tuning {
+    pub(crate) const REAL: Tuning = Tuning {
+        sample_bytes: 1 << 20,
+        replay_ns: 250_000_000,
+    };
+    /// A simulated run writes little, and should still get there.
+    pub(crate) const SIMULATED: Tuning = Tuning {
+        sample_bytes: 32 << 10,
+        replay_ns: 50_000,
+    };
+}
+
 /// Settings of a store.
 #[derive(Debug, Clone)]
 pub struct Options {

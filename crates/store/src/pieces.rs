@@ -63,7 +63,8 @@ impl RangePieces {
     /// # Panics
     /// If the range is sorted by value.
     pub fn next_piece(&mut self, bytes_max: usize) -> Result<Vec<KeyValue>, ReadError> {
-        match self.plan.next_piece(&*self.live, bytes_max) {
+        let values = self.live.values_for(&self.plan);
+        match self.plan.next_piece(&values, bytes_max) {
             Ok(kvs) => Ok(kvs),
             Err(Missing::Gone(_)) if self.live.core.read().state.compacted() > self.plan.revision() => {
                 Err(Error::Compacted.into())

@@ -14,6 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use kv_core::{Effects, MetadataChange, Record, Revision};
 use parking_lot::{Condvar, Mutex, RwLock};
 
@@ -38,7 +39,7 @@ pub(crate) struct Item {
     pub(crate) records: Records,
     pub(crate) metadata: Vec<MetadataChange>,
     pub(crate) change: Change,
-    bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 /// How an item changes the meta record.
@@ -50,7 +51,11 @@ pub(crate) enum Change {
         revision: i64,
         compacted: i64,
     },
-    /// Garbage is to be removed. With `through`, no garbage is left afterwards for that compacted revision.
+    /// A part of the next saved index.
+    IndexPart { part: u32, keys: Bytes },
+    /// That index is complete.
+    IndexSaved { through: i64, parts: u32 },
+    /// Garbage is to be removed, in order of revision. With `through`, no garbage is left afterwards for that compacted revision.
     Swept {
         dropped: Vec<Revision>,
         through: Option<i64>,
@@ -62,11 +67,15 @@ impl Item {
         let Effects { records, metadata } = effects;
         let records_bytes: u64 = records.iter().map(|(_, record)| record_bytes(record)).sum();
         let metadata_bytes: u64 = metadata.iter().map(change_bytes).sum();
+        let index_bytes = match &change {
+            Change::IndexPart { keys, .. } => keys.len() as u64,
+            _ => 0,
+        };
         Item {
             records: records.into(),
             metadata,
             change,
-            bytes: records_bytes + metadata_bytes,
+            bytes: records_bytes + metadata_bytes + index_bytes,
         }
     }
 
@@ -77,7 +86,7 @@ impl Item {
 }
 
 fn change_bytes(change: &MetadataChange) -> u64 {
-    let value_bytes = change.value.as_ref().map_or(0, bytes::Bytes::len);
+    let value_bytes = change.value.as_ref().map_or(0, Bytes::len);
     (change.key.len() + value_bytes + size_of::<MetadataChange>()) as u64
 }
 

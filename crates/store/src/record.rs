@@ -109,6 +109,18 @@ impl<'a> RecordView<'a> {
     /// Copies the key and value into one allocation; `None` for a deletion. Sharing the encoded bytes would
     /// keep a whole block in memory.
     pub(crate) fn to_key_value(self, at: Revision) -> Option<KeyValue> {
+        self.key_value(at, |key, value| {
+            let both = Bytes::from([key, value].concat());
+            (both.slice(..key.len()), both.slice(key.len()..))
+        })
+    }
+
+    /// Like [`RecordView::to_key_value`], without a copy: `memory` contains this record, and little else.
+    pub(crate) fn share_key_value(self, at: Revision, memory: &Bytes) -> Option<KeyValue> {
+        self.key_value(at, |key, value| (memory.slice_ref(key), memory.slice_ref(value)))
+    }
+
+    fn key_value(self, at: Revision, own: impl FnOnce(&[u8], &[u8]) -> (Bytes, Bytes)) -> Option<KeyValue> {
         let RecordView::Put {
             key,
             value,
@@ -119,10 +131,10 @@ impl<'a> RecordView<'a> {
         else {
             return None;
         };
-        let both = Bytes::from([key, value].concat());
+        let (key, value) = own(key, value);
         Some(KeyValue {
-            key: both.slice(..key.len()),
-            value: both.slice(key.len()..),
+            key,
+            value,
             create_revision,
             mod_revision: at.main,
             version,

@@ -30,13 +30,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Store,
-    block::Block,
+    block::Unpacked,
     codec::{self, Damage, Key, put_varint},
-    engine::{EngineError, Scan},
     error::{SnapshotError, StoreFault},
     live::{Live, Pin},
     record::RecordView,
 };
+
+/// Blocks with their keys, in order.
+type Blocks<'a> = Box<dyn Iterator<Item = Result<(Bytes, Unpacked), StoreFault>> + Send + 'a>;
 
 /// The version of the stream.
 pub(crate) const FORMAT: u32 = 2;
@@ -214,14 +216,19 @@ impl SnapshotView {
     }
 
     /// The blocks with records up to the revision of the view.
-    fn blocks(&self, from: Bound<&Bytes>) -> Scan<'_> {
+    fn blocks(&self, from: Bound<&Bytes>) -> Blocks<'_> {
         let end = Key::Block(Revision {
             main: self.header.revision,
             sub: i64::MAX,
         })
         .to_bytes();
         let range = (from.map(|key| &key[..]), Bound::Included(&end[..]));
-        self.pin.live().engine.scan(range)
+        let live = self.pin.live();
+        Box::new(live.engine.scan(range).map(|pair| {
+            let (key, value) = pair?;
+            let block = Unpacked::of(&key, &value, &live.dictionaries)?;
+            Ok((key, block))
+        }))
     }
 }
 
@@ -243,7 +250,7 @@ struct Cursor {
 pub struct Chunks<'a> {
     view: &'a SnapshotView,
     max_bytes: usize,
-    blocks: Peekable<Scan<'a>>,
+    blocks: Peekable<Blocks<'a>>,
     at: Cursor,
     ended: bool,
 }
@@ -270,13 +277,12 @@ impl Chunks<'_> {
         let mut payload = Vec::new();
         loop {
             let is_full = |bytes: usize| !payload.is_empty() && payload.len() + bytes > max_bytes;
-            let fits =
-                |pair: &Result<(Bytes, Bytes), _>| !matches!(pair, Ok((_, value)) if is_full(value.len()));
+            let fits = |pair: &Result<(Bytes, Unpacked), _>| !matches!(pair, Ok((_, block)) if is_full(block.bytes()));
             let Some(pair) = self.blocks.next_if(fits) else {
                 break;
             };
-            let (key, value) = pair?;
-            for entry in Block::decode(&key, &value)?.records() {
+            let (key, block) = pair?;
+            for entry in block.records() {
                 let (at, encoded) = entry?;
                 if at.main <= revision {
                     put_record(at, encoded, &mut payload);
@@ -336,9 +342,8 @@ impl Iterator for Chunks<'_> {
     }
 }
 
-fn records_of(pair: Result<(Bytes, Bytes), EngineError>) -> Result<Vec<(Revision, Record)>, StoreFault> {
-    let (key, value) = pair?;
-    let block = Block::decode(&key, &value)?;
+fn records_of(pair: Result<(Bytes, Unpacked), StoreFault>) -> Result<Vec<(Revision, Record)>, StoreFault> {
+    let (_, block) = pair?;
     let decode = |entry: Result<(Revision, &[u8]), Damage>| {
         let (at, encoded) = entry?;
         Ok((at, RecordView::decode(encoded)?.to_record(at)))

@@ -11,8 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{
-    Auth, Caller, Effects, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Request, Revision,
-    State, Txn,
+    Auth, Caller, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Request, Revision, State, Txn,
 };
 use parking_lot::{Mutex, RwLock};
 
@@ -23,12 +22,10 @@ use crate::{
     error::{OpenError, ReadError, StoreFault},
     home::{self, Home, open_error},
     live::{Live, Missing},
-    load::{LoadError, load},
+    load::{Reading, load},
     options::Options,
     prefetch::{fetch, may_take_long, plan_txn},
-    queue::{Change, Item},
     sim::SimDir,
-    sweep::SweepStep,
 };
 
 /// The result of a read.
@@ -65,7 +62,8 @@ pub(crate) struct Inner {
 }
 
 impl Store {
-    /// Opens the store in a directory, which is created if it is missing, and reads all of it.
+    /// Opens the store in a directory, which is created if it is missing. Reads the saved index and what was written since, or
+    /// everything if there is none.
     ///
     /// # Errors
     /// [`OpenError`]. For [`OpenError::Damaged`], see [`Store::set_aside`].
@@ -92,17 +90,17 @@ impl Store {
     fn open_in(home: Home, options: Options, dir: &Path) -> Result<Store, OpenError> {
         let durable = home.current().durable_index;
         let (engine, generation) = home.open_live()?;
-        let (state, mut meta, loaded) = load(&*engine, durable).map_err(|error| match error {
-            LoadError::Engine(error) => open_error(dir, error),
-            LoadError::Damaged(reason) => OpenError::Damaged {
-                dir: dir.to_owned(),
-                reason,
-            },
-        })?;
-        if home.is_distrusted() {
+        let reading = if home.is_distrusted() {
+            Reading::Everything
+        } else {
+            Reading::Quick
+        };
+        let mut contents = load(&*engine, durable, reading).map_err(|fault| open_fault(dir, fault))?;
+        if reading == Reading::Everything {
             home.set_distrusted(false)
                 .map_err(|error| open_error(dir, error.into()))?;
         }
+        let (meta, loaded) = (&mut contents.meta, contents.loaded.clone());
         if let (Some(found), Some(expected)) = (meta.cluster_id, options.cluster_id)
             && found != expected
         {
@@ -117,14 +115,15 @@ impl Store {
             dir = %dir.display(),
             keys = loaded.keys,
             records = loaded.records,
-            revision = state.revision(),
+            revision = meta.revision,
             duration_ms = loaded.duration.as_millis(),
             "store open"
         );
-        let live = Live::start(engine, generation, state, meta, &options).map_err(|fault| OpenError::Io {
-            dir: dir.to_owned(),
-            reason: fault.to_string(),
-        })?;
+        let live =
+            Live::start(engine, generation, contents, &home, &options).map_err(|fault| OpenError::Io {
+                dir: dir.to_owned(),
+                reason: fault.to_string(),
+            })?;
         let inner = Inner {
             options,
             live: RwLock::new(Arc::new(live)),
@@ -316,7 +315,8 @@ impl Store {
             let (plan, compacted) = live.plan(caller, range)?;
             admit(plan.memory_bytes())?;
             let header_revision = plan.header_revision;
-            match plan.finish(&*live) {
+            let values = live.values_for(&plan);
+            match plan.finish(&values) {
                 Ok(result) => {
                     return Ok(RangeRead {
                         header_revision,
@@ -439,42 +439,14 @@ impl Store {
         self.inner.durable.fetch_max(index, Ordering::AcqRel);
         Ok(self.durable_index())
     }
+}
 
-    /// Removes a slice of the garbage that a compaction left, unless a snapshot is open. Waits if the engine
-    /// is behind.
-    ///
-    /// # Errors
-    /// [`StoreFault`]; the remaining garbage is removed after the next start.
-    pub fn sweep_step(&self) -> Result<SweepStep, StoreFault> {
-        let live = self.live();
-        let mut sweep = live.sweep.lock();
-        live.admit()?;
-        let dropped = {
-            let mut core = live.core.write();
-            if !sweep.is_due(&core.state) {
-                return Ok(SweepStep::Clean);
-            }
-            // Checked with the state locked, as when a pin is set: no later pin can see what is dropped here.
-            if live.is_pinned() {
-                return Ok(SweepStep::Pinned);
-            }
-            sweep.look(&mut core.state);
-            let (dropped, through) = sweep.slice();
-            if !dropped.is_empty() || through.is_some() {
-                live.queue.push(Item::new(
-                    Effects::default(),
-                    Change::Swept {
-                        dropped: dropped.clone(),
-                        through,
-                    },
-                ));
-            }
-            dropped
-        };
-        live.forget(&dropped);
-        // Sweeps no faster than the engine writes, so that the backlog does not just move into the queue.
-        live.wait_written(live.queue.pushed())?;
-        Ok(SweepStep::Removed)
+fn open_fault(dir: &Path, fault: StoreFault) -> OpenError {
+    let dir = dir.to_owned();
+    match fault {
+        StoreFault::Engine(error) => open_error(&dir, error),
+        StoreFault::Damaged(reason) => OpenError::Damaged { dir, reason },
+        StoreFault::NoSpace { free_bytes, .. } => OpenError::NoSpace { dir, free_bytes },
     }
 }
 

@@ -1,24 +1,43 @@
 //! Removes revisions that a compaction made unreachable, in slices that are too small to delay requests.
+//!
+//! A round first removes garbage from the index, in the order of the keys, and then from the engine, in the order of the revisions. So it
+//! rewrites each block once, however many of its records go. And a key's deletion goes last: a put that outlived it in a crash would bring
+//! the key back.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use kv_core::{Revision, State};
 
+use crate::saved_index::Saving;
+
 /// Keys examined per slice, while the state is locked (about 0.1 ms).
 const KEYS_PER_SLICE: usize = 512;
-/// Records removed per slice. Each costs a read and a write of its block.
+/// Records that a round collects (16 MB).
+const RECORDS_PER_ROUND: usize = 1 << 20;
+/// Records removed per slice …
 const RECORDS_PER_SLICE: usize = 512;
+/// … and the blocks that they are probably in. Each costs a read and a write.
+const BLOCKS_PER_SLICE: usize = 128;
+/// How many revisions a block is assumed to span.
+const BLOCK_REVISIONS: i64 = 16;
 
 /// The result of a step of the sweep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SweepStep {
-    /// Garbage was removed. There may be more.
+    /// The sweep has made progress. There may be more garbage.
     Removed,
     /// There is garbage, but an open snapshot may contain it: try again later.
     Pinned,
     /// No garbage is left.
     Clean,
+}
+
+/// The progress of work that must not overlap.
+#[derive(Debug)]
+pub(crate) struct Upkeep {
+    pub(crate) sweep: Sweep,
+    pub(crate) saving: Option<Saving>,
 }
 
 /// Progress of the sweep.
@@ -33,6 +52,8 @@ pub(crate) struct Sweep {
     looked_through: bool,
     /// Records removed from the state's index, but not yet from the engine.
     backlog: VecDeque<Revision>,
+    /// Whether the round is still collecting them. Afterwards they are sorted.
+    is_looking: bool,
 }
 
 impl Sweep {
@@ -43,44 +64,65 @@ impl Sweep {
             cursor: None,
             looked_through: false,
             backlog: VecDeque::new(),
+            is_looking: true,
         }
     }
 
     /// Whether there may be garbage.
     pub(crate) fn is_due(&self, state: &State) -> bool {
-        !self.backlog.is_empty() || self.target.is_some() || self.done < state.compacted()
+        self.target.is_some() || self.done < state.compacted()
     }
 
-    /// Examines the next keys, once the garbage among the previous ones is removed.
+    pub(crate) fn is_looking(&self) -> bool {
+        self.is_looking
+    }
+
+    pub(crate) fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty()
+    }
+
+    /// Examines the next keys.
     pub(crate) fn look(&mut self, state: &mut State) {
-        if !self.backlog.is_empty() {
-            return;
-        }
-        if self.target.is_none() {
-            // A compaction during a pass affects only the keys examined after it, and gets its own pass
-            // later. The current pass is not restarted: with many keys it would never end before the next
-            // compaction.
-            (self.target, self.cursor, self.looked_through) = (Some(state.compacted()), None, false);
-        }
-        if !self.looked_through {
-            let swept = state.sweep(self.cursor.take(), KEYS_PER_SLICE);
-            self.backlog.extend(swept.dropped);
-            self.looked_through = swept.next.is_none();
-            self.cursor = swept.next;
-        }
+        // A compaction during a pass affects only the keys examined after it, and gets its own pass
+        // later. The current pass is not restarted: with many keys it would never end before the next
+        // compaction.
+        self.target.get_or_insert(state.compacted());
+        let swept = state.sweep(self.cursor.take(), KEYS_PER_SLICE);
+        self.backlog.extend(swept.dropped);
+        self.looked_through = swept.next.is_none();
+        self.cursor = swept.next;
     }
 
-    /// The next records to remove, and the compacted revision if they complete its pass.
-    pub(crate) fn slice(&mut self) -> (Vec<Revision>, Option<i64>) {
-        let count = self.backlog.len().min(RECORDS_PER_SLICE);
-        let dropped = self.backlog.drain(..count).collect();
-        let through = self
-            .target
-            .filter(|_| self.looked_through && self.backlog.is_empty());
-        if let Some(done) = through {
-            self.done = done;
-            self.target = None;
+    /// Begins the removal, if the round has collected enough; false otherwise.
+    pub(crate) fn end_looking(&mut self) -> bool {
+        self.is_looking = !self.looked_through && self.backlog.len() < RECORDS_PER_ROUND;
+        if !self.is_looking {
+            self.backlog.make_contiguous().sort_unstable();
         }
+        !self.is_looking
+    }
+
+    /// The next records to remove, sorted, and the compacted revision if they complete its pass.
+    pub(crate) fn slice(&mut self) -> (Vec<Revision>, Option<i64>) {
+        let (mut blocks, mut last) = (0, None);
+        let fits = |at: &&Revision| {
+            let block = at.main / BLOCK_REVISIONS;
+            blocks += usize::from(last.replace(block) != Some(block));
+            blocks <= BLOCKS_PER_SLICE
+        };
+        let count = self
+            .backlog
+            .iter()
+            .take(RECORDS_PER_SLICE)
+            .take_while(fits)
+            .count();
+        let dropped = self.backlog.drain(..count).collect();
+        if self.has_backlog() {
+            return (dropped, None);
+        }
+        (self.backlog, self.is_looking) = (VecDeque::new(), true);
+        let through = self.target.take_if(|_| self.looked_through);
+        self.done = through.unwrap_or(self.done);
         (dropped, through)
     }
 }

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     io,
-    ops::Bound,
     sync::Arc,
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -13,12 +12,14 @@ use bytes::Bytes;
 use kv_core::Revision;
 
 use crate::{
-    block::{Block, Builder},
-    codec::{self, Damage, Key},
+    block::Builder,
+    codec::{self, Key},
     engine::{Batch, Engine, EngineError},
     error::StoreFault,
     meta::Meta,
     queue::{Change, Item, Queue},
+    removal::{Removal, put_block},
+    saved_index::{self, Staleness, replay_ns},
 };
 
 /// The metric with the duration of writing a batch, which has etcd's name.
@@ -31,11 +32,34 @@ pub(crate) struct Writer {
     engine: Arc<dyn Engine>,
     /// The meta record as it is in the engine.
     meta: Meta,
+    /// Empty between batches.
+    builder: Builder,
+    staleness: Arc<Staleness>,
+}
+
+/// A batch that is being prepared.
+struct Prepared {
+    batch: Batch,
+    /// The meta record after it.
+    meta: Meta,
+    replay_ns: u64,
 }
 
 impl Writer {
-    pub(crate) fn new(queue: Arc<Queue>, engine: Arc<dyn Engine>, meta: Meta) -> Writer {
-        Writer { queue, engine, meta }
+    pub(crate) fn new(
+        queue: Arc<Queue>,
+        engine: Arc<dyn Engine>,
+        meta: Meta,
+        builder: Builder,
+        staleness: Arc<Staleness>,
+    ) -> Writer {
+        Writer {
+            queue,
+            engine,
+            meta,
+            builder,
+            staleness,
+        }
     }
 
     /// Starts the thread. It ends when the queue is closed, or with the first failure other than a full disk.
@@ -93,6 +117,11 @@ impl Writer {
         let written = self.write(items).map_err(|fault| self.give_up(fault))?;
         if written {
             self.queue.batch_written(items.len());
+            match self.builder.compressor.learn(&*self.engine) {
+                // The store does without this dictionary.
+                Ok(()) | Err(StoreFault::NoSpace { .. }) => {}
+                Err(fault) => return Err(self.give_up(fault)),
+            }
         }
         Ok(written)
     }
@@ -101,15 +130,15 @@ impl Writer {
     fn write(&mut self, items: &[Arc<Item>]) -> Result<bool, StoreFault> {
         let mut warned = false;
         loop {
-            let mut meta = self.meta.clone();
-            let written = self.prepare(items, &mut meta).and_then(|batch| {
+            let written = self.prepare(items).and_then(|prepared| {
                 let began = Instant::now();
-                self.engine.batch(&batch)?;
+                self.engine.batch(&prepared.batch)?;
                 metrics::histogram!(COMMIT_DURATION).record(began.elapsed());
-                Ok(())
+                Ok(prepared)
             });
             match written {
-                Ok(()) => {
+                Ok(Prepared { meta, replay_ns, .. }) => {
+                    self.staleness.add(replay_ns, meta.tally.records);
                     self.meta = meta;
                     return Ok(true);
                 }
@@ -127,43 +156,80 @@ impl Writer {
         }
     }
 
-    fn prepare(&self, items: &[Arc<Item>], meta: &mut Meta) -> Result<Batch, StoreFault> {
-        let mut batch = Batch::default();
-        let mut builder = Builder::default();
-        let mut metadata = BTreeMap::new();
+    fn prepare(&mut self, items: &[Arc<Item>]) -> Result<Prepared, StoreFault> {
+        let mut prepared = Prepared {
+            batch: Batch::default(),
+            meta: self.meta.clone(),
+            replay_ns: 0,
+        };
+        self.put_records(items, &mut prepared);
         for item in items {
-            metadata.extend(item.metadata.iter().map(|change| (&change.key, &change.value)));
-            for (at, record) in item.records.iter() {
-                meta.tally.add(*at);
-                if let Some((key, value)) = builder.push(*at, record) {
-                    batch.put(key, value);
-                }
-            }
-            match &item.change {
-                Change::Applied {
-                    point,
-                    revision,
-                    compacted,
-                } => {
-                    meta.revision = *revision;
-                    planted!("applied-point-lags" if point.index % 2 == 0 => continue);
-                    meta.applied = Some(point.clone());
-                    meta.compacted = *compacted;
-                }
-                Change::Swept { dropped, through } => {
-                    remove(&*self.engine, dropped, meta, &mut batch)?;
-                    meta.swept = through.unwrap_or(meta.swept);
-                }
-            }
+            self.change(&item.change, &mut prepared)?;
         }
-        if let Some((key, value)) = builder.finish() {
-            batch.put(key, value);
-        }
+        let Prepared { batch, meta, .. } = &mut prepared;
+        let changes = items.iter().flat_map(|item| &item.metadata);
+        let mut metadata = BTreeMap::new();
+        metadata.extend(changes.map(|change| (&change.key, &change.value)));
         for (key, value) in metadata {
-            put_metadata(&*self.engine, key, value.as_ref(), meta, &mut batch)?;
+            put_metadata(&*self.engine, key, value.as_ref(), meta, batch)?;
         }
         batch.put(Key::Meta.to_bytes(), meta.encode());
-        Ok(batch)
+        Ok(prepared)
+    }
+
+    fn put_records(&mut self, items: &[Arc<Item>], prepared: &mut Prepared) {
+        let Prepared { batch, meta, .. } = prepared;
+        for item in items.iter().filter(|item| !item.records.is_empty()) {
+            prepared.replay_ns += replay_ns(item.records.len(), item.bytes as usize, 0);
+            for (at, record) in item.records.iter() {
+                meta.tally.add(*at);
+                if let Some(full) = self.builder.push(*at, record) {
+                    put_block(&full, meta, batch);
+                }
+            }
+        }
+        self.builder
+            .finish()
+            .for_each(|draft| put_block(&draft, meta, batch));
+    }
+
+    fn change(&mut self, change: &Change, prepared: &mut Prepared) -> Result<(), StoreFault> {
+        let Prepared { batch, meta, .. } = prepared;
+        match change {
+            Change::Applied {
+                point,
+                revision,
+                compacted,
+            } => {
+                meta.revision = *revision;
+                planted!("applied-point-lags" if point.index % 2 == 0 => return Ok(()));
+                meta.applied = Some(point.clone());
+                meta.compacted = *compacted;
+            }
+            Change::IndexPart { part, keys } => {
+                saved_index::put_part(*part, keys, &mut self.builder.compressor, meta, batch);
+            }
+            Change::IndexSaved { through, parts } => {
+                saved_index::publish(&*self.engine, *through, *parts, meta, batch)?;
+            }
+            Change::Swept { dropped, through } => {
+                meta.swept = through.unwrap_or(meta.swept);
+                self.remove(dropped, prepared)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, dropped: &[Revision], prepared: &mut Prepared) -> Result<(), StoreFault> {
+        let Prepared { batch, meta, .. } = prepared;
+        prepared.replay_ns += replay_ns(0, 0, saved_index::note_dropped(dropped, meta, batch));
+        let removal = Removal {
+            engine: &*self.engine,
+            builder: &mut self.builder,
+            meta,
+            batch,
+        };
+        removal.run(dropped)
     }
 }
 
@@ -190,46 +256,6 @@ fn put_metadata(
     Ok(())
 }
 
-/// Removes records from their blocks.
-fn remove(
-    engine: &dyn Engine,
-    dropped: &[Revision],
-    meta: &mut Meta,
-    batch: &mut Batch,
-) -> Result<(), StoreFault> {
-    // In their order, so that only one block is in memory at a time: each can be as large as a request.
-    let mut dropped = dropped.to_vec();
-    dropped.sort_unstable();
-    let mut dropped = &dropped[..];
-    while let Some(&first) = dropped.first() {
-        let missing = Damage("a record to be removed is missing");
-        let block = find_block(engine, first)?.ok_or(missing)?;
-        let held = block.records().map(|entry| entry.map(|(at, _)| at));
-        let held: Vec<Revision> = held.collect::<Result<_, Damage>>()?;
-        let is_here = |at: &&Revision| held.binary_search(at).is_ok();
-        let (gone, others) = dropped.split_at(dropped.iter().take_while(is_here).count());
-        if gone.is_empty() {
-            return Err(missing.into());
-        }
-        gone.iter().for_each(|&at| meta.tally.remove(at));
-        match block.without(|at| gone.binary_search(&at).is_ok())? {
-            Some(value) => batch.put(block.key().to_bytes(), value),
-            None => batch.delete(block.key().to_bytes()),
-        }
-        dropped = others;
-    }
-    Ok(())
-}
-
-/// The last block at or before a revision. If the revision has a record, it is in this block.
-pub(crate) fn find_block(engine: &dyn Engine, at: Revision) -> Result<Option<Block>, StoreFault> {
-    let (from, to) = (Key::FIRST_BLOCK.to_bytes(), Key::Block(at).to_bytes());
-    match engine.last((Bound::Included(&from), Bound::Included(&to)))? {
-        Some((key, value)) => Ok(Some(Block::decode(&key, &value)?)),
-        None => Ok(None),
-    }
-}
-
 struct LastWord(Arc<Queue>);
 
 impl Drop for LastWord {
@@ -249,6 +275,8 @@ mod tests {
     use super::*;
     use crate::{
         AppliedPoint,
+        block::Block,
+        current::Format,
         engine::{KeyRange, MemEngine, Scan, Size},
     };
 
@@ -314,7 +342,15 @@ mod tests {
 
     fn start(engine: &Arc<Moody>) -> (Arc<Queue>, JoinHandle<()>) {
         let queue = Arc::new(Queue::default());
-        let writer = Writer::new(queue.clone(), engine.clone(), Meta::empty(None));
+        let builder = Builder::new(Format::new(true), Arc::default(), usize::MAX);
+        let staleness = Arc::new(Staleness::new(0, 0, 0));
+        let writer = Writer::new(
+            queue.clone(),
+            engine.clone(),
+            Meta::empty(None),
+            builder,
+            staleness,
+        );
         let thread = writer.start().expect("starts");
         (queue, thread)
     }
@@ -342,7 +378,7 @@ mod tests {
             "in the engine now"
         );
         assert!(
-            find_block(&*engine, Revision { main: 3, sub: 0 })
+            Block::find(&*engine, Revision { main: 3, sub: 0 })
                 .expect("reads")
                 .is_some()
         );

@@ -41,6 +41,7 @@ fn child() {
     thread::spawn(move || {
         loop {
             if sweeper.sweep_step().expect("sweeps") != SweepStep::Removed {
+                sweeper.save_index().expect("saves");
                 thread::yield_now();
             }
         }

@@ -68,6 +68,8 @@ fn flipped_bits_are_found_or_harmless() {
     apply_log(&twin, ENTRIES, 64);
     {
         let store = Store::open(&good, options()).expect("opens");
+        apply_log(&store, ENTRIES * 3 / 4, 64);
+        assert!(store.save_index().expect("saves"));
         apply_log(&store, ENTRIES, 64);
         sweep(&store);
         assert_eq!(store.sync().expect("syncs"), ENTRIES);
@@ -99,11 +101,13 @@ fn flipped_bits_are_found_or_harmless() {
             Err(error) => panic!("{}, byte {at}: {error}", file.display()),
             Ok(store) if reads_right(&store, &twin) => {
                 assert_eq!(store.applied(), twin.applied());
-                assert_eq!(
-                    store.hash_kv(0).expect("hashes"),
-                    twin.hash_kv(0).expect("hashes")
-                );
-                harmless += 1;
+                match store.hash_kv(0) {
+                    Err(ReadError::StoreFault(_)) => faulty += 1,
+                    hash => {
+                        assert_eq!(hash.expect("hashes"), twin.hash_kv(0).expect("hashes"));
+                        harmless += 1;
+                    }
+                }
             }
             Ok(_) => faulty += 1,
         }

@@ -15,6 +15,7 @@ enum Step {
     Read(Range),
     /// Only on the store on disk: sweeping must not be visible.
     SweepSlice,
+    SaveIndex,
     Sync,
     Reopen,
     Snapshot,
@@ -25,6 +26,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => prop::collection::vec(command(), 1..12).prop_map(Step::Apply),
         4 => range(0..40).prop_map(Step::Read),
         2 => Just(Step::SweepSlice),
+        2 => Just(Step::SaveIndex),
         1 => Just(Step::Sync),
         1 => Just(Step::Reopen),
         1 => Just(Step::Snapshot),
@@ -87,6 +89,7 @@ proptest! {
                 }
                 Step::Read(range) => prop_assert_eq!(answer(&disk, &range), answer(&memory, &range)),
                 Step::SweepSlice => drop(disk.sweep_step().expect("sweeps")),
+                Step::SaveIndex => drop(disk.save_index().expect("saves")),
                 Step::Sync => prop_assert_eq!(disk.sync().expect("syncs"), index),
                 Step::Reopen => {
                     drop(disk);

@@ -47,7 +47,8 @@ fn disk_bytes(dir: &Path) -> u64 {
     entries.map(bytes).sum()
 }
 
-fn change(numbers: &mut Numbers) -> Command {
+/// Values are parts of `noise`, so that compression hides no waste.
+fn change(numbers: &mut Numbers, noise: &Bytes) -> Command {
     let key = Bytes::from(format!("key-{:04}", numbers.below(KEYS)));
     if numbers.below(8) == 0 {
         return Command::DeleteRange(DeleteRange {
@@ -56,10 +57,11 @@ fn change(numbers: &mut Numbers) -> Command {
         });
     }
     let exponent = numbers.below(1 << 20) as f64 / f64::from(1 << 20);
-    let value = vec![numbers.next() as u8; VALUE_BYTES_MAX.powf(exponent) as usize];
+    let start = numbers.below(VALUE_BYTES_MAX as u64) as usize;
+    let value = noise.slice(start..start + VALUE_BYTES_MAX.powf(exponent) as usize);
     Command::Put(Put {
         key,
-        value: value.into(),
+        value,
         ..Put::default()
     })
 }
@@ -68,6 +70,9 @@ fn change(numbers: &mut Numbers) -> Command {
 fn disk_use_is_in_proportion_to_what_can_be_read() {
     let seconds = number("QUORATE_SOAK_SECONDS", SECONDS);
     let mut numbers = Numbers::new(number("QUORATE_SEED", 1));
+    let noise: Bytes = (0..2 * VALUE_BYTES_MAX as usize)
+        .map(|_| numbers.next() as u8)
+        .collect();
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("store");
     let mut store = Store::open(&path, options()).expect("opens");
@@ -78,7 +83,7 @@ fn disk_use_is_in_proportion_to_what_can_be_read() {
         round += 1;
         for _ in 0..WRITES_PER_ROUND {
             index += 1;
-            let command = change(&mut numbers);
+            let command = change(&mut numbers, &noise);
             if let Command::Put(put) = &command {
                 written += put.value.len();
             }

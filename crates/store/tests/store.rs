@@ -317,7 +317,11 @@ fn an_interrupted_transfer_of_a_snapshot_is_resumed() {
         Store::in_memory(options()).expect("opens"),
         Store::in_memory(options()).expect("opens"),
     );
-    apply_log(&from, 3_000, 32);
+    // A sync ends a block, and a chunk has at least one.
+    for through in (20..=3_000).step_by(20) {
+        apply_log(&from, through, 32);
+        from.sync().expect("syncs");
+    }
     let hash = from.hash_kv(0).expect("hashes");
     let view = from.snapshot().expect("a view");
     let whole = |chunk: Result<_, _>| chunk.expect("a chunk");

@@ -1,0 +1,19 @@
+//! Compression with zstd, and dictionaries that are learned from the store's own data.
+//!
+//! An object of a few kB has little in common with itself, and much with other objects of its kind. With a dictionary, such an object
+//! shrinks several times as much as without, and can still be read alone. Compressing against a key's previous value would save more, but
+//! a read would then follow a chain of values, and a sweep would have to rewrite the value after each one that it removes.
+//!
+//! Every node compresses on its own. Snapshots, hashes, backups and the quota all deal with the plain records.
+
+mod compressor;
+mod dictionaries;
+mod training;
+
+pub(crate) use compressor::Compressor;
+pub(crate) use dictionaries::{Coding, Dictionaries};
+
+/// zstd's level. Higher ones take much more time for a few percent.
+const LEVEL: i32 = 1;
+/// Larger inputs are not compressed, so that a stored length cannot make a reader allocate more. Requests are smaller.
+const INPUT_BYTES_MAX: usize = 64 << 20;

@@ -1,0 +1,126 @@
+//! When to learn a dictionary, from what, and whether it is an improvement.
+//!
+//! Everything is measured in bytes written, not in time, so a quiet store does nothing. Attempts that lead nowhere become rare. So do
+//! successful ones, because every dictionary is kept for good: after the n-th, n² times the size of a sample has to be written, which
+//! allows about 150 dictionaries for the first terabyte.
+
+use zstd::zstd_safe::{CCtx, CDict, compress_bound, train_from_buffer};
+
+use super::LEVEL;
+
+/// A dictionary has this part of the size of its sample.
+const DICTIONARY_PART: usize = 16;
+/// Only the beginning of a larger input is sampled. Later parts find their matches in earlier ones.
+const INPUT_BYTES_MAX: usize = 16 << 10;
+/// One in so many inputs is kept from the training, to judge its result.
+const TRIAL_ONE_IN: usize = 8;
+/// The longest wait after attempts without success, in samples.
+const PATIENCE_MAX: u64 = 256;
+
+pub(super) struct Training {
+    sample_bytes: usize,
+    /// Bytes to let pass before the next sample is taken.
+    wait_bytes: u64,
+    /// The wait after the last attempt, in samples.
+    patience: u64,
+    lessons: Inputs,
+    trials: Inputs,
+}
+
+#[derive(Default)]
+struct Inputs {
+    bytes: Vec<u8>,
+    lengths: Vec<usize>,
+}
+
+impl Training {
+    /// For a store that has this many dictionaries.
+    pub(super) fn new(sample_bytes: usize, dictionaries: u32) -> Training {
+        let mut training = Training {
+            sample_bytes,
+            wait_bytes: 0,
+            patience: 0,
+            lessons: Inputs::default(),
+            trials: Inputs::default(),
+        };
+        training.wait(0, dictionaries);
+        training
+    }
+
+    fn wait(&mut self, patience: u64, dictionaries: u32) {
+        self.patience = patience.min(PATIENCE_MAX).max(u64::from(dictionaries).pow(2));
+        self.wait_bytes = self.patience.saturating_mul(self.sample_bytes as u64);
+    }
+
+    fn is_ready(&self) -> bool {
+        self.lessons.bytes.len() >= self.sample_bytes
+    }
+
+    /// Notes an input, and adds it to the sample if one is being taken.
+    pub(super) fn note(&mut self, input: &[u8]) {
+        if self.wait_bytes > 0 || self.is_ready() {
+            self.wait_bytes = self.wait_bytes.saturating_sub(input.len() as u64);
+            return;
+        }
+        let is_trial = (self.lessons.lengths.len() + self.trials.lengths.len()).is_multiple_of(TRIAL_ONE_IN);
+        let inputs = if is_trial {
+            &mut self.trials
+        } else {
+            &mut self.lessons
+        };
+        let input = &input[..input.len().min(INPUT_BYTES_MAX)];
+        inputs.bytes.extend_from_slice(input);
+        inputs.lengths.push(input.len());
+    }
+
+    /// A dictionary that saves at least a tenth more than the `newest`, if a sample is complete and yields one.
+    pub(super) fn train(
+        &mut self,
+        context: &mut CCtx<'_>,
+        newest: Option<&CDict<'_>>,
+        dictionaries: u32,
+    ) -> Option<(Vec<u8>, CDict<'static>)> {
+        if !self.is_ready() {
+            return None;
+        }
+        let (lessons, trials) = (
+            std::mem::take(&mut self.lessons),
+            std::mem::take(&mut self.trials),
+        );
+        self.wait(self.patience.saturating_mul(4).max(1), dictionaries);
+        // Much cheaper than training: if the inputs share little even when compressed together, no dictionary can help.
+        let before = trials.compressed_bytes(context, newest);
+        let together = compressed_bytes(context, &trials.bytes, None);
+        if newest.is_none() && together > before - before / 4 {
+            return None;
+        }
+        let mut dictionary = Vec::with_capacity(self.sample_bytes / DICTIONARY_PART);
+        train_from_buffer(&mut dictionary, &lessons.bytes, &lessons.lengths).ok()?;
+        let prepared = CDict::try_create(&dictionary, LEVEL)?;
+        if trials.compressed_bytes(context, Some(&prepared)) >= before - before / 10 {
+            return None;
+        }
+        self.wait(0, dictionaries.saturating_add(1));
+        Some((dictionary, prepared))
+    }
+}
+
+impl Inputs {
+    /// Their size if each is compressed alone.
+    fn compressed_bytes(&self, context: &mut CCtx<'_>, dictionary: Option<&CDict<'_>>) -> usize {
+        let mut rest = &self.bytes[..];
+        let inputs = self.lengths.iter().filter_map(|&length| rest.split_off(..length));
+        inputs
+            .map(|input| compressed_bytes(context, input, dictionary))
+            .sum()
+    }
+}
+
+fn compressed_bytes(context: &mut CCtx<'_>, input: &[u8], dictionary: Option<&CDict<'_>>) -> usize {
+    let mut output = Vec::with_capacity(compress_bound(input.len()));
+    let length = match dictionary {
+        Some(dictionary) => context.compress_using_cdict(&mut output, input, dictionary),
+        None => context.compress(&mut output, input, LEVEL),
+    };
+    length.unwrap_or(usize::MAX).min(input.len())
+}

@@ -1,0 +1,105 @@
+//! Removes the records of a sweep from their blocks, and merges blocks that have become small.
+//!
+//! Without merging, a store would end up with a block for each key. Only records below the compacted revision move, because a scan of the
+//! history could miss a record that moves to a block which it has passed. Snapshots and hashes keep sweeps from running.
+
+use std::ops::Bound;
+
+use kv_core::Revision;
+
+use crate::{
+    block::{Block, Builder, Draft},
+    codec::{Damage, Key, Layout},
+    engine::{Batch, Engine},
+    error::StoreFault,
+    meta::Meta,
+};
+
+/// Adds a block to a batch and to the tally.
+pub(crate) fn put_block(draft: &Draft, meta: &mut Meta, batch: &mut Batch) {
+    let (key, value) = draft.seal();
+    meta.blocks.add(draft.first(), value.len() as u64);
+    batch.put(key, value);
+}
+
+/// The removal of some records, in one batch.
+pub(crate) struct Removal<'a> {
+    pub(crate) engine: &'a dyn Engine,
+    pub(crate) builder: &'a mut Builder,
+    pub(crate) meta: &'a mut Meta,
+    pub(crate) batch: &'a mut Batch,
+}
+
+/// The last block that lost records.
+struct Previous {
+    /// Its key in the engine.
+    first: Revision,
+    /// The block that has the rest of its records, unless none is left. It is not in the batch yet.
+    draft: Option<Draft>,
+}
+
+impl Removal<'_> {
+    /// Removes the records of sorted revisions, a block at a time: each can be as large as a request.
+    pub(crate) fn run(mut self, mut dropped: &[Revision]) -> Result<(), StoreFault> {
+        let missing = Damage("a record to be removed is missing");
+        let mut previous = None;
+        while let Some(&next) = dropped.first() {
+            let block = Block::find(self.engine, next)?.ok_or(missing)?;
+            let mut draft = block.to_draft(self.builder.layout())?;
+            let gone;
+            (gone, dropped) = dropped.split_at(draft.remove(dropped, &mut self.builder.compressor)?);
+            if gone.is_empty() {
+                return Err(missing.into());
+            }
+            gone.iter().for_each(|&at| self.meta.tally.remove(at));
+            self.meta.blocks.remove(block.first(), block.stored_bytes());
+            let draft = match self.host(&draft, &mut previous)? {
+                Some(mut host) => {
+                    host.append(draft);
+                    Some(host)
+                }
+                None => Some(draft).filter(|draft| !draft.is_empty()),
+            };
+            let first = block.first();
+            if draft.as_ref().is_none_or(|draft| draft.first() != first) {
+                self.batch.delete(Key::Block(first).to_bytes());
+            }
+            self.put(previous.replace(Previous { first, draft }));
+        }
+        self.put(previous);
+        Ok(())
+    }
+
+    fn put(&mut self, previous: Option<Previous>) {
+        if let Some(draft) = previous.and_then(|previous| previous.draft) {
+            put_block(&draft, self.meta, self.batch);
+        }
+    }
+
+    /// The block before `draft`, if the two should become one.
+    fn host(&mut self, draft: &Draft, previous: &mut Option<Previous>) -> Result<Option<Draft>, StoreFault> {
+        if self.builder.layout() == Layout::Plain || !draft.is_small() {
+            return Ok(None);
+        }
+        let last = draft.last(self.builder.compressor.dictionaries())?;
+        if last.is_none_or(|last| last.main >= self.meta.compacted) {
+            return Ok(None);
+        }
+        let Some(before) = Block::last(self.engine, Bound::Excluded(draft.first()))? else {
+            return Ok(None);
+        };
+        if let Some(previous) = previous
+            .as_mut()
+            .filter(|previous| previous.first == before.first())
+        {
+            return Ok(previous.draft.take_if(|host| host.has_room_for(draft)));
+        }
+        // This one would not be written otherwise, which is only worth it if it is small, too.
+        let host = before.to_draft(Layout::Frames)?;
+        if !host.is_small() {
+            return Ok(None);
+        }
+        self.meta.blocks.remove(before.first(), before.stored_bytes());
+        Ok(Some(host))
+    }
+}

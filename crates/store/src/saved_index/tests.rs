@@ -1,0 +1,287 @@
+use std::{ops::Bound, sync::Arc};
+
+use bytes::Bytes;
+use kv_core::{Command, Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Range};
+use proptest::prelude::*;
+
+use crate::{
+    Batch, Drive, Engine, OpenError, Options, ReadError, Store, SweepStep,
+    codec::Key,
+    current::FIRST,
+    load::{Reading, load},
+    meta::Meta,
+    sim::SimDir,
+};
+
+/// More than fit into one part, and into one slice of a sweep.
+const KEYS: usize = 2_500;
+
+fn try_open(dir: &SimDir) -> Result<Store, OpenError> {
+    let options = Options {
+        cache_bytes: 1,
+        drive: Drive::Caller,
+        ..Options::default()
+    };
+    Store::open_simulated(dir, options)
+}
+
+fn open(dir: &SimDir) -> Store {
+    try_open(dir).unwrap()
+}
+
+fn apply(store: &Store, commands: impl IntoIterator<Item = Command>) {
+    let first = store.applied().map_or(1, |point| point.index + 1);
+    let entries: Vec<_> = (first..).zip(commands.into_iter().map(Some)).collect();
+    store.apply(&entries, Bytes::new()).unwrap();
+}
+
+fn key(number: usize) -> Bytes {
+    format!("/keys/{number:04}").into()
+}
+
+fn put(number: usize, lease: i64) -> Command {
+    Command::Put(Put {
+        key: key(number),
+        value: format!("the value of key {number}").into(),
+        lease,
+        ..Put::default()
+    })
+}
+
+fn filled() -> (SimDir, Store) {
+    let dir = SimDir::new();
+    let store = open(&dir);
+    apply(&store, (0..KEYS).map(|number| put(number, 0)));
+    (dir, store)
+}
+
+fn engine(dir: &SimDir) -> Arc<dyn Engine> {
+    dir.mount().engine(FIRST.generation)
+}
+
+fn keys_of(dir: &SimDir, is_wanted: impl Fn(Key<'_>) -> bool) -> Vec<Bytes> {
+    let engine = engine(dir);
+    let keys = engine
+        .scan((Bound::Unbounded, Bound::Unbounded))
+        .map(|pair| pair.unwrap().0);
+    keys.filter(|key| is_wanted(Key::from_bytes(key).unwrap()))
+        .collect()
+}
+
+fn has_saved_index(dir: &SimDir) -> bool {
+    let meta = engine(dir).get(&Key::Meta.to_bytes()).unwrap();
+    meta.is_some_and(|meta| Meta::decode(&meta).unwrap().saved.is_some())
+}
+
+#[derive(Debug, Clone)]
+enum Step {
+    Put {
+        from: usize,
+        every: usize,
+        lease: i64,
+    },
+    Delete {
+        from: usize,
+        keys: usize,
+    },
+    Grant(i64),
+    Revoke(i64),
+    Compact,
+    Sweep(usize),
+    Save(usize),
+    Sync,
+    /// A power cut that keeps so many batches.
+    Crash(usize),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        4 => (0..KEYS, 5..200_usize, 0..3_i64).prop_map(|(from, every, lease)| Step::Put { from, every, lease }),
+        2 => (0..KEYS, 1..700_usize).prop_map(|(from, keys)| Step::Delete { from, keys }),
+        2 => (1..3_i64).prop_map(Step::Grant),
+        1 => (1..3_i64).prop_map(Step::Revoke),
+        2 => Just(Step::Compact),
+        4 => (1..10_usize).prop_map(Step::Sweep),
+        4 => (1..4_usize).prop_map(Step::Save),
+        2 => Just(Step::Sync),
+        1 => (0..8_usize).prop_map(Step::Crash),
+    ]
+}
+
+fn take(step: &Step, store: &Store) {
+    match *step {
+        Step::Put { from, every, lease } => apply(
+            store,
+            (from..KEYS).step_by(every).map(|number| put(number, lease)),
+        ),
+        Step::Delete { from, keys } => {
+            let (key, range_end) = (key(from), key(from + keys));
+            apply(
+                store,
+                [Command::DeleteRange(DeleteRange {
+                    key,
+                    range_end,
+                    prev_kv: false,
+                })],
+            );
+        }
+        Step::Grant(id) => apply(
+            store,
+            [Command::LeaseGrant(LeaseGrant {
+                id,
+                ttl_s: 60,
+                now_ms: 0,
+            })],
+        ),
+        Step::Revoke(id) => apply(store, [Command::LeaseRevoke(LeaseRevoke { id })]),
+        Step::Compact => apply(
+            store,
+            [Command::Compact(Compact {
+                revision: store.revision(),
+            })],
+        ),
+        Step::Sweep(steps) => (0..steps).for_each(|_| _ = store.sweep_step().unwrap()),
+        Step::Save(steps) => (0..steps).for_each(|_| _ = store.save_index_step().unwrap()),
+        Step::Sync => _ = store.sync().unwrap(),
+        Step::Crash(_) => while store.drive().unwrap() {},
+    }
+}
+
+fn assert_both_readings_agree(dir: &SimDir) {
+    let copy = dir.fork();
+    let quick = load(&*engine(&copy), 0, Reading::Quick).unwrap();
+    assert_eq!(
+        quick.meta.saved.is_some(),
+        has_saved_index(dir),
+        "the saved index was not rejected"
+    );
+    let whole = load(&*engine(&copy), 0, Reading::Everything).unwrap();
+    assert!(quick.state == whole.state, "the states differ");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    #[test]
+    fn the_saved_index_gives_the_state_that_the_blocks_give(steps in prop::collection::vec(step(), 10..40)) {
+        let (dir, mut store) = filled();
+        for step in &steps {
+            take(step, &store);
+            if let Step::Crash(kept) = step {
+                dir.crash(*kept);
+                assert_both_readings_agree(&dir);
+                store = open(&dir);
+            }
+        }
+        store.sync().unwrap();
+        assert_both_readings_agree(&dir);
+    }
+}
+
+fn sweep(store: &Store) {
+    take(&Step::Compact, store);
+    while store.sweep_step().unwrap() == SweepStep::Removed {}
+}
+
+#[test]
+fn a_new_copy_leaves_nothing_of_earlier_ones() {
+    let (dir, store) = filled();
+    assert!(store.save_index().unwrap());
+    take(&Step::Delete { from: 1, keys: KEYS }, &store);
+    apply(&store, [put(0, 0)]);
+    sweep(&store);
+    let of_index = || keys_of(&dir, |key| matches!(key, Key::IndexPart { .. } | Key::Dropped(_)));
+    assert!(of_index().len() > 2);
+    assert_both_readings_agree(&dir);
+    assert!(store.save_index().unwrap());
+    assert_eq!(of_index(), [Key::IndexPart { copy: 1, part: 0 }.to_bytes()]);
+    assert!(!store.save_index_step().unwrap(), "a quiet store saves nothing");
+}
+
+#[test]
+fn blocks_that_a_sweep_has_thinned_are_merged() {
+    let dir = SimDir::new();
+    let store = open(&dir);
+    for number in 0..200 {
+        apply(&store, [put(number, 0), put(KEYS, 0)]);
+        store.drive().unwrap();
+    }
+    let blocks = || keys_of(&dir, |key| matches!(key, Key::Block(_))).len();
+    assert_eq!(blocks(), 200);
+    let (key, range_end) = (key(0), key(KEYS + 1));
+    let all = Range {
+        key,
+        range_end,
+        ..Range::default()
+    };
+    let before = store.range(&all).unwrap();
+    sweep(&store);
+    assert!(blocks() <= 4, "{} blocks", blocks());
+    assert_eq!(store.range(&all).unwrap(), before);
+    assert_both_readings_agree(&dir);
+}
+
+/// A store with a saved index, in which the first value of a kind has a flipped bit, or is missing.
+fn damaged(is_kind: fn(Key<'_>) -> bool, is_missing: bool) -> SimDir {
+    let (dir, store) = filled();
+    assert!(store.save_index().unwrap());
+    take(
+        &Step::Delete {
+            from: 2_000,
+            keys: 10,
+        },
+        &store,
+    );
+    sweep(&store);
+    drop(store);
+    let (engine, key) = (engine(&dir), keys_of(&dir, is_kind).remove(0));
+    let mut value = engine.get(&key).unwrap().unwrap().to_vec();
+    *value.last_mut().unwrap() ^= 1;
+    let mut batch = Batch::default();
+    match is_missing {
+        true => batch.delete(key),
+        false => batch.put(key, value.into()),
+    }
+    engine.batch(&batch).unwrap();
+    dir
+}
+
+#[test]
+fn a_damaged_saved_index_is_discarded() {
+    let kinds: [fn(Key<'_>) -> bool; 2] = [
+        |key| matches!(key, Key::IndexPart { .. }),
+        |key| matches!(key, Key::Dropped(_)),
+    ];
+    for is_kind in kinds {
+        for is_missing in [false, true] {
+            let dir = damaged(is_kind, is_missing);
+            assert_eq!(open(&dir).keys(), KEYS - 10);
+            assert!(!has_saved_index(&dir) && keys_of(&dir, is_kind).is_empty());
+        }
+    }
+}
+
+#[test]
+fn a_missing_block_is_noticed_at_the_start() {
+    let dir = damaged(|key| matches!(key, Key::Block(_)), true);
+    assert!(matches!(try_open(&dir), Err(OpenError::Damaged { .. })));
+}
+
+#[test]
+fn a_damaged_block_is_not_served_and_a_distrusted_store_does_not_open_with_it() {
+    let dir = damaged(|key| matches!(key, Key::Block(_)), false);
+    let store = open(&dir);
+    let read = |number| {
+        store.range(&Range {
+            key: key(number),
+            ..Range::default()
+        })
+    };
+    assert!(matches!(read(0), Err(ReadError::StoreFault(_))));
+    assert_eq!(read(KEYS - 1).unwrap().result.count, 1);
+    store.distrust();
+    drop(store);
+    for _ in 0..2 {
+        assert!(matches!(try_open(&dir), Err(OpenError::Damaged { .. })));
+    }
+}
