@@ -125,7 +125,7 @@ pub(crate) enum Invocation {
     /// One of our own commands, and warnings about its command line, for the log.
     Own(Box<OwnCommand>, Vec<String>),
     /// One of the client's commands.
-    Client(Box<kv_cli::Args>),
+    Client(Box<kv_cli::CommandLine>),
 }
 
 /// Parses this process's arguments. Prints help and errors, and then exits.
@@ -140,8 +140,8 @@ pub(crate) fn parse() -> Invocation {
         let command = parse_own(&arguments, &mut warnings);
         return Invocation::Own(Box::new(command), warnings);
     }
-    match kv_cli::parse(if is_client { CLIENT } else { PROGRAM }, &arguments) {
-        Ok(args) => Invocation::Client(Box::new(args)),
+    match kv_cli::CommandLine::parse(if is_client { CLIENT } else { PROGRAM }, &arguments) {
+        Ok(line) => Invocation::Client(Box::new(line)),
         // Unknown words are compared with all commands, so that the hint names the most similar one.
         Err(error) if error.kind() == clap::error::ErrorKind::InvalidSubcommand && !is_client => {
             match whole().try_get_matches_from(&arguments) {

@@ -65,11 +65,11 @@ fn worker_threads(command: &OwnCommand) -> Option<usize> {
 
 async fn execute(invocation: Invocation) -> anyhow::Result<ExitCode> {
     match invocation {
-        Invocation::Client(args) => {
+        Invocation::Client(line) => {
             log(kv_process::log_filter_of_env(LevelFilter::ERROR));
-            Ok(match cli::is_etcdctl() {
-                true => etcdctl::run(*args).await,
-                false => kv_cli::run(*args).await,
+            Ok(match *line {
+                kv_cli::CommandLine::Args(args) if cli::is_etcdctl() => etcdctl::run(args).await,
+                line => line.run().await,
             })
         }
         Invocation::Own(command, warnings) => Box::pin(run(*command, warnings)).await,

@@ -2,9 +2,9 @@
 //!
 //! The texts contain the name of the running program, because the `quorate` binary has the same commands.
 
-use clap::{Arg, Command, CommandFactory};
+use clap::{Arg, Command};
 
-use super::args::Args;
+use super::command_line::CommandLine;
 use super::program::OWN_NAME;
 
 /// The exit codes in short, for `-h`.
@@ -68,11 +68,11 @@ fn of_program(text: &str, program: &str) -> String {
     text.replace(OWN_NAME, program)
 }
 
-/// The parser of [`Args`] under a program's name, with the full help for every command. As with etcdctl,
+/// The parser of a [`CommandLine`] under a program's name, with the full help for every command. As with etcdctl,
 /// empty environment variables are ignored.
 #[must_use]
 pub fn command(program: &str) -> Command {
-    without_empty_variables(Args::command())
+    without_empty_variables(CommandLine::parser())
         .name(program.to_owned())
         .bin_name(program.to_owned())
         .after_help(after_help())

@@ -1,6 +1,6 @@
 //! The command line, with etcdctl's commands and additional ones.
 //!
-//! [`Args`], its parser [`command`] and [`run()`] are public so that the `quorate` binary can provide the same commands.
+//! [`CommandLine`], [`Args`], their parser [`command`] and [`run()`] are public so that the `quorate` binary can provide the same commands.
 //! Flags and environment variables have etcdctl's names. The default output is for people; scripts can rely on exit
 //! codes ([`Exit`]).
 
@@ -12,6 +12,7 @@ mod args;
 mod autopilot;
 pub mod bench;
 mod check;
+mod command_line;
 mod commands;
 mod endpoints;
 mod exit;
@@ -52,6 +53,7 @@ pub use accounts::{Access, AuthCommand, KeysArgs, RoleCommand, UserCommand};
 pub use args::{Args, Command};
 pub use autopilot::ClusterCommand;
 pub use check::{CheckCommand, LoadSize, PerfArgs};
+pub use command_line::CommandLine;
 pub use endpoints::{EndpointArgs, EndpointCommand};
 pub use exit::Exit;
 pub(crate) use exit::Failure;

@@ -10,10 +10,10 @@ use tracing::level_filters::LevelFilter;
 
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();
-    let args = kv_cli::parse("kv-client", &arguments).unwrap_or_else(|error| error.exit());
+    let line = kv_cli::CommandLine::parse("kv-client", &arguments).unwrap_or_else(|error| error.exit());
     // Logs nothing unless RUST_LOG is set.
     kv_process::log(kv_process::log_filter_of_env(LevelFilter::ERROR));
-    kv_process::run(None, kv_cli::run(args)).unwrap_or_else(|error| {
+    kv_process::run(None, line.run()).unwrap_or_else(|error| {
         errln!("error: cannot start the runtime: {error}");
         ExitCode::FAILURE
     })

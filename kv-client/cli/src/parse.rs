@@ -2,10 +2,10 @@
 
 use std::{any::TypeId, ffi::OsString, path::PathBuf};
 
-use clap::{Arg, CommandFactory, FromArgMatches, error::ErrorKind};
+use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, error::ErrorKind};
 use kv_process::{errln, settings};
 
-use super::{args::Args, help::command};
+use super::{args::Args, command_line::CommandLine, help::command};
 
 /// Parses `arguments`, the first of which is the program. `program` is its name in help texts.
 ///
@@ -14,6 +14,20 @@ use super::{args::Args, help::command};
 /// # Errors
 /// If the command line is invalid, or asks for help.
 pub fn parse(program: &str, arguments: &[OsString]) -> Result<Args, clap::Error> {
+    Args::from_arg_matches(&matches(program, arguments)?)
+}
+
+impl CommandLine {
+    /// The same as [`parse()`], with all commands.
+    ///
+    /// # Errors
+    /// If the command line is invalid, or asks for help.
+    pub fn parse(program: &str, arguments: &[OsString]) -> Result<CommandLine, clap::Error> {
+        CommandLine::of(&matches(program, arguments)?)
+    }
+}
+
+fn matches(program: &str, arguments: &[OsString]) -> Result<ArgMatches, clap::Error> {
     let mut warnings = misspelled_variables();
     let mut matches = |arguments: &[OsString]| {
         settings::matches(command(program), arguments, is_setting, &mut |warning| {
@@ -25,7 +39,7 @@ pub fn parse(program: &str, arguments: &[OsString]) -> Result<Args, clap::Error>
         _ => Err(error),
     });
     warnings.iter().for_each(|warning| errln!("warning: {warning}"));
-    Args::from_arg_matches(&matches?)
+    matches
 }
 
 /// Whether a flag has a variable, a list or a path. Others may have keys and values, in which every character counts.

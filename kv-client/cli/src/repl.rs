@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::ffi::OsString;
 use std::io::IsTerminal;
 
-use clap::{ArgMatches, FromArgMatches};
+use clap::ArgMatches;
 use futures::future::LocalBoxFuture;
 use kv_process::{errln, output::is_closed};
 use rustyline::completion::{Completer, Pair};
@@ -19,6 +19,7 @@ use rustyline::{Config, Context, Editor, Helper};
 
 use super::{
     args::{Args, Command},
+    command_line::CommandLine,
     commands::Outcome,
     exit::{Exit, Failure},
     global::GlobalArgs,
@@ -163,10 +164,13 @@ impl Commands {
             .parser
             .clone()
             .try_get_matches_from(self.flags.iter().cloned().chain(texts))
-            .and_then(|matches: ArgMatches| Args::from_arg_matches(&matches));
+            .and_then(|matches: ArgMatches| CommandLine::of(&matches));
         match parsed {
-            Ok(args) if has_doubtful_value(&args, &words) => Line::Wrong(DOUBTFUL.to_owned()),
-            Ok(args) => Line::Command(Box::new(args)),
+            Ok(CommandLine::Args(args)) if has_doubtful_value(&args, &words) => {
+                Line::Wrong(DOUBTFUL.to_owned())
+            }
+            Ok(CommandLine::Args(args)) => Line::Command(Box::new(args)),
+            Ok(CommandLine::BenchKube(..)) => Line::Wrong("bench kube does not run at the prompt".to_owned()),
             Err(error) => Line::Usage(error),
         }
     }

@@ -10,6 +10,7 @@ use super::{
     accounts::{AuthCommand, UserCommand},
     args::{Args, Command},
     check,
+    command_line::CommandLine,
     commands::{Outcome, Session},
     exit::{Exit, Failure},
     global::{GlobalArgs, WriteOut},
@@ -28,6 +29,22 @@ use crate::bench;
 /// Requires a multi-threaded tokio runtime with I/O and time; `bench` uses all of its threads.
 pub fn run(args: Args) -> LocalBoxFuture<'static, ExitCode> {
     Box::pin(async { report(args).await.into() })
+}
+
+impl CommandLine {
+    /// The same as [`run()`], for all commands.
+    pub fn run(self) -> LocalBoxFuture<'static, ExitCode> {
+        match self {
+            CommandLine::Args(args) => run(args),
+            CommandLine::BenchKube(mut global, args) => Box::pin(async move {
+                let outcome = match global.ask_password() {
+                    Ok(()) => bench::run_kube(&global, &args).await,
+                    Err(failure) => Err(failure),
+                };
+                outcome.unwrap_or_else(|failure| explain(&global, failure)).into()
+            }),
+        }
+    }
 }
 
 /// Prints the completion script of any command line.

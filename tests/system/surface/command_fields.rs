@@ -39,6 +39,7 @@ const MAINTENANCE: Commands<'static> = &[
     ("bench mixed", "--total 2 --clients 1 --conns 1 --key-count 2"),
     ("bench watch", "--total 2 --writers 1 --watchers 1 --conns 1"),
     ("bench lease", "--total 2 --keepalives 2 --clients 1 --conns 1"),
+    ("bench kube", "create --pods 2 --clients 1 --conns 1"),
 ];
 const ACCOUNTS: Commands<'static> = &[
     ("user add", "root:secret"),

@@ -27,7 +27,7 @@ const DIGITS: u8 = 2;
 /// How many kinds of errors are counted separately.
 const ERROR_KINDS_MAX: usize = 32;
 /// Pause of a client after an error, which avoids a busy loop while a server is down.
-const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
+pub(super) const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 /// Size of the random buffer from which all values are cut.
 const PAYLOAD_BYTES: usize = 1 << 20;
 

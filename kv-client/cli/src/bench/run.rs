@@ -28,11 +28,7 @@ const FILL_CLIENTS: u32 = 128;
 
 /// Runs one load and prints its report.
 pub(crate) async fn run(global: &GlobalArgs, command: &BenchCommand) -> Result<Exit, Failure> {
-    if env!("OPT_LEVEL") == "0" && std::io::stderr().is_terminal() {
-        errln!(
-            "warning: this build is not optimized and several times slower; for benchmarks, use `cargo build --release`"
-        );
-    }
+    warn_if_unoptimized();
     let (name, args, consistency, write_percent) = match command {
         BenchCommand::Put(args) => ("put", args, Consistency::Linearizable, 100),
         BenchCommand::Create(args) => ("create", args, Consistency::Linearizable, 100),
@@ -117,6 +113,14 @@ pub(crate) async fn run(global: &GlobalArgs, command: &BenchCommand) -> Result<E
         WriteOut::Simple | WriteOut::Fields | WriteOut::Protobuf => print(report.lines())?,
     }
     verdict(report.is_total_failure())
+}
+
+pub(super) fn warn_if_unoptimized() {
+    if env!("OPT_LEVEL") == "0" && std::io::stderr().is_terminal() {
+        errln!(
+            "warning: this build is not optimized and several times slower; for benchmarks, use `cargo build --release`"
+        );
+    }
 }
 
 /// The exit code of a load.

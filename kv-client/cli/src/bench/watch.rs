@@ -25,7 +25,7 @@ const STAMP_BYTES: usize = 16;
 /// The number of digits in a key.
 const DIGITS: usize = 12;
 /// If watchers receive nothing for this long after the last put, the remaining events count as missing.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Pause of a writer after an error.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 /// How many watches are opened concurrently.
@@ -102,7 +102,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &WatchBenchArgs) -> Result<Ex
 }
 
 /// Creates one client per connection. Each starts with another endpoint.
-fn clients(global: &GlobalArgs, count: u32) -> Result<Vec<Client>, Failure> {
+pub(super) fn clients(global: &GlobalArgs, count: u32) -> Result<Vec<Client>, Failure> {
     let config = global.config();
     let client = |number: usize| {
         let mut endpoints = config.endpoints.clone();
@@ -117,7 +117,11 @@ fn clients(global: &GlobalArgs, count: u32) -> Result<Vec<Client>, Failure> {
 }
 
 /// Opens a number of watches, spread over the clients.
-async fn open(clients: &[Client], count: u32, request: &WatchCreateRequest) -> Result<Vec<Watch>, Failure> {
+pub(super) async fn open(
+    clients: &[Client],
+    count: u32,
+    request: &WatchCreateRequest,
+) -> Result<Vec<Watch>, Failure> {
     let mut opening = JoinSet::new();
     let mut watches = Vec::new();
     for client in clients.iter().cycle().take(count as usize) {
@@ -191,7 +195,7 @@ async fn write(client: Client, load: Arc<WatchBench>) -> Results {
 }
 
 /// The kind of an error. The message is used only if it is the server's, because others contain endpoints.
-fn kind_of(error: &Error) -> &str {
+pub(super) fn kind_of(error: &Error) -> &str {
     match error {
         Error::NoQuorum { .. } => "no quorum",
         Error::OutcomeUnknown { .. } => "outcome unknown",

@@ -1,0 +1,240 @@
+//! Makes any number of different pods from the samples.
+//!
+//! A pod is a function of its number and version, so a run can update what an earlier one created, and nothing is kept in
+//! memory. It costs a copy and a few hundred bytes that are overwritten in place. What varies has the form and the scope
+//! that it has in a cluster: replicas share names, owner and image, and each pod has its own IDs, address and times.
+
+use bytes::Bytes;
+
+use super::sample::{Part, SECONDS_BYTES, Sample};
+
+const REPLICAS: u64 = 20;
+/// So many workloads create their pods at once, so that consecutive writes are not more alike than others.
+const CONCURRENT_WORKLOADS: u64 = 50;
+const NAMESPACES_PER_KIND: u64 = 128;
+/// The most that Kubernetes supports.
+const NODES: u64 = 5_000;
+/// Workloads are created within 90 days from October 2025.
+const EPOCH_S: u64 = 1_760_000_000;
+const PERIOD_S: u64 = 90 * 24 * HOUR_S;
+const HOUR_S: u64 = 3_600;
+
+/// The characters of generated names in Kubernetes.
+const GENERATED: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
+const LETTERS: &[u8; 26] = b"abcdefghijklmnopqrstuvwxyz";
+const HEX: &[u8; 16] = b"0123456789abcdef";
+/// Has no factor in common with the number of suffixes, so that 14 million consecutive pods have different ones.
+const SUFFIX_STEP: u64 = 8_868_113;
+
+pub(super) struct Pods {
+    samples: [[Sample; 2]; 4],
+    prefix: String,
+    /// Whether values are random bytes of the same length.
+    is_random: bool,
+}
+
+impl Pods {
+    pub(super) fn new(prefix: &str, is_random: bool) -> Pods {
+        Pods {
+            samples: Sample::all(),
+            prefix: prefix.to_owned(),
+            is_random,
+        }
+    }
+
+    /// The key and value of a pod. It is ready in odd versions, each time with a new container.
+    pub(super) fn pod(&self, number: u64, version: u64) -> (Bytes, Bytes) {
+        let workload =
+            number / (REPLICAS * CONCURRENT_WORKLOADS) * CONCURRENT_WORKLOADS + number % CONCURRENT_WORKLOADS;
+        let kind = workload % self.samples.len() as u64;
+        let sample = &self.samples[kind as usize][version as usize % 2];
+        let pod = Pod {
+            number,
+            version,
+            workload,
+            kind,
+        };
+        let mut value = sample.bytes.to_vec();
+        for text in &sample.texts {
+            let first = text.offsets[0]..text.offsets[0] + text.length;
+            pod.write(text.part, &mut value[first.clone()]);
+            for offset in &text.offsets[1..] {
+                value.copy_within(first.clone(), *offset);
+            }
+        }
+        for time in &sample.times {
+            write_seconds(pod.time(time.age_s), &mut value[time.offset..][..SECONDS_BYTES]);
+        }
+        let (namespace, name) = (&value[sample.namespace.clone()], &value[sample.name.clone()]);
+        let key = [self.prefix.as_bytes(), namespace, b"/", name].concat();
+        if self.is_random {
+            Random::of([number, version]).fill(&mut value);
+        }
+        (key.into(), value.into())
+    }
+}
+
+struct Pod {
+    number: u64,
+    version: u64,
+    workload: u64,
+    kind: u64,
+}
+
+impl Pod {
+    /// Replaces the sample's text.
+    fn write(&self, part: Part, text: &mut [u8]) {
+        let random = |scope| Random::of([part as u64, scope]);
+        match part {
+            Part::Namespace => {
+                let namespace = random(self.workload).next() % NAMESPACES_PER_KIND;
+                random(self.kind * NAMESPACES_PER_KIND + namespace).spell(LETTERS, text);
+            }
+            Part::App => random(self.workload).spell(LETTERS, text),
+            Part::TemplateHash => random(self.workload).spell(GENERATED, text),
+            Part::OwnerUid => random(self.workload).uid(text),
+            Part::ImageDigest => random(self.workload).spell(HEX, text),
+            Part::NameSuffix => write_digits(self.number * SUFFIX_STEP, GENERATED, text),
+            Part::Uid => random(self.number).uid(text),
+            Part::VolumeSuffix => random(self.number).spell(GENERATED, text),
+            Part::Node => random(random(self.number).next() % NODES).octets(text),
+            Part::PodIp => random(self.number).octets(text),
+            Part::ContainerId => {
+                Random::of([part as u64, self.number, self.version.div_ceil(2)]).spell(HEX, text);
+            }
+        }
+    }
+
+    /// The seconds since 1970 of a step of the pod's start, or of its latest change.
+    fn time(&self, age_s: Option<u64>) -> u64 {
+        let mut random = Random::of([self.number]);
+        let created = EPOCH_S + Random::of([self.workload]).next() % PERIOD_S + random.next() % HOUR_S;
+        match age_s {
+            Some(age_s) => created + age_s * (1 + random.next() % 20),
+            None => created + self.version * HOUR_S + Random::of([self.number, self.version]).next() % HOUR_S,
+        }
+    }
+}
+
+fn write_seconds(seconds: u64, varint: &mut [u8]) {
+    for (index, byte) in varint.iter_mut().enumerate() {
+        *byte = (seconds >> (7 * index)) as u8 | 0x80;
+    }
+    varint[SECONDS_BYTES - 1] &= 0x7f;
+}
+
+/// Writes the lowest digits of a number, and keeps hyphens.
+fn write_digits<const BASE: usize>(mut number: u64, digits: &[u8; BASE], text: &mut [u8]) {
+    for byte in text.iter_mut().filter(|byte| **byte != b'-') {
+        *byte = digits[(number % BASE as u64) as usize];
+        number /= BASE as u64;
+    }
+}
+
+/// SplitMix64. The generators of `rand` may change between its releases, and the keys would change with them.
+struct Random(u64);
+
+impl Random {
+    fn of<const N: usize>(seeds: [u64; N]) -> Random {
+        Random(seeds.iter().fold(0, |state, seed| Random(state ^ seed).next()))
+    }
+
+    fn next(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
+    }
+
+    fn fill(mut self, bytes: &mut [u8]) {
+        for chunk in bytes.chunks_mut(8) {
+            chunk.copy_from_slice(&self.next().to_le_bytes()[..chunk.len()]);
+        }
+    }
+
+    fn spell<const BASE: usize>(mut self, digits: &[u8; BASE], text: &mut [u8]) {
+        // 64 bits have 13 digits of the largest base.
+        for chunk in text.chunks_mut(13) {
+            write_digits(self.next(), digits, chunk);
+        }
+    }
+
+    /// A UUID of version 4.
+    fn uid(mut self, text: &mut [u8]) {
+        let variant = HEX[8 + self.next() as usize % 4];
+        self.spell(HEX, text);
+        (text[14], text[19]) = (b'4', variant);
+    }
+
+    /// Numbers from 100 to 249, between the separators that the text has.
+    fn octets(mut self, text: &mut [u8]) {
+        for octet in text.chunks_mut(4) {
+            write_digits(100 + self.next() % 150, b"0123456789", &mut octet[..3]);
+            octet[..3].reverse();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::io::Write;
+
+    use proptest::prelude::*;
+
+    use super::super::sample::{CONTAINER_ID, HOST_IP, NODE_NAME, UID, field};
+    use super::*;
+
+    fn deflated_length(bytes: &[u8]) -> usize {
+        let mut encoder = flate2::write::DeflateEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(bytes).unwrap();
+        encoder.finish().unwrap().len()
+    }
+
+    #[test]
+    fn pods_have_their_own_keys_and_ids() {
+        let pods = Pods::new("p/", false);
+        let mut seen = HashSet::new();
+        for number in (0..2_000).chain(99_999_000..100_000_000) {
+            let (key, value) = pods.pod(number, 1);
+            for text in [&key[..], field(&value, UID), field(&value, CONTAINER_ID)] {
+                assert!(seen.insert(text.to_vec()), "{}", text.escape_ascii());
+            }
+        }
+    }
+
+    #[test]
+    fn an_update_keeps_the_pod_and_changes_its_status() {
+        let pods = Pods::new("p/", false);
+        let config = ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        };
+        proptest!(config, |(number in 0..100_000_000_u64, version in 1..10_000_u64)| {
+            let ((key, old), (same_key, new)) = (pods.pod(number, version), pods.pod(number, version + 1));
+            prop_assert_eq!(key, same_key);
+            prop_assert_ne!(&old, &new);
+            for path in [UID, NODE_NAME, HOST_IP] {
+                prop_assert_eq!(field(&old, path), field(&new, path));
+            }
+            let is_restarted = field(&old, CONTAINER_ID) != field(&new, CONTAINER_ID);
+            prop_assert_eq!(is_restarted, version.is_multiple_of(2));
+            let address: std::net::Ipv4Addr = str::from_utf8(field(&new, HOST_IP)).unwrap().parse().unwrap();
+            let node = format!("ip-{address}").replace('.', "-");
+            prop_assert_eq!(field(&new, NODE_NAME), node.as_bytes());
+        });
+    }
+
+    #[test]
+    fn only_random_values_do_not_compress() {
+        let values = |is_random| {
+            let pods = Pods::new("p/", is_random);
+            let versions = (0..8).flat_map(|number| [pods.pod(number, 1).1, pods.pod(number, 2).1]);
+            versions.collect::<Vec<_>>().concat()
+        };
+        let (real, random) = (values(false), values(true));
+        assert_eq!(real.len(), random.len());
+        assert!(deflated_length(&real) < real.len() / 2);
+        assert!(deflated_length(&random) >= random.len());
+    }
+}

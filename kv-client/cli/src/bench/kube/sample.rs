@@ -1,0 +1,192 @@
+//! Real pods, and the places in them that differ from pod to pod.
+//!
+//! The files in `samples/` are values that the API server of Kubernetes 1.34.3 stored, with their managed fields: `k8s\0`, then
+//! protobuf. To take them again, run `scripts/kubernetes up`, create two deployments, a daemon set and a job with the label
+//! `app`, and read their pods below `/registry/pods/`. That cluster has no kubelet, so patch the status with the field manager
+//! `kubelet`: running, then not ready, then restarted and ready. The last two versions are the samples. Nodes are named
+//! `ip-10-111-201-131` after their address, and the last three numbers of all addresses have three digits.
+
+use std::ops::Range;
+
+/// For each kind of workload, a pod that is not ready, and its next version, which is.
+const SAMPLES: [[&[u8]; 2]; 4] = [
+    [
+        include_bytes!("samples/web-unready.bin"),
+        include_bytes!("samples/web-ready.bin"),
+    ],
+    [
+        include_bytes!("samples/api-unready.bin"),
+        include_bytes!("samples/api-ready.bin"),
+    ],
+    [
+        include_bytes!("samples/agent-unready.bin"),
+        include_bytes!("samples/agent-ready.bin"),
+    ],
+    [
+        include_bytes!("samples/job-unready.bin"),
+        include_bytes!("samples/job-ready.bin"),
+    ],
+];
+const MAGIC: &[u8] = b"k8s\0";
+
+// Paths of field numbers, from `runtime.Unknown` into the `Pod` that it wraps.
+const NAME: &[usize] = &[2, 1, 1];
+const NAMESPACE: &[usize] = &[2, 1, 3];
+pub(super) const UID: &[usize] = &[2, 1, 5];
+const CREATED: &[usize] = &[2, 1, 8];
+const FIRST_LABEL: &[usize] = &[2, 1, 11, 2];
+const OWNER_UID: &[usize] = &[2, 1, 13, 4];
+pub(super) const NODE_NAME: &[usize] = &[2, 2, 10];
+pub(super) const HOST_IP: &[usize] = &[2, 3, 5];
+const POD_IP: &[usize] = &[2, 3, 6];
+const STARTED: &[usize] = &[2, 3, 7];
+const IMAGE_ID: &[usize] = &[2, 3, 8, 7];
+pub(super) const CONTAINER_ID: &[usize] = &[2, 3, 8, 8];
+
+/// The length of the random end of a generated name.
+const SUFFIX_BYTES: usize = 5;
+const SHA256_DIGITS: usize = 64;
+/// The length of `111.201.131`.
+const OCTETS_BYTES: usize = 11;
+/// The length of the seconds since 1970 as a varint, until the year 3058.
+pub(super) const SECONDS_BYTES: usize = 5;
+
+/// A text that differs between pods.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Part {
+    Namespace,
+    App,
+    TemplateHash,
+    OwnerUid,
+    ImageDigest,
+    NameSuffix,
+    Uid,
+    VolumeSuffix,
+    Node,
+    PodIp,
+    ContainerId,
+}
+
+/// All places of one text.
+pub(super) struct Text {
+    pub(super) part: Part,
+    pub(super) length: usize,
+    pub(super) offsets: Vec<usize>,
+}
+
+/// The place of a timestamp's seconds.
+pub(super) struct Time {
+    pub(super) offset: usize,
+    /// The seconds since the creation, or `None` for the time of the latest change.
+    pub(super) age_s: Option<u64>,
+}
+
+pub(super) struct Sample {
+    pub(super) bytes: &'static [u8],
+    pub(super) namespace: Range<usize>,
+    pub(super) name: Range<usize>,
+    pub(super) texts: Vec<Text>,
+    pub(super) times: Vec<Time>,
+}
+
+impl Sample {
+    pub(super) fn all() -> [[Sample; 2]; 4] {
+        SAMPLES.map(|versions| versions.map(Sample::new))
+    }
+
+    fn new(bytes: &'static [u8]) -> Sample {
+        let first = |path| {
+            let text = field(bytes, path);
+            let offset = offsets(bytes, text)[0];
+            offset..offset + text.len()
+        };
+        Sample {
+            bytes,
+            namespace: first(NAMESPACE),
+            name: first(NAME),
+            texts: texts(bytes),
+            times: times(bytes),
+        }
+    }
+}
+
+fn texts(pod: &[u8]) -> Vec<Text> {
+    let end = |path, length: usize| {
+        let text = field(pod, path);
+        &text[text.len() - length..]
+    };
+    let after = |marker: &[u8]| Some(&pod[offsets(pod, marker).first()? + marker.len()..]);
+    // The value of the label pod-template-hash or controller-revision-hash, after its length.
+    let hash = after(b"-hash\x12").map(|rest| &rest[1..=usize::from(rest[0])]);
+    let volume = after(b"kube-api-access-").map(|rest| &rest[..SUFFIX_BYTES]);
+    let in_all = [
+        (Part::Namespace, field(pod, NAMESPACE)),
+        (Part::App, field(pod, FIRST_LABEL)),
+        (Part::OwnerUid, field(pod, OWNER_UID)),
+        (Part::ImageDigest, end(IMAGE_ID, SHA256_DIGITS)),
+        (Part::NameSuffix, end(NAME, SUFFIX_BYTES)),
+        (Part::Uid, field(pod, UID)),
+        (Part::Node, end(NODE_NAME, OCTETS_BYTES)),
+        (Part::Node, end(HOST_IP, OCTETS_BYTES)),
+        (Part::PodIp, end(POD_IP, OCTETS_BYTES)),
+        (Part::ContainerId, end(CONTAINER_ID, SHA256_DIGITS)),
+    ];
+    in_all
+        .into_iter()
+        .chain(hash.map(|text| (Part::TemplateHash, text)))
+        .chain(volume.map(|text| (Part::VolumeSuffix, text)))
+        .map(|(part, text)| Text {
+            part,
+            length: text.len(),
+            offsets: offsets(pod, text),
+        })
+        .collect()
+}
+
+fn times(pod: &[u8]) -> Vec<Time> {
+    let seconds = |mut bytes: &[u8]| varint(&mut bytes) as u64;
+    let [created, started] = [CREATED, STARTED].map(|path| seconds(&field(pod, path)[1..]));
+    // A timestamp has 8 bytes: field 1 with the seconds, and field 2 with no nanoseconds.
+    let is_time = |bytes: &[u8]| matches!(bytes, [8, 8, .., 0x10, 0]);
+    let windows = pod.windows(SECONDS_BYTES + 4).enumerate();
+    windows
+        .filter(|(_, bytes)| is_time(bytes))
+        .map(|(offset, bytes)| {
+            let time = seconds(&bytes[2..]);
+            Time {
+                offset: offset + 2,
+                age_s: (time <= started).then(|| time - created),
+            }
+        })
+        .collect()
+}
+
+fn offsets(pod: &[u8], text: &[u8]) -> Vec<usize> {
+    let windows = pod.windows(text.len()).enumerate();
+    windows
+        .filter(|(_, bytes)| *bytes == text)
+        .map(|(offset, _)| offset)
+        .collect()
+}
+
+/// The first field with this path. Panics if there is none: this is only for the samples, and pods made from them.
+pub(super) fn field<'a>(pod: &'a [u8], path: &[usize]) -> &'a [u8] {
+    path.iter().fold(&pod[MAGIC.len()..], |mut message, number| {
+        loop {
+            // Pods have only varints, and fields with a length.
+            let (tag, length) = (varint(&mut message), varint(&mut message));
+            if tag & 7 == 2 {
+                let (content, rest) = message.split_at(length);
+                if tag >> 3 == *number {
+                    return content;
+                }
+                message = rest;
+            }
+        }
+    })
+}
+
+#[allow(clippy::expect_used, reason = "the samples are constants")]
+fn varint(bytes: &mut &[u8]) -> usize {
+    prost::decode_length_delimiter(bytes).expect("the samples are valid")
+}
