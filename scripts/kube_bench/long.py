@@ -1,0 +1,122 @@
+"""The long form: one node that grows to millions of pods, and is then restarted, compacted, saved and restored."""
+
+import base64
+import os
+import shutil
+import subprocess
+import time
+from argparse import Namespace
+from collections.abc import Callable
+
+from kube.processes import Failure, say
+
+from .cluster import PREFIX, Cluster, disk_mb
+from .rows import Figures, ready_after_kill
+
+RATE = "updates a second with"
+PODS_PER_REPORT = 500_000
+SETTLE_SECONDS_MAX = 600
+# Concurrent creations end in any order, so an interrupted run leaves gaps among its last pods.
+GAP_PODS_MAX = 50_000
+
+
+def count_pods(cluster: Cluster) -> int:
+    key, end = (base64.b64encode(key).decode() for key in (PREFIX.encode(), PREFIX.encode() + b"\xff"))
+    return int(cluster.nodes[0].call("kv/range", {"key": key, "range_end": end, "count_only": True}).json().get("count", 0))
+
+
+def baseline(cluster: Cluster, args: Namespace) -> Figures:
+    if cluster.pods > args.pods:
+        say("  left out: the data that was kept has more pods")
+        return
+    cluster.fill(args.pods)
+    yield from update(cluster, args)
+
+
+def fill(cluster: Cluster, args: Namespace) -> Figures:
+    if cluster.pods < args.many_pods:
+        cluster.pods = max(0, cluster.pods - GAP_PODS_MAX)
+    started = time.monotonic()
+    while cluster.pods < args.many_pods:
+        rate = cluster.fill(min(args.many_pods, (cluster.pods // PODS_PER_REPORT + 1) * PODS_PER_REPORT))["rows"][0]["ops_per_s"]
+        say(f"  {cluster.pods:,} pods, {rate:,.0f} a second: disk {cluster.disk_mb():,.0f} MB, memory {cluster.memory_mb():,.0f} MB")
+    yield "time, s", time.monotonic() - started
+    cluster.settle()
+    yield f"disk with {cluster.pods:,} pods, MB", cluster.disk_mb()
+    yield "memory, MB", cluster.memory_mb()
+    yield "peak memory, MB", cluster.peak_memory_mb()
+
+
+def update(cluster: Cluster, args: Namespace) -> Figures:
+    cluster.settle()
+    phase, usage = cluster.update("--total", args.updates)
+    updates = phase["rows"][0]
+    yield f"{RATE} {cluster.pods:,} pods", updates["ops_per_s"]
+    yield "CPU time per update, µs", usage.cpu_seconds * 1e6 / updates["ops"]
+    yield "peak memory, MB", cluster.peak_memory_mb()
+
+
+def update_rate(figures: dict[str, dict[str, float]], side: str) -> float | None:
+    """The rate among the figures that `update` has yielded."""
+    return next((sides[side] for title, sides in figures.items() if title.startswith(RATE) and side in sides), None)
+
+
+def restart(cluster: Cluster, _: Namespace) -> Figures:
+    yield "ready after kill -9, s", ready_after_kill(cluster)
+    yield "peak memory, MB", cluster.peak_memory_mb()
+
+
+def compact(cluster: Cluster, _: Namespace) -> Figures:
+    started, before = time.monotonic(), cluster.usage()
+    (phase,) = cluster.kube("compact")
+    yield "time until the response, s", phase["seconds"]
+    cluster.settle(SETTLE_SECONDS_MAX)
+    yield "time until the node is idle, s", time.monotonic() - started
+    yield "CPU time, s", (cluster.usage() - before).cpu_seconds
+    yield "peak memory, MB", cluster.peak_memory_mb()
+    yield "disk, MB", cluster.disk_mb()
+
+
+def backup(cluster: Cluster, _: Namespace) -> Figures:
+    file = cluster.folder / "backup.db"
+    yield from _run(cluster.command("snapshot", "save", file))
+    yield "peak memory of the node, MB", cluster.peak_memory_mb()
+    yield "size, MB", file.stat().st_size / 1e6
+
+
+def restore(cluster: Cluster, _: Namespace) -> Figures:
+    """Restores beside the node's data, and starts the result in its place."""
+    node = cluster.nodes[0]
+    cluster.kill()
+    node.data = cluster.folder / "restored"
+    try:
+        yield from _run(cluster.command("snapshot", "restore", cluster.folder / "backup.db", "--data-dir", node.data))
+        yield "disk, MB", disk_mb(node.data)
+        yield "first start, s", cluster.start()
+        yield "peak memory of the node, MB", cluster.peak_memory_mb()
+        if (count := count_pods(cluster)) != cluster.pods:
+            raise Failure(f"{count} of {cluster.pods} pods were restored")
+    finally:
+        cluster.kill()
+        shutil.rmtree(node.data, ignore_errors=True)
+
+
+def _run(command: list[str]) -> Figures:
+    """The peak memory of a child is at least that of this script, about 25 MB."""
+    started = time.monotonic()
+    child = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+    try:
+        _, status, usage = os.wait4(child.pid, 0)
+    except BaseException:
+        child.kill()
+        raise
+    child.returncode = os.waitstatus_to_exitcode(status)
+    if child.returncode != 0:
+        raise Failure(f"{' '.join(command)} failed")
+    yield "time, s", time.monotonic() - started
+    yield "peak memory of the command, MB", usage.ru_maxrss * 1024 / 1e6
+
+
+STEPS: dict[str, Callable[[Cluster, Namespace], Figures]] = {
+    step.__name__: step for step in (baseline, fill, update, restart, compact, backup, restore)
+}

@@ -1,0 +1,164 @@
+"""The command line."""
+
+import argparse
+import os
+import resource
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+from kube import programs
+from kube.processes import ROOT, Failure, exit_on_signals, output_of, say
+
+from . import long
+from .cluster import Cluster, running
+from .results import SIDES, THIS, Results
+from .rows import ROWS, SCENES, Figures
+
+# Exceptions of a measurement that cost only its figures. The clock and the files of a node that has exited raise OSError.
+FAILURES = (Failure, OSError)
+
+
+def main(description: str) -> int:
+    args = _parse(description)
+    exit_on_signals()
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    results = Results(args.json, args.add)
+    try:
+        client = programs.quorate()
+        commands = {side: _command(side, client, args, results) for side in SIDES if side in args.sides}
+        run = _run_long if args.form == "long" else _compare
+        return 0 if run(commands, client, args, results) else 1
+    except FAILURES as failure:
+        print(f"FAILED: {failure}", file=sys.stderr)
+        return 1
+    finally:
+        if results.rows:
+            print(f"\n{results.table()}", flush=True)
+
+
+def _parse(description: str) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("form", nargs="?", default="compare", choices=["compare", "long"])
+    add("--rows", help=f"some of the rows, with commas; for long, of {','.join(long.STEPS)}")
+    add("--sides", help="some of etcd,against,this (default: all; for long, this)")
+    add("--against", metavar="REVISION", help="the revision to compare with, or the title of AGAINST_BINARY")
+    add("--json", type=Path, default=ROOT / "target/bench-kube.json", help="where figures are saved (target/bench-kube.json)")
+    add("--add", action="store_true", help="keep the figures in that file that are not measured again")
+    add("--keep", type=Path, metavar="DIR", help="long: keep data and backup in DIR, and continue with those that are there")
+    add("--many-pods", type=_positive, metavar="N", help="pods of list and restart (1,000,000), or of long (10,000,000)")
+    for flag, default, text in [
+        ("pods", 150_000, "pods of update, p99 and random, and of the baseline of long"),
+        ("updates", 60_000, "updates of update, random and long"),
+        ("seconds", 20, "duration of leases and of each half of p99; lag takes half of it, and put a quarter twice"),
+        ("rate", 500, "updates a second of p99"),
+        ("leases", 1_000, "leases"),
+        ("watchers", 1_000, "watchers of lag"),
+        ("watch-rate", 100, "puts a second of lag"),
+        ("stalled", 900, "watches that do not read, each on its own connection"),
+        ("stalled-mb", 53, "MB of events for them"),
+    ]:
+        add(f"--{flag}", type=_positive, default=default, metavar="N", help=f"{text} ({default:,})")
+    args = parser.parse_args()
+
+    def some_of(known: list[str], text: str | None, default: list[str]) -> list[str]:
+        names = text.split(",") if text else default
+        for name in set(names) - set(known):
+            parser.error(f"{name!r} is none of {', '.join(known)}")
+        return names
+
+    is_long = args.form == "long"
+    rows = list(long.STEPS) if is_long else ROWS
+    sides = [side for side in SIDES if side != "against" or args.against or os.environ.get("AGAINST_BINARY")]
+    args.spares_etcd = not args.sides and "against" in sides
+    args.rows = some_of(rows, args.rows, rows)
+    args.sides = some_of(sides, args.sides, [THIS] if is_long else sides)
+    args.many_pods = args.many_pods or (10_000_000 if is_long else 1_000_000)
+    if is_long and (len(args.sides) > 1 or "etcd" in args.sides):
+        parser.error("long takes one side: this or against")
+    if args.keep and not is_long:
+        parser.error("--keep is only for long")
+    return args
+
+
+def _positive(text: str) -> int:
+    digits = text.replace(",", "")
+    if not digits.isdecimal() or int(digits) == 0:
+        raise argparse.ArgumentTypeError(f"{text!r} is no positive number")
+    return int(digits)
+
+
+def _command(side: str, client: Path, args: argparse.Namespace, results: Results) -> list[str]:
+    """The command that starts a node. Also notes the title of the side."""
+    if side == "etcd":
+        etcd = programs.etcd()
+        results.titles[side] = f"etcd {programs.version_of_etcd(etcd)}"
+        return [str(etcd)]
+    if side == THIS:
+        results.titles[side] = "Quorate"
+        return [str(client), "node"]
+    build = ["bash", "-c", 'cd "$0" && . scripts/lib-cluster.sh && binary_of "$1"', str(ROOT), args.against]
+    program = Path(os.environ.get("AGAINST_BINARY") or output_of(build).splitlines()[-1]).absolute()
+    results.titles[side] = args.against or program.name
+    return [str(program), "node"]
+
+
+def _compare(commands: dict[str, list[str]], client: Path, args: argparse.Namespace, results: Results) -> bool:
+    """Returns whether all succeeded. A failure costs only the remaining rows of its cluster."""
+    has_succeeded = True
+    for scene in SCENES:
+        rows = {name: row for name, row in scene.rows.items() if name in args.rows}
+        for side, command in commands.items():
+            if not rows or (side == "etcd" and scene.has_many_pods and args.spares_etcd):
+                continue
+            try:
+                with _temporary_folder() as folder, running(command, client, Path(folder), scene.nodes) as cluster:
+                    for name, row in rows.items():
+                        _measure(name, row, side, cluster, args, results)
+            except FAILURES as failure:
+                say(f"FAILED: {failure}")
+                has_succeeded = False
+    return has_succeeded
+
+
+def _run_long(commands: dict[str, list[str]], client: Path, args: argparse.Namespace, results: Results) -> bool:
+    ((side, command),) = commands.items()
+    with _temporary_folder() as temporary:
+        folder = (args.keep or Path(temporary)).absolute()
+        folder.mkdir(parents=True, exist_ok=True)
+        with running(command, client, folder, 1) as cluster:
+            cluster.pods = long.count_pods(cluster)
+            for name, step in long.STEPS.items():
+                if name in args.rows:
+                    cluster.reset_peak_memory()
+                    _measure(f"long {name}", step, side, cluster, args, results)
+    small, large = (long.update_rate(results.rows.get(f"long {name}", {}), side) for name in ("baseline", "update"))
+    if small and large:
+        results.add("long update", "updates a second, against the baseline", side, large / small)
+    return True
+
+
+def _measure(
+    name: str,
+    row: Callable[[Cluster, argparse.Namespace], Figures],
+    side: str,
+    cluster: Cluster,
+    args: argparse.Namespace,
+    results: Results,
+) -> None:
+    say(f"{name}: {results.titles[side]}")
+    for index, (title, value) in enumerate(row(cluster, args)):
+        if index == 0:
+            results.forget(name, side)
+        results.add(name, title, side, value)
+    while cluster.errors:
+        kind, count = cluster.errors.popitem()
+        results.add(name, f"errors: {kind}", side, count)
+
+
+def _temporary_folder() -> tempfile.TemporaryDirectory[str]:
+    # /tmp may be in memory, where a sync costs nothing.
+    return tempfile.TemporaryDirectory(prefix="quorate-bench.", dir=os.environ.get("TMPDIR", "/var/tmp"))

@@ -1,0 +1,189 @@
+"""The measurements of the comparison. Each yields its figures with their titles."""
+
+import json
+import shutil
+import subprocess
+import time
+from argparse import Namespace
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from kube.processes import Failure, say
+
+from . import streams
+from .cluster import PREFIX, Cluster
+
+Figures = Iterator[tuple[str, float]]
+
+LEASE_TTL_SECONDS = 10
+RENEWAL_INTERVAL_SECONDS = LEASE_TTL_SECONDS / 3
+LEASE_CONNECTIONS = 30
+POD_BYTES = 2_967
+# The updates before a node is killed, so that it has a log to replay.
+UPDATES_BEFORE_KILL = 10_000
+
+
+def update(cluster: Cluster, args: Namespace, *flags: str) -> Figures:
+    created = cluster.fill(args.pods, *flags)
+    cluster.settle()
+    yield "values, MB", created["value_bytes"] / 1e6
+    yield "creations a second, without watches", created["rows"][0]["ops_per_s"]
+    yield "disk of a node before the updates, MB", cluster.disk_mb()
+    phase, usage = cluster.update("--total", args.updates, *flags)
+    updates = phase["rows"][0]
+    yield "updates a second, 128 clients", updates["ops_per_s"]
+    yield "CPU time of all nodes per update, µs", usage.cpu_seconds * 1e6 / updates["ops"]
+    yield "written per update, all nodes, kB", usage.written_bytes / 1e3 / updates["ops"]
+    yield "disk of a node, MB", cluster.disk_mb()
+    yield "peak memory of a node, MB", cluster.peak_memory_mb()
+
+
+def random(cluster: Cluster, args: Namespace) -> Figures:
+    return update(cluster, args, "--random")
+
+
+def p99(cluster: Cluster, args: Namespace) -> Figures:
+    cluster.fill(args.pods)
+    cluster.settle()
+    every = _duration(args.seconds / 4)
+    p99s = []
+    for title, flags in [("alone", []), ("with lists and compactions", ["--list-every", every, "--compact-every", every])]:
+        phase, usage = cluster.update("--rate", args.rate, "--duration", _duration(args.seconds), *flags)
+        updates, *others = phase["rows"]
+        p99s.append(updates["p99_ms"])
+        yield f"p99 at {args.rate:,} updates a second {title}, ms", updates["p99_ms"]
+        yield f"written per update {title}, all nodes, kB", usage.written_bytes / 1e3 / updates["ops"]
+        if others:
+            yield "pages listed meanwhile", others[0]["ops"]
+            yield "compactions meanwhile", others[1]["ops"]
+    yield "p99 with lists and compactions, against alone", p99s[1] / p99s[0]
+    yield "peak memory of a node, with lists, MB", cluster.peak_memory_mb()
+
+
+def put(cluster: Cluster, args: Namespace) -> Figures:
+    cluster.settle()
+    load = ["put", "--clients", 1, "--conns", 1, "--duration", _duration(args.seconds / 4)]
+    before = cluster.usage()
+    (phase,) = cluster.bench(*load)
+    usage, puts = cluster.usage() - before, phase["rows"][0]
+    yield "puts a second, one client", puts["ops_per_s"]
+    yield "CPU time of all nodes per put, µs", usage.cpu_seconds * 1e6 / puts["ops"]
+    yield "written per put, all nodes, kB", usage.written_bytes / 1e3 / puts["ops"]
+    if not shutil.which("perf"):
+        say("  system calls and context switches are not counted: perf is missing")
+        return
+    # In a run of its own, because counting slows down every call.
+    events = {"raw_syscalls:sys_enter": "system calls", "context-switches": "context switches"}
+    counts = cluster.folder / "perf.csv"
+    perf = ["perf", "stat", "-x,", "-o", str(counts), "-e", ",".join(events), "-p", ",".join(str(node.pid) for node in cluster.nodes)]
+    done = subprocess.run([*perf, "--", *cluster.command("bench", *load, "-w", "json")], capture_output=True, text=True, check=False)
+    if done.returncode != 0:
+        say(f"  system calls and context switches are not counted: {done.stderr}")
+        return
+    counted = {cells[2]: cells[0] for line in counts.read_text().splitlines() if len(cells := line.split(",")) > 2}
+    for event, title in events.items():
+        yield f"{title} per put, all nodes", float(counted[event]) / json.loads(done.stdout)["rows"][0]["ops"]
+
+
+def lag(cluster: Cluster, args: Namespace) -> Figures:
+    before = cluster.usage()
+    total = max(1, int(args.watch_rate * args.seconds / 2))
+    (phase,) = cluster.bench("watch", "--watchers", args.watchers, "--rate", args.watch_rate, "--total", total)
+    puts, events = phase["rows"]
+    yield "puts a second", puts["ops_per_s"]
+    yield f"lag p99 of {args.watchers:,} watchers, ms", events["p99_ms"]
+    yield "CPU time of all nodes per event, µs", (cluster.usage() - before).cpu_seconds * 1e6 / events["ops"]
+
+
+def leases(cluster: Cluster, args: Namespace) -> Figures:
+    cluster.settle()
+    ports = [cluster.nodes[number % len(cluster.nodes)].port for number in range(min(LEASE_CONNECTIONS, args.leases))]
+    with streams.opened(ports, "Lease/LeaseKeepAlive", reads=True) as renewers:
+        started, sent = time.monotonic(), 0
+
+        def renew_for(seconds: float) -> None:
+            nonlocal sent
+            for _ in range(round(seconds / RENEWAL_INTERVAL_SECONDS * args.leases)):
+                time.sleep(max(0, started + sent * RENEWAL_INTERVAL_SECONDS / args.leases - time.monotonic()))
+                lease = sent % args.leases + 1
+                if sent < args.leases:
+                    cluster.nodes[-1].call("lease/grant", {"ID": lease, "TTL": LEASE_TTL_SECONDS}).json()
+                renewers[lease % len(renewers)].send(b"\x08" + streams.varint(lease))
+                sent += 1
+
+        # The first round grants. During the second, the nodes finish writing that.
+        renew_for(2 * RENEWAL_INTERVAL_SECONDS)
+        before, began = cluster.usage(), time.monotonic()
+        renew_for(args.seconds)
+        usage, minutes = cluster.usage() - before, (time.monotonic() - began) / 60
+        streams.wait_for_responses(renewers)
+        alive = len(cluster.nodes[-1].call("lease/leases", {}).json().get("leases", []))
+        if alive != args.leases or any(stream.has_ended for stream in renewers):
+            raise Failure(f"not all renewals succeeded: {alive} of {args.leases} leases are alive")
+    yield f"{args.leases:,} leases: written by a node per minute, MB", usage.written_bytes / 1e6 / len(cluster.nodes) / minutes
+    yield "CPU time of all nodes per minute, s", usage.cpu_seconds / minutes
+
+
+def stalled(cluster: Cluster, args: Namespace) -> Figures:
+    request = streams.field(1, streams.field(1, PREFIX.encode()) + streams.field(2, PREFIX.encode() + b"\xff"))
+    with streams.opened([cluster.nodes[0].port] * args.stalled, "Watch/Watch", reads=False) as watches:
+        for watch in watches:
+            watch.send(request)
+        streams.wait_for_responses(watches)
+        created = cluster.fill(args.stalled_mb * 1_000_000 // POD_BYTES)
+        cluster.settle()
+        yield "events, MB", created["value_bytes"] / 1e6
+        yield f"memory with {args.stalled:,} watches that do not read, MB", cluster.memory_mb()
+        yield "peak memory, MB", cluster.peak_memory_mb()
+        yield "watches that the node has ended", sum(watch.has_ended for watch in watches)
+
+
+def lists(cluster: Cluster, args: Namespace) -> Figures:
+    times = []
+    for pods in (max(1, args.many_pods // 10), args.many_pods):
+        cluster.fill(pods)
+        cluster.settle()
+        before = cluster.usage()
+        (phase,) = cluster.kube("list", "--pods", pods)
+        times.append((cluster.usage() - before).cpu_seconds)
+        if phase["pods"] != pods:
+            raise Failure(f"a list has {phase['pods']} of {pods} pods")
+        yield f"CPU time to list {pods:,} pods, s", times[-1]
+    yield "CPU time for ten times the pods, factor", times[1] / times[0]
+
+
+def restart(cluster: Cluster, args: Namespace) -> Figures:
+    cluster.fill(args.many_pods)
+    yield f"ready after kill -9, {args.many_pods:,} pods, s", ready_after_kill(cluster)
+    yield "memory then, MB", cluster.memory_mb()
+    yield "disk then, MB", cluster.disk_mb()
+
+
+def ready_after_kill(cluster: Cluster) -> float:
+    updates = min(UPDATES_BEFORE_KILL, cluster.pods)
+    cluster.update("--total", updates, "--working-set", updates, "--watchers", 0, settles=False)
+    cluster.kill()
+    return cluster.start()
+
+
+def _duration(seconds: float) -> str:
+    return f"{max(1, round(seconds * 1000))}ms"
+
+
+@dataclass(frozen=True)
+class Scene:
+    """Rows that share a cluster, in their order."""
+
+    nodes: int
+    rows: dict[str, Callable[[Cluster, Namespace], Figures]]
+    has_many_pods: bool = False
+
+
+SCENES = [
+    Scene(3, {"update": update, "p99": p99}),
+    Scene(3, {"put": put, "lag": lag, "leases": leases}),
+    Scene(1, {"stalled": stalled}),
+    Scene(1, {"list": lists, "restart": restart}, has_many_pods=True),
+    Scene(3, {"random": random}),
+]
+ROWS = [name for scene in SCENES for name in scene.rows]

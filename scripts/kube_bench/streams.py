@@ -1,0 +1,116 @@
+"""gRPC streams for clients that mostly wait: so little of HTTP/2 that a script can hold a thousand, and decide not to read.
+
+The JSON gateway would be simpler, but it takes another path through both stores, and costs etcd much more.
+"""
+
+import selectors
+import socket
+import struct
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from kube.processes import HOST, Failure
+
+PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
+ACK = END_STREAM = 1
+END_HEADERS = 4
+FRAME_HEADER_BYTES = 9
+STREAM = 1
+FIRST_WINDOW_BYTES = 65_535
+WAIT_SECONDS_MAX = 60
+
+
+def varint(number: int) -> bytes:
+    return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + varint(number >> 7)
+
+
+def field(number: int, content: bytes) -> bytes:
+    """A field of protobuf that has a length."""
+    return varint(number << 3 | 2) + varint(len(content)) + content
+
+
+def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    return len(payload).to_bytes(3, "big") + struct.pack(">BBI", kind, flags, stream) + payload
+
+
+class Stream:
+    """One call on its own connection. Unless it `reads`, the server can send only its first window."""
+
+    def __init__(self, port: int, method: str, reads: bool) -> None:
+        self.socket = socket.create_connection((HOST, port), WAIT_SECONDS_MAX)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.has_ended = False
+        self.has_data = threading.Event()
+        self._reads = reads
+        self._unread = b""
+        self._consumed_bytes = 0
+        self._sending = threading.Lock()
+        headers = {":method": "POST", ":scheme": "http", ":path": f"/etcdserverpb.{method}", ":authority": HOST}
+        headers |= {"content-type": "application/grpc", "te": "trailers"}
+        literals = b"".join(b"\0" + varint(len(n)) + n.encode() + varint(len(v)) + v.encode() for n, v in headers.items())
+        self._send(PREFACE + frame(SETTINGS, 0, 0, b"") + frame(HEADERS, END_HEADERS, STREAM, literals))
+
+    def send(self, message: bytes) -> None:
+        """Ignores the server's window, which a few small messages a second do not fill."""
+        self._send(frame(DATA, 0, STREAM, struct.pack(">BI", 0, len(message)) + message))
+
+    def receive(self) -> None:
+        try:
+            received = self.socket.recv(1 << 16)
+            self.has_ended |= not received
+            self._unread += received
+            while len(self._unread) >= (end := FRAME_HEADER_BYTES + int.from_bytes(self._unread[:3], "big")):
+                self._handle(self._unread[3], self._unread[4], self._unread[FRAME_HEADER_BYTES:end])
+                self._unread = self._unread[end:]
+        except OSError:
+            self.has_ended = True
+
+    def _handle(self, kind: int, flags: int, payload: bytes) -> None:
+        if kind in (SETTINGS, PING) and not flags & ACK:
+            self._send(frame(kind, ACK, 0, payload if kind == PING else b""))
+        elif kind in (RST_STREAM, GOAWAY) or (kind in (DATA, HEADERS) and flags & END_STREAM):
+            self.has_ended = True
+        elif kind == DATA:
+            self.has_data.set()
+            self._consumed_bytes += len(payload)
+            if self._reads and self._consumed_bytes > FIRST_WINDOW_BYTES // 4:
+                increment, self._consumed_bytes = struct.pack(">I", self._consumed_bytes), 0
+                self._send(frame(WINDOW_UPDATE, 0, 0, increment) + frame(WINDOW_UPDATE, 0, STREAM, increment))
+
+    def _send(self, frames: bytes) -> None:
+        with self._sending:
+            self.socket.sendall(frames)
+
+
+def wait_for_responses(streams: list[Stream]) -> None:
+    if not all(stream.has_data.wait(WAIT_SECONDS_MAX) for stream in streams):
+        raise Failure("a stream got no response")
+
+
+@contextmanager
+def opened(ports: list[int], method: str, reads: bool) -> Iterator[list[Stream]]:
+    """A stream to each of the ports. A thread answers the pings of the servers."""
+    streams = [Stream(port, method, reads) for port in ports]
+    is_over = threading.Event()
+
+    def receive() -> None:
+        with selectors.DefaultSelector() as selector:
+            for stream in streams:
+                selector.register(stream.socket, selectors.EVENT_READ, stream)
+            while not is_over.is_set():
+                for key, _ in selector.select(0.1):
+                    key.data.receive()
+                    if key.data.has_ended:
+                        selector.unregister(key.fileobj)
+
+    thread = threading.Thread(target=receive, daemon=True)
+    thread.start()
+    try:
+        yield streams
+    finally:
+        is_over.set()
+        thread.join()
+        for stream in streams:
+            stream.socket.close()
