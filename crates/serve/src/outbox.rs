@@ -5,6 +5,9 @@
 //! each response costs more than reading a key. So a connection with other requests in progress first lets all ready tasks
 //! run, and then sends what they have added. It is not polled while they run, although their responses wake it: hyper and
 //! h2 would look for new frames, timeouts and pings after each of them.
+//!
+//! h2 also flushes after every large frame, only to make room for the next one. Such a flush sends nothing. The one that
+//! h2 ends with does, and if there is none, [`Turn::poll_between`] causes it.
 
 use std::{
     io,
@@ -26,6 +29,8 @@ use crate::clients::Connection;
 
 /// Data beyond this is sent without waiting for more.
 const FULL_BYTES: usize = 64 << 10;
+/// h2 flushes after a frame of this size, even if more are ready.
+const LARGE_FRAME_BYTES: usize = 1 << 10;
 /// A buffer that has grown beyond this is not kept.
 const KEPT_BYTES: usize = 4 << 10;
 
@@ -38,6 +43,8 @@ pub(crate) struct Outbox<T> {
     data: Vec<u8>,
     /// How much of the data has been sent.
     sent: usize,
+    /// How much has been written since the last flush.
+    unflushed: usize,
     /// Whether a turn of the other tasks has begun since the last data was sent.
     has_waited: bool,
     turn: Arc<Turn>,
@@ -47,6 +54,8 @@ pub(crate) struct Outbox<T> {
 #[derive(Default)]
 pub(crate) struct Turn {
     is_running: AtomicBool,
+    /// Whether the last flush has left its data for the next one.
+    needs_flush: AtomicBool,
     connection: AtomicWaker,
 }
 
@@ -61,11 +70,16 @@ impl Turn {
     /// Polls the connection, unless a turn is in progress. Its end wakes the connection.
     pub(crate) fn poll_between<F: Future>(
         &self,
-        connection: Pin<&mut F>,
+        mut connection: Pin<&mut F>,
         context: &mut Context<'_>,
     ) -> Poll<F::Output> {
-        ready!(self.poll_over(context));
-        connection.poll(context)
+        loop {
+            ready!(self.poll_over(context));
+            let polled = connection.as_mut().poll(context);
+            if polled.is_ready() || !self.needs_flush.swap(false, SeqCst) {
+                return polled;
+            }
+        }
     }
 
     fn poll_over(&self, context: &mut Context<'_>) -> Poll<()> {
@@ -94,6 +108,7 @@ impl<T> Outbox<T> {
             connection,
             data: Vec::new(),
             sent: 0,
+            unflushed: 0,
             has_waited: false,
             turn: Arc::default(),
         }
@@ -130,10 +145,17 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Outbox<T> {
             ready!(self.poll_send(context))?;
         }
         self.data.extend_from_slice(data);
+        self.unflushed += data.len();
         Poll::Ready(Ok(data.len()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let is_full = self.data.len() >= FULL_BYTES;
+        let more_may_follow = std::mem::take(&mut self.unflushed) >= LARGE_FRAME_BYTES && !is_full;
+        self.turn.needs_flush.store(more_may_follow, SeqCst);
+        if more_may_follow {
+            return Poll::Ready(Ok(()));
+        }
         if !self.data.is_empty() {
             if !self.has_waited && self.connection.has_more_requests() {
                 self.has_waited = true;
@@ -246,6 +268,29 @@ mod tests {
         let _requests = [busy.begin().unwrap(), busy.begin().unwrap()];
         assert_eq!(written(busy).await, ["response ".repeat(4)]);
         assert!(written(connection()).await.len() > 1);
+    }
+
+    #[tokio::test]
+    async fn large_frames_are_sent_together() {
+        let writes = Writes::default();
+        let mut outbox = Outbox::new(writes.clone(), connection());
+        let (turn, mut frames) = (outbox.turn(), 10);
+        let http = pin!(poll_fn(|context| {
+            // Like h2, it flushes whenever it is polled.
+            assert!(Pin::new(&mut outbox).poll_flush(context).is_ready());
+            for _ in 0..std::mem::take(&mut frames) {
+                let frame = [b'x'; FULL_BYTES / 4];
+                assert!(Pin::new(&mut outbox).poll_write(context, &frame).is_ready());
+                assert!(Pin::new(&mut outbox).poll_flush(context).is_ready());
+            }
+            Poll::<()>::Pending
+        }));
+        assert!(
+            turn.poll_between(http, &mut Context::from_waker(Waker::noop()))
+                .is_pending()
+        );
+        let sizes: Vec<_> = writes.0.lock().iter().map(String::len).collect();
+        assert_eq!(sizes, [FULL_BYTES, FULL_BYTES, FULL_BYTES / 2]);
     }
 
     #[tokio::test]
