@@ -7,11 +7,13 @@
 #[path = "watch/property.rs"]
 mod property;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use common::until;
 use futures::FutureExt;
 use kv_core::{Command, Compact, DeleteRange, Put, Record};
-use kv_node::watch::{Filter, Hub, Interest, SubscriptionError, WatchSpec};
+use kv_node::watch::{Event, Feed, Filter, Hub, Interest, Notification, SubscriptionError, WatchSpec};
 use kv_store::{Options, Store};
 use proptest::prelude::ProptestConfig;
 
@@ -153,4 +155,63 @@ async fn watches_have_a_bound() {
     );
     drop(feed);
     assert_eq!(hub.stats().watches, 0);
+}
+
+/// The events that a feed with one watch receives, up to a revision.
+async fn events_through(feed: &mut Feed, revision: i64) -> Vec<Arc<Event>> {
+    let mut received: Vec<Arc<Event>> = Vec::new();
+    while received.last().is_none_or(|last| last.at.main < revision) {
+        for notification in feed.next().await.unwrap() {
+            match notification {
+                Notification::Events { events, .. } => received.extend(events),
+                Notification::Compacted { .. } => panic!("{notification:?}"),
+            }
+        }
+    }
+    received
+}
+
+#[tokio::test]
+async fn watches_share_events_wherever_they_come_from() {
+    let store = Store::in_memory(Options::default()).unwrap();
+    let hub = Hub::new(store.clone());
+    let apply = |index, command| {
+        let applied = store.apply(&[(index, Some(command))], Bytes::new());
+        hub.publish(&applied.unwrap().records);
+    };
+    let watch = |start_revision| {
+        let mut feed = hub.feed().unwrap();
+        let spec = WatchSpec {
+            interest: everything(),
+            start_revision,
+            filter: Filter::default(),
+            previous: true,
+            tag: 0,
+        };
+        feed.add(spec).unwrap();
+        feed
+    };
+    let put = |index| apply(index, put_of("a", vec![b'v'; 100_000]));
+    (1..=5).for_each(put);
+    let mut live: Vec<Feed> = (0..100).map(|_| watch(0)).collect();
+    // More than an inbox takes.
+    (6..=30).for_each(put);
+    let stats = hub.stats();
+    assert!(
+        stats.fell_behind == 100 && stats.waiting_bytes < 2 << 20,
+        "{stats:?}"
+    );
+    let same = |a: &[Arc<Event>], b: &[Arc<Event>]| a.iter().map(Arc::as_ptr).eq(b.iter().map(Arc::as_ptr));
+    let first = events_through(&mut live[0], 31).await;
+    assert!(same(&first, &events_through(&mut live[1], 31).await));
+    let stored = events_through(&mut watch(2), 31).await;
+    assert!(same(&stored, &events_through(&mut watch(2), 31).await));
+
+    // As in etcd, a compaction takes the previous value of its own revision, although others still hold it.
+    for (index, revision) in [(31, 4), (32, 30)] {
+        assert!(stored[revision as usize - 2].previous().is_some());
+        apply(index, Command::Compact(Compact { revision }));
+        let events = events_through(&mut watch(revision), 31).await;
+        assert!(events[0].previous().is_none() && events[1].previous().is_some());
+    }
 }

@@ -269,6 +269,7 @@ impl Api {
         caller: Caller,
         command: Command,
     ) -> Result<(i64, Response), ApiError> {
+        self.0.node.hub().priority().yield_to_watches().await;
         let proposed = self.0.node.propose_by(caller, command, self.deadline()).await;
         let outcome = proposed.inspect_err(|_| self.0.metrics.proposals_failed.increment(1))?;
         Ok((outcome.revision, outcome.result?))

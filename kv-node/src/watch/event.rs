@@ -1,8 +1,12 @@
 //! The events that watches receive.
 
-use std::sync::OnceLock;
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicUsize, Ordering},
+};
 
 use kv_core::{KeyValue, Record, Revision};
+use tokio::sync::{Mutex, MutexGuard};
 
 /// Which events a watch leaves out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,10 +34,24 @@ pub struct Event {
     /// What was written.
     pub record: Record,
     previous: OnceLock<Option<KeyValue>>,
+    looking_up: Mutex<()>,
+    /// Without and with the previous value.
+    encoded_len: [OnceLock<usize>; 2],
+    /// How often it is in inboxes.
+    waiting: AtomicUsize,
 }
 
 /// Approximate memory use of an event, without its key and value.
 const OVERHEAD_BYTES: usize = 256;
+
+/// The approximate memory use of the event of a record.
+pub(super) fn bytes_of(record: &Record) -> usize {
+    OVERHEAD_BYTES
+        + match record {
+            Record::Put(kv) => kv.key.len() + kv.value.len(),
+            Record::Delete { key } => key.len(),
+        }
+}
 
 impl Event {
     pub(crate) fn new(at: Revision, record: Record) -> Event {
@@ -42,7 +60,14 @@ impl Event {
         if matches!(&record, Record::Put(kv) if kv.create_revision == at.main) {
             previous.get_or_init(|| None);
         }
-        Event { at, record, previous }
+        Event {
+            at,
+            record,
+            previous,
+            looking_up: Mutex::new(()),
+            encoded_len: Default::default(),
+            waiting: AtomicUsize::new(0),
+        }
     }
 
     /// The key-value pair before the revision of the event. `None` if the key did not exist, if that revision was
@@ -60,12 +85,28 @@ impl Event {
         self.previous.get_or_init(|| previous);
     }
 
+    /// Waits until no other feed looks up the previous values from this event on.
+    pub(super) async fn turn_to_look_up(&self) -> MutexGuard<'_, ()> {
+        self.looking_up.lock().await
+    }
+
+    /// The size of the event in a response. Only the first watch has to `measure` it.
+    pub(crate) fn encoded_len(&self, with_previous: bool, measure: impl FnOnce() -> usize) -> usize {
+        *self.encoded_len[usize::from(with_previous)].get_or_init(measure)
+    }
+
+    /// Notes that it was put into an inbox. Returns whether it was in none before.
+    pub(super) fn enter_inbox(&self) -> bool {
+        self.waiting.fetch_add(1, Ordering::AcqRel) == 0
+    }
+
+    /// Notes that it was taken from an inbox. Returns whether it is in none now.
+    pub(super) fn leave_inbox(&self) -> bool {
+        self.waiting.fetch_sub(1, Ordering::AcqRel) == 1
+    }
+
     /// The approximate memory use.
     pub fn bytes(&self) -> usize {
-        OVERHEAD_BYTES
-            + match &self.record {
-                Record::Put(kv) => kv.key.len() + kv.value.len(),
-                Record::Delete { key } => key.len(),
-            }
+        bytes_of(&self.record)
     }
 }

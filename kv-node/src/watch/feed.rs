@@ -5,12 +5,13 @@ use std::{
     sync::Arc,
 };
 
-use kv_store::{History, HistoryError, StoreFault};
+use kv_store::{HistoryError, StoreFault};
 
 use super::{
-    Event, FEED_WATCHES_MAX, Filter, HISTORY_LIMITS, Hub, Interest,
+    Event, FEED_WATCHES_MAX, Filter, HISTORY_LIMITS, Hub, Interest, LATE_BYTES,
     inbox::{Delivery, Inbox},
     index::Index,
+    recent::Past,
 };
 use crate::runtime::blocking::block_in_place;
 
@@ -87,6 +88,8 @@ pub struct Feed {
     found: Vec<Notification>,
     /// Whether to read history before the inbox.
     history_first: bool,
+    /// Whether the last notifications came from the history, or from an inbox that was filling up.
+    is_late: bool,
 }
 
 struct Watch {
@@ -109,6 +112,7 @@ impl Feed {
             behind_count: 0,
             found: Vec::new(),
             history_first: false,
+            is_late: false,
         }
     }
 
@@ -180,6 +184,11 @@ impl Feed {
         self.hub.published()
     }
 
+    /// Whether the watches had trouble keeping up with the writes when they got their last notifications.
+    pub(crate) fn is_late(&self) -> bool {
+        self.is_late
+    }
+
     /// Waits for notifications, at most one for each watch. The result can be empty, for example when a watch has
     /// just caught up. Nothing is lost if the call is cancelled.
     ///
@@ -197,10 +206,7 @@ impl Feed {
                 return Ok(Vec::new());
             }
             if self.found.is_empty() && self.behind_count > 0 {
-                let hub = self.hub.clone();
-                // The semaphore is never closed.
-                let _permit = hub.reads().acquire().await;
-                self.read_history()?;
+                self.read_history().await?;
                 if self.found.is_empty() {
                     return Ok(Vec::new());
                 }
@@ -226,6 +232,7 @@ impl Feed {
             Some(from) => from - 1,
             None => published.max(last),
         };
+        self.is_late = taken.bytes >= LATE_BYTES || taken.closed_from.is_some();
         let had_any = !taken.ready.is_empty() || taken.closed_from.is_some();
         self.sort_out(taken.ready, through);
         if let Some(from) = taken.closed_from {
@@ -237,11 +244,16 @@ impl Feed {
     /// Turns deliveries into notifications, one for each watch.
     fn sort_out(&mut self, deliveries: Vec<Delivery>, through: i64) {
         let mut events: BTreeMap<WatchKey, Vec<Arc<Event>>> = BTreeMap::new();
-        for delivery in deliveries {
-            events
-                .entry(WatchKey(delivery.watch))
-                .or_default()
-                .push(delivery.event);
+        let mut deliveries = deliveries.into_iter();
+        // Most streams have a single watch, which is then looked up only once.
+        while let Some(&Delivery { watch, .. }) = deliveries.as_slice().first() {
+            let same = deliveries
+                .as_slice()
+                .iter()
+                .take_while(|next| next.watch == watch)
+                .count();
+            let same = deliveries.by_ref().take(same).map(|delivery| delivery.event);
+            events.entry(WatchKey(watch)).or_default().extend(same);
         }
         for (key, events) in events {
             // Remaining events of a watch that has ended are dropped.
@@ -258,7 +270,7 @@ impl Feed {
     }
 
     /// Called when the inbox was closed: the live watches lack all events from a revision on, so they continue
-    /// from the store.
+    /// from the history.
     fn fall_behind(&mut self, from: i64) {
         let hub = self.hub.clone();
         let live = self.watches.iter().filter(|(_, watch)| watch.is_live);
@@ -284,37 +296,51 @@ impl Feed {
     }
 
     /// Reads the next part of the history for the watches that are behind.
-    fn read_history(&mut self) -> Result<(), StoreFault> {
-        self.history_first = false;
+    async fn read_history(&mut self) -> Result<(), StoreFault> {
         let behind = self.watches.values().filter(|watch| !watch.is_live);
         let Some(from) = behind.map(|watch| watch.next).min() else {
             return Ok(());
         };
-        let wanted = |key: &[u8]| self.behind.any(key);
-        match block_in_place(|| self.hub.store().history(from, wanted, HISTORY_LIMITS)) {
-            Ok(history) => {
-                self.take_history(history);
+        let past = self.past(from).await;
+        (self.history_first, self.is_late) = (false, true);
+        match past {
+            Ok(past) => {
+                self.take_history(past);
                 self.go_live();
-                Ok(())
             }
-            Err(HistoryError::Compacted(compacted)) => {
-                self.end_compacted(compacted);
-                Ok(())
-            }
-            Err(HistoryError::StoreFault(fault)) => Err(fault),
+            Err(HistoryError::Compacted(compacted)) => self.end_compacted(compacted),
+            Err(HistoryError::StoreFault(fault)) => return Err(fault),
         }
+        Ok(())
     }
 
-    fn take_history(&mut self, history: History) {
-        let (mut deliveries, mut last, mut through) = (Vec::new(), 0, history.through);
-        for (at, record) in history.records {
+    /// Events from a revision on, including all that the watches that are behind want.
+    async fn past(&self, from: i64) -> Result<Past, HistoryError> {
+        // Nothing else may make this task yield, if its watches want none of the events.
+        tokio::task::coop::consume_budget().await;
+        if let Some(past) = self.hub.recent(from) {
+            return Ok(past);
+        }
+        // The semaphore is never closed.
+        let _permit = self.hub.reads().acquire().await;
+        let wanted = |key: &[u8]| self.behind.any(key);
+        block_in_place(|| {
+            Ok(self
+                .hub
+                .share(self.hub.store().history(from, wanted, HISTORY_LIMITS)?))
+        })
+    }
+
+    fn take_history(&mut self, past: Past) {
+        let (mut deliveries, mut last, mut through) = (Vec::new(), 0, past.through);
+        for event in past.events {
+            let at = event.at;
             if at.main != last && deliveries.len() >= HISTORY_EVENTS_MAX {
                 // The rest is read again.
                 through = at.main - 1;
                 break;
             }
             last = at.main;
-            let event = Arc::new(Event::new(at, record));
             self.behind.each(event.record.key(), |key| {
                 let watch = &self.watches[key];
                 if at.main >= watch.next && watch.spec.filter.passes(&event.record) {
@@ -392,21 +418,30 @@ impl Feed {
         // Many watches may have got the same event.
         lacking.sort_unstable_by_key(|event| event.at);
         lacking.dedup_by_key(|event| event.at);
-        if lacking.is_empty() {
-            return Ok(());
+        // Other feeds have been woken by the same events, and run while this one reads the store.
+        while let Some(first) = lacking.first().cloned() {
+            let _turn = first.turn_to_look_up().await;
+            lacking.retain(|event| event.lacks_previous());
+            if first.lacks_previous() {
+                return self.read_previous(&lacking).await;
+            }
         }
+        Ok(())
+    }
+
+    async fn read_previous(&self, events: &[Arc<Event>]) -> Result<(), StoreFault> {
         let _permit = self.hub.reads().acquire().await;
-        let writes = lacking
+        let writes = events
             .iter()
             .map(|event| (&event.record.key()[..], event.at.main));
         let look_up = || self.hub.store().previous(writes);
         // `block_in_place` costs about as much as looking up a few values.
-        let values = if lacking.len() > VALUES_INLINE_MAX {
+        let values = if events.len() > VALUES_INLINE_MAX {
             block_in_place(look_up)
         } else {
             look_up()
         }?;
-        for (event, previous) in lacking.iter().zip(values) {
+        for (event, previous) in events.iter().zip(values) {
             event.set_previous(previous);
         }
         Ok(())

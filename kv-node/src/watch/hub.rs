@@ -10,13 +10,17 @@ use std::{
 };
 
 use kv_core::{Record, Revision};
-use kv_store::Store;
+use kv_store::{History, Store};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use super::{
-    AddError, Event, FEEDS_MAX, Feed, Filter, INBOXES_BYTES_MAX, Interest, READS_MAX, Subscription,
-    WATCHES_MAX, WatchSpec, inbox::Inbox, index::Index,
+    AddError, Event, FEEDS_MAX, Feed, Filter, INBOXES_BYTES_MAX, Interest, Priority, READS_MAX, Subscription,
+    WATCHES_MAX, WatchSpec,
+    inbox::Inbox,
+    index::Index,
+    interned::Interned,
+    recent::{Past, Recent},
 };
 
 /// The hub of a node. Clones share it.
@@ -31,6 +35,8 @@ struct HubInner {
     /// A copy of `board.published` that can be read without the lock.
     published: AtomicI64,
     reads: Semaphore,
+    interned: Mutex<Interned>,
+    priority: Arc<Priority>,
     inboxes_bytes: Arc<AtomicUsize>,
     counters: Counters,
 }
@@ -49,6 +55,7 @@ pub(super) struct Board {
     feeds: HashMap<u64, Arc<Inbox>>,
     /// All events up to this revision are in the inboxes.
     pub(super) published: i64,
+    recent: Recent,
     next_number: u64,
     /// Inboxes that received events from the current publication.
     touched: Vec<Arc<Inbox>>,
@@ -71,7 +78,7 @@ pub struct HubStats {
     pub feeds: usize,
     /// Open watches, including internal ones.
     pub watches: usize,
-    /// Watches that currently read from the store.
+    /// Watches that currently read the history.
     pub behind: usize,
     /// Size of the events waiting in inboxes, in bytes.
     pub waiting_bytes: usize,
@@ -89,6 +96,7 @@ impl Hub {
             live: Index::default(),
             feeds: HashMap::new(),
             published,
+            recent: Recent::default(),
             next_number: 0,
             touched: Vec::new(),
         };
@@ -98,6 +106,8 @@ impl Hub {
                 board: Mutex::new(board),
                 published: AtomicI64::new(published),
                 reads: Semaphore::new(READS_MAX),
+                interned: Mutex::default(),
+                priority: Arc::default(),
                 inboxes_bytes: Arc::default(),
                 counters: Counters::default(),
             }),
@@ -112,16 +122,21 @@ impl Hub {
         };
         let mut board = self.shared.board.lock();
         assert!(first.main > board.published, "{first:?} is published twice");
+        let mut delivered = Vec::new();
         if !board.live.is_empty() {
-            let mut slow = board.deliver(records);
+            let mut slow = board.deliver(records, &mut delivered);
             if self.shared.inboxes_bytes.load(Ordering::Relaxed) > INBOXES_BYTES_MAX {
                 slow += board.make_room(&self.shared.inboxes_bytes);
             }
-            self.shared
-                .counters
-                .fell_behind
-                .fetch_add(slow, Ordering::Relaxed);
+            if slow > 0 {
+                self.shared
+                    .counters
+                    .fell_behind
+                    .fetch_add(slow, Ordering::Relaxed);
+                board.recent.want();
+            }
         }
+        board.recent.add(records, delivered);
         self.advance(&mut board, last.main);
     }
 
@@ -130,6 +145,7 @@ impl Hub {
         let mut board = self.shared.board.lock();
         let from = board.published + 1;
         board.feeds.values().for_each(|inbox| inbox.close(from));
+        board.recent = Recent::default();
         self.advance(&mut board, revision);
     }
 
@@ -183,6 +199,35 @@ impl Hub {
             waiting_bytes: self.shared.inboxes_bytes.load(Ordering::Relaxed),
             events: counters.events.load(Ordering::Relaxed),
             fell_behind: counters.fell_behind.load(Ordering::Relaxed),
+        }
+    }
+
+    /// What lets late events go before new writes.
+    pub(crate) fn priority(&self) -> &Arc<Priority> {
+        &self.shared.priority
+    }
+
+    /// The next events from a revision on, of all keys, if they are in memory.
+    pub(super) fn recent(&self, from: i64) -> Option<Past> {
+        // Only the store knows what a compaction has left, which includes the previous values at its own revision.
+        if from <= self.store().compacted() {
+            return None;
+        }
+        self.board().recent.read(from)
+    }
+
+    /// Turns records from the store into events, which other feeds may hold already.
+    pub(super) fn share(&self, history: History) -> Past {
+        let compacted = self.store().compacted();
+        let mut interned = self.shared.interned.lock();
+        let event = |(at, record): (Revision, Record)| match at.main > compacted {
+            true => interned.event(at, record),
+            // A shared one could have a previous value that has been compacted since.
+            false => Arc::new(Event::new(at, record)),
+        };
+        Past {
+            events: history.records.into_iter().map(event).collect(),
+            through: history.through,
         }
     }
 
@@ -257,8 +302,9 @@ impl Board {
         assert!(removed.is_some(), "a live watch is on the board");
     }
 
-    /// Puts records into the inboxes of the matching watches. Returns how many inboxes were full.
-    fn deliver(&mut self, records: &[(Revision, Record)]) -> u64 {
+    /// Puts records into the inboxes of the matching watches, and their events into `delivered`. Returns how many inboxes
+    /// were full.
+    fn deliver(&mut self, records: &[(Revision, Record)], delivered: &mut Vec<Arc<Event>>) -> u64 {
         let Board { live, touched, .. } = self;
         for (at, record) in records {
             let mut event = None;
@@ -270,6 +316,7 @@ impl Board {
                     }
                 }
             });
+            delivered.extend(event);
         }
         touched.drain(..).map(|inbox| u64::from(!inbox.commit())).sum()
     }

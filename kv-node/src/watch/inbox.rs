@@ -17,12 +17,21 @@ pub(super) struct Delivery {
     pub(super) event: Arc<Event>,
 }
 
+/// The memory that a delivery takes besides its event, which is shared.
+const DELIVERY_BYTES: usize = size_of::<Delivery>();
+
+/// The memory of deliveries, including those events that `counts`.
+fn memory_bytes(deliveries: &[Delivery], counts: impl Fn(&Event) -> bool) -> usize {
+    let counted = deliveries.iter().filter(|delivery| counts(&delivery.event));
+    size_of_val(deliveries) + counted.map(|delivery| delivery.event.bytes()).sum::<usize>()
+}
+
 /// The events that a feed has not taken yet.
 #[derive(Debug)]
 pub(super) struct Inbox {
     waiting: Mutex<Waiting>,
     arrived: Notify,
-    /// Size of the events in all inboxes of the node.
+    /// Size of the events in all inboxes of the node. Each counts once, however many watches wait for it.
     total_bytes: Arc<AtomicUsize>,
 }
 
@@ -41,6 +50,7 @@ struct Waiting {
 #[derive(Debug)]
 pub(super) struct Taken {
     pub(super) ready: Vec<Delivery>,
+    pub(super) bytes: usize,
     /// Events from this revision on are missing, and will be until the inbox is opened again.
     pub(super) closed_from: Option<i64>,
 }
@@ -60,7 +70,11 @@ impl Inbox {
         if waiting.closed_from.is_some() {
             return false;
         }
-        waiting.staged_bytes += event.bytes();
+        let is_repeated = waiting
+            .staged
+            .last()
+            .is_some_and(|last| Arc::ptr_eq(&last.event, event));
+        waiting.staged_bytes += DELIVERY_BYTES + if is_repeated { 0 } else { event.bytes() };
         // `commit` drops them all if they are too large, and then needs only the first one. A publication can have very many events.
         if waiting.staged_bytes > INBOX_BYTES_MAX && !waiting.staged.is_empty() {
             return false;
@@ -83,7 +97,8 @@ impl Inbox {
             waiting.closed_from = waiting.staged.first().map(|first| first.event.at.main);
             waiting.staged = Vec::new();
         } else {
-            self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
+            let added = memory_bytes(&waiting.staged, Event::enter_inbox);
+            self.total_bytes.fetch_add(added, Ordering::Relaxed);
             waiting.ready_bytes += bytes;
             waiting.ready.append(&mut waiting.staged);
         }
@@ -105,9 +120,7 @@ impl Inbox {
         };
         // If it was closed already, then from a later revision on.
         waiting.closed_from = Some(first);
-        waiting.ready = Vec::new();
-        let bytes = std::mem::take(&mut waiting.ready_bytes);
-        self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.empty(&mut waiting);
         self.arrived.notify_one();
     }
 
@@ -134,11 +147,15 @@ impl Inbox {
 
     /// Called by the feed: takes all events. A closed inbox stays closed.
     pub(super) fn take(&self) -> Taken {
-        let mut waiting = self.waiting.lock();
-        let bytes = std::mem::take(&mut waiting.ready_bytes);
-        self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.empty(&mut self.waiting.lock())
+    }
+
+    fn empty(&self, waiting: &mut Waiting) -> Taken {
+        let freed = memory_bytes(&waiting.ready, Event::leave_inbox);
+        self.total_bytes.fetch_sub(freed, Ordering::Relaxed);
         Taken {
             ready: std::mem::take(&mut waiting.ready),
+            bytes: std::mem::take(&mut waiting.ready_bytes),
             closed_from: waiting.closed_from,
         }
     }
@@ -151,7 +168,6 @@ impl Inbox {
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        let bytes = self.waiting.get_mut().ready_bytes;
-        self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.take();
     }
 }

@@ -5,17 +5,17 @@
 //! ```text
 //! apply ─→ Hub::publish ─→ Index: which watches? ─→ inbox of each Feed ─→ Feed::next ─→ gRPC, locks, …
 //!                                                         │ full                ↑
-//!                                                         └→ fell behind ─→ Store::history
+//!                                                         └→ fell behind ─→ Recent, or Store::history
 //! ```
 //!
 //! A [`Feed`] holds the watches of one stream. Each watch is either *live*: the hub puts events into the feed's inbox
 //! after they are applied, and before the writer gets its response. Or it is *behind*, because it starts in the past,
-//! its client is slow, or a snapshot replaced the store. Then the feed reads the history from the store until it has
-//! caught up.
+//! its client is slow, or a snapshot replaced the store. Then the feed reads the history until it has caught up: the
+//! latest events from memory, and older ones from the store. Feeds share the events, wherever they come from.
 //!
 //! Every watch receives all events it is interested in, once and in order, with all events of a revision together, or
 //! learns that they were compacted. Writers never wait for watches: if a client is too slow, its inbox is closed at a
-//! limit, and it continues from the store at its own pace.
+//! limit, and it continues from the history at its own pace. Only if this node is too slow do new writes yield (`priority`).
 //!
 //! The protocol and permissions are in `api::etcd::watch`; which revisions are available is up to `kv_store`.
 
@@ -24,12 +24,16 @@ mod feed;
 mod hub;
 mod inbox;
 mod index;
+mod interned;
+mod priority;
+mod recent;
 mod subscription;
 
 pub use event::{Event, Filter};
 pub use feed::{AddError, Feed, Notification, WatchKey, WatchSpec};
 pub use hub::{Hub, HubStats};
 pub use index::Interest;
+pub(crate) use priority::Priority;
 pub use subscription::{Subscription, SubscriptionError};
 
 /// Maximum number of watches in one feed. Further ones are refused.
@@ -38,11 +42,15 @@ pub const FEED_WATCHES_MAX: usize = 1 << 16;
 pub(crate) const WATCHES_MAX: usize = 1 << 18;
 /// Maximum number of feeds on a node. Further ones are refused. A watch stream has one, and a call that waits for a lock has two.
 pub(crate) const FEEDS_MAX: usize = 1 << 15;
-/// Maximum size of the events in one inbox, in bytes. Beyond it, the feed reads from the store instead.
+/// Maximum size of the events in one inbox, in bytes. Beyond it, the feed reads the history instead.
 const INBOX_BYTES_MAX: usize = 1 << 20;
-/// The same limit for all inboxes of a node together. Beyond it, the fullest ones are emptied.
+/// The same limit for all inboxes of a node together, in which an event counts once. Beyond it, the fullest ones are emptied.
 const INBOXES_BYTES_MAX: usize = 64 << 20;
-/// How much history is read at a time.
+/// A feed that takes this many bytes of events from its inbox at once is late.
+const LATE_BYTES: usize = INBOX_BYTES_MAX / 4;
+/// Maximum size of the latest events that are kept for watches that are behind, in bytes.
+const RECENT_BYTES_MAX: usize = 16 << 20;
+/// How much history is read from the store at a time.
 const HISTORY_LIMITS: kv_store::HistoryLimits = kv_store::HistoryLimits {
     bytes_max: 256 << 10,
     records_max: 8192,

@@ -25,7 +25,7 @@ use http::{HeaderValue, Request, Response};
 use kv_proto::{
     etcdserverpb::{
         auth_server::AuthServer, cluster_server::ClusterServer, kv_server::KvServer,
-        lease_server::LeaseServer, maintenance_server::MaintenanceServer, watch_server::WatchServer,
+        lease_server::LeaseServer, maintenance_server::MaintenanceServer,
     },
     v3electionpb::election_server::ElectionServer,
     v3lockpb::lock_server::LockServer,
@@ -44,7 +44,7 @@ pub(crate) use kv_fast_path::KvEndpoint;
 use lease::LeaseService;
 use lock::LockService;
 use maintenance::MaintenanceService;
-use watch::WatchService;
+use watch::WatchEndpoint;
 
 /// The path of the KV service.
 pub(super) const KV_PATH: &str = kv_proto::Service::Kv.prefix();
@@ -72,18 +72,13 @@ pub(super) fn router(api: &Api) -> axum::Router {
     let cluster = ClusterServer::new(ClusterService(api.clone())).max_decoding_message_size(limit);
     let maintenance =
         MaintenanceServer::new(MaintenanceService(api.clone())).max_decoding_message_size(limit);
-    let watch = WatchServer::new(WatchService(api.clone())).max_decoding_message_size(limit);
     let auth = AuthServer::new(AuthService(api.clone())).max_decoding_message_size(limit);
     let lease = LeaseServer::new(LeaseService(api.clone())).max_decoding_message_size(limit);
     let lock = LockServer::new(LockService(api.clone())).max_decoding_message_size(limit);
     let election = ElectionServer::new(ElectionService(api.clone())).max_decoding_message_size(limit);
     Routes::new(TooLarge(cluster.accept_compressed(Gzip)))
         .add_service(TooLarge(auth.accept_compressed(Gzip)))
-        .add_service(TooLarge(
-            watch
-                .accept_compressed(Gzip)
-                .max_encoding_message_size(usize::MAX),
-        ))
+        .add_service(TooLarge(WatchEndpoint::new(api)))
         .add_service(TooLarge(maintenance.accept_compressed(Gzip)))
         .add_service(TooLarge(lease.accept_compressed(Gzip)))
         .add_service(TooLarge(lock.accept_compressed(Gzip)))

@@ -26,7 +26,7 @@ impl Gauges {
         );
         describe_gauge!(
             "etcd_debugging_mvcc_slow_watcher_total",
-            "Watches that are behind and read past events from the store."
+            "Watches that are behind and read past events."
         );
         describe_gauge!(
             "quorate_watch_waiting_bytes",
@@ -35,7 +35,7 @@ impl Gauges {
         describe_counter!("etcd_debugging_mvcc_events_total", "Events delivered to watches.");
         describe_counter!(
             "quorate_watch_fell_behind_total",
-            "Number of times a watch stream fell behind and continued from the store."
+            "Number of times a watch stream fell behind and continued from the history."
         );
         Gauges {
             streams: gauge!("etcd_debugging_mvcc_watch_stream_total"),

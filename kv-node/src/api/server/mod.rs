@@ -41,6 +41,7 @@ use crate::{
 pub(crate) use arriving::Arriving;
 pub use kv_serve::Security;
 use traced::Traced;
+pub(crate) use unread::NextMessage;
 use unread::Unread;
 pub(crate) use websocket::SocketCall;
 

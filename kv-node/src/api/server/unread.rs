@@ -10,6 +10,10 @@
 use std::{
     net::IpAddr,
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     task::{Context, Poll, ready},
 };
 
@@ -26,6 +30,23 @@ use crate::telemetry::metrics::Traffic;
 /// The error of a gRPC call whose response does not fit into the memory for clients.
 const NOT_SENT: &str = "quorate: no memory for the response, because too many responses are unread: the request may have been executed";
 
+/// In the extensions of a response whose body divides large messages into frames itself. Such a message counts towards the
+/// limit like any other, because the body holds what it is made from.
+#[derive(Clone, Default)]
+pub(crate) struct NextMessage(Arc<AtomicUsize>);
+
+impl NextMessage {
+    /// Called by the body before it returns the frame in which a message of this size begins. A large one must come first
+    /// in its frame.
+    pub(crate) fn announce(&self, bytes: usize) {
+        self.0.fetch_max(bytes, Relaxed);
+    }
+
+    fn take(&self) -> usize {
+        self.0.swap(0, Relaxed)
+    }
+}
+
 /// The body of an outgoing response.
 pub(super) struct Unread {
     body: Body,
@@ -38,6 +59,9 @@ pub(super) struct Unread {
     /// The unsent rest of the last message, and the memory reserved for it.
     rest: Bytes,
     place: Option<Place>,
+    next_message: Option<NextMessage>,
+    /// How much of the last message the body has yet to return.
+    awaited_bytes: usize,
     /// Memory for each message in turn, instead of `place`.
     reservation: Option<Reservation>,
     is_refused: bool,
@@ -62,6 +86,7 @@ impl Unread {
             _ => usize::MAX,
         };
         let reservation = Reservation::take_over(response.extensions_mut());
+        let next_message = response.extensions_mut().remove();
         response.map(|body| Unread {
             body,
             client,
@@ -70,6 +95,8 @@ impl Unread {
             piece_bytes,
             rest: Bytes::new(),
             place: None,
+            next_message,
+            awaited_bytes: 0,
             reservation,
             is_refused: false,
             traffic,
@@ -78,7 +105,7 @@ impl Unread {
 
     fn next_piece(&mut self) -> Option<Bytes> {
         if self.rest.is_empty() {
-            self.place = None;
+            self.place.take_if(|_| self.awaited_bytes == 0);
             return None;
         }
         let reserved = self.reservation.as_ref().map(Reservation::place);
@@ -148,13 +175,21 @@ impl http_body::Body for Unread {
             traffic.sent.increment(data.len() as u64);
         }
         let data = match frame.into_data() {
-            Ok(data) if data.len() > SMALL_BYTES => data,
-            Ok(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
+            Ok(data) => data,
             Err(frame) => return Poll::Ready(Some(Ok(frame))),
         };
-        if !this.has_room_for(data.len()) {
-            return Poll::Ready(Some(this.refuse()));
+        if this.awaited_bytes == 0 {
+            let announced = this.next_message.as_ref().map_or(0, NextMessage::take);
+            let bytes = announced.max(data.len());
+            if bytes <= SMALL_BYTES {
+                return Poll::Ready(Some(Ok(Frame::data(data))));
+            }
+            if !this.has_room_for(bytes) {
+                return Poll::Ready(Some(this.refuse()));
+            }
+            this.awaited_bytes = bytes;
         }
+        this.awaited_bytes = this.awaited_bytes.saturating_sub(data.len());
         this.rest = data;
         Poll::Ready(this.next_piece().map(|piece| Ok(Frame::data(piece))))
     }
@@ -166,5 +201,40 @@ impl http_body::Body for Unread {
     fn size_hint(&self) -> SizeHint {
         // This is called before any data is read.
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{convert::Infallible, time::Duration};
+
+    use futures::{StreamExt, stream};
+    use http_body_util::BodyExt;
+
+    use super::*;
+
+    /// A response with one message in three frames.
+    fn in_frames(memory: &Room) -> Unread {
+        let next_message = NextMessage::default();
+        next_message.announce(3 * SMALL_BYTES);
+        let frames = stream::repeat(Ok::<_, Infallible>(vec![0_u8; SMALL_BYTES])).take(3);
+        let mut response = Response::new(Body::from_stream(frames));
+        response.extensions_mut().insert(next_message);
+        let client = IpAddr::from([127, 0, 0, 1]);
+        Unread::answer(response, true, client, memory.clone(), None, Version::HTTP_2).into_body()
+    }
+
+    #[tokio::test]
+    async fn a_message_in_several_frames_counts_whole() {
+        let memory = Room::new(7 * SMALL_BYTES, Duration::from_secs(3600));
+        let [mut first, mut second, mut third] = [(); 3].map(|()| in_frames(&memory));
+        for _ in 0..3 {
+            assert!(first.frame().await.unwrap().unwrap().is_data());
+            assert_eq!(memory.taken(), 3 * SMALL_BYTES);
+        }
+        assert!(second.frame().await.unwrap().unwrap().is_data());
+        assert!(third.frame().await.unwrap().unwrap().is_trailers());
+        assert!(first.frame().await.is_none());
+        assert_eq!(memory.taken(), 3 * SMALL_BYTES);
     }
 }

@@ -1,36 +1,103 @@
 //! etcd's Watch service. [`crate::watch`] decides which events a watch receives, and when.
+//!
+//! tonic accepts the call and decodes the requests, but the body of the response is ours (`body`). It passes tonic in the
+//! extensions of the response.
 
+mod body;
+mod encoding;
 mod responses;
 mod stream;
 
-use std::pin::Pin;
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    task::{Context, Poll},
+};
 
-use futures::Stream;
-use kv_proto::etcdserverpb::{WatchRequest, WatchResponse, watch_server};
-use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
+use futures::{
+    FutureExt, Stream, StreamExt,
+    future::BoxFuture,
+    stream::{BoxStream, Empty},
+};
+use kv_proto::etcdserverpb::{
+    WatchRequest, WatchResponse,
+    watch_server::{self, WatchServer},
+};
+use parking_lot::Mutex;
+use tonic::{
+    Request, Response, Status, Streaming, body::Body, codec::CompressionEncoding::Gzip,
+    metadata::MetadataMap, server::NamedService,
+};
+use tower::Service;
 
 use crate::{
-    api::{calls::Api, errors::ApiError, session::Session},
+    api::{calls::Api, errors::ApiError, server::NextMessage, session::Session},
     consensus::read_index::ReadBarrierError,
 };
+use body::{Batch, WatchBody};
+use encoding::Encoder;
 use stream::WatchStream;
 
-/// The service.
-pub(super) struct WatchService(pub(super) Api);
+/// The service. Clones share it.
+#[derive(Clone)]
+pub(super) struct WatchEndpoint(WatchServer<WatchService>);
 
-/// The responses to a stream of requests.
-pub(super) type Answers = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
+struct WatchService {
+    api: Api,
+    encoder: Encoder,
+}
+
+/// A body in the extensions of a response, which must be `Clone` and `Sync`.
+type PassedBody = Arc<Mutex<WatchBody>>;
+
+impl WatchEndpoint {
+    pub(super) fn new(api: &Api) -> WatchEndpoint {
+        let server = WatchServer::new(WatchService {
+            api: api.clone(),
+            encoder: Encoder::default(),
+        });
+        WatchEndpoint(
+            server
+                .max_decoding_message_size(api.message_bytes_max())
+                .accept_compressed(Gzip),
+        )
+    }
+}
+
+impl NamedService for WatchEndpoint {
+    const NAME: &'static str = WatchServer::<WatchService>::NAME;
+}
+
+impl Service<http::Request<Body>> for WatchEndpoint {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        Box::pin(self.0.call(request).map(|Ok(mut response)| {
+            let passed = response.extensions_mut().remove::<PassedBody>();
+            if let Some(body) = passed.and_then(Arc::into_inner) {
+                *response.body_mut() = Body::new(body.into_inner());
+            }
+            Ok(response)
+        }))
+    }
+}
 
 /// Serves a stream of requests. With `needs_leader`, it waits for an election in progress, and ends when the leader
 /// is lost. As in etcd, it continues after the last request until it is dropped.
 ///
 /// # Errors
 /// If there are too many streams, or if a leader is needed and there is none.
-pub(super) async fn serve(
+async fn serve(
     session: Session,
     requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
     needs_leader: bool,
-) -> Result<Answers, ApiError> {
+) -> Result<BoxStream<'static, Result<Batch, Status>>, ApiError> {
     if needs_leader && !session.node().is_led().await {
         return Err(ReadBarrierError::NoLeader.into());
     }
@@ -48,7 +115,7 @@ pub(super) async fn serve(
         let answer = served.next().await?;
         Some((answer, served))
     });
-    Ok(Box::pin(answers))
+    Ok(answers.boxed())
 }
 
 /// Whether the client uses etcd's `WithRequireLeader`.
@@ -60,13 +127,22 @@ pub(super) fn needs_leader(metadata: &MetadataMap) -> bool {
 
 #[tonic::async_trait]
 impl watch_server::Watch for WatchService {
-    type WatchStream = Answers;
+    type WatchStream = Empty<Result<WatchResponse, Status>>;
 
-    async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Answers>, Status> {
+    async fn watch(
+        &self,
+        request: Request<Streaming<WatchRequest>>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
         let needs_leader = needs_leader(request.metadata());
-        let session = self.0.session(&request);
-        Ok(Response::new(
-            serve(session, request.into_inner(), needs_leader).await?,
-        ))
+        let session = self.api.session(&request);
+        let batches = serve(session, request.into_inner(), needs_leader).await?;
+        let (priority, next_message) = (self.api.node().hub().priority().clone(), NextMessage::default());
+        let body = WatchBody::new(batches, self.encoder.clone(), priority, next_message.clone());
+        let mut response = Response::new(futures::stream::empty());
+        response
+            .extensions_mut()
+            .insert(PassedBody::new(Mutex::new(body)));
+        response.extensions_mut().insert(next_message);
+        Ok(response)
     }
 }

@@ -1,47 +1,55 @@
-//! Converts events to etcd's messages.
+//! Divides the events of a watch into responses.
 
 use std::sync::Arc;
 
-use kv_core::Record;
-use kv_proto::{
-    etcdserverpb::WatchResponse,
-    mvccpb::{self, event::EventType},
-};
-use prost::{Message, length_delimiter_len};
+use kv_proto::etcdserverpb::WatchResponse;
+use prost::Message;
 
-use crate::{api::etcd::convert, watch::Event};
+use super::encoding::View;
+use crate::watch::Event;
 
 /// Size limit of a response with more than one revision, in bytes. Many clients accept no messages above 4 MiB.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// Size of the tag before each event in a response, in bytes.
-const TAG_BYTES: usize = 1;
+/// A response whose events are not encoded yet.
+pub(super) struct Answer {
+    /// All but the events.
+    pub(super) head: WatchResponse,
+    pub(super) view: View,
+    pub(super) events: Vec<Arc<Event>>,
+    /// The size of the encoded response.
+    pub(super) bytes: usize,
+}
 
-/// An event as a message.
-fn message(event: &Event, with_previous: bool) -> mvccpb::Event {
-    let previous = event.previous().filter(|_| with_previous);
-    let (kind, kv) = match &event.record {
-        Record::Put(kv) => (EventType::Put, convert::key_value(kv.clone())),
-        // As in etcd: only the key and the revision of the deletion.
-        Record::Delete { key } => (
-            EventType::Delete,
-            mvccpb::KeyValue {
-                key: key.clone(),
-                mod_revision: event.at.main,
-                ..Default::default()
-            },
-        ),
-    };
-    mvccpb::Event {
-        r#type: kind.into(),
-        kv: Some(kv),
-        prev_kv: previous.cloned().map(convert::key_value),
+impl Answer {
+    pub(super) fn new(head: WatchResponse, view: View, events: Vec<Arc<Event>>) -> Answer {
+        let events_bytes: usize = events.iter().map(|event| view.encoded_len(event)).sum();
+        Answer {
+            bytes: head.encoded_len() + events_bytes,
+            head,
+            view,
+            events,
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn message(&self) -> WatchResponse {
+        WatchResponse {
+            events: self.events.iter().map(|event| self.view.message(event)).collect(),
+            ..self.head.clone()
+        }
+    }
+}
+
+impl From<WatchResponse> for Answer {
+    fn from(head: WatchResponse) -> Answer {
+        Answer::new(head, View::default(), Vec::new())
     }
 }
 
 /// How the events of a watch are divided into responses.
 pub(super) struct Answering {
-    pub(super) with_previous: bool,
+    pub(super) view: View,
     /// The size from which a response is split into fragments; `None` to never split a revision.
     pub(super) fragment_bytes: Option<usize>,
 }
@@ -52,30 +60,24 @@ impl Answering {
     /// `through`.
     pub(super) fn answers(
         &self,
-        events: &[Arc<Event>],
+        events: Vec<Arc<Event>>,
         through: i64,
         blank: impl Fn(i64) -> WatchResponse,
-    ) -> Vec<WatchResponse> {
+    ) -> Vec<Answer> {
         let mut answers = Vec::new();
-        let mut rest = events;
-        while !rest.is_empty() {
-            let (piece, more) = rest.split_at(self.whole_revisions(rest));
+        let mut rest = events.into_iter();
+        while !rest.as_slice().is_empty() {
+            let count = self.whole_revisions(rest.as_slice());
+            let piece: Vec<_> = rest.by_ref().take(count).collect();
             let revision = match piece.last() {
-                Some(last) if !more.is_empty() => last.at.main,
+                Some(last) if !rest.as_slice().is_empty() => last.at.main,
                 _ => through,
             };
-            let answer = WatchResponse {
-                events: piece
-                    .iter()
-                    .map(|event| message(event, self.with_previous))
-                    .collect(),
-                ..blank(revision)
-            };
+            let answer = Answer::new(blank(revision), self.view, piece);
             match self.fragment_bytes {
                 Some(bytes_max) => fragment(answer, bytes_max, &mut answers),
                 None => answers.push(answer),
             }
-            rest = more;
         }
         answers
     }
@@ -84,7 +86,10 @@ impl Answering {
     fn whole_revisions(&self, events: &[Arc<Event>]) -> usize {
         let (mut count, mut bytes) = (0, 0);
         for revision in events.chunk_by(|a, b| a.at.main == b.at.main) {
-            bytes += revision.iter().map(|event| self.bytes(event)).sum::<usize>();
+            bytes += revision
+                .iter()
+                .map(|event| self.view.decoded_bytes(event))
+                .sum::<usize>();
             if count > 0 && bytes > ANSWER_BYTES_MAX {
                 break;
             }
@@ -92,56 +97,44 @@ impl Answering {
         }
         count
     }
-
-    fn bytes(&self, event: &Event) -> usize {
-        let previous = event.previous().filter(|_| self.with_previous);
-        event.bytes() + previous.map_or(0, |kv| kv.key.len() + kv.value.len())
-    }
 }
 
 /// Splits a response into fragments that are smaller than `bytes_max` or contain a single event. All but the last
 /// have `fragment` set.
-fn fragment(mut answer: WatchResponse, bytes_max: usize, answers: &mut Vec<WatchResponse>) {
-    if answer.encoded_len() < bytes_max || answer.events.len() < 2 {
+fn fragment(answer: Answer, bytes_max: usize, answers: &mut Vec<Answer>) {
+    if answer.bytes < bytes_max || answer.events.len() < 2 {
         answers.push(answer);
         return;
     }
-    let mut events = std::mem::take(&mut answer.events).into_iter().peekable();
-    answer.fragment = true;
-    let blank_bytes = answer.encoded_len();
+    let Answer {
+        mut head,
+        view,
+        events,
+        ..
+    } = answer;
+    let mut events = events.into_iter().peekable();
+    head.fragment = true;
+    let blank_bytes = head.encoded_len();
     while events.peek().is_some() {
-        let mut piece = answer.clone();
-        let mut bytes = blank_bytes;
+        let (mut piece, mut bytes) = (Vec::new(), blank_bytes);
         while let Some(event) = events.next_if(|event| {
-            let event_bytes = event.encoded_len();
-            bytes += TAG_BYTES + length_delimiter_len(event_bytes) + event_bytes;
-            piece.events.is_empty() || bytes < bytes_max
+            bytes += view.encoded_len(event);
+            piece.is_empty() || bytes < bytes_max
         }) {
-            piece.events.push(event);
+            piece.push(event);
         }
-        piece.fragment = events.peek().is_some();
-        answers.push(piece);
+        head.fragment = events.peek().is_some();
+        answers.push(Answer::new(head.clone(), view, piece));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use kv_core::{KeyValue, Revision};
+    use kv_proto::mvccpb;
     use proptest::prelude::*;
 
     use super::*;
-
-    fn event((main, sub, bytes): (i64, i64, usize)) -> Arc<Event> {
-        let kv = KeyValue {
-            key: format!("{main}.{sub}").into(),
-            value: vec![b'v'; bytes].into(),
-            create_revision: main,
-            mod_revision: main,
-            version: 1,
-            lease: 0,
-        };
-        Arc::new(Event::new(Revision { main, sub }, Record::Put(kv)))
-    }
+    use crate::api::etcd::watch::encoding::tests::event;
 
     fn events() -> impl Strategy<Value = Vec<Arc<Event>>> {
         let revision = prop::collection::vec(0..600_000_usize, 1..6);
@@ -165,10 +158,10 @@ mod tests {
 
         #[test]
         fn every_event_once_and_revisions_whole(events in events(), fragment_bytes in prop::option::of(1_000..2_000_000_usize)) {
-            let answering = Answering { with_previous: false, fragment_bytes };
-            let answers = answering.answers(&events, 100, blank);
+            let answering = Answering { view: View::default(), fragment_bytes };
+            let answers: Vec<_> = answering.answers(events.clone(), 100, blank).iter().map(Answer::message).collect();
             let delivered: Vec<_> = answers.iter().flat_map(|answer| answer.events.clone()).collect();
-            let expected: Vec<_> = events.iter().map(|event| message(event, false)).collect();
+            let expected: Vec<_> = events.iter().map(|event| answering.view.message(event)).collect();
             prop_assert_eq!(delivered, expected);
             let main = |event: &mvccpb::Event| event.kv.as_ref().unwrap().mod_revision;
             for two in answers.windows(2) {

@@ -1,6 +1,6 @@
 //! One gRPC stream of watches.
 //!
-//! The next request is read only after all earlier responses have been sent. A client that does not read its responses
+//! Further requests are read only after the responses to earlier ones have been sent. A client that does not read its responses
 //! is therefore not served either, and only events in its inbox can queue up.
 
 use std::{
@@ -9,7 +9,7 @@ use std::{
     pin::Pin,
 };
 
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use kv_core::KeyRange;
 use kv_proto::{
     Method,
@@ -26,7 +26,11 @@ use tokio::{
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Code, Status};
 
-use super::responses::Answering;
+use super::{
+    body::Batch,
+    encoding::View,
+    responses::{Answer, Answering},
+};
 use crate::{
     api::{
         errors::ApiError,
@@ -39,6 +43,8 @@ use crate::{
 
 /// The watch ID in responses that do not belong to a watch.
 const NO_WATCH: i64 = -1;
+/// Maximum number of requests that are answered together, if they have arrived together.
+const REQUESTS_AT_ONCE: usize = 256;
 
 /// Why a watch is rejected, in etcd's words.
 #[derive(Debug, thiserror::Error)]
@@ -87,7 +93,7 @@ pub(super) struct WatchStream<R> {
     feed: Feed,
     watches: BTreeMap<i64, Served>,
     next_id: i64,
-    answers: VecDeque<WatchResponse>,
+    answers: VecDeque<Answer>,
     progress_asked: bool,
     /// Ticks when progress reports are due; `None` if no watch wants them.
     reports: Option<Interval>,
@@ -96,6 +102,8 @@ pub(super) struct WatchStream<R> {
     leaderless: Option<watch::Receiver<bool>>,
     call: StreamCall,
     ended: bool,
+    /// Why the stream has ended, until that is returned.
+    end: Option<Status>,
 }
 
 /// What a stream waits for.
@@ -122,56 +130,55 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             call: StreamCall::new(&session, Method::Watch),
             session,
             ended: false,
+            end: None,
         }
     }
 
-    /// The next response; `None` after the end.
-    pub(super) async fn next(&mut self) -> Option<Result<WatchResponse, Status>> {
-        while !self.ended {
-            if let Some(answer) = self.answers.pop_front() {
-                return Some(Ok(answer));
+    /// The next responses; `None` after the end.
+    pub(super) async fn next(&mut self) -> Option<Result<Batch, Status>> {
+        let mut is_late = false;
+        while self.answers.is_empty() && !self.ended {
+            match self.wait().await {
+                Happened::Request(request) => self.take_requests(request).await,
+                Happened::Notified(Ok(notifications)) => {
+                    for notification in notifications {
+                        self.queue_notification(notification);
+                    }
+                    is_late = self.feed.is_late();
+                    self.answer_progress_request();
+                }
+                Happened::ReportDue => self.report_progress(),
+                Happened::Notified(Err(fault)) => self.end(ApiError::from(fault).into()),
+                Happened::Ending(why) => self.end(ApiError::from(why).into()),
             }
-            if self.progress_asked
-                && let Some(revision) = self.feed.progress(None)
-            {
-                self.progress_asked = false;
-                // As in etcd, the request is dropped otherwise: clients apply the response to all watches of the stream.
-                if self
-                    .watches
-                    .values()
-                    .all(|served| served.accepts_progress(revision))
-                {
-                    return Some(Ok(self.blank(NO_WATCH, revision)));
-                }
-            }
-            let end = match self.wait().await {
-                Happened::Request(Some(Ok(request))) => {
-                    self.take_request(request).await;
-                    continue;
-                }
-                Happened::Request(None) => {
-                    self.requests_ended = true;
-                    continue;
-                }
-                Happened::Notified(Ok(notification)) => {
-                    notification
-                        .into_iter()
-                        .for_each(|notification| self.queue_notification(notification));
-                    continue;
-                }
-                Happened::ReportDue => {
-                    self.report_progress();
-                    continue;
-                }
-                Happened::Request(Some(Err(broken))) => broken,
-                Happened::Notified(Err(fault)) => ApiError::from(fault).into(),
-                Happened::Ending(why) => ApiError::from(why).into(),
-            };
-            self.ended = true;
-            self.call.end(end.code());
-            return Some(Err(end));
         }
-        None
+        if self.answers.is_empty() {
+            return self.end.take().map(Err);
+        }
+        let answers = std::mem::take(&mut self.answers);
+        Some(Ok(Batch { answers, is_late }))
+    }
+
+    fn end(&mut self, status: Status) {
+        self.call.end(status.code());
+        (self.ended, self.end) = (true, Some(status));
+    }
+
+    /// Answers a request for progress, if there is one and the watches have received all their events.
+    fn answer_progress_request(&mut self) {
+        if self.progress_asked
+            && let Some(revision) = self.feed.progress(None)
+        {
+            self.progress_asked = false;
+            // As in etcd, the request is dropped otherwise: clients apply the response to all watches of the stream.
+            if self
+                .watches
+                .values()
+                .all(|served| served.accepts_progress(revision))
+            {
+                self.answers.push_back(self.blank(NO_WATCH, revision).into());
+            }
+        }
     }
 
     async fn wait(&mut self) -> Happened {
@@ -206,6 +213,23 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         }
     }
 
+    /// Serves a request and those that have arrived with it, so that their responses share a frame.
+    async fn take_requests(&mut self, first: Option<Result<WatchRequest, Status>>) {
+        let mut first = Some(first);
+        for _ in 0..REQUESTS_AT_ONCE {
+            match first.take().or_else(|| self.requests.next().now_or_never()) {
+                Some(Some(Ok(request))) => self.take_request(request).await,
+                Some(Some(Err(broken))) => return self.end(broken),
+                Some(None) => {
+                    self.requests_ended = true;
+                    return;
+                }
+                None => return,
+            }
+            self.answer_progress_request();
+        }
+    }
+
     async fn take_request(&mut self, request: WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
@@ -225,10 +249,10 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 ..self.blank(NO_WATCH, self.feed.published())
             },
         };
-        self.answers.push_back(WatchResponse {
+        self.answers.push_back(Answer::from(WatchResponse {
             created: true,
             ..answer
-        });
+        }));
     }
 
     async fn try_create(&mut self, create: WatchCreateRequest) -> Result<(i64, i64), CreateWatchError> {
@@ -256,15 +280,13 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             previous: create.prev_kv,
             tag: id,
         };
+        let view = View::of(&spec);
         let (key, revision) = self.feed.add(spec).map_err(|_| CreateWatchError::TooMany)?;
         let fragment_bytes = create.fragment.then(|| self.session.message_bytes_max());
         let served = Served {
             key,
             start_revision: create.start_revision,
-            answering: Answering {
-                with_previous: create.prev_kv,
-                fragment_bytes,
-            },
+            answering: Answering { view, fragment_bytes },
             progress_notify: create.progress_notify,
             is_quiet: true,
         };
@@ -291,10 +313,10 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         // As in etcd, there is no response if the watch does not exist.
         if let Some(served) = self.watches.remove(&id) {
             self.feed.remove(served.key);
-            self.answers.push_back(WatchResponse {
+            self.answers.push_back(Answer::from(WatchResponse {
                 canceled: true,
                 ..self.blank(id, self.feed.published())
-            });
+            }));
         }
     }
 
@@ -311,19 +333,19 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 };
                 served.is_quiet = false;
                 let answering = &self.watches[&id].answering;
-                let answers = answering.answers(&events, through, |revision| self.blank(id, revision));
+                let answers = answering.answers(events, through, |revision| self.blank(id, revision));
                 self.answers.extend(answers);
             }
             Notification::Compacted {
                 tag: id, compacted, ..
             } => {
                 self.watches.remove(&id);
-                self.answers.push_back(WatchResponse {
+                self.answers.push_back(Answer::from(WatchResponse {
                     canceled: true,
                     compact_revision: compacted,
                     // As in etcd: no revision and no reason. Clients look at `compact_revision`.
                     ..self.blank(id, 0)
-                });
+                }));
             }
         }
     }
@@ -346,7 +368,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
         }
         let answers: Vec<_> = due
             .into_iter()
-            .map(|(id, revision)| self.blank(id, revision))
+            .map(|(id, revision)| Answer::from(self.blank(id, revision)))
             .collect();
         self.answers.extend(answers);
     }

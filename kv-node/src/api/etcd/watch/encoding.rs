@@ -1,0 +1,276 @@
+//! Encodes events once for all watches that receive them.
+//!
+//! The events of a response are its last field, so their bytes do not depend on the rest of it. Successive events of a
+//! watch are encoded into one buffer, a *run*, and the latest runs are kept. Other watches of the same keys send slices of
+//! them, however their events are divided into responses. A buffer for each event would not do: every slice is a frame of
+//! HTTP/2, which costs both sides more than copying several kilobytes.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use kv_core::{Record, Revision};
+use kv_proto::mvccpb::{self, event::EventType};
+use parking_lot::Mutex;
+use prost::encoding::message as field;
+
+use crate::{
+    api::{etcd::convert, server::SMALL_BYTES},
+    watch::{Event, WatchSpec},
+};
+
+/// The number of the field `events` in a `WatchResponse`.
+const EVENTS_FIELD: u32 = 11;
+/// Fewer bytes than this are not worth a frame of their own.
+pub(super) const SLICE_BYTES_MIN: usize = 8 << 10;
+/// Memory for the runs that are kept, in bytes.
+const RUNS_BYTES_MAX: usize = 4 << 20;
+/// Approximate memory use of a run, without its events.
+const OVERHEAD_BYTES: usize = 256;
+
+/// What the watches that can share runs have in common.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct View {
+    with_previous: bool,
+    /// A hash of the keys and filters. A collision only makes it less likely that a run fits.
+    selection: u64,
+}
+
+impl View {
+    pub(super) fn of(spec: &WatchSpec) -> View {
+        let mut hasher = DefaultHasher::new();
+        (&spec.interest.key, &spec.interest.range_end).hash(&mut hasher);
+        (spec.filter.no_put, spec.filter.no_delete).hash(&mut hasher);
+        View {
+            with_previous: spec.previous,
+            selection: hasher.finish(),
+        }
+    }
+
+    /// An event as a message.
+    pub(super) fn message(self, event: &Event) -> mvccpb::Event {
+        let previous = event.previous().filter(|_| self.with_previous);
+        let (kind, kv) = match &event.record {
+            Record::Put(kv) => (EventType::Put, convert::key_value(kv.clone())),
+            // As in etcd: only the key and the revision of the deletion.
+            Record::Delete { key } => (
+                EventType::Delete,
+                mvccpb::KeyValue {
+                    key: key.clone(),
+                    mod_revision: event.at.main,
+                    ..Default::default()
+                },
+            ),
+        };
+        mvccpb::Event {
+            r#type: kind.into(),
+            kv: Some(kv),
+            prev_kv: previous.cloned().map(convert::key_value),
+        }
+    }
+
+    /// The bytes that an event adds to a response.
+    pub(super) fn encoded_len(self, event: &Event) -> usize {
+        let measure = || field::encoded_len(EVENTS_FIELD, &self.message(event));
+        event.encoded_len(self.with_previous, measure)
+    }
+
+    /// The approximate memory that a client needs for an event.
+    pub(super) fn decoded_bytes(self, event: &Event) -> usize {
+        let previous = event.previous().filter(|_| self.with_previous);
+        event.bytes() + previous.map_or(0, |kv| kv.key.len() + kv.value.len())
+    }
+}
+
+/// Successive events of a watch, encoded.
+struct Run {
+    bytes: Bytes,
+    /// The revision of each event, and where its bytes end.
+    ends: Vec<(Revision, usize)>,
+}
+
+impl Run {
+    /// Encodes as many of the events as fit into a frame, and at least one.
+    fn new(view: View, events: &[Arc<Event>]) -> Run {
+        let (mut ends, mut length) = (Vec::new(), 0);
+        for event in events {
+            let end = length + view.encoded_len(event);
+            if length > 0 && end > SMALL_BYTES {
+                break;
+            }
+            ends.push((event.at, end));
+            length = end;
+        }
+        let mut bytes = Vec::with_capacity(length);
+        for event in &events[..ends.len()] {
+            field::encode(EVENTS_FIELD, &view.message(event), &mut bytes);
+        }
+        assert_eq!(bytes.len(), length, "the size of an event never changes");
+        let bytes = bytes.into();
+        Run { bytes, ends }
+    }
+
+    /// The bytes of the first events, and their number; `None` if this run has too few of them.
+    fn slice(&self, view: View, events: &[Arc<Event>]) -> Option<(Bytes, usize)> {
+        let first = self.ends.binary_search_by_key(&events[0].at, |(at, _)| *at);
+        let (before, rest) = self.ends.split_at(first.ok()?);
+        let start = before.last().map_or(0, |(_, end)| *end);
+        let (mut count, mut end) = (0, start);
+        for (next, event) in rest.iter().zip(events) {
+            // The size differs if the previous value was compacted before one of the two watches looked it up.
+            if *next != (event.at, end + view.encoded_len(event)) {
+                break;
+            }
+            (count, end) = (count + 1, next.1);
+        }
+        // The end of a long run is taken however short it is, because the next run is likely to begin there.
+        let is_long = count == rest.len() && self.bytes.len() >= SLICE_BYTES_MIN;
+        (count == events.len() || is_long).then(|| (self.bytes.slice(start..end), count))
+    }
+
+    fn memory_bytes(&self) -> usize {
+        OVERHEAD_BYTES + self.bytes.len() + size_of_val(&self.ends[..])
+    }
+}
+
+/// The latest runs of a node. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct Encoder(Arc<Mutex<Runs>>);
+
+/// The view of a run, and the revision of its first event.
+type RunKey = (View, Revision);
+
+#[derive(Default)]
+struct Runs {
+    by_start: BTreeMap<RunKey, Arc<Run>>,
+    /// The oldest first, including those that have been replaced.
+    by_age: VecDeque<(RunKey, Arc<Run>)>,
+    bytes: usize,
+}
+
+impl Encoder {
+    /// The bytes of one or more events from the start of `events`, and their number.
+    pub(super) fn encode(&self, view: View, events: &[Arc<Event>]) -> (Bytes, usize) {
+        let key = (view, events[0].at);
+        let known = self.0.lock().before(key);
+        known.and_then(|run| run.slice(view, events)).unwrap_or_else(|| {
+            let run = Run::new(view, events);
+            let encoded = (run.bytes.clone(), run.ends.len());
+            self.0.lock().insert(key, Arc::new(run));
+            encoded
+        })
+    }
+}
+
+impl Runs {
+    /// The last run of a view that begins at or before a revision.
+    fn before(&self, key: RunKey) -> Option<Arc<Run>> {
+        let ((view, _), run) = self.by_start.range(..=key).next_back()?;
+        (*view == key.0).then(|| run.clone())
+    }
+
+    fn insert(&mut self, key: RunKey, run: Arc<Run>) {
+        // Shorter runs, from watches that took their events one by one, would hide this one.
+        for (at, _) in &run.ends[1..] {
+            self.by_start.remove(&(key.0, *at));
+        }
+        self.bytes += run.memory_bytes();
+        self.by_start.insert(key, run.clone());
+        self.by_age.push_back((key, run));
+        while self.bytes > RUNS_BYTES_MAX
+            && let Some((key, oldest)) = self.by_age.pop_front()
+        {
+            self.bytes -= oldest.memory_bytes();
+            if self
+                .by_start
+                .get(&key)
+                .is_some_and(|run| Arc::ptr_eq(run, &oldest))
+            {
+                self.by_start.remove(&key);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use kv_core::KeyValue;
+    use kv_proto::etcdserverpb::WatchResponse;
+    use proptest::prelude::*;
+    use prost::Message;
+
+    use super::*;
+
+    const VIEW: View = View {
+        with_previous: false,
+        selection: 0,
+    };
+
+    pub(crate) fn event((main, sub, bytes): (i64, i64, usize)) -> Arc<Event> {
+        let kv = KeyValue {
+            key: format!("{main}.{sub}").into(),
+            value: vec![b'v'; bytes].into(),
+            create_revision: main,
+            mod_revision: main,
+            version: 1,
+            lease: 0,
+        };
+        Arc::new(Event::new(Revision { main, sub }, Record::Put(kv)))
+    }
+
+    fn slices(encoder: &Encoder, mut events: &[Arc<Event>]) -> Vec<Bytes> {
+        let mut slices = Vec::new();
+        while !events.is_empty() {
+            let (slice, count) = encoder.encode(VIEW, events);
+            slices.push(slice);
+            events = &events[count..];
+        }
+        slices
+    }
+
+    #[test]
+    fn watches_share_bytes_wherever_their_responses_begin() {
+        let events: Vec<_> = (1..500).map(|main| event((main, 0, 300))).collect();
+        let encoder = Encoder::default();
+        events.chunks(1).for_each(|one| drop(slices(&encoder, one)));
+        let first = slices(&encoder, &events);
+        assert!(first.len() < 10, "short runs are joined");
+        for slice in events.chunks(70).flat_map(|some| slices(&encoder, some)) {
+            let contains = |run: &Bytes| run.as_ptr_range().contains(&slice.as_ptr());
+            assert!(first.iter().any(contains));
+        }
+    }
+
+    #[test]
+    fn old_runs_are_dropped() {
+        let encoder = Encoder::default();
+        for main in 1..20 {
+            encoder.encode(VIEW, &[event((main, 0, RUNS_BYTES_MAX / 4))]);
+        }
+        assert_eq!(encoder.0.lock().by_start.len(), 3);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+
+        /// The watches have the same view, but differ in their events, and even in the size of an event.
+        #[test]
+        fn each_watch_gets_its_own_events(
+            watches in prop::collection::vec(prop::collection::vec(prop_oneof![1 => Just(0), 1 => Just(9_000), 12 => Just(3_000_usize)], 1..30), 1..8),
+        ) {
+            let encoder = Encoder::default();
+            for sizes in watches {
+                let wanted = (1..).zip(sizes).filter(|(_, size)| *size > 0);
+                let events: Vec<_> = wanted.map(|(main, size)| event((main, 0, size))).collect();
+                let expected = WatchResponse {
+                    events: events.iter().map(|event| VIEW.message(event)).collect(),
+                    ..Default::default()
+                };
+                prop_assert!(slices(&encoder, &events).concat() == expected.encode_to_vec());
+            }
+        }
+    }
+}
