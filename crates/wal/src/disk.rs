@@ -62,6 +62,16 @@ pub trait DiskFile: Send + Sync + 'static {
     /// `UnexpectedEof` past the end, or any other I/O error.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
+    /// Reads `bytes` bytes from `offset` into a new buffer.
+    ///
+    /// # Errors
+    /// As [`DiskFile::read_exact_at`].
+    fn read_vec_at(&self, bytes: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let mut buffer = vec![0; bytes];
+        self.read_exact_at(&mut buffer, offset)?;
+        Ok(buffer)
+    }
+
     /// Writes all of `data` at `offset`. After an error any part of it may have been written.
     ///
     /// # Errors

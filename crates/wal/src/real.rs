@@ -180,6 +180,21 @@ impl DiskFile for RealFile {
         self.file.read_exact_at(buffer, offset)
     }
 
+    /// Does not zero the buffer first.
+    fn read_vec_at(&self, bytes: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let mut buffer = Vec::with_capacity(bytes);
+        while buffer.len() < bytes {
+            let at = offset + buffer.len() as u64;
+            match rustix::io::pread(&self.file, rustix::buffer::spare_capacity(&mut buffer), at) {
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(_) | Err(Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        buffer.truncate(bytes);
+        Ok(buffer)
+    }
+
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.file.write_all_at(data, offset)
     }
@@ -239,6 +254,18 @@ mod tests {
         file.sync_data().unwrap();
         fs::remove_file(dir.path().join("segment")).unwrap();
         assert_eq!(file.sync_data().unwrap_err().kind(), ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn a_read_into_a_new_buffer_is_exact() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = RealDisk::new(dir.path()).unwrap().create("values").unwrap();
+        file.write_all_at(b"a value", 0).unwrap();
+        assert_eq!(file.read_vec_at(3, 2).unwrap(), b"val");
+        assert_eq!(
+            file.read_vec_at(6, 2).unwrap_err().kind(),
+            ErrorKind::UnexpectedEof
+        );
     }
 
     #[test]
