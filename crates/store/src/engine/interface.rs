@@ -108,7 +108,7 @@ pub trait Engine: Send + Sync + 'static {
     fn scan(&self, range: KeyRange<'_>) -> Scan<'_>;
 
     /// Calls `visit` with each key of a range, in order, and the length of its value. Unlike [`Engine::scan`], it should not read
-    /// the values: every start calls it for all blocks.
+    /// the values: every start calls it for all blocks. `visit` must not call the engine, whose writes may wait meanwhile.
     ///
     /// # Errors
     /// [`EngineError`] if the keys cannot be read.

@@ -1,41 +1,49 @@
 //! Cleans value files that are mostly garbage: copies their live values to the newest file, then deletes
 //! them.
 //!
-//! Cleaning reads the whole index once for many files. Only the index knows which values are live, so the
-//! files contain nothing but values.
+//! The files contain nothing but values, so the live ones are found by a walk over the locations in memory. It takes
+//! a few milliseconds for a million keys, which is little beside copying a file. Files without live values need none.
 
 use std::{collections::BTreeSet, ops::Bound};
 
 use bytes::Bytes;
 
-use super::{EngineError, Slot, ValueLog, ValueLogOptions, as_slice, commit::WriterState, files::Fill};
+use super::{EngineError, Location, ValueLog, ValueLogOptions, as_slice, commit::WriterState, files::Fill};
 
 /// Bytes copied per slice, while writes wait. Few, because their sync competes with that of the log.
 const SLICE_BYTES: usize = 128 << 10;
+/// Locations examined per slice, for each entry that a slice of a rebuild copies: they are in memory.
+const LOCATIONS_PER_ENTRY: usize = if cfg!(test) { 1 } else { 32 };
 /// Number of files that are tolerated, however small they are.
 const FEW_FILES: u64 = 8;
 
 /// Which files are worth cleaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effort {
-    /// As many as it takes to keep garbage below half of the live bytes.
+    /// As many as it takes to keep garbage below [`tolerated_bytes`].
     Usual,
     /// Every file up to this number that contains garbage.
-    Thorough { through: u64 },
+    Thorough { through: u32 },
 }
 
 /// Files that are being cleaned.
 pub(super) struct Cleaning {
-    files: BTreeSet<u64>,
-    /// Where to continue reading the index; `None` at its end.
+    files: BTreeSet<u32>,
+    /// Where to continue the walk; `None` at its end.
     next: Option<Bound<Bytes>>,
+}
+
+/// The garbage that may stay: half of the live bytes, and two fifths in a large store. With less, the same values would
+/// be copied more often.
+fn tolerated_bytes(live_bytes: u64, options: &ValueLogOptions) -> u64 {
+    options.garbage_bytes + (live_bytes / 2).min(live_bytes / 5 * 2 + options.file_bytes_max)
 }
 
 /// Chooses the files to clean next.
 ///
-/// Freeing a byte of garbage costs copying at most two live bytes. At most one file or an eighth of the live
+/// Freeing a byte of garbage costs copying at most two and a half live bytes. At most one file or an eighth of the live
 /// bytes is copied at a time, because the copies need space on the disk.
-fn choose(mut fills: Vec<Fill>, effort: Effort, options: &ValueLogOptions) -> BTreeSet<u64> {
+fn choose(mut fills: Vec<Fill>, effort: Effort, options: &ValueLogOptions) -> BTreeSet<u32> {
     if fills.iter().any(|fill| fill.live_bytes == 0) {
         // Deleting these costs nothing.
         fills.retain(|fill| fill.live_bytes == 0);
@@ -43,8 +51,9 @@ fn choose(mut fills: Vec<Fill>, effort: Effort, options: &ValueLogOptions) -> BT
     }
     let live_bytes: u64 = fills.iter().map(|fill| fill.live_bytes).sum();
     let garbage_bytes: u64 = fills.iter().map(Fill::garbage_bytes).sum();
-    let few = FEW_FILES + 4 * (live_bytes + garbage_bytes) / options.file_bytes;
-    let mut excess_bytes = garbage_bytes.saturating_sub(options.garbage_bytes + live_bytes / 2);
+    let file_bytes = options.file_bytes(live_bytes);
+    let few = FEW_FILES + 4 * (live_bytes + garbage_bytes) / file_bytes;
+    let mut excess_bytes = garbage_bytes.saturating_sub(tolerated_bytes(live_bytes, options));
     if let Effort::Thorough { through } = effort {
         fills.retain(|fill| fill.number <= through && fill.garbage_bytes() > 0);
         excess_bytes = u64::MAX;
@@ -58,7 +67,7 @@ fn choose(mut fills: Vec<Fill>, effort: Effort, options: &ValueLogOptions) -> BT
         fills.truncate(fills.len() / 2);
         excess_bytes = u64::MAX;
     }
-    let mut room_bytes = options.file_bytes.max(live_bytes / 8);
+    let mut room_bytes = file_bytes.max(live_bytes / 8);
     let mut chosen = BTreeSet::new();
     for fill in fills {
         if excess_bytes == 0 || (fill.live_bytes > room_bytes && !chosen.is_empty()) {
@@ -88,25 +97,26 @@ impl ValueLog {
     }
 
     fn begin_cleaning(&self, writer: &mut WriterState, effort: Effort) -> Result<bool, EngineError> {
-        let fills = self.files.fills();
-        let files = choose(fills.clone(), effort, &self.options);
+        let files = choose(self.files.fills(), effort, &self.options);
         if files.is_empty() {
             return Ok(false);
         }
-        // The newest file may be among them. After this commit, no pending value is in any of them.
-        writer.tail.close();
-        self.commit(writer)?;
-        let is_live = |fill: &Fill| fill.live_bytes > 0 && files.contains(&fill.number);
-        let next = fills.iter().any(is_live).then_some(Bound::Unbounded);
+        writer.tail.avoid(&files);
+        let next = self.is_any_live(&files).then_some(Bound::Unbounded);
         writer.cleaning = Some(Cleaning { files, next });
         Ok(true)
+    }
+
+    fn is_any_live(&self, files: &BTreeSet<u32>) -> bool {
+        let is_live = |fill: &Fill| fill.live_bytes > 0 && files.contains(&fill.number);
+        self.files.fills().iter().any(is_live)
     }
 
     /// Copies live values of these files to the newest one. Returns where to continue.
     fn move_values(
         &self,
         writer: &mut WriterState,
-        files: &BTreeSet<u64>,
+        files: &BTreeSet<u32>,
         from: &Bound<Bytes>,
     ) -> Result<Option<Bound<Bytes>>, EngineError> {
         self.indexes.check_space(SLICE_BYTES as u64)?;
@@ -114,29 +124,28 @@ impl ValueLog {
             self.commit(writer)?;
         }
         let (mut moved, mut bytes, mut next) = (Vec::new(), 0, None);
-        let index = self.index();
-        for (pair, seen) in index.scan((as_slice(from), Bound::Unbounded)).zip(1..) {
-            let (key, slot) = pair?;
-            if let Slot::Extent(extent) = Slot::decode(&slot)?
+        // Readers do not wait for this lock, because nobody else can write.
+        let contents = self.contents.read();
+        for ((key, location), seen) in contents.locations.from(as_slice(from)).zip(1..) {
+            if let Location::Extent(extent) = location
                 && files.contains(&extent.file)
-                && !self.pending.read().contains_key(&key)
             {
-                let value = self.files.read(extent)?;
-                let value = value.ok_or_else(|| EngineError::Corrupt(format!("{extent} is missing")))?;
+                let value = self.files.of(extent).read(extent)?;
                 bytes += value.len();
-                moved.push((key.clone(), Some(value)));
+                moved.push((Bytes::copy_from_slice(key), Some(value)));
             }
-            if bytes >= SLICE_BYTES || seen >= self.options.slice_entries {
-                next = Some(Bound::Excluded(key));
+            if bytes >= SLICE_BYTES || seen >= LOCATIONS_PER_ENTRY * self.options.slice_entries {
+                next = Some(Bound::Excluded(Bytes::copy_from_slice(key)));
                 break;
             }
         }
+        drop(contents);
         self.write(writer, &moved)?;
-        Ok(next)
+        Ok(next.filter(|_| self.is_any_live(files)))
     }
 
     /// Deletes the files once an index without references to them is durable.
-    fn finish_cleaning(&self, writer: &mut WriterState, files: &BTreeSet<u64>) -> Result<(), EngineError> {
+    fn finish_cleaning(&self, writer: &mut WriterState, files: &BTreeSet<u32>) -> Result<(), EngineError> {
         self.commit(writer)?;
         self.index().sync()?;
         for &file in files {
@@ -153,7 +162,7 @@ mod tests {
     use super::*;
 
     const OPTIONS: ValueLogOptions = ValueLogOptions {
-        file_bytes: 1000,
+        file_bytes_max: 1000,
         garbage_bytes: 100,
         index_bytes: 0,
         pending_bytes: 0,
@@ -178,7 +187,7 @@ mod tests {
         /// Repeated cleaning ends, and leaves few files and little garbage.
         #[test]
         fn garbage_and_files_become_few(mut fills in fills(), is_thorough: bool) {
-            let through = fills.len() as u64;
+            let through = fills.len() as u32;
             let effort = if is_thorough { Effort::Thorough { through } } else { Effort::Usual };
             let live_bytes: u64 = fills.iter().map(|fill| fill.live_bytes).sum();
             for number in through + 1.. {
@@ -190,7 +199,7 @@ mod tests {
                 let (emptied, mut rest): (Vec<_>, Vec<_>) =
                     fills.into_iter().partition(|fill| chosen.contains(&fill.number));
                 let moved: u64 = emptied.iter().map(|fill| fill.live_bytes).sum();
-                prop_assert!(moved <= OPTIONS.file_bytes.max(live_bytes / 8) || chosen.len() == 1);
+                prop_assert!(moved <= OPTIONS.file_bytes(live_bytes).max(live_bytes / 8) || chosen.len() == 1);
                 if moved > 0 {
                     rest.push(Fill { number, size_bytes: moved, live_bytes: moved });
                 }
@@ -200,8 +209,8 @@ mod tests {
             if is_thorough {
                 prop_assert_eq!(garbage_bytes, 0);
             } else {
-                prop_assert!(garbage_bytes <= 100 + live_bytes / 2);
-                prop_assert!(fills.len() as u64 <= FEW_FILES + 4 * (live_bytes + garbage_bytes) / 1000);
+                prop_assert!(garbage_bytes <= tolerated_bytes(live_bytes, &OPTIONS));
+                prop_assert!(fills.len() as u64 <= FEW_FILES + 4 * (live_bytes + garbage_bytes) / OPTIONS.file_bytes(live_bytes));
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The value files. They contain nothing but values, and only the newest file grows.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     sync::{
         Arc,
@@ -13,27 +13,27 @@ use bytes::Bytes;
 use kv_wal::{Disk, DiskFile};
 use parking_lot::RwLock;
 
-use super::{EngineError, Extent, Size};
+use super::{EngineError, Extent, Size, ValueLogOptions};
 
 const SUFFIX: &str = ".values";
 
 /// The files that are open for reading, by number.
 pub(super) struct Files {
     disk: Arc<dyn Disk>,
-    open: RwLock<BTreeMap<u64, Arc<ValueFile>>>,
+    open: RwLock<BTreeMap<u32, Arc<ValueFile>>>,
 }
 
-struct ValueFile {
+pub(super) struct ValueFile {
     handle: Arc<dyn DiskFile>,
     size_bytes: AtomicU64,
-    /// Bytes that pending entries or the index refer to.
+    /// Bytes of current values. The index may refer to others until the next commit.
     live_bytes: AtomicU64,
 }
 
 /// Size and live bytes of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fill {
-    pub(super) number: u64,
+    pub(super) number: u32,
     pub(super) size_bytes: u64,
     pub(super) live_bytes: u64,
 }
@@ -46,15 +46,26 @@ impl Fill {
 
 /// Where values are appended. Owned by the writer.
 pub(super) struct Tail {
-    next_number: u64,
-    active: Option<(u64, Arc<ValueFile>)>,
+    next_number: u32,
+    active: Option<(u32, Arc<ValueFile>)>,
+    /// Size from which on the active file accepts no further batch.
+    full_bytes: u64,
     unsynced: Vec<Arc<ValueFile>>,
     /// Whether a file was created whose name is not durable yet.
     has_new_name: bool,
 }
 
-fn name(number: u64) -> String {
+fn name(number: u32) -> String {
     format!("{number:08}{SUFFIX}")
+}
+
+impl ValueFile {
+    pub(super) fn read(&self, extent: Extent) -> Result<Bytes, EngineError> {
+        let value = self
+            .handle
+            .read_vec_at(extent.bytes as usize, extent.offset.into())?;
+        Ok(value.into())
+    }
 }
 
 impl Files {
@@ -63,16 +74,18 @@ impl Files {
     /// refer to them.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
-        named: &BTreeMap<u64, (u64, u64)>,
+        named: &BTreeMap<u32, (u64, u64)>,
         sync_index: impl FnOnce() -> Result<(), EngineError>,
     ) -> Result<(Files, Tail), EngineError> {
-        let mut next_number = named.last_key_value().map_or(1, |(last, _)| last + 1);
+        let mut next_number = named
+            .last_key_value()
+            .map_or(1, |(last, _)| last.saturating_add(1));
         let mut unnamed = Vec::new();
         for found in disk.list()? {
             let Some(number) = found.strip_suffix(SUFFIX).and_then(|number| number.parse().ok()) else {
                 continue;
             };
-            next_number = next_number.max(number + 1);
+            next_number = next_number.max(u32::saturating_add(number, 1));
             if !named.contains_key(&number) {
                 unnamed.push(found);
             }
@@ -107,45 +120,36 @@ impl Files {
         let tail = Tail {
             next_number,
             active: None,
+            full_bytes: 0,
             unsynced: Vec::new(),
             has_new_name: false,
         };
         Ok((files, tail))
     }
 
-    fn file(&self, number: u64) -> Option<Arc<ValueFile>> {
-        self.open.read().get(&number).cloned()
+    /// The file of a live value.
+    ///
+    /// # Panics
+    /// If the file was removed.
+    pub(super) fn of(&self, extent: Extent) -> Arc<ValueFile> {
+        let file = self.open.read().get(&extent.file).cloned();
+        file.expect("a file with live values is open")
     }
 
-    /// The value at an extent; `None` if the file was removed.
-    pub(super) fn read(&self, extent: Extent) -> Result<Option<Bytes>, EngineError> {
-        let Some(file) = self.file(extent.file) else {
-            return Ok(None);
-        };
-        if extent.end() > file.size_bytes.load(Ordering::Acquire) {
-            return Err(EngineError::Corrupt(format!(
-                "{extent} is beyond the end of the file"
-            )));
-        }
-        let mut value = vec![0; extent.bytes as usize];
-        file.handle.read_exact_at(&mut value, extent.offset)?;
-        Ok(Some(value.into()))
-    }
-
-    /// Marks an extent as garbage, because nothing refers to it any more.
+    /// Marks an extent as garbage, because its value was replaced or removed.
     ///
     /// # Panics
     /// If the extent was released before, or never written.
     pub(super) fn release(&self, extent: Extent) {
-        let file = self.file(extent.file).expect("a file with live values is open");
-        let before = file.live_bytes.fetch_sub(extent.bytes, Ordering::Relaxed);
-        assert!(before >= extent.bytes, "{extent} was released twice");
+        let bytes = u64::from(extent.bytes);
+        let before = self.of(extent).live_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        assert!(before >= bytes, "{extent} was released twice");
     }
 
     /// Size and live bytes of each file, oldest first.
     pub(super) fn fills(&self) -> Vec<Fill> {
         let open = self.open.read();
-        let fill = |(number, file): (&u64, &Arc<ValueFile>)| {
+        let fill = |(number, file): (&u32, &Arc<ValueFile>)| {
             let live_bytes = file.live_bytes.load(Ordering::Relaxed);
             Fill {
                 number: *number,
@@ -169,7 +173,7 @@ impl Files {
     ///
     /// # Panics
     /// If it contains live values.
-    pub(super) fn remove(&self, number: u64) -> io::Result<()> {
+    pub(super) fn remove(&self, number: u32) -> io::Result<()> {
         let removed = self.open.write().remove(&number);
         let live_bytes = removed.map_or(0, |file| file.live_bytes.load(Ordering::Relaxed));
         assert_eq!(
@@ -186,21 +190,23 @@ impl Tail {
         &mut self,
         files: &Files,
         values: &[&Bytes],
-        file_bytes: u64,
+        options: &ValueLogOptions,
     ) -> Result<Vec<Extent>, EngineError> {
         if values.is_empty() {
             return Ok(Vec::new());
         }
-        let (number, file) = self.active(files, file_bytes)?;
+        let (number, file) = self.active(files, options)?;
         let start = file.size_bytes.load(Ordering::Relaxed);
         let mut offset = start;
+        let narrow =
+            |number: u64| u32::try_from(number).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge));
         let mut extents = Vec::with_capacity(values.len());
         for value in values {
             let bytes = value.len() as u64;
             extents.push(Extent {
                 file: number,
-                offset,
-                bytes,
+                offset: narrow(offset)?,
+                bytes: narrow(bytes)?,
             });
             offset += bytes;
         }
@@ -217,9 +223,9 @@ impl Tail {
         Ok(extents)
     }
 
-    fn active(&mut self, files: &Files, file_bytes: u64) -> io::Result<(u64, Arc<ValueFile>)> {
+    fn active(&mut self, files: &Files, options: &ValueLogOptions) -> io::Result<(u32, Arc<ValueFile>)> {
         if let Some((number, file)) = &self.active
-            && file.size_bytes.load(Ordering::Relaxed) < file_bytes
+            && file.size_bytes.load(Ordering::Relaxed) < self.full_bytes
         {
             if !self.unsynced.iter().any(|unsynced| Arc::ptr_eq(unsynced, file)) {
                 self.unsynced.push(file.clone());
@@ -229,22 +235,25 @@ impl Tail {
         let number = self.next_number;
         // Incremented even if the file cannot be created: what is left of it is deleted when the engine
         // opens.
-        self.next_number += 1;
+        self.next_number = number
+            .checked_add(1)
+            .ok_or_else(|| io::Error::other("no number is left for a value file"))?;
         let file = Arc::new(ValueFile {
             handle: files.disk.create(&name(number))?,
             size_bytes: 0.into(),
             live_bytes: 0.into(),
         });
         self.has_new_name = true;
+        self.full_bytes = options.file_bytes(files.size().used_bytes);
         files.open.write().insert(number, file.clone());
         self.unsynced.push(file.clone());
         self.active = Some((number, file.clone()));
         Ok((number, file))
     }
 
-    /// Makes the next value start a new file.
-    pub(super) fn close(&mut self) {
-        self.active = None;
+    /// Makes sure that no further value is appended to any of these files.
+    pub(super) fn avoid(&mut self, files: &BTreeSet<u32>) {
+        self.active.take_if(|(number, _)| files.contains(number));
     }
 
     /// Makes all appended values durable.

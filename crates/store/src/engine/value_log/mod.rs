@@ -7,9 +7,12 @@
 //! files:
 //!
 //! ```text
-//! batch ─→ append to value files ─→ pending: locations ─→ commit: sync files, then one batch to the index
-//! get ───→ pending, then index ───→ value file
+//! batch ─→ append to value files ─→ locations, pending ─→ commit: sync files, then one batch to the index
+//! get ───→ locations ─→ value file
 //! ```
+//!
+//! A lookup in sled takes longer than reading the value, so all keys and their `locations` are also in memory. The index
+//! is read only when the engine opens, and for small values, which it stores itself.
 //!
 //! Guarantees: the index never refers to a value that a power cut can destroy, because value files are synced
 //! first. A file is deleted only after an index without references to it is durable. If the process is
@@ -23,11 +26,13 @@ mod clean;
 mod commit;
 mod files;
 mod indexes;
+mod locations;
+mod read;
 mod rebuild;
 mod slot;
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::BTreeMap,
     ops::Bound,
     path::Path,
     sync::{
@@ -46,18 +51,17 @@ use self::{
     commit::WriterState,
     files::Files,
     indexes::{Indexes, SledIndexes},
-    slot::{Extent, Slot},
+    locations::Locations,
+    slot::{Extent, Location, Slot},
 };
 #[cfg(doc)]
 use super::SledEngine;
-use super::{Batch, Engine, EngineError, KeyRange, Scan, Size, SledOptions, guard::Guard, is_empty};
+use super::{Batch, Engine, EngineError, KeyRange, Scan, Size, SledOptions, guard::Guard};
 
 /// Values up to this many bytes are stored in the index. These are mostly the applied point and leases.
 const INLINE_BYTES_MAX: usize = 256;
 /// Maximum size on disk of an index with hardly any entries.
 const INDEX_LEAST_BYTES: u64 = 256 << 10;
-/// Index entries that a scan reads at a time.
-const PAGE_ENTRIES: usize = 256;
 
 /// Pause between two slices of background work …
 const SLICE_PAUSE: Duration = Duration::from_millis(10);
@@ -67,13 +71,13 @@ const GARBAGE_BYTES_MAX: u64 = 48 << 20;
 /// Limits, which tests reduce.
 #[derive(Debug, Clone)]
 struct ValueLogOptions {
-    /// Size from which on a value file accepts no further batch.
-    file_bytes: u64,
+    /// See [`ValueLogOptions::file_bytes`].
+    file_bytes_max: u64,
     /// Garbage that is tolerated even if there is little live data.
     garbage_bytes: u64,
     /// Size up to which the index is not rebuilt during normal upkeep.
     index_bytes: u64,
-    /// Pending writes are committed once they reach this many bytes …
+    /// Pending writes are committed once they reach this many bytes, which a sync of the log may have to wait for …
     pending_bytes: u64,
     /// … or this many entries. Reads of the index wait while it applies them.
     pending_entries: usize,
@@ -84,22 +88,37 @@ struct ValueLogOptions {
 impl Default for ValueLogOptions {
     fn default() -> Self {
         Self {
-            file_bytes: 32 << 20,
+            file_bytes_max: 32 << 20,
             garbage_bytes: 4 << 20,
             index_bytes: 16 << 20,
-            pending_bytes: 8 << 20,
+            pending_bytes: 2 << 20,
             pending_entries: 4096,
             slice_entries: 1024,
         }
     }
 }
 
+impl ValueLogOptions {
+    /// Size from which on a value file accepts no further batch. Space is freed in whole files, so a small store has
+    /// smaller ones.
+    fn file_bytes(&self, live_bytes: u64) -> u64 {
+        (live_bytes / 16).clamp(self.file_bytes_max / 8, self.file_bytes_max)
+    }
+}
+
+/// The state after the last batch.
+struct Contents {
+    locations: Locations,
+    /// Writes that are not yet in the index; `None` for removed keys.
+    pending: BTreeMap<Bytes, Option<Slot>>,
+}
+
 /// An engine in a directory, with values in files and an index of them.
 pub struct ValueLog {
     options: ValueLogOptions,
     files: Files,
-    /// Writes that are not yet in the index; `None` for removed keys.
-    pending: RwLock<BTreeMap<Bytes, Option<Slot>>>,
+    /// Changed only with `writer` locked.
+    contents: RwLock<Contents>,
     index: RwLock<Arc<dyn Engine>>,
     /// Locked during writes, syncs and background work.
     writer: Mutex<WriterState>,
@@ -133,13 +152,15 @@ impl ValueLog {
     ) -> Result<ValueLog, EngineError> {
         let index = indexes.open()?;
         let mut named = BTreeMap::new();
-        let mut index_bytes = 0;
+        let (mut locations, mut index_bytes) = (Locations::default(), 0);
         for pair in index.scan((Bound::Unbounded, Bound::Unbounded)) {
             let (key, value) = pair?;
-            index_bytes += commit::entry_bytes(&key, &value);
-            if let Slot::Extent(extent) = Slot::decode(&value)? {
+            let location = Slot::decode(&value)?.location();
+            locations.insert(&key, location);
+            index_bytes += location.entry_bytes(&key);
+            if let Location::Extent(extent) = location {
                 let (live, end) = named.entry(extent.file).or_insert((0, 0));
-                *live += extent.bytes;
+                *live += u64::from(extent.bytes);
                 *end = extent.end().max(*end);
             }
         }
@@ -149,7 +170,10 @@ impl ValueLog {
             writer: Mutex::new(WriterState::new(tail, index_bytes)),
             options,
             files,
-            pending: RwLock::default(),
+            contents: RwLock::new(Contents {
+                locations,
+                pending: BTreeMap::new(),
+            }),
             index: RwLock::new(index),
             guard: Guard::default(),
             index_disk_bytes: AtomicU64::new(0),
@@ -169,73 +193,6 @@ impl ValueLog {
     fn index(&self) -> Arc<dyn Engine> {
         self.index.read().clone()
     }
-
-    /// Where the value of a key is.
-    fn slot(&self, key: &[u8]) -> Result<Option<Slot>, EngineError> {
-        // `pending` first: an entry leaves it only once the index has it.
-        let pending = self.pending.read().get(key).cloned();
-        match pending {
-            Some(slot) => Ok(slot),
-            None => self
-                .index()
-                .get(key)?
-                .map(|value| Slot::decode(&value))
-                .transpose(),
-        }
-    }
-
-    /// The value in a slot that was found for `key`; `None` if the key was removed meanwhile.
-    fn value(&self, key: &[u8], mut slot: Slot) -> Result<Option<Bytes>, EngineError> {
-        loop {
-            let extent = match slot {
-                Slot::Inline(value) => return Ok(Some(value)),
-                Slot::Extent(extent) => extent,
-            };
-            if let Some(value) = self.files.read(extent)? {
-                return Ok(Some(value));
-            }
-            // The file was cleaned and deleted: the value has moved, or was removed.
-            slot = match self.slot(key)? {
-                None => return Ok(None),
-                Some(Slot::Extent(now)) if now == extent => {
-                    return Err(EngineError::Corrupt(format!("{extent} is missing")));
-                }
-                Some(moved) => moved,
-            };
-        }
-    }
-
-    /// The first entries of a range, and where to continue if there may be more.
-    fn page(&self, from: &Bound<Bytes>, to: &Bound<Bytes>) -> Result<Page, EngineError> {
-        let range = (as_slice(from), as_slice(to));
-        // Locked until both have been read, so that an entry that moves from one to the other is not missed.
-        let pending = self.pending.read();
-        let mut entries = BTreeMap::new();
-        for pair in self.index().scan(range).take(PAGE_ENTRIES) {
-            let (key, value) = pair?;
-            entries.insert(key, Slot::decode(&value)?);
-        }
-        let last =
-            (entries.len() == PAGE_ENTRIES).then(|| entries.last_key_value().map(|(key, _)| key.clone()));
-        let last = last.flatten();
-        let through = last.as_ref().map_or(range.1, |key| Bound::Included(&key[..]));
-        for (key, slot) in pending.range::<[u8], _>((range.0, through)) {
-            match slot {
-                Some(slot) => entries.insert(key.clone(), slot.clone()),
-                None => entries.remove(key),
-            };
-        }
-        Ok(Page {
-            entries: entries.into_iter().collect::<Vec<_>>().into_iter(),
-            next: last.map(Bound::Excluded),
-        })
-    }
-}
-
-/// Entries that were read at once.
-struct Page {
-    entries: std::vec::IntoIter<(Bytes, Slot)>,
-    next: Option<Bound<Bytes>>,
 }
 
 fn as_slice(bound: &Bound<Bytes>) -> Bound<&[u8]> {
@@ -244,68 +201,24 @@ fn as_slice(bound: &Bound<Bytes>) -> Bound<&[u8]> {
 
 impl Engine for ValueLog {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        match self.slot(key)? {
-            Some(slot) => self.value(key, slot),
-            None => Ok(None),
-        }
+        self.read_value(key)
     }
 
     fn scan(&self, range: KeyRange<'_>) -> Scan<'_> {
-        if is_empty(&range) {
-            return Box::new(std::iter::empty());
-        }
-        let to = range.1.map(Bytes::copy_from_slice);
-        let mut page = Page {
-            entries: Vec::new().into_iter(),
-            next: Some(range.0.map(Bytes::copy_from_slice)),
-        };
-        let mut next = move || {
-            loop {
-                if let Some((key, slot)) = page.entries.next() {
-                    if let Some(value) = self.value(&key, slot)? {
-                        return Ok(Some((key, value)));
-                    }
-                } else if let Some(from) = page.next.take() {
-                    page = self.page(&from, &to)?;
-                } else {
-                    return Ok(None);
-                }
-            }
-        };
-        let mut failed = false;
-        Box::new(std::iter::from_fn(move || {
-            let pair = if failed { Ok(None) } else { next() };
-            failed |= pair.is_err();
-            pair.transpose()
-        }))
+        self.read_range(range)
     }
 
     fn lengths(&self, range: KeyRange<'_>, visit: &mut dyn FnMut(&[u8], u64)) -> Result<(), EngineError> {
-        let to = range.1.map(Bytes::copy_from_slice);
-        let mut next = (!is_empty(&range)).then(|| range.0.map(Bytes::copy_from_slice));
-        while let Some(from) = next {
-            let page = self.page(&from, &to)?;
-            page.entries.for_each(|(key, slot)| match slot {
-                Slot::Inline(value) => visit(&key, value.len() as u64),
-                Slot::Extent(extent) => visit(&key, extent.bytes),
-            });
-            next = page.next;
+        let contents = self.contents.read();
+        for (key, location) in contents.locations.range(range) {
+            let (Location::Inline { bytes } | Location::Extent(Extent { bytes, .. })) = location;
+            visit(key, bytes.into());
         }
         Ok(())
     }
 
     fn last(&self, range: KeyRange<'_>) -> Result<Option<(Bytes, Bytes)>, EngineError> {
-        if is_empty(&range) {
-            return Ok(None);
-        }
-        loop {
-            let Some((key, slot)) = self.last_entry(range)? else {
-                return Ok(None);
-            };
-            if let Some(value) = self.value(&key, slot)? {
-                return Ok(Some((key, value)));
-            }
-        }
+        self.read_pair(|locations| locations.last(range))
     }
 
     fn batch(&self, batch: &Batch) -> Result<(), EngineError> {
@@ -390,31 +303,6 @@ impl ValueLog {
         Ok(self.clean(writer, effort)? || self.rebuild(writer, effort)?)
     }
 
-    fn last_entry(&self, (from, mut to): KeyRange<'_>) -> Result<Option<(Bytes, Slot)>, EngineError> {
-        let pending = self.pending.read();
-        let mut recent = pending.range::<[u8], _>((from, to)).rev();
-        let recent = recent.find_map(|(key, slot)| Some((key.clone(), slot.clone()?)));
-        let index = self.index();
-        let mut committed = None;
-        while let Some((key, value)) = index.last((from, to))? {
-            match pending.get_key_value(&key) {
-                // Removed, but not yet from the index: look at the entry before it.
-                Some((key, None)) => to = Bound::Excluded(key),
-                _ => {
-                    committed = Some((key, Slot::decode(&value)?));
-                    break;
-                }
-            }
-            if is_empty(&(from, to)) {
-                break;
-            }
-        }
-        Ok(match (recent, committed) {
-            (Some(recent), Some(committed)) if committed.0 > recent.0 => Some(committed),
-            (recent, committed) => recent.or(committed),
-        })
-    }
-
     /// Appends values to the files and records their locations.
     fn write(&self, writer: &mut WriterState, writes: &[(Bytes, Option<Bytes>)]) -> Result<(), EngineError> {
         let is_large = |value: &&Bytes| value.len() > INLINE_BYTES_MAX;
@@ -425,9 +313,9 @@ impl ValueLog {
             .collect();
         let mut extents = writer
             .tail
-            .append(&self.files, &values, self.options.file_bytes)?
+            .append(&self.files, &values, &self.options)?
             .into_iter();
-        let mut pending = self.pending.write();
+        let mut contents = self.contents.write();
         for (key, value) in writes {
             let slot = value
                 .as_ref()
@@ -436,16 +324,18 @@ impl ValueLog {
                     None => Slot::Inline(value.clone()),
                 });
             writer.wrote((key.len() + value.as_ref().map_or(0, Bytes::len)) as u64);
-            match pending.entry(key.clone()) {
-                Entry::Vacant(entry) => {
-                    entry.insert(slot);
+            let previous = match slot.as_ref().map(Slot::location) {
+                Some(location) => {
+                    writer.index_bytes += location.entry_bytes(key);
+                    contents.locations.insert(key, location)
                 }
-                Entry::Occupied(mut entry) => {
-                    if let Some(Slot::Extent(old)) = entry.insert(slot) {
-                        self.files.release(old);
-                    }
-                }
+                None => contents.locations.remove(key),
+            };
+            writer.index_bytes -= previous.map_or(0, |previous| previous.entry_bytes(key));
+            if let Some(Location::Extent(extent)) = previous {
+                self.files.release(extent);
             }
+            contents.pending.insert(key.clone(), slot);
         }
         Ok(())
     }

@@ -10,6 +10,10 @@ use crate::codec::{Damage, put_varint, take_varint};
 const INLINE: u8 = 0;
 const EXTENT: u8 = 1;
 
+/// Approximate size of an index entry, besides its key and slot.
+const ENTRY_OVERHEAD_BYTES: u64 = 8;
+const TYPICAL_EXTENT_BYTES: u64 = 9;
+
 /// The index entry of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Slot {
@@ -19,17 +23,37 @@ pub(super) enum Slot {
     Extent(Extent),
 }
 
-/// A byte range in a value file.
+/// What memory keeps of a [`Slot`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Location {
+    /// In the index, or pending.
+    Inline { bytes: u32 },
+    /// In a value file.
+    Extent(Extent),
+}
+
+/// A byte range in a value file. Files are numbered from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Extent {
-    pub(super) file: u64,
-    pub(super) offset: u64,
-    pub(super) bytes: u64,
+    pub(super) file: u32,
+    pub(super) offset: u32,
+    pub(super) bytes: u32,
 }
 
 impl Extent {
     pub(super) fn end(&self) -> u64 {
-        self.offset.saturating_add(self.bytes)
+        u64::from(self.offset) + u64::from(self.bytes)
+    }
+}
+
+impl Location {
+    /// Approximate size of the index entry of a key.
+    pub(super) fn entry_bytes(self, key: &[u8]) -> u64 {
+        let slot_bytes = match self {
+            Location::Inline { bytes } => 1 + u64::from(bytes),
+            Location::Extent(_) => TYPICAL_EXTENT_BYTES,
+        };
+        key.len() as u64 + slot_bytes + ENTRY_OVERHEAD_BYTES
     }
 }
 
@@ -44,6 +68,15 @@ impl fmt::Display for Extent {
 }
 
 impl Slot {
+    pub(super) fn location(&self) -> Location {
+        match self {
+            Slot::Inline(value) => Location::Inline {
+                bytes: value.len() as u32,
+            },
+            Slot::Extent(extent) => Location::Extent(*extent),
+        }
+    }
+
     pub(super) fn encode(&self) -> Bytes {
         match self {
             Slot::Inline(value) => [&[INLINE], &value[..]].concat().into(),
@@ -51,7 +84,7 @@ impl Slot {
                 let mut out = Vec::with_capacity(16);
                 out.put_u8(EXTENT);
                 for number in [extent.file, extent.offset, extent.bytes] {
-                    put_varint(&mut out, number);
+                    put_varint(&mut out, number.into());
                 }
                 out.into()
             }
@@ -69,10 +102,13 @@ impl Slot {
 }
 
 fn decode_extent(mut input: &[u8]) -> Result<Extent, Damage> {
-    let mut take = || take_varint(&mut input);
+    let mut take = || u32::try_from(take_varint(&mut input)?).map_err(|_| Damage("an extent beyond 32 bits"));
     let (file, offset, bytes) = (take()?, take()?, take()?);
     if !input.is_empty() {
         return Err(Damage("an extent with trailing bytes"));
+    }
+    if file == 0 {
+        return Err(Damage("an extent without a file"));
     }
     Ok(Extent { file, offset, bytes })
 }
@@ -85,7 +121,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn slots_come_back(file: u64, offset: u64, bytes: u64, value: Vec<u8>) {
+        fn slots_come_back(file in 1_u32.., offset: u32, bytes: u32, value: Vec<u8>) {
             for slot in [Slot::Extent(Extent { file, offset, bytes }), Slot::Inline(value.into())] {
                 prop_assert_eq!(Slot::decode(&slot.encode()).expect("whole"), slot);
             }
@@ -105,6 +141,7 @@ mod tests {
             [1, 3, 0xac, 0x02, 0xf0, 0xa2, 0x04]
         );
         assert_eq!(Slot::Inline("v".into()).encode()[..], *b"\0v");
+        assert!(Slot::decode(&Bytes::from_static(&[1, 0, 1, 1])).is_err());
         assert!(Slot::decode(&Bytes::from_static(&[2])).is_err());
         assert!(Slot::decode(&Bytes::from_static(&[1, 3, 0xac])).is_err());
         assert!(Slot::decode(&Bytes::from_static(&[1, 3, 1, 1, 1])).is_err());

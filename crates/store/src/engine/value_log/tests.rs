@@ -10,7 +10,7 @@ type Map = BTreeMap<Bytes, Bytes>;
 
 /// Small enough for a few batches to reach every limit.
 const OPTIONS: ValueLogOptions = ValueLogOptions {
-    file_bytes: 4 << 10,
+    file_bytes_max: 16 << 10,
     garbage_bytes: 1 << 10,
     index_bytes: 256,
     pending_bytes: 6 << 10,
@@ -214,6 +214,13 @@ impl World {
     fn check(&self) {
         let state = self.state();
         assert_eq!(&self.scan(), state);
+        let mut lengths = Vec::new();
+        let mut visit = |key: &[u8], bytes| lengths.push((Bytes::copy_from_slice(key), bytes));
+        self.engine()
+            .lengths((Bound::Unbounded, Bound::Unbounded), &mut visit)
+            .expect("reads");
+        let expected = state.iter().map(|(key, value)| (key.clone(), value.len() as u64));
+        assert_eq!(lengths, expected.collect::<Vec<_>>());
         for key in 0..24_u8 {
             let value = self.engine().get(&[key]).expect("reads");
             assert_eq!(value.as_ref(), state.get(&[key][..]));
