@@ -40,16 +40,19 @@ impl Store {
     /// [`ReadError::Overtaken`] if compactions interrupted it too often.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
         for _ in 0..TRIES {
-            if let Some(hash) = self.try_hash_kv(revision)? {
-                return Ok(hash);
+            let live = self.live();
+            match Store::try_hash_kv(&live, revision) {
+                Ok(None) => {}
+                Ok(Some(hash)) => return Ok(hash),
+                Err(ReadError::StoreFault(fault)) => return Err(live.witness(fault).into()),
+                Err(error) => return Err(error),
             }
         }
         Err(ReadError::Overtaken { tries: TRIES })
     }
 
     /// `None` if there was a compaction meanwhile.
-    fn try_hash_kv(&self, revision: i64) -> Result<Option<HashKv>, ReadError> {
-        let live: Arc<Live> = self.live();
+    fn try_hash_kv(live: &Arc<Live>, revision: i64) -> Result<Option<HashKv>, ReadError> {
         let (pin, (current, compacted, items)) = Pin::new(live.clone(), |core| {
             (core.state.revision(), core.state.compacted(), live.queue.pushed())
         });

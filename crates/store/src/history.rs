@@ -72,7 +72,9 @@ impl Store {
         let queued = live.queue.from(first_of(from));
         let (start, end) = (first_of(from), first_of(current.saturating_add(1)));
         let engine_end = queued.first().map_or(end, |records| records[0].0.min(end));
-        reading.engine(&live, start..engine_end, &wanted)?;
+        reading
+            .engine(&live, start..engine_end, &wanted)
+            .map_err(|fault| live.witness(fault))?;
         reading.queued(&queued, start..end, &wanted);
         // A sweep may have removed records during the read, but only below the current compacted revision.
         self.readable(&live, from)?;
@@ -113,7 +115,8 @@ impl Store {
             writes.into_iter().map(place).collect()
         };
         let value = |place: Option<Revision>| place.map_or(Ok(None), |at| live.value(at));
-        places.into_iter().map(value).collect()
+        let values: Result<_, _> = places.into_iter().map(value).collect();
+        values.map_err(|fault| live.witness(fault))
     }
 }
 

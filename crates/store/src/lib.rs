@@ -12,7 +12,7 @@
 //! never served; the store is set aside and rebuilt.
 //!
 //! Not part of this crate: the log, Raft's own state and the meaning of metadata (both are stored as opaque
-//! bytes), watches, and deciding when to sync, sweep or take snapshots.
+//! bytes), watches, and deciding when to sync, sweep, scrub or take snapshots.
 
 #[macro_use]
 mod planted;
@@ -40,6 +40,7 @@ mod queue;
 mod record;
 mod removal;
 mod saved_index;
+mod scrub;
 pub mod sim;
 mod snapshot;
 mod store;
@@ -60,6 +61,7 @@ pub use meta::AppliedPoint;
 pub use options::{Drive, Options};
 pub use pieces::RangePieces;
 pub use queue::Records;
+pub use scrub::Scrub;
 pub use snapshot::{Chunks, SnapshotHeader, SnapshotProgress, SnapshotView, chunk_number};
 pub use store::{RangeRead, Store};
 pub use sweep::SweepStep;

@@ -6,7 +6,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
     thread::JoinHandle,
@@ -69,6 +69,8 @@ pub(crate) struct Live {
     pub(crate) staleness: Arc<Staleness>,
     /// Number of [`Pin`]s, which prevent sweeps. Changed with the core locked.
     pins: AtomicUsize,
+    /// The first damage that a reader has found, see [`Live::witness`].
+    pub(crate) damage: OnceLock<String>,
     writer: Driver,
     pub(crate) cluster_id: Option<u64>,
     pub(crate) engine: Arc<dyn Engine>,
@@ -127,6 +129,7 @@ impl Live {
             upkeep: Mutex::new(Upkeep { sweep, saving: None }),
             staleness,
             pins: AtomicUsize::new(0),
+            damage: OnceLock::new(),
             writer,
             cluster_id,
             engine,

@@ -6,7 +6,7 @@ use kv_core::{Caller, Error, KeyValue, Plan, Range};
 
 use crate::{
     Store,
-    error::{ReadError, StoreFault},
+    error::ReadError,
     live::{Live, Missing},
 };
 
@@ -69,7 +69,7 @@ impl RangePieces {
             Err(Missing::Gone(_)) if self.live.core.read().state.compacted() > self.plan.revision() => {
                 Err(Error::Compacted.into())
             }
-            Err(missing) => Err(StoreFault::from(missing).into()),
+            Err(missing) => Err(self.live.witness(missing.into()).into()),
         }
     }
 }

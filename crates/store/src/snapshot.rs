@@ -158,7 +158,7 @@ impl SnapshotView {
         let blocks = self.blocks(Bound::Included(&Key::FIRST_BLOCK.to_bytes()));
         let records = blocks.flat_map(|pair| match records_of(pair) {
             Ok(records) => records.into_iter().map(Ok).collect(),
-            Err(fault) => vec![Err(fault)],
+            Err(fault) => vec![Err(self.pin.live().witness(fault))],
         });
         records.filter(move |record| !matches!(record, Ok((at, _)) if at.main > newest))
     }
@@ -336,7 +336,9 @@ impl Iterator for Chunks<'_> {
         if self.ended {
             return None;
         }
-        let chunk = self.next_chunk();
+        let chunk = self
+            .next_chunk()
+            .map_err(|fault| self.view.pin.live().witness(fault));
         self.ended |= chunk.is_err();
         Some(chunk)
     }

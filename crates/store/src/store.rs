@@ -256,7 +256,12 @@ impl Store {
     pub fn apply(&self, entries: &[Entry], raft: Bytes) -> Result<Applied, StoreFault> {
         let applier = self.inner.applier.try_lock();
         assert!(applier.is_some(), "two threads apply entries at once");
-        apply::apply(&self.live(), entries, raft)
+        apply::apply(&self.live(), entries, raft).inspect_err(|fault| {
+            // Here, because a node applies entries while it starts: every start would end at the same one.
+            if matches!(fault, StoreFault::Damaged(_)) {
+                self.distrust();
+            }
+        })
     }
 
     /// Whether [`Store::apply`] may take long, because of the commands or because much is queued for the
@@ -325,7 +330,7 @@ impl Store {
                 }
                 // A compaction removed a value after the read was planned: plan it again.
                 Err(Missing::Gone(_)) if live.core.read().state.compacted() > compacted => {}
-                Err(missing) => return Err(ReadError::from(StoreFault::from(missing)).into()),
+                Err(missing) => return Err(ReadError::from(live.witness(missing.into())).into()),
             }
         }
     }
@@ -458,7 +463,7 @@ fn read_planned_txn(
     txn: &Txn,
     revisions: Vec<Revision>,
 ) -> Result<Outcome, ReadError> {
-    let fetched = fetch(live, revisions)?;
+    let fetched = fetch(live, revisions).map_err(|fault| live.witness(fault))?;
     let core = live.core.read();
     core.state.authorize(caller, Request::Txn(txn))?;
     let values = CurrentValues {
@@ -466,5 +471,8 @@ fn read_planned_txn(
         fetched: &fetched,
         written: &[],
     };
-    Ok(core.state.read_txn(&values, txn).map_err(StoreFault::from)?)
+    Ok(core
+        .state
+        .read_txn(&values, txn)
+        .map_err(|missing| live.witness(missing.into()))?)
 }

@@ -5,12 +5,13 @@ mod common;
 
 use std::{
     fs,
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
 
 use common::{Numbers, all, apply_log, options, sweep};
-use kv_core::Range;
-use kv_store::{OpenError, ReadError, Store};
+use kv_core::{Caller, Command, Op, Put, Range, Txn};
+use kv_store::{HistoryLimits, OpenError, ReadError, Scrub, Store, StoreFault};
 
 const ENTRIES: u64 = 1_500;
 /// Default number of flips.
@@ -115,4 +116,126 @@ fn flipped_bits_are_found_or_harmless() {
     }
     println!("{flips} flips: {refused} detected at open, {faulty} detected by reads, {harmless} harmless");
     assert!(refused > 0, "some flips are detected at open");
+}
+
+/// Flips a byte of the first value file, in place.
+fn flip_value(dir: &Path, place: impl FnOnce(u64) -> u64) {
+    let is_values = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "values");
+    let path = files(dir).into_iter().find(is_values).expect("a value file");
+    let file = fs::File::options()
+        .read(true)
+        .write(true)
+        .open(path)
+        .expect("opens");
+    let (at, mut byte) = (place(file.metadata().expect("a file").len()), [0]);
+    file.read_exact_at(&mut byte, at).expect("reads");
+    file.write_all_at(&[!byte[0]], at).expect("writes");
+}
+
+fn scrub(store: &Store) -> Result<(), StoreFault> {
+    let mut scrub = Scrub::default();
+    while store.scrub_step(&mut scrub, 10_000)? {}
+    Ok(())
+}
+
+/// Otherwise a node would restart again and again.
+#[test]
+fn what_a_scrub_finds_is_rejected_or_gone_after_the_next_open() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let good = dir.path().join("good");
+    let twin = Store::in_memory(options()).expect("opens");
+    apply_log(&twin, ENTRIES, 64);
+    {
+        let store = Store::open(&good, options()).expect("opens");
+        apply_log(&store, ENTRIES, 64);
+        store.sync().expect("syncs");
+        scrub(&store).expect("intact");
+    }
+    let (mut numbers, mut found) = (Numbers::new(7), 0);
+    for flip in 0..12 {
+        let bad = dir.path().join(format!("bad-{flip}"));
+        copy(&good, &bad);
+        let store = Store::open(&bad, options()).expect("opens");
+        flip_value(&bad, |bytes| numbers.below(bytes));
+        if scrub(&store).is_ok() {
+            assert!(reads_right(&store, &twin), "flip {flip} was overlooked");
+            continue;
+        }
+        found += 1;
+        store.distrust();
+        drop(store);
+        match Store::open(&bad, options()) {
+            Ok(store) => scrub(&store).expect("the damaged value is gone"),
+            Err(error) => assert!(matches!(error, OpenError::Damaged { .. }), "{error}"),
+        }
+    }
+    assert!(found > 0, "some flips hit live values");
+}
+
+#[test]
+fn whatever_meets_damage_reports_it() {
+    fn put(value: Vec<u8>) -> Option<Command> {
+        Some(Command::Put(Put {
+            key: "key".into(),
+            value: value.into(),
+            prev_kv: true,
+            ..Put::default()
+        }))
+    }
+    const LIMITS: HistoryLimits = HistoryLimits {
+        bytes_max: 1 << 20,
+        records_max: 10,
+    };
+    let fails: [fn(&Store) -> bool; 10] = [
+        |store| scrub(store).is_err(),
+        |store| store.range(&all()).is_err(),
+        |store| {
+            store
+                .range_pieces_by(&Caller::Node, &all())
+                .expect("plans")
+                .next_piece(1)
+                .is_err()
+        },
+        |store| {
+            let txn = Txn {
+                compare: Vec::new(),
+                success: vec![Op::Range(all())],
+                failure: Vec::new(),
+            };
+            store.read_txn(&txn).is_err()
+        },
+        |store| store.history(1, |_| true, LIMITS).is_err(),
+        |store| store.previous([(&b"key"[..], 3)]).is_err(),
+        |store| store.hash_kv(0).is_err(),
+        |store| {
+            store
+                .snapshot()
+                .expect("a view")
+                .chunks(1 << 20)
+                .any(|chunk| chunk.is_err())
+        },
+        |store| {
+            store
+                .snapshot()
+                .expect("a view")
+                .records()
+                .any(|record| record.is_err())
+        },
+        |store| store.apply(&[(2, put(Vec::new()))], "".into()).is_err(),
+    ];
+    let dir = tempfile::tempdir().expect("a directory");
+    for (number, fails) in fails.into_iter().enumerate() {
+        let dir = dir.path().join(number.to_string());
+        let mut numbers = Numbers::new(1);
+        let value = (0..2000).map(|_| numbers.next() as u8).collect();
+        let store = Store::open(&dir, options()).expect("opens");
+        store.apply(&[(1, put(value))], "".into()).expect("applies");
+        // Opened again, so that the value is in no cache.
+        drop(store);
+        let store = Store::open(&dir, options()).expect("opens again");
+        flip_value(&dir, |_| 1000);
+        assert_eq!(store.damage(), None);
+        assert!(fails(&store), "operation {number} succeeds");
+        assert!(store.damage().is_some(), "operation {number} reports nothing");
+    }
 }

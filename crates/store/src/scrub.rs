@@ -1,0 +1,157 @@
+//! Finds damage while the store is open, and remembers it.
+//!
+//! A start does not read all values, and a read verifies only those that it needs. The scrub verifies all of them, a
+//! slice at a time, so that damage is found while other members still have a good copy. Every value has the same
+//! envelope, so the scrub need not know what it reads.
+//!
+//! It bypasses the cache of values, but not the kernel's. That verifies what a client would get, and the kernel
+//! evicts pages that were read only once before those that are in use.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use crate::{
+    Store,
+    codec::{self, Damage},
+    engine::Engine,
+    error::StoreFault,
+    live::Live,
+};
+
+/// A pair counts as at least this many bytes towards a slice, because finding a small one costs more than verifying it.
+const PAIR_BYTES_MIN: u64 = 256;
+
+/// The progress of one pass over a store. It covers every value that exists from its beginning to its end.
+#[derive(Debug, Clone, Default)]
+pub struct Scrub {
+    /// The last key that was verified.
+    done: Option<Bytes>,
+    /// The last key of the current group, which are the keys with the same first byte, as of when the pass came to it.
+    /// The pass does not follow keys that are appended later, or it might never end.
+    until: Option<Bytes>,
+    bytes: u64,
+}
+
+impl Scrub {
+    /// Bytes of the values that were verified so far.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn step(&mut self, engine: &dyn Engine, mut budget_bytes: u64) -> Result<bool, StoreFault> {
+        while let Some(until) = self.until(engine)? {
+            let group = &until[..1];
+            let done = self.done.clone().filter(|done| done.starts_with(group));
+            let from = done.as_deref().map_or(Bound::Included(group), Bound::Excluded);
+            for pair in engine.scan((from, Bound::Included(&until))) {
+                let (key, value) = pair?;
+                codec::unseal(&key, &value)?;
+                self.done = Some(key);
+                self.bytes += value.len() as u64;
+                budget_bytes = budget_bytes.saturating_sub(PAIR_BYTES_MIN.max(value.len() as u64));
+                if budget_bytes == 0 {
+                    return Ok(true);
+                }
+            }
+            self.done = self.until.take();
+        }
+        Ok(false)
+    }
+
+    /// The last key of the current group, or else of the next one; `None` at the end.
+    fn until(&mut self, engine: &dyn Engine) -> Result<Option<Bytes>, StoreFault> {
+        let mut next = match &self.done {
+            Some(done) => done.first().ok_or(Damage("an empty key"))?.checked_add(1),
+            None => Some(0),
+        };
+        while let (None, Some(first)) = (&self.until, next) {
+            next = first.checked_add(1);
+            let (from, to) = ([first], next.map(|next| [next]));
+            let to = to
+                .as_ref()
+                .map_or(Bound::Unbounded, |to| Bound::Excluded(&to[..]));
+            self.until = engine.last((Bound::Included(&from), to))?.map(|(key, _)| key);
+        }
+        Ok(self.until.clone())
+    }
+}
+
+impl Store {
+    /// Verifies the checksums of the next values, about `bytes_max` bytes. Returns false once the pass is complete.
+    /// Writes nothing, and does not delay sweeps.
+    ///
+    /// # Errors
+    /// [`StoreFault`] if a value is damaged or cannot be read. The pass cannot get beyond it.
+    pub fn scrub_step(&self, scrub: &mut Scrub, bytes_max: u64) -> Result<bool, StoreFault> {
+        let live = self.live();
+        scrub
+            .step(&*live.engine, bytes_max)
+            .map_err(|fault| live.witness(fault))
+    }
+
+    /// The first damage that any operation has found since the store was opened or a snapshot was installed. Other
+    /// values can still be read, and unless [`Store::trouble`] reports it too, entries can be applied. See
+    /// [`Store::distrust`] for what to do. Never blocks on the disk.
+    pub fn damage(&self) -> Option<String> {
+        let live = self.live();
+        match live.queue.trouble() {
+            Some(StoreFault::Damaged(what)) => Some(what),
+            _ => live.damage.get().cloned(),
+        }
+    }
+}
+
+impl Live {
+    /// Lets [`Store::damage`] report a fault that a reader has met, if it is damage.
+    pub(crate) fn witness(&self, fault: StoreFault) -> StoreFault {
+        if let StoreFault::Damaged(what) = &fault {
+            self.damage.get_or_init(|| what.clone());
+        }
+        fault
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::engine::{Batch, MemEngine};
+
+    fn put(engine: &MemEngine, key: &[u8], value: Bytes) {
+        let mut batch = Batch::default();
+        batch.put(Bytes::copy_from_slice(key), value);
+        engine.batch(&batch).expect("room");
+    }
+
+    proptest! {
+        /// Even if values are appended faster than they are verified.
+        #[test]
+        fn a_pass_ends_and_finds_any_damaged_value(
+            keys in prop::collection::btree_set((prop::sample::select(vec![0, 1, 16, 17, 255_u8]), 0..9_u8), 1..20),
+            damaged: Option<prop::sample::Index>,
+            budget_bytes in 0..1000_u64,
+        ) {
+            let engine = MemEngine::default();
+            let damaged = damaged.map(|damaged| damaged.index(keys.len()));
+            for (number, &(group, key)) in keys.iter().enumerate() {
+                let sealed_for = [group, if damaged == Some(number) { 99 } else { key }];
+                put(&engine, &[group, key], codec::seal(&sealed_for, b"value"));
+            }
+            let mut scrub = Scrub::default();
+            let mut steps = 0_u8;
+            let end = loop {
+                match scrub.step(&engine, budget_bytes) {
+                    Ok(true) => steps += 1,
+                    end => break end,
+                }
+                prop_assert!(steps < 150, "the pass does not end");
+                for key in (0..5).map(|number| [16, 200, steps, number]) {
+                    put(&engine, &key, codec::seal(&key, b"value"));
+                }
+            };
+            prop_assert_eq!(matches!(end, Err(StoreFault::Damaged(_))), damaged.is_some());
+        }
+    }
+}
