@@ -48,8 +48,6 @@ const INBOX_BYTES_MAX: usize = 1 << 20;
 const INBOXES_BYTES_MAX: usize = 64 << 20;
 /// A feed that takes this many bytes of events from its inbox at once is late.
 const LATE_BYTES: usize = INBOX_BYTES_MAX / 4;
-/// Maximum size of the latest events that are kept for watches that are behind, in bytes.
-const RECENT_BYTES_MAX: usize = 16 << 20;
 /// How much history is read from the store at a time.
 const HISTORY_LIMITS: kv_store::HistoryLimits = kv_store::HistoryLimits {
     bytes_max: 256 << 10,

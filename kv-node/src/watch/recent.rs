@@ -8,7 +8,12 @@ use std::{collections::VecDeque, sync::Arc};
 
 use kv_core::{Record, Revision};
 
-use super::{Event, INBOX_BYTES_MAX, RECENT_BYTES_MAX, event::bytes_of};
+use super::event::{Event, bytes_of};
+
+/// Maximum size of the latest events that are kept for watches that are behind, in bytes.
+const RECENT_BYTES_MAX: usize = 16 << 20;
+/// A read ends with the revision that reaches this many bytes.
+const PAST_BYTES: usize = 1 << 20;
 
 /// A part of the history.
 #[derive(Debug)]
@@ -59,7 +64,7 @@ impl Recent {
         self.bytes -= dropped.map(|event| event.bytes()).sum::<usize>();
     }
 
-    /// Whole revisions from `from` on, about as many as fit into an inbox; `None` if that revision is not here.
+    /// Some whole revisions from `from` on; `None` if that revision is not here.
     pub(super) fn read(&mut self, from: i64) -> Option<Past> {
         if !(self.events.front()?.at.main..=self.events.back()?.at.main).contains(&from) {
             return None;
@@ -68,7 +73,7 @@ impl Recent {
         let first = self.events.partition_point(|event| event.at.main < from);
         let (mut events, mut bytes, mut through) = (Vec::new(), 0, from);
         for event in self.events.range(first..) {
-            if event.at.main != through && bytes >= INBOX_BYTES_MAX {
+            if event.at.main != through && bytes >= PAST_BYTES {
                 break;
             }
             through = event.at.main;
