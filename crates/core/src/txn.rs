@@ -7,8 +7,8 @@ use std::cmp::Ordering;
 
 use crate::history::Point;
 use crate::{
-    Compare, CompareResult, CompareTarget, DeleteRange, Error, KeyRange, Op, Put, Range, Response, State,
-    Txn, Values,
+    Compare, CompareResult, CompareTarget, DeleteRange, Error, KeyRange, KeyValue, Op, Put, Range, Response,
+    Revision, State, Txn, Values,
 };
 
 /// The branch that a transaction takes, including its nested transactions.
@@ -103,6 +103,23 @@ pub(crate) fn read<V: Values>(state: &State, values: &V, branch: &Branch<'_>) ->
         succeeded: branch.succeeded,
         responses,
     })
+}
+
+impl State {
+    /// Whether a comparison holds now; `None` if the index cannot tell, because it needs a value.
+    pub fn holds_by_index(&self, compare: &Compare) -> Option<bool> {
+        holds(self, &NoValues, compare).ok()
+    }
+}
+
+struct NoValues;
+
+impl Values for NoValues {
+    type Error = ();
+
+    fn get(&self, _: Revision) -> Result<KeyValue, ()> {
+        Err(())
+    }
 }
 
 /// Whether the comparison holds for every key of its range. An empty range is treated like a missing key.

@@ -3,6 +3,9 @@
 //! Only the applier changes the state, so a command reads values that either exist now or were written by an
 //! earlier command of the same call. Values that are not prefetched, such as those
 //! beyond [`VALUES_MAX`], are read with the state locked. This is correct, but delays other requests.
+//!
+//! Kubernetes updates a key with a transaction that compares its revision, and reads the key if that fails, which is
+//! rare. The index tells beforehand that it will succeed, so that value is not read.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +22,7 @@ pub(crate) fn prefetch<'a>(
     live: &Live,
     commands: impl Iterator<Item = &'a Command>,
 ) -> Result<BTreeMap<Revision, KeyValue>, StoreFault> {
-    let mut wanted = Vec::new();
-    for command in commands {
-        reads_of(command, &mut wanted);
-    }
-    if wanted.is_empty() {
-        return Ok(BTreeMap::new());
-    }
-    let revisions = planned(&live.core.read().state, &wanted);
+    let revisions = planned(&live.core.read().state, commands);
     fetch(live, revisions)
 }
 
@@ -57,9 +53,13 @@ pub(crate) fn fetch(
     Ok(values)
 }
 
-fn planned(state: &State, wanted: &[Range]) -> Vec<Revision> {
+fn planned<'a>(state: &State, commands: impl Iterator<Item = &'a Command>) -> Vec<Revision> {
+    let mut wanted = Vec::new();
+    for command in commands {
+        reads_of(state, command, &mut wanted);
+    }
     let mut revisions = Vec::new();
-    for range in wanted {
+    for range in &wanted {
         // Errors are ignored here, because the command will return them.
         if let Ok(plan) = state.plan(range) {
             revisions.extend(plan.revisions().iter().take(VALUES_MAX - revisions.len()));
@@ -72,7 +72,7 @@ fn planned(state: &State, wanted: &[Range]) -> Vec<Revision> {
 }
 
 /// Whether a command may take long to apply, because it needs values or deletes an unknown number of keys.
-pub(crate) fn may_take_long(command: &Command) -> bool {
+pub(crate) fn may_take_long(state: &State, command: &Command) -> bool {
     match command.bare() {
         Command::DeleteRange(delete) if !delete.range_end.is_empty() => return true,
         Command::Txn(txn) if deletes_range(txn) => return true,
@@ -81,7 +81,7 @@ pub(crate) fn may_take_long(command: &Command) -> bool {
         _ => {}
     }
     let mut wanted = Vec::new();
-    reads_of(command, &mut wanted);
+    reads_of(state, command, &mut wanted);
     !wanted.is_empty()
 }
 
@@ -93,10 +93,11 @@ fn deletes_range(txn: &Txn) -> bool {
     })
 }
 
-fn reads_of(command: &Command, wanted: &mut Vec<Range>) {
+fn reads_of(state: &State, command: &Command, wanted: &mut Vec<Range>) {
     match command.bare() {
         Command::Put(put) => reads_of_put(put, wanted),
         Command::DeleteRange(delete) => reads_of_delete(delete, wanted),
+        Command::Txn(txn) if skips_its_failure(state, txn) => reads_of_ops(&txn.success, wanted),
         Command::Txn(txn) => reads_of_txn(txn, wanted),
         Command::Compact(_)
         | Command::Auth(_)
@@ -130,6 +131,16 @@ fn reads_of_delete(delete: &DeleteRange, wanted: &mut Vec<Range>) {
     }
 }
 
+/// Whether a transaction succeeds in this state, and would otherwise only read the one key that it compares. It can still
+/// fail, but only if an earlier command of the same call writes that key, whose value is then in memory.
+fn skips_its_failure(state: &State, txn: &Txn) -> bool {
+    let ([compare], [Op::Range(read)]) = (&txn.compare[..], &txn.failure[..]) else {
+        return false;
+    };
+    let is_one_key = compare.range_end.is_empty() && read.range_end.is_empty() && read.key == compare.key;
+    is_one_key && read.revision == 0 && state.holds_by_index(compare) == Some(true)
+}
+
 /// The reads of a transaction's comparisons and of both its branches.
 fn reads_of_txn(txn: &Txn, wanted: &mut Vec<Range>) {
     for compare in &txn.compare {
@@ -137,12 +148,123 @@ fn reads_of_txn(txn: &Txn, wanted: &mut Vec<Range>) {
             wanted.push(whole(&compare.key, &compare.range_end));
         }
     }
-    for op in txn.success.iter().chain(&txn.failure) {
+    reads_of_ops(&txn.success, wanted);
+    reads_of_ops(&txn.failure, wanted);
+}
+
+fn reads_of_ops(ops: &[Op], wanted: &mut Vec<Range>) {
+    for op in ops {
         match op {
             Op::Put(put) => reads_of_put(put, wanted),
             Op::DeleteRange(delete) => reads_of_delete(delete, wanted),
             Op::Range(range) => wanted.push(range.clone()),
             Op::Txn(txn) => reads_of_txn(txn, wanted),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::RefCell, convert::Infallible};
+
+    use kv_core::{Compare, CompareResult, Effects, Record, Values};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Has all values, and notes which ones are read.
+    #[derive(Default)]
+    struct Noted {
+        values: BTreeMap<Revision, KeyValue>,
+        read: RefCell<Vec<Revision>>,
+    }
+
+    impl Values for Noted {
+        type Error = Infallible;
+
+        fn get(&self, at: Revision) -> Result<KeyValue, Infallible> {
+            self.read.borrow_mut().push(at);
+            Ok(self.values[&at].clone())
+        }
+    }
+
+    fn apply(state: &mut State, noted: &mut Noted, command: &Command) {
+        let mut effects = Effects::default();
+        let Ok(_) = state.apply(noted, command, &mut effects);
+        for (at, record) in effects.records {
+            if let Record::Put(kv) = record {
+                noted.values.insert(at, kv);
+            }
+        }
+    }
+
+    fn put(key: &'static str) -> Put {
+        Put {
+            key: key.into(),
+            value: "value".into(),
+            ..Put::default()
+        }
+    }
+
+    /// The key `a` is at revision 2, and `b` at 3.
+    fn filled() -> (State, Noted) {
+        let (mut state, mut noted) = (State::new(), Noted::default());
+        for key in ["a", "b"] {
+            apply(&mut state, &mut noted, &Command::Put(put(key)));
+        }
+        (state, noted)
+    }
+
+    fn update(key: &'static str, target: CompareTarget, read: Range) -> Command {
+        Command::Txn(Txn {
+            compare: vec![Compare {
+                key: key.into(),
+                range_end: Bytes::new(),
+                result: CompareResult::Equal,
+                target,
+            }],
+            success: vec![Op::Put(put(key))],
+            failure: vec![Op::Range(read)],
+        })
+    }
+
+    #[test]
+    fn an_update_reads_its_key_only_after_a_conflict() {
+        let (state, _) = filled();
+        for (revision, reads) in [(2, 0), (1, 1)] {
+            let read = whole(&"a".into(), &Bytes::new());
+            let update = update("a", CompareTarget::Mod(revision), read);
+            assert_eq!(planned(&state, [&update].into_iter()).len(), reads);
+            assert_eq!(may_take_long(&state, &update), reads > 0);
+        }
+    }
+
+    fn updates() -> impl Strategy<Value = Command> {
+        let key = || prop::sample::select(vec!["a", "b", "c"]);
+        let target = prop_oneof![
+            4 => (0..5_i64).prop_map(CompareTarget::Mod),
+            1 => Just(CompareTarget::Value("value".into())),
+            1 => Just(CompareTarget::Lease(0)),
+        ];
+        let read = (key(), prop::bool::weighted(0.2), prop::bool::weighted(0.2));
+        let read = read.prop_map(|(key, is_range, is_past)| Range {
+            revision: if is_past { 3 } else { 0 },
+            ..whole(&key.into(), &if is_range { "z" } else { "" }.into())
+        });
+        (key(), target, read).prop_map(|(key, target, read)| update(key, target, read))
+    }
+
+    proptest! {
+        #[test]
+        fn every_earlier_value_that_is_read_was_planned(commands in prop::collection::vec(updates(), 1..6)) {
+            let (mut state, mut noted) = filled();
+            let (before, planned) = (state.revision(), planned(&state, commands.iter()));
+            for command in &commands {
+                apply(&mut state, &mut noted, command);
+            }
+            for at in noted.read.into_inner() {
+                prop_assert!(at.main > before || planned.contains(&at), "{at:?}");
+            }
         }
     }
 }

@@ -267,11 +267,9 @@ impl Store {
     /// Whether [`Store::apply`] may take long, because of the commands or because much is queued for the
     /// engine. Never blocks on the disk.
     pub fn apply_may_block(&self, entries: &[Entry]) -> bool {
+        let mut commands = entries.iter().filter_map(|(_, command)| command.as_ref());
         self.live().queue.is_filling()
-            || entries
-                .iter()
-                .filter_map(|(_, command)| command.as_ref())
-                .any(may_take_long)
+            || self.with_state(|state| commands.any(|command| may_take_long(state, command)))
     }
 
     /// Calls `look` with the users and roles while the state is locked. Never blocks on the disk.
