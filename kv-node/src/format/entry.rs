@@ -84,19 +84,33 @@ pub(crate) fn from_wal(mut entry: kv_wal::Entry) -> io::Result<Entry> {
     })
 }
 
-/// An entry as sent to a follower.
+/// An entry as sent to a follower. `C` holds the bytes of a command.
 #[derive(Serialize, Deserialize)]
-pub(super) struct EntryForm<M> {
+pub(super) struct EntryForm<M, C = Bytes> {
     log_id: LogIdV1,
-    payload: PayloadForm<M>,
+    payload: PayloadForm<M, C>,
 }
 
 #[derive(Serialize, Deserialize)]
-enum PayloadForm<M> {
+enum PayloadForm<M, C> {
     Blank,
     /// A frame that contains a command.
-    Command(Bytes),
+    Command(C),
     Membership(MembersForm<M>),
+}
+
+impl<M> EntryForm<M, &[u8]> {
+    /// The same entry, with a command that shares the memory of the frame that it was read from.
+    pub(super) fn sharing(self, frame: &Bytes) -> EntryForm<M> {
+        EntryForm {
+            log_id: self.log_id,
+            payload: match self.payload {
+                PayloadForm::Blank => PayloadForm::Blank,
+                PayloadForm::Command(encoded) => PayloadForm::Command(frame.slice_ref(encoded)),
+                PayloadForm::Membership(membership) => PayloadForm::Membership(membership),
+            },
+        }
+    }
 }
 
 impl<M: Form<Member>> Form<Entry> for EntryForm<M> {

@@ -39,6 +39,7 @@ use serde::{Serialize, de::DeserializeOwned};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use frame::repaired;
 pub(crate) use frame::{FormatError, MAX_FRAME_BYTES};
+pub(crate) use peer::decode_append;
 pub(crate) use put::decode_command;
 
 /// The maximum size of an entry in the log, so that it also fits into a message to a follower.

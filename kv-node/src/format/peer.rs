@@ -1,5 +1,6 @@
 //! openraft's requests to peers, and their responses.
 
+use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -7,8 +8,9 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Form, FormatError,
+    Form, FormatError, Record,
     entry::EntryForm,
+    frame,
     member::{MemberV1, MemberV2},
     versions,
     vote::{LogIdV1, VoteV1},
@@ -16,10 +18,10 @@ use super::{
 use crate::format::types::{Member, TypeConfig};
 
 #[derive(Serialize, Deserialize)]
-struct AppendForm<M> {
+struct AppendForm<M, C = Bytes> {
     vote: VoteV1,
     prev_log_id: Option<LogIdV1>,
-    entries: Vec<EntryForm<M>>,
+    entries: Vec<EntryForm<M, C>>,
     leader_commit: Option<LogIdV1>,
 }
 
@@ -44,6 +46,29 @@ impl<M: Form<Member>> Form<AppendEntriesRequest<TypeConfig>> for AppendForm<M> {
 }
 
 versions!(AppendEntriesRequest<TypeConfig> { 1 => AppendForm<MemberV1>, 2 => AppendForm<MemberV2> });
+
+/// Reads an AppendEntries request without copying its commands: the log copies them when it appends them.
+///
+/// # Errors
+/// See [`FormatError`].
+pub(crate) fn decode_append(frame: &Bytes) -> Result<AppendEntriesRequest<TypeConfig>, FormatError> {
+    let (version, body) = frame::open(frame)?;
+    if version != 1 {
+        return AppendEntriesRequest::from_body(version, body);
+    }
+    let view: AppendForm<MemberV1, &[u8]> = frame::read(body)?;
+    let form = AppendForm {
+        vote: view.vote,
+        prev_log_id: view.prev_log_id,
+        entries: view
+            .entries
+            .into_iter()
+            .map(|entry| entry.sharing(frame))
+            .collect(),
+        leader_commit: view.leader_commit,
+    };
+    form.value()
+}
 
 #[derive(Serialize, Deserialize)]
 enum AppendAnswerV1 {
@@ -239,3 +264,17 @@ impl Form<SnapshotResponse<TypeConfig>> for SnapshotAnswerV1 {
 }
 
 versions!(SnapshotResponse<TypeConfig> { 1 => SnapshotAnswerV1 });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::{encode, samples};
+
+    #[test]
+    fn every_append_comes_back() {
+        for request in samples::appends() {
+            let frame = encode(&request).unwrap();
+            assert_eq!(encode(&decode_append(&frame).unwrap()).unwrap(), frame);
+        }
+    }
+}

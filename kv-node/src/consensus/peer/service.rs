@@ -42,7 +42,7 @@ use crate::{
     },
     data_dir::quota::Space,
     format::{
-        self, Record,
+        self, FormatError, Record,
         types::{Attempt, ProposeError, SnapshotMeta, TypeConfig, Vote},
     },
     runtime::blocking::spawn_blocking,
@@ -175,7 +175,9 @@ impl Sender {
                 return Some(Err(status));
             }
         };
-        let request = decode::<AppendEntriesRequest<TypeConfig>>(&frame.payload).map(guards::own_commit);
+        let request = format::decode_append(&frame.payload)
+            .map(guards::own_commit)
+            .map_err(unreadable);
         if let Ok(request) = &request {
             let term = request.vote.leader_id.term;
             self.heard.note(term);
@@ -230,9 +232,13 @@ fn check(request: Request<()>, cluster_id: u64, node_id: u64) -> Result<Request<
     Ok(request)
 }
 
-/// With `FailedPrecondition`, the sender pauses before it calls this node again (see `rpc_error`).
 fn decode<T: Record>(frame: &[u8]) -> Result<T, Status> {
-    format::decode(frame).map_err(|error| Status::failed_precondition(error.to_string()))
+    format::decode(frame).map_err(unreadable)
+}
+
+/// With `FailedPrecondition`, the sender pauses before it calls this node again (see `rpc_error`).
+fn unreadable(error: FormatError) -> Status {
+    Status::failed_precondition(error.to_string())
 }
 
 fn encode<T: Record>(value: &T) -> Result<Frame, Status> {
