@@ -4,6 +4,8 @@
 //! batches should include every request that has already arrived. But tokio runs the most recently woken task next: the
 //! first request wakes the task that makes the batch, which would then run before the other requests have been read
 //! from their connections. This module lets those tasks run first.
+//!
+//! Each turn polls the network, which is a system call. [`Crowd`] saves them while requests come one at a time.
 
 use tokio::sync::mpsc;
 
@@ -11,6 +13,8 @@ use tokio::sync::mpsc;
 /// requests, which put them into the queue. A third turn makes no measurable difference, and neither does waiting for a
 /// batch to fill.
 const TURNS: usize = 2;
+/// After this many batches in a row with a single request, which met no other, requests count as coming one at a time.
+const CROWDED_BATCHES: u32 = 8;
 
 /// Waits for an item in a queue and adds it to `batch`, together with the items of all requests that have already
 /// arrived, up to `max` in total. Returns `false` if the queue is closed. Does not wait for further requests: on an
@@ -20,12 +24,45 @@ pub(crate) async fn gather<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>,
         return false;
     }
     let_senders_run().await;
+    fill(queue, batch, max);
+    true
+}
+
+/// Adds the items that are in a queue to `batch`, up to `max` in total.
+pub(crate) fn fill<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, max: usize) {
     while batch.len() < max
         && let Ok(next) = queue.try_recv()
     {
         batch.push(next);
     }
-    true
+}
+
+/// Remembers whether requests have overlapped lately, and so whether it pays to look for more of them.
+#[derive(Default)]
+pub(crate) struct Crowd {
+    /// For how many more batches to look.
+    batches: u32,
+}
+
+impl Crowd {
+    /// Called with the first request of a batch. Lets the senders of others run, unless requests come one at a time.
+    /// `is_busy`: whether an earlier batch is still in progress.
+    pub(crate) async fn let_senders_run(&mut self, is_busy: bool) {
+        if is_busy {
+            self.batches = CROWDED_BATCHES;
+        }
+        if self.batches > 0 {
+            self.batches -= 1;
+            let_senders_run().await;
+        }
+    }
+
+    /// Called with the size of the complete batch.
+    pub(crate) fn note(&mut self, requests: usize) {
+        if requests > 1 {
+            self.batches = CROWDED_BATCHES;
+        }
+    }
 }
 
 /// Runs all tasks that are ready to put something into a queue.
@@ -38,9 +75,26 @@ pub(crate) async fn let_senders_run() {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use tokio::sync::broadcast;
 
     use super::*;
+
+    #[tokio::test]
+    async fn only_requests_that_overlap_wait_for_others() {
+        let mut crowd = Crowd::default();
+        let mut waits = |is_busy, requests| {
+            let waits = crowd.let_senders_run(is_busy).now_or_never().is_none();
+            crowd.note(requests);
+            waits
+        };
+        assert!(!waits(false, 1));
+        assert!(!waits(false, 2));
+        assert!((0..CROWDED_BATCHES).all(|_| waits(false, 1)));
+        assert!(!waits(false, 1));
+        assert!(waits(true, 1));
+        assert!(waits(false, 1));
+    }
 
     /// Connections that become readable at once, each of which starts a task for its request.
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -28,7 +28,7 @@ use crate::{
         self,
         types::{Attempt, Member, ProposeError},
     },
-    runtime::batch::let_senders_run,
+    runtime::batch::Crowd,
 };
 
 /// Maximum number of proposals in one call.
@@ -159,13 +159,16 @@ struct LeaderCaller {
 
 async fn run_lane(calls: LeaderCaller, mut queue: mpsc::Receiver<ForwardRequest>) {
     let places = Arc::new(Semaphore::new(CALLS_MAX));
-    let mut held = None;
+    let (mut held, mut crowd) = (None, Crowd::default());
     while let Some(first) = next(&mut held, &mut queue).await {
         let Ok(place) = places.clone().acquire_owned().await else {
             return;
         };
-        let_senders_run().await;
+        crowd
+            .let_senders_run(places.available_permits() < CALLS_MAX - 1)
+            .await;
         let batch = take_batch(first, &mut held, &mut queue);
+        crowd.note(batch.len());
         tokio::spawn(calls.clone().send(batch, place));
     }
 }

@@ -18,7 +18,7 @@ use super::propose::PENDING_MAX;
 use crate::{
     consensus::raft::{Raft, closing},
     format::types::{EntryOutcome, Proposal, TypeConfig},
-    runtime::batch::gather,
+    runtime::batch::{Crowd, fill},
 };
 
 /// Maximum number of proposals in one batch.
@@ -99,14 +99,19 @@ impl Submitter {
 
 async fn run(raft: Raft, mut queue: mpsc::Receiver<SubmitRequest>) {
     let window = Arc::new(Semaphore::new(BATCHES_MAX));
-    let mut batch = Vec::new();
+    let (mut batch, mut crowd) = (Vec::new(), Crowd::default());
     loop {
         let Ok(permit) = window.clone().acquire_owned().await else {
             return;
         };
-        if !gather(&mut queue, &mut batch, BATCH_MAX).await {
+        if queue.recv_many(&mut batch, BATCH_MAX).await == 0 {
             return;
         }
+        crowd
+            .let_senders_run(window.available_permits() < BATCHES_MAX - 1)
+            .await;
+        fill(&mut queue, &mut batch, BATCH_MAX);
+        crowd.note(batch.len());
         // Proposals whose callers have stopped waiting are not submitted.
         batch.retain(|waiting| !waiting.answer.is_closed());
         tokio::spawn(submit(raft.clone(), std::mem::take(&mut batch), permit));
