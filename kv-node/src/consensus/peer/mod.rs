@@ -5,10 +5,12 @@
 //! | `service` | handles gRPC calls from peers |
 //! | `network`, `connection` | send gRPC calls to peers |
 //! | `flow` | the order of requests and responses on which openraft relies |
+//! | `repeats` | holds back responses that confirm nothing new |
 //!
 //! The port also serves rare calls outside Raft, which are in `cluster::control`.
 
 pub(crate) mod connection;
 mod flow;
 pub(crate) mod network;
+mod repeats;
 pub(crate) mod service;

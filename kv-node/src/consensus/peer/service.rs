@@ -23,7 +23,10 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status, Streaming, service::interceptor::InterceptedService};
 
-use super::network::{CLUSTER_HEADER, TARGET_HEADER, member_of};
+use super::{
+    network::{CLUSTER_HEADER, TARGET_HEADER, member_of},
+    repeats,
+};
 use crate::{
     consensus::{
         raft::{
@@ -290,7 +293,7 @@ impl Peer for PeerService {
                 }
             });
         let requests = requests.take_until(over.clone().cancelled_owned());
-        let answers = self.raft.stream_append(requests).map(|answer| match answer {
+        let answers = repeats::held_back(self.raft.stream_append(requests)).map(|answer| match answer {
             Ok(result) => encode(&result),
             Err(fatal) => Err(stopped(fatal)),
         });
