@@ -77,6 +77,10 @@ const HTTP2_HEAD_BYTES_MAX: u32 = 2 << 20;
 /// Flow-control window of an HTTP/2 connection. This is the largest possible value, so that only the windows of
 /// requests matter.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+/// A port with large windows for requests also accepts large frames, because a sender makes a system call for each.
+const FRAMES_PER_WINDOW: u32 = 32;
+/// Maximum size of such a frame. Each connection can keep a buffer of this size.
+const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// h2 closes a connection that exceeds one of two limits: requests that were cancelled by the client before the
 /// server accepted them, and requests that were reset by the server during the lifetime of the connection.
 /// Clients with short deadlines and balancers reach the defaults of 20 and 1024. With this value for both, a
@@ -361,7 +365,7 @@ impl Port {
             .max_concurrent_streams(STREAMS_MAX)
             .max_pending_accept_reset_streams(RESETS_MAX)
             .max_local_error_reset_streams(RESETS_MAX)
-            .max_frame_size(PAYLOAD_BYTES_MAX)
+            .max_frame_size((self.window_bytes / FRAMES_PER_WINDOW).clamp(PAYLOAD_BYTES_MAX, FRAME_BYTES_MAX))
             .max_header_list_size(HTTP2_HEAD_BYTES_MAX)
             .initial_stream_window_size(self.window_bytes)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);

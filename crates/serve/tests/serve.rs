@@ -114,6 +114,36 @@ async fn says(stream: &mut TcpStream, bytes: &[u8]) -> String {
     String::from_utf8_lossy(&answer[..length]).into_owned()
 }
 
+#[tokio::test]
+async fn only_a_port_with_large_windows_accepts_large_frames() {
+    for (window_bytes, frame_bytes) in [(WINDOW_BYTES, 16_u32 << 10), (8 << 20, 256 << 10)] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let port = Port {
+            security: Security::Plain,
+            clients: Clients::new(100, 100),
+            timing: Timing::default(),
+            window_bytes,
+            stop: CancellationToken::new(),
+            drain_timeout: PATIENCE,
+        };
+        tokio::spawn(port.serve(listener, |_: Sender| answer));
+        stream
+            .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+            .await
+            .unwrap();
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).await.unwrap();
+        let mut settings = vec![0; head[2].into()];
+        stream.read_exact(&mut settings).await.unwrap();
+        let max_frame_size = [&[0, 5], &frame_bytes.to_be_bytes()[..]].concat();
+        assert!(
+            settings.chunks(6).any(|setting| setting == max_frame_size),
+            "{settings:?}"
+        );
+    }
+}
+
 const GET: &[u8] = b"GET /echo HTTP/1.1\r\nhost: server.test\r\n\r\n";
 
 #[tokio::test]

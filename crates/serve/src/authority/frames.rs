@@ -17,7 +17,7 @@ use crate::sniff::PREFACE;
 
 /// Size of the head of a frame: three bytes of length, the type, the flags and the stream.
 const HEAD_BYTES: usize = 9;
-/// The largest payload of a frame that the server accepts.
+/// The largest payload of a frame that every port accepts. Larger frames are not repaired.
 pub(crate) const PAYLOAD_BYTES_MAX: u32 = 16 << 10;
 /// The type of the frame that begins a header block, and its flags that add bytes around the block.
 const HEADERS: u8 = 0x1;
