@@ -18,7 +18,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kv_proto::{body::ends_with_its_last_frame, was_cut_off};
-use kv_tls::{Alpn, AnyStream, ClientTls, heard};
+use kv_tls::{Alpn, AnyStream, ClientTls, Corked, heard};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -205,7 +205,7 @@ impl Connection {
             // No limit: h2 also counts responses to requests that were given up, such as slow reads, over the life of a connection. At
             // the limit it closes the connection, and the outcome of the writes on it would be unknown.
             .max_local_error_reset_streams(None::<usize>)
-            .handshake(TokioIo::new(stream))
+            .handshake(TokioIo::new(Corked::new(stream)))
             .await
             .map_err(|error| DialError(describe(&error)))?;
         let name = self.endpoint.to_string();

@@ -9,6 +9,7 @@
 pub mod address;
 mod client;
 mod connector;
+mod corked;
 mod der;
 mod error;
 mod files;
@@ -29,6 +30,7 @@ mod weak;
 
 pub use client::{Alpn, ClientFiles, ClientTls};
 pub use connector::Connector;
+pub use corked::Corked;
 pub use error::{TlsError, explain};
 pub use files::Flags;
 pub use heard::{Heard, heard};

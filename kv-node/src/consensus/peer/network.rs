@@ -14,8 +14,9 @@ use std::{
 use ::metrics::Counter;
 use http::HeaderMap;
 use http_body_util::BodyExt;
+use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use kv_proto::{body::ends_with_its_last_frame, peer::peer_client::PeerClient, was_refused};
-use kv_tls::{Alpn, ClientTls, Connector};
+use kv_tls::{Alpn, ClientTls, Connector, Corked};
 use openraft::RaftNetworkFactory;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -71,11 +72,21 @@ pub type Dial = Arc<dyn Fn(Endpoint, Connector) -> Transport + Send + Sync>;
 
 /// Connects over TCP, with TLS if the URL is an `https` URL.
 pub fn dial(endpoint: Endpoint, connector: Connector) -> Transport {
-    let is_https = endpoint.uri().scheme_str() == Some("https");
-    over_http2(match is_https {
-        true => endpoint.connect_with_connector_lazy(connector),
-        false => endpoint.connect_lazy(),
-    })
+    if endpoint.uri().scheme_str() == Some("https") {
+        return over_http2(endpoint.connect_with_connector_lazy(connector.map_response(corked)));
+    }
+    // Unlike `connector`, it shares the timeout among the addresses of a host, and does not count the time to look them up.
+    let mut plain = HttpConnector::new();
+    plain.enforce_http(false);
+    plain.set_nodelay(endpoint.get_tcp_nodelay());
+    plain.set_connect_timeout(endpoint.get_connect_timeout());
+    // `never_taken` looks for this error.
+    let plain = plain.map_err(|error| tonic::ConnectError(error.into()));
+    over_http2(Channel::new(plain.map_response(corked), endpoint))
+}
+
+fn corked<S>(stream: TokioIo<S>) -> TokioIo<Corked<S>> {
+    TokioIo::new(Corked::new(stream.into_inner()))
 }
 
 /// Sends calls through a tonic channel.
@@ -383,7 +394,7 @@ pub(super) mod tests {
     use std::convert::Infallible;
 
     use hyper::{server::conn::http2, service::service_fn};
-    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use hyper_util::rt::TokioExecutor;
     use kv_proto::peer::ReadIndexRequest;
     use tokio::sync::Notify;
 
