@@ -1,7 +1,6 @@
 //! Fuzz targets for frames from peers and from the log. Ordinary tests run them as well.
 
 use bytes::Bytes;
-use kv_core::Command;
 use kv_store::SnapshotHeader;
 use kv_wal::Position;
 use openraft::{
@@ -13,7 +12,7 @@ use openraft::{
 };
 
 use crate::format::{
-    self, Record,
+    self, FormatError, Record,
     entry::{from_wal, to_wal},
     fuzz::{again, apply},
     samples,
@@ -23,11 +22,7 @@ use crate::format::{
 /// A decoder for each kind of frame, selected by the first byte of the input. It returns whether the frame is
 /// valid.
 const FRAMES: [fn(&[u8]) -> bool; 15] = [
-    |frame| {
-        with(frame, |request: AppendEntriesRequest<TypeConfig>| {
-            append(&request)
-        })
-    },
+    |frame| with_shared(frame, format::decode_append, |request| append(&request)),
     |frame| with(frame, |_: VoteRequest<TypeConfig>| {}),
     |frame| with(frame, |_: TransferLeaderRequest<TypeConfig>| {}),
     |frame| with(frame, |_: (Vote, SnapshotMeta, SnapshotHeader)| {}),
@@ -35,7 +30,7 @@ const FRAMES: [fn(&[u8]) -> bool; 15] = [
     |frame| with(frame, |_: VoteResponse<TypeConfig>| {}),
     |frame| with(frame, |_: SnapshotResponse<TypeConfig>| {}),
     |frame| with(frame, |_: Attempt| {}),
-    |frame| with(frame, |command: Command| apply(&command)),
+    |frame| with_shared(frame, format::decode_command, |command| apply(&command)),
     |frame| with(frame, |_: RaftPoint| {}),
     |frame| with(frame, |_: Vote| {}),
     |frame| with(frame, |_: SnapshotHeader| {}),
@@ -108,6 +103,18 @@ fn with<T: Record>(frame: &[u8], take: impl Fn(T)) -> bool {
             false
         }
     }
+}
+
+/// Like [`with`], and checks that `shared`, which decodes without copying, agrees.
+fn with_shared<T: Record>(
+    frame: &[u8],
+    shared: fn(&Bytes) -> Result<T, FormatError>,
+    take: impl Fn(T),
+) -> bool {
+    let encoded = |value: Result<T, FormatError>| format::encode(&value.ok()?).ok();
+    let bytes = Bytes::copy_from_slice(frame);
+    assert_eq!(encoded(shared(&bytes)), encoded(format::decode(frame)));
+    with(frame, take)
 }
 
 /// Checks that the entries of a leader can be written to the log and read back.
