@@ -25,7 +25,7 @@ pub(crate) mod fuzz;
 #[cfg(test)]
 mod golden;
 mod member;
-mod peer;
+pub(crate) mod peer;
 mod point;
 mod put;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -39,7 +39,6 @@ use serde::{Serialize, de::DeserializeOwned};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use frame::repaired;
 pub(crate) use frame::{FormatError, MAX_FRAME_BYTES};
-pub(crate) use peer::decode_append;
 pub(crate) use put::decode_command;
 
 /// The maximum size of an entry in the log, so that it also fits into a message to a follower.

@@ -178,7 +178,7 @@ impl Sender {
                 return Some(Err(status));
             }
         };
-        let request = format::decode_append(&frame.payload)
+        let request = format::peer::decode_append(&frame.payload)
             .map(guards::own_commit)
             .map_err(unreadable);
         if let Ok(request) = &request {

@@ -22,7 +22,7 @@ use crate::format::{
 /// A decoder for each kind of frame, selected by the first byte of the input. It returns whether the frame is
 /// valid.
 const FRAMES: [fn(&[u8]) -> bool; 15] = [
-    |frame| with_shared(frame, format::decode_append, |request| append(&request)),
+    |frame| with_shared(frame, format::peer::decode_append, |request| append(&request)),
     |frame| with(frame, |_: VoteRequest<TypeConfig>| {}),
     |frame| with(frame, |_: TransferLeaderRequest<TypeConfig>| {}),
     |frame| with(frame, |_: (Vote, SnapshotMeta, SnapshotHeader)| {}),
