@@ -25,7 +25,7 @@ use tokio::{
     task::yield_now,
 };
 
-use crate::clients::Connection;
+use crate::{authority::PAYLOAD_BYTES_MAX, clients::Connection};
 
 /// Data beyond this is sent without waiting for more.
 const FULL_BYTES: usize = 64 << 10;
@@ -118,6 +118,20 @@ impl<T> Outbox<T> {
     pub(crate) fn turn(&self) -> Arc<Turn> {
         self.turn.clone()
     }
+
+    /// A full frame is usually followed by more. Growing frame by frame would copy a long response once more.
+    fn make_room(&mut self, bytes: usize) {
+        if bytes >= PAYLOAD_BYTES_MAX as usize {
+            self.data
+                .reserve(FULL_BYTES.saturating_sub(self.data.len()) + bytes);
+        }
+    }
+
+    /// Whether the other tasks run before the data is sent. Otherwise a long response would keep the thread until the
+    /// socket is full, and requests that have arrived on other connections would not even be noticed.
+    fn gives_way(&self) -> bool {
+        self.data.len() >= FULL_BYTES || self.connection.has_more_requests()
+    }
 }
 
 impl<T: AsyncWrite + Unpin> Outbox<T> {
@@ -144,6 +158,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Outbox<T> {
         if self.data.len() >= FULL_BYTES {
             ready!(self.poll_send(context))?;
         }
+        self.make_room(data.len());
         self.data.extend_from_slice(data);
         self.unflushed += data.len();
         Poll::Ready(Ok(data.len()))
@@ -157,7 +172,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Outbox<T> {
             return Poll::Ready(Ok(()));
         }
         if !self.data.is_empty() {
-            if !self.has_waited && self.connection.has_more_requests() {
+            if !self.has_waited && self.gives_way() {
                 self.has_waited = true;
                 self.turn.begin();
             }
@@ -259,6 +274,20 @@ mod tests {
         });
         sending.await.unwrap().unwrap();
         writes.0.lock().clone()
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_between_the_parts_of_a_long_response() {
+        let writes = Writes::default();
+        let mut outbox = Outbox::new(writes.clone(), connection());
+        for _ in 0..2 {
+            let mut other = writes.clone();
+            tokio::spawn(async move { other.write_all(b"other").await.unwrap() });
+            outbox.write_all(&vec![0; FULL_BYTES]).await.unwrap();
+            outbox.flush().await.unwrap();
+        }
+        let sizes: Vec<usize> = writes.0.lock().iter().map(String::len).collect();
+        assert_eq!(sizes, [5, FULL_BYTES, 5, FULL_BYTES]);
     }
 
     // With one worker thread, the most recently woken task runs next, as in a node.
