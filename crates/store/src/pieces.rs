@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv_core::{Caller, Error, KeyValue, Plan, Range};
+use kv_core::{Caller, Error, KeyLookup, KeyValue, Plan, Range};
 
 use crate::{
     Store,
@@ -64,7 +64,8 @@ impl RangePieces {
     /// If the range is sorted by value.
     pub fn next_piece(&mut self, bytes_max: usize) -> Result<Vec<KeyValue>, ReadError> {
         let values = self.live.values_for(&self.plan);
-        match self.plan.next_piece(&values, bytes_max) {
+        let look_up = |lookup: &mut KeyLookup<'_>| self.live.core.read().state.look_up(lookup);
+        match self.plan.next_piece_with(look_up, &values, bytes_max) {
             Ok(kvs) => Ok(kvs),
             Err(Missing::Gone(_)) if self.live.core.read().state.compacted() > self.plan.revision() => {
                 Err(Error::Compacted.into())

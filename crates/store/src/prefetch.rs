@@ -33,10 +33,15 @@ pub(crate) fn plan_txn(state: &State, txn: &Txn) -> (Vec<Revision>, usize) {
     let (mut revisions, mut bytes) = (Vec::new(), 0_usize);
     // Errors are ignored here, because the transaction will return them.
     for plan in wanted.iter().filter_map(|range| state.plan(range).ok()) {
-        revisions.extend(plan.revisions().iter().take(VALUES_MAX - revisions.len()));
+        revisions.extend(needed(&plan).iter().take(VALUES_MAX - revisions.len()));
         bytes = bytes.saturating_add(plan.memory_bytes());
     }
     (revisions, bytes)
+}
+
+/// The revisions whose values a read is likely to need.
+fn needed(plan: &kv_core::Plan) -> &[Revision] {
+    if plan.is_in_index() { &[] } else { plan.revisions() }
 }
 
 /// The values of those revisions that are in the engine now.
@@ -62,7 +67,7 @@ fn planned<'a>(state: &State, commands: impl Iterator<Item = &'a Command>) -> Ve
     for range in &wanted {
         // Errors are ignored here, because the command will return them.
         if let Ok(plan) = state.plan(range) {
-            revisions.extend(plan.revisions().iter().take(VALUES_MAX - revisions.len()));
+            revisions.extend(needed(&plan).iter().take(VALUES_MAX - revisions.len()));
         }
         if revisions.len() == VALUES_MAX {
             break;

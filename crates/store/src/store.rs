@@ -319,7 +319,7 @@ impl Store {
             admit(plan.memory_bytes())?;
             let header_revision = plan.header_revision;
             let values = live.values_for(&plan);
-            match plan.finish(&values) {
+            match plan.finish_with(|lookup| live.core.read().state.look_up(lookup), &values) {
                 Ok(result) => {
                     return Ok(RangeRead {
                         header_revision,

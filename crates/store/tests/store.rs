@@ -630,6 +630,31 @@ fn a_read_knows_its_size_before_it_is_admitted() {
     }
 }
 
+#[test]
+fn keys_without_values_come_from_the_index() {
+    let store = Store::in_memory(options()).expect("opens");
+    let entries = [(1, put("a", vec![0; 1000])), (2, put("b", vec![0; 2000]))];
+    store.apply(&entries, Bytes::new()).expect("applies");
+    let range = Range {
+        key: "a".into(),
+        range_end: "z".into(),
+        keys_only: true,
+        ..Range::default()
+    };
+    let mut pieces = store.range_pieces_by(&Caller::Node, &range).expect("plans");
+    assert_eq!(pieces.memory_bytes(), 2 * (1 + size_of::<KeyValue>()));
+    let whole = store.range(&range).expect("reads").result.kvs;
+    for kvs in [whole, pieces.next_piece(100).expect("reads")] {
+        let found: Vec<_> = kvs
+            .iter()
+            .map(|kv| (&kv.key[..], kv.value.len(), kv.mod_revision))
+            .collect();
+        assert_eq!(found, [(&b"a"[..], 0, 2), (&b"b"[..], 0, 3)]);
+        // The keys of fetched records would each have a buffer of their own.
+        assert_eq!(kvs[0].key.as_ptr_range().end, kvs[1].key.as_ptr());
+    }
+}
+
 #[derive(Debug, PartialEq)]
 enum Refusal {
     Bytes(usize),

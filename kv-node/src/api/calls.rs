@@ -212,7 +212,7 @@ impl Api {
     ) -> Result<(i64, RangeResult), ApiError> {
         let store = self.0.node.store();
         Operations::get().ranged();
-        // All keys of a range are counted, even with a limit.
+        // Even with a limit, a filter or an order can take a visit of all keys.
         let is_scan = !range.range_end.is_empty();
         let read = self
             .admitted(claim, is_scan, |admit| store.range_if(caller, range, admit))

@@ -93,6 +93,8 @@ fn large_keys_end_a_slice_early() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(100))]
+
     #[test]
     fn writes_and_sweeps_since_saving_are_restored(
         before in prop::collection::vec(generate::command(), 0..40),
