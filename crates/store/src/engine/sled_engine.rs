@@ -47,7 +47,7 @@ pub(crate) const CLOSING_POLL: Duration = Duration::from_millis(5);
 pub struct SledOptions {
     /// Approximate bytes of pages that sled keeps in memory. sled counts a page only after 64 accesses to its
     /// shard (one of 256), so random reads can add up to 16,000 pages. Small on purpose, because values have
-    /// their own cache above the engine.
+    /// their own cache above the engine, and their locations are in memory.
     pub cache_bytes: u64,
     /// Interval in milliseconds at which sled's own thread flushes. Only this thread reclaims the space of
     /// rewritten pages.
@@ -60,7 +60,7 @@ pub struct SledOptions {
 impl Default for SledOptions {
     fn default() -> Self {
         Self {
-            cache_bytes: 8 << 20,
+            cache_bytes: 2 << 20,
             flush_every_ms: 1_000,
             reserve_bytes: 32 << 20,
         }
@@ -196,6 +196,17 @@ impl SledEngine {
     }
 }
 
+/// Frees the memory of the pages that a batch has replaced, about 3 kB for each write.
+///
+/// sled frees a bounded amount now and then, in proportion to the number of calls, and a batch is only one. An index that
+/// is hardly read would grow in memory without end.
+fn free_replaced_pages(writes: usize) {
+    // Each round frees up to 512 objects that were replaced at least two rounds before.
+    for _ in 0..3 + writes / 32 {
+        sled::crossbeam_pin().flush();
+    }
+}
+
 /// Returns an error if less than `needed_bytes` are free.
 pub(super) fn check_space(dir: &Path, needed_bytes: u64) -> Result<(), EngineError> {
     let fs = statvfs(dir).map_err(io::Error::from)?;
@@ -282,7 +293,11 @@ impl Engine for SledEngine {
                 None => writes.remove(&key[..]),
             }
         }
-        self.write(|| self.tree().apply_batch(writes))
+        self.write(|| {
+            self.tree().apply_batch(writes)?;
+            free_replaced_pages(batch.len());
+            Ok(())
+        })
     }
 
     /// sled's own flush uses `sync_file_range`, which neither writes metadata nor flushes the disk's cache.

@@ -79,7 +79,7 @@ struct ValueLogOptions {
     index_bytes: u64,
     /// Pending writes are committed once they reach this many bytes, which a sync of the log may have to wait for …
     pending_bytes: u64,
-    /// … or this many entries. Reads of the index wait while it applies them.
+    /// … or this many entries. Reads of the index wait while it applies them, and it keeps every page that they replace.
     pending_entries: usize,
     /// Index entries that a slice of background work examines. Writes wait meanwhile.
     slice_entries: usize,
@@ -92,7 +92,7 @@ impl Default for ValueLogOptions {
             garbage_bytes: 4 << 20,
             index_bytes: 16 << 20,
             pending_bytes: 2 << 20,
-            pending_entries: 4096,
+            pending_entries: 1024,
             slice_entries: 1024,
         }
     }
