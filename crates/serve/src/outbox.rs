@@ -304,20 +304,23 @@ mod tests {
         let writes = Writes::default();
         let mut outbox = Outbox::new(writes.clone(), connection());
         let (turn, mut frames) = (outbox.turn(), 10);
-        let http = pin!(poll_fn(|context| {
+        let mut http = pin!(poll_fn(|context| {
             // Like h2, it flushes whenever it is polled.
-            assert!(Pin::new(&mut outbox).poll_flush(context).is_ready());
-            for _ in 0..std::mem::take(&mut frames) {
+            ready!(Pin::new(&mut outbox).poll_flush(context)).unwrap();
+            while frames > 0 {
+                frames -= 1;
                 let frame = [b'x'; FULL_BYTES / 4];
                 assert!(Pin::new(&mut outbox).poll_write(context, &frame).is_ready());
-                assert!(Pin::new(&mut outbox).poll_flush(context).is_ready());
+                ready!(Pin::new(&mut outbox).poll_flush(context)).unwrap();
             }
             Poll::<()>::Pending
         }));
-        assert!(
-            turn.poll_between(http, &mut Context::from_waker(Waker::noop()))
-                .is_pending()
-        );
+        // It is only left waiting without a turn once it has nothing more to do.
+        poll_fn(|context| {
+            assert!(turn.poll_between(http.as_mut(), context).is_pending());
+            turn.poll_over(context)
+        })
+        .await;
         let sizes: Vec<_> = writes.0.lock().iter().map(String::len).collect();
         assert_eq!(sizes, [FULL_BYTES, FULL_BYTES, FULL_BYTES / 2]);
     }
