@@ -21,6 +21,8 @@ pub(super) struct Locations {
 
 #[derive(Debug, Default)]
 struct Page {
+    /// The [`head`] of the first key, so that a search touches only the page that it ends in.
+    head: u128,
     /// The keys, one after the other.
     keys: Vec<u8>,
     entries: Vec<Entry>,
@@ -155,9 +157,10 @@ impl Locations {
         {
             return ((self.pages.len() - 1, last.entries.len()), false);
         }
+        let head = head(key);
         let Some(number) = self
             .pages
-            .partition_point(|page| page.key(0) <= key)
+            .partition_point(|page| page.head < head || (page.head == head && page.key(0) <= key))
             .checked_sub(1)
         else {
             return ((0, 0), false);
@@ -210,6 +213,7 @@ impl Page {
         for entry in &mut self.entries[at..] {
             entry.key_end = narrow(entry.key_end as usize + key.len());
         }
+        self.head = head(self.key(0));
     }
 
     fn remove(&mut self, at: usize) {
@@ -219,6 +223,9 @@ impl Page {
             entry.key_end -= narrow(key.len());
         }
         self.keys.drain(key);
+        if !self.entries.is_empty() {
+            self.head = head(self.key(0));
+        }
         if self.entries.capacity() > self.entries.len() + self.entries.len() / 6 {
             self.shrink();
         }
@@ -229,6 +236,7 @@ impl Page {
         let half = self.entries.len() / 2;
         let start = self.key_start(half);
         let mut upper = Page {
+            head: head(self.key(half)),
             keys: self.keys.split_off(start),
             entries: self.entries.split_off(half),
         };
@@ -253,6 +261,14 @@ impl Page {
     fn shrink(&mut self) {
         (self.keys, self.entries) = (self.keys.clone(), self.entries.clone());
     }
+}
+
+/// The first bytes of a key as a number. A higher key never has a lower one.
+fn head(key: &[u8]) -> u128 {
+    let mut bytes = [0; 16];
+    let length = key.len().min(bytes.len());
+    bytes[..length].copy_from_slice(&key[..length]);
+    u128::from_be_bytes(bytes)
 }
 
 /// Grows by an eighth, where a `Vec` would double.
