@@ -136,8 +136,9 @@ async fn a_snapshot_that_is_cut_off_goes_on_where_it_was() {
     }
     let is_purged = || nodes.iter().all(|up| up.node.wal().purged().is_some());
     until("purged logs", is_purged).await;
-    let newcomer = start(3).await;
     let to = port(&machines[3]);
+    switches.hold_after(to, SENT_BEFORE);
+    let newcomer = start(3).await;
     until("more than half of the snapshot", || {
         switches.sent_bytes(to) > SENT_BEFORE
     })

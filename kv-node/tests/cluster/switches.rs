@@ -40,6 +40,8 @@ struct Board {
     waiting: Vec<Waker>,
     /// By the peer port of the receiver.
     sent_bytes: BTreeMap<u16, usize>,
+    /// Until the rule is replaced, nothing more reaches this peer port once it has been sent so many bytes.
+    allowance: Option<(u16, usize)>,
     /// The connections, by the peer port that they lead to.
     lines: BTreeMap<u16, Vec<Weak<()>>>,
 }
@@ -50,6 +52,7 @@ impl Default for Switches {
             rule: Box::new(|_, _| Passage::Open),
             waiting: Vec::new(),
             sent_bytes: BTreeMap::new(),
+            allowance: None,
             lines: BTreeMap::new(),
         };
         Switches(Arc::new(Mutex::new(board)))
@@ -60,7 +63,7 @@ impl Switches {
     /// Replaces the rule for all connections.
     pub(super) fn set(&self, rule: impl Fn(u16, u16) -> Passage + Send + 'static) {
         let mut board = self.0.lock().unwrap();
-        board.rule = Box::new(rule);
+        (board.rule, board.allowance) = (Box::new(rule), None);
         board.waiting.drain(..).for_each(Waker::wake);
     }
 
@@ -70,6 +73,11 @@ impl Switches {
             true => Passage::Still,
             false => Passage::Open,
         });
+    }
+
+    /// Holds back what is sent to a node after this many bytes, until the rule is replaced.
+    pub(super) fn hold_after(&self, to: u16, bytes: usize) {
+        self.0.lock().unwrap().allowance = Some((to, bytes));
     }
 
     pub(super) fn heal(&self) {
@@ -92,7 +100,11 @@ impl Switches {
 
     fn passage(&self, from: u16, to: u16, context: &mut Context<'_>) -> Passage {
         let mut board = self.0.lock().unwrap();
-        let passage = (board.rule)(from, to);
+        let is_spent = |(port, bytes)| port == to && board.sent_bytes.get(&to) > Some(&bytes);
+        let passage = match board.allowance.is_some_and(is_spent) {
+            true => Passage::Still,
+            false => (board.rule)(from, to),
+        };
         // Also register tasks that only wait for the other side, which may never respond.
         let waker = context.waker();
         if !board.waiting.iter().any(|known| known.will_wake(waker)) {

@@ -75,7 +75,7 @@ impl Membership {
         loop {
             tokio::time::sleep(LOOK_INTERVAL).await;
             let before = std::mem::replace(&mut chunks, transfers.made());
-            self.look(chunks > before);
+            self.look(chunks > before || transfers.is_verifying());
             let is_due = self.is_joint() || self.roster().decide().is_some();
             if is_due && self.leadership.current() == Leader::Here {
                 self.act().await;

@@ -32,7 +32,7 @@ use crate::{
         heartbeats::Lane,
         log_store::Extent,
         promises::{Promise, Promises},
-        snapshot_transfer::{pace::Pace, transfers::Transfers},
+        snapshot_transfer::transfers::Transfers,
     },
     format::{
         self, Record,
@@ -317,7 +317,8 @@ fn paced(
     target: u64,
     frames: impl Stream<Item = Frame> + Send + Unpin + 'static,
 ) -> impl Stream<Item = Frame> + Send + 'static {
-    let start = (frames, network, Pace::default());
+    let pace = network.transfers().pace();
+    let start = (frames, network, pace);
     futures::stream::unfold(start, move |(mut frames, network, mut pace)| async move {
         let frame = frames.next().await?;
         if !network.votes(target) {

@@ -37,6 +37,7 @@ use crate::{
             snapshot_transfer::{
                 receive::{Arrival, Arrivals},
                 send,
+                transfers::Transfers,
             },
             state_machine::{Snapshot, SnapshotData},
         },
@@ -68,6 +69,7 @@ pub struct PeerService {
     pub(crate) space: Space,
     pub(crate) heartbeats: Answerer,
     pub(crate) arrivals: Arrivals,
+    pub(crate) transfers: Transfers,
     pub(crate) instruments: Instruments,
     /// Ends the latest stream of entries from each member, by its ID.
     pub(crate) appending: Mutex<BTreeMap<u64, CancellationToken>>,
@@ -379,7 +381,7 @@ impl Peer for PeerService {
             .map_err(|fault| Status::internal(fault.to_string()))?;
         let header = encode(view.header());
         let head = futures::stream::once(std::future::ready(header));
-        let chunks = send::chunks(Arc::new(view), None);
+        let chunks = send::chunks(Arc::new(view), None, self.transfers.pace());
         Ok(Response::new(Box::pin(head.chain(chunks))))
     }
 

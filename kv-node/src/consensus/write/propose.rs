@@ -22,6 +22,7 @@ use crate::{
         raft::{
             Raft,
             leader::{Leader, Leadership},
+            snapshot_transfer::writes::Writes,
         },
         read_index::ReadIndex,
     },
@@ -47,6 +48,7 @@ pub(crate) struct Proposer {
     pending_kib: Arc<Semaphore>,
     /// Calls from other nodes that are in progress.
     forwarded: TaskTracker,
+    writes: Writes,
     space: Space,
     clock: ClusterClock,
     request_timeout: Duration,
@@ -64,6 +66,7 @@ impl Proposer {
         request_timeout: Duration,
     ) -> Proposer {
         Proposer {
+            writes: network.transfers().writes(),
             forwarder: Forwarder::new(network, leadership.clone(), read_index, request_timeout),
             leadership,
             pending: Arc::new(Semaphore::new(PENDING_MAX)),
@@ -154,7 +157,10 @@ impl Proposer {
         if self.space.log_is_behind() {
             return Attempt::Failed(ProposeError::TooManyRequests);
         }
-        match tokio::time::timeout_at(deadline, self.submit(proposal, command)).await {
+        let (began, bytes) = (Instant::now(), proposal.encoded.len());
+        let submitted = tokio::time::timeout_at(deadline, self.submit(proposal, command)).await;
+        self.writes.note(began, bytes);
+        match submitted {
             Ok(Ok(EntryOutcome(Some(outcome)))) => Attempt::Done(outcome),
             Ok(Ok(EntryOutcome(None))) => unreachable!("a command has an outcome"),
             Ok(Err(SubmitError::NotLeader)) => Attempt::NotLeader,

@@ -27,7 +27,10 @@ use tokio::{
 
 use super::backup;
 use crate::{
-    consensus::raft::{leader::Leader, snapshot_transfer::pace::Pace},
+    consensus::raft::{
+        leader::Leader,
+        snapshot_transfer::{pace::Pace, writes::Writes},
+    },
     data_dir::quota,
     node::Node,
     runtime::blocking::spawn_blocking,
@@ -97,8 +100,8 @@ enum ScheduleError {
     },
 }
 
-/// Saves backups while this node leads.
-pub(crate) async fn run(node: Node, schedule: Schedule) {
+/// Saves backups while this node leads. They give way to `writes`.
+pub(crate) async fn run(node: Node, schedule: Schedule, writes: Writes) {
     describe_gauge!(
         LAST,
         "When the last scheduled backup succeeded, in seconds since 1970."
@@ -115,6 +118,7 @@ pub(crate) async fn run(node: Node, schedule: Schedule) {
         failures: counter!(FAILURES),
         node,
         schedule,
+        writes,
     };
     scheduled.run().await;
 }
@@ -122,6 +126,7 @@ pub(crate) async fn run(node: Node, schedule: Schedule) {
 struct Scheduled {
     node: Node,
     schedule: Schedule,
+    writes: Writes,
     files: Files,
     last: Gauge,
     failures: Counter,
@@ -215,7 +220,7 @@ impl Scheduled {
     }
 
     async fn write(&self, mut out: File) -> Result<(), ScheduleError> {
-        let (mut pace, mut unsynced, mut is_first) = (Pace::default(), 0, true);
+        let (mut pace, mut unsynced, mut is_first) = (Pace::new(self.writes.clone()), 0, true);
         let mut pieces = std::pin::pin!(backup::stream(self.node.store().clone()));
         while let Some(piece) = pieces.next().await {
             let piece = piece?;

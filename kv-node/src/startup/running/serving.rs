@@ -74,6 +74,7 @@ impl Running {
             promises: network.promises().clone(),
             heartbeats,
             arrivals: Arrivals::default(),
+            transfers: network.transfers().clone(),
             instruments: inner.instruments.clone(),
             appending: Default::default(),
             stop: closing::token(&inner.raft),
@@ -145,7 +146,10 @@ impl Running {
             self.background(node, compaction::run(node.clone(), retention, dir, unix_time));
         }
         if let Some(schedule) = self.config.backups.clone() {
-            self.background(node, schedule::run(node.clone(), schedule));
+            self.background(
+                node,
+                schedule::run(node.clone(), schedule, network.transfers().writes()),
+            );
         }
         let checks = self.config.corruption_checks;
         self.background(node, corruption::run(node.clone(), client, checks));

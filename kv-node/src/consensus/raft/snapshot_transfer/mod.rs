@@ -1,8 +1,10 @@
-//! Transfers snapshots between nodes, and limits the transfer rate.
+//! Transfers snapshots between nodes, as fast as the writes of clients permit.
 //!
 //! A snapshot is not a file, but a pinned view of the store that is streamed.
 
 pub(crate) mod pace;
+mod rate;
 pub(crate) mod receive;
 pub(crate) mod send;
 pub(crate) mod transfers;
+pub(crate) mod writes;

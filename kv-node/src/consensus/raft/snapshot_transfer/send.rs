@@ -8,8 +8,8 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    thread,
-    time::{Duration, Instant},
+    task::Poll,
+    time::Duration,
 };
 
 use futures::{Stream, StreamExt};
@@ -25,7 +25,7 @@ use openraft::{
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
-use super::pace::BYTES_PER_SECOND;
+use super::{pace::Pace, transfers::Transfer};
 use crate::{
     consensus::{
         peer::{
@@ -44,20 +44,34 @@ use crate::{
 /// Timeout for asking the receiver how much of a snapshot it has.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A transfer has failed if the receiver takes no chunk for one to two of these periods, for example because its disk hangs.
-/// Until the transfer ends, this node cannot free what is compacted. After the last chunk, the receiver checks the whole
-/// snapshot, which may take minutes.
+/// Until the transfer ends, this node cannot free what is compacted. The time that the receiver gets to verify the
+/// snapshot after the last chunk does not count.
 const STUCK_PERIOD: Duration = Duration::from_secs(600);
 /// Approximate size of a chunk. Small, so that no chunk delays other users of the network, disk and CPU for long.
 const CHUNK_BYTES: usize = 32 << 10;
 /// Chunks waiting between the store's reader and the network.
 const QUEUE_CHUNKS: usize = 4;
 
-/// The frames of a snapshot after the header, without the chunks that the receiver already has. A separate thread
-/// reads them from the store; a runtime with a single thread reads them all at once.
+/// The frames of a snapshot after the header, without the chunks that the receiver already has.
 pub(crate) fn chunks(
     view: Arc<SnapshotView>,
     has: Option<SnapshotProgress>,
+    pace: Pace,
 ) -> impl Stream<Item = Result<Frame, Status>> + Send + 'static {
+    let start = (read_ahead(view, has), pace);
+    futures::stream::unfold(start, |(mut frames, mut pace)| async move {
+        let frame = frames.next().await?;
+        pace.pass(frame.as_ref().map_or(0, |frame| frame.payload.len()))
+            .await;
+        Some((frame, (frames, pace)))
+    })
+}
+
+/// A separate thread reads the chunks from the store; a runtime with a single thread reads them all at once.
+fn read_ahead(
+    view: Arc<SnapshotView>,
+    has: Option<SnapshotProgress>,
+) -> impl Stream<Item = Result<Frame, Status>> + Send + Unpin + 'static {
     if is_alone() {
         let mut frames = Vec::new();
         read(&view, has, |frame| {
@@ -68,14 +82,8 @@ pub(crate) fn chunks(
     }
     let (sender, receiver) = mpsc::channel(QUEUE_CHUNKS);
     tokio::task::spawn_blocking(as_here(move || {
-        let (began, mut sent_bytes) = (Instant::now(), 0_u64);
-        read(&view, has, |frame| {
-            let due = Duration::from_secs_f64(sent_bytes as f64 / BYTES_PER_SECOND);
-            thread::sleep(due.saturating_sub(began.elapsed()));
-            sent_bytes += frame.as_ref().map_or(0, |frame| frame.payload.len() as u64);
-            // The receiver is gone if the transfer was cancelled.
-            sender.blocking_send(frame).is_ok()
-        });
+        // The receiver is gone if the transfer was cancelled.
+        read(&view, has, |frame| sender.blocking_send(frame).is_ok());
     }));
     tokio_stream::wrappers::ReceiverStream::new(receiver).right_stream()
 }
@@ -99,13 +107,13 @@ fn read(
     }
 }
 
-/// Resolves once `count` has stayed the same for a whole [`STUCK_PERIOD`].
-async fn stuck(count: &AtomicU64) {
+/// Resolves once `count` has stayed the same for a whole [`STUCK_PERIOD`], unless the receiver is verifying the snapshot.
+async fn stuck(count: &AtomicU64, transfer: &Transfer) {
     let mut before = count.load(Ordering::Relaxed);
     loop {
         tokio::time::sleep(STUCK_PERIOD).await;
         let now = count.load(Ordering::Relaxed);
-        if std::mem::replace(&mut before, now) == now {
+        if std::mem::replace(&mut before, now) == now && !transfer.verification.is_running() {
             return;
         }
     }
@@ -151,22 +159,27 @@ impl NetSnapshot<TypeConfig> for Connection {
         let mut client = self.client()?;
         let mut transfer = self.transfers().begin(view.clone());
         let taken = Arc::new(AtomicU64::new(0));
-        let counted = taken.clone();
+        let (counted, verification) = (taken.clone(), transfer.verification.clone());
+        let (pace, bytes) = (self.transfers().pace(), view.header().bytes_estimate);
         let sent = async {
             let has = progress(&mut client, &view).await?;
             // If the store cannot be read, the stream ends early, and the receiver detects that the trailer is
             // missing.
-            let chunks = chunks(view, has).scan((), move |(), chunk| {
+            let chunks = chunks(view, has, pace).scan((), move |(), chunk| {
                 counted.fetch_add(1, Ordering::Relaxed);
                 let chunk = chunk.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot"));
                 std::future::ready(chunk.ok())
             });
-            client.install_snapshot(head.chain(chunks)).await
+            let end = futures::stream::poll_fn(move |_| {
+                verification.begin(bytes);
+                Poll::Ready(None)
+            });
+            client.install_snapshot(head.chain(chunks).chain(end)).await
         };
         let answer = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             answer = sent => answer,
-            () = stuck(&taken) => Err(Status::unavailable("the peer is not storing the snapshot")),
+            () = stuck(&taken, &transfer) => Err(Status::unavailable("the peer is not storing the snapshot")),
         };
         // The transfer of a rejected snapshot is not resumed.
         transfer.over = answer

@@ -1,0 +1,85 @@
+//! Measures the writes of clients, so that bulk transfers can give way to them.
+//!
+//! A write is slow if it takes nearly twice the usual 99th percentile. What is usual is learned only while no transfer could
+//! be slower than it is. So a transfer does not get used to the harm that it does. But if writes stay slow although it is at its
+//! lowest rate, they have another cause, become the usual ones, and let it speed up again.
+//!
+//! A write costs two readings of the clock and a short lock. Nothing runs in the background.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// Number of writes from which the usual latency is taken.
+const USUAL_WRITES: usize = 8192;
+/// A write is slow from this multiple of the usual 99th percentile.
+const SLOW_FACTOR: f32 = 1.8;
+/// After this long without a write, there are no clients to give way to.
+const IDLE_AFTER: Duration = Duration::from_secs(2);
+
+/// The writes that this node has led. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Writes(Arc<Mutex<Measured>>);
+
+#[derive(Default)]
+struct Measured {
+    totals: Totals,
+    last: Option<Instant>,
+    /// The latencies of the last undisturbed writes, in seconds.
+    usual: VecDeque<f32>,
+    slow_above_s: f32,
+    disturbed_until: Option<Instant>,
+}
+
+/// Counts since the start of the node.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Totals {
+    pub(super) writes: u64,
+    pub(super) slow_writes: u64,
+    pub(super) bytes: u64,
+}
+
+impl Writes {
+    /// Records a write that has just ended.
+    pub(crate) fn note(&self, began: Instant, bytes: usize) {
+        let now = Instant::now();
+        let latency_s = (now - began).as_secs_f32();
+        let mut measured = self.0.lock();
+        measured.totals.writes += 1;
+        measured.totals.slow_writes += u64::from(latency_s > measured.slow_above_s);
+        measured.totals.bytes += bytes as u64;
+        measured.last = Some(now);
+        if measured.disturbed_until.is_none_or(|until| until < now) {
+            if measured.usual.len() == USUAL_WRITES {
+                measured.usual.pop_front();
+            }
+            measured.usual.push_back(latency_s);
+        }
+    }
+
+    pub(super) fn totals(&self) -> Totals {
+        self.0.lock().totals
+    }
+
+    pub(super) fn has_clients(&self) -> bool {
+        self.0.lock().last.is_some_and(|last| last.elapsed() < IDLE_AFTER)
+    }
+
+    /// Keeps the writes until then from counting as usual.
+    pub(super) fn disturb_until(&self, until: Instant) {
+        let mut measured = self.0.lock();
+        measured.disturbed_until = measured.disturbed_until.max(Some(until));
+    }
+
+    /// Decides anew which writes are slow. As long as none is known to be usual, all are.
+    pub(super) fn calibrate(&self) {
+        let mut usual = Vec::from(self.0.lock().usual.clone());
+        if usual.is_empty() {
+            return;
+        }
+        let rank = usual.len() * 99 / 100;
+        let (_, p99, _) = usual.select_nth_unstable_by(rank, f32::total_cmp);
+        self.0.lock().slow_above_s = *p99 * SLOW_FACTOR;
+    }
+}
