@@ -5,7 +5,7 @@
 //!
 //! A backup is the database, followed by its SHA-256, as `etcdctl snapshot save` writes it.
 
-use std::{fs::File, io};
+use std::{collections::BTreeSet, fs::File, io};
 
 use bytes::{Buf, Bytes};
 use kv_core::{
@@ -18,6 +18,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     bolt::{BucketEntry, Layout, Outline, ReadAt, Reader},
+    digest::FileDigest,
     error::{BackupError, HASH_BYTES, Hash},
 };
 
@@ -186,8 +187,11 @@ struct Pieces<'a, F> {
 
 impl<F: FnMut(Vec<u8>, u64) -> bool> Pieces<'_, F> {
     fn add(&mut self, bytes: &[u8]) -> bool {
-        self.piece.extend_from_slice(bytes);
-        self.piece.len() < PIECE_BYTES || self.flush()
+        // The branches of a large bucket are longer than the messages that clients accept.
+        bytes.chunks(PIECE_BYTES).all(|part| {
+            self.piece.extend_from_slice(part);
+            self.piece.len() < PIECE_BYTES || self.flush()
+        })
     }
 
     fn flush(&mut self) -> bool {
@@ -348,6 +352,14 @@ pub struct Summary {
     pub not_for_etcd: Vec<String>,
 }
 
+/// What the entries of all buckets add to a [`Summary`].
+struct Walked {
+    checksum: u32,
+    entries: u64,
+    /// That of the last record.
+    revision: i64,
+}
+
 /// An opened database.
 #[derive(Debug)]
 pub struct Database<F> {
@@ -388,28 +400,40 @@ impl<F: ReadAt> Database<F> {
     /// # Errors
     /// [`BackupError`].
     pub fn check(&self) -> Result<Summary, BackupError> {
-        let (hash, has_hash) = self.hash()?;
-        let (mut checksum, mut entries, mut revision) = (0, 0, 1);
-        for bucket in &self.buckets {
-            checksum = crc32c::crc32c_append(checksum, &bucket.key);
-            for entry in self.reader.entries(bucket)? {
-                let entry = entry?;
-                checksum = crc32c::crc32c_append(checksum, &entry.key);
-                checksum = crc32c::crc32c_append(checksum, &entry.value);
-                entries += 1;
-                if bucket.key == "key" {
-                    revision = parse(&entry)?.0.main;
-                }
+        self.check_each(|_, _| {})
+    }
+
+    /// Like [`Database::check`], and shows `see` the [`Database::records`] on the way. They can only be trusted once the check
+    /// has succeeded.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub fn check_each(&self, see: impl FnMut(Revision, &Record)) -> Result<Summary, BackupError> {
+        let file = self.reader.file();
+        let length = file.length()?;
+        let has_hash = has_hash(length);
+        let end = length - if has_hash { HASH_BYTES as u64 } else { 0 };
+        let mut digest = FileDigest::new(file, Sha256::new(), end);
+        let walked = self.walk(&mut digest, see);
+        // A wrong hash explains any other damage, so it is reported first.
+        let hash = Hash(digest.finish()?);
+        if has_hash {
+            let mut stored = [0; HASH_BYTES];
+            file.read_at(&mut stored, end)?;
+            if stored != hash.0 {
+                return Err(BackupError::Damaged("its hash does not match"));
             }
         }
+        let Walked {
+            checksum,
+            entries,
+            revision,
+        } = walked?;
         let compacted = self.compacted()?;
         // What was written at the last revisions may have been compacted.
         let revision = revision.max(compacted);
-        let metadata = self.metadata()?;
-        let auth_enabled = metadata.iter().any(|entry| match entry {
-            MetadataEntry::Auth(AuthMetadata::Settings(settings)) => settings.secret.is_some(),
-            _ => false,
-        });
+        let (auth_enabled, auth_revision) = self.auth()?;
+        let metadata = self.leases_users_and_roles(auth_revision)?;
         let not_for_etcd = metadata.into_iter().filter_map(|entry| match entry {
             MetadataEntry::Auth(AuthMetadata::User { name, user }) => {
                 user.password.filter(|hash| !hash.is_bcrypt()).map(|_| name)
@@ -430,39 +454,36 @@ impl<F: ReadAt> Database<F> {
         })
     }
 
-    /// The hash behind the database, or that of the database if there is none.
-    fn hash(&self) -> Result<(Hash, bool), BackupError> {
-        let file = self.reader.file();
-        let length = file.length()?;
-        let has_hash = has_hash(length);
-        let end = if has_hash {
-            length - HASH_BYTES as u64
-        } else {
-            length
+    /// Reads all entries. `digest` keeps in step: the pages of a node's backup are in this order, so a file that is larger than
+    /// the page cache is still read from the disk only once.
+    fn walk(
+        &self,
+        digest: &mut FileDigest<'_, F>,
+        mut see: impl FnMut(Revision, &Record),
+    ) -> Result<Walked, BackupError> {
+        let mut walked = Walked {
+            checksum: 0,
+            entries: 0,
+            revision: 1,
         };
-        let computed = self.digest(Sha256::new(), end)?;
-        if has_hash {
-            let mut stored = [0; HASH_BYTES];
-            file.read_at(&mut stored, end)?;
-            if stored != computed {
-                return Err(BackupError::Damaged("its hash does not match"));
+        for bucket in &self.buckets {
+            walked.checksum = crc32c::crc32c_append(walked.checksum, &bucket.key);
+            let mut entries = self.reader.entries(bucket)?;
+            while let Some(entry) = entries.next().transpose()? {
+                digest.advance_to(entries.visited_bytes())?;
+                walked.checksum = crc32c::crc32c_append(walked.checksum, &entry.key);
+                walked.checksum = crc32c::crc32c_append(walked.checksum, &entry.value);
+                walked.entries += 1;
+                if bucket.key == "key" {
+                    let (at, record) = parse(&entry)?;
+                    walked.revision = at.main;
+                    if !record.key().is_empty() {
+                        see(at, &record);
+                    }
+                }
             }
         }
-        Ok((Hash(computed), has_hash))
-    }
-
-    /// The hash of everything before `end`.
-    fn digest(&self, mut hasher: Sha256, end: u64) -> Result<[u8; HASH_BYTES], BackupError> {
-        let file = self.reader.file();
-        let mut buffer = vec![0; PIECE_BYTES];
-        let mut at = 0;
-        while at < end {
-            let next = buffer.len().min((end - at) as usize);
-            file.read_at(&mut buffer[..next], at)?;
-            hasher.update(&buffer[..next]);
-            at += next as u64;
-        }
-        Ok(hasher.finalize().into())
+        Ok(walked)
     }
 
     fn applied(&self) -> Result<u64, BackupError> {
@@ -494,11 +515,30 @@ impl<F: ReadAt> Database<F> {
             .filter(|record| !matches!(record, Ok((_, record)) if record.key().is_empty()))
     }
 
-    /// Leases, users and roles, in the order of their keys.
+    /// The IDs of the leases.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub fn lease_ids(&self) -> Result<BTreeSet<i64>, BackupError> {
+        self.entries("lease")
+            .map(|entry| Ok(decode::<Lease>(&entry?.value)?.id))
+            .collect()
+    }
+
+    /// Leases, users and roles, in the order of their keys. If authentication is enabled, this reads the whole file.
     ///
     /// # Errors
     /// [`BackupError`].
     pub fn metadata(&self) -> Result<Vec<MetadataEntry>, BackupError> {
+        let settings = self.settings()?;
+        let mut metadata = self.leases_users_and_roles(settings.revision)?;
+        metadata.push(MetadataEntry::Auth(AuthMetadata::Settings(settings)));
+        metadata.sort_by_key(MetadataEntry::key);
+        Ok(metadata)
+    }
+
+    /// `revision` is that of users and roles.
+    fn leases_users_and_roles(&self, revision: u64) -> Result<Vec<MetadataEntry>, BackupError> {
         let mut metadata = Vec::new();
         for entry in self.entries("lease") {
             let lease = decode::<Lease>(&entry?.value)?;
@@ -509,9 +549,6 @@ impl<F: ReadAt> Database<F> {
             };
             metadata.push(MetadataEntry::Lease { id: lease.id, term });
         }
-        let settings = self.settings()?;
-        let revision = settings.revision;
-        metadata.push(MetadataEntry::Auth(AuthMetadata::Settings(settings)));
         for entry in self.entries("authUsers") {
             let user = decode::<StoredUser>(&entry?.value)?;
             metadata.push(MetadataEntry::Auth(loaded_user(user, revision)?));
@@ -519,11 +556,11 @@ impl<F: ReadAt> Database<F> {
         for entry in self.entries("authRoles") {
             metadata.push(MetadataEntry::Auth(loaded_role(decode(&entry?.value)?)?));
         }
-        metadata.sort_by_key(MetadataEntry::key);
         Ok(metadata)
     }
 
-    fn settings(&self) -> Result<Settings, BackupError> {
+    /// Whether authentication is enabled, and the revision of users and roles.
+    fn auth(&self) -> Result<(bool, u64), BackupError> {
         let (mut is_enabled, mut revision) = (false, 1);
         for entry in self.entries("auth") {
             let BucketEntry { key, mut value, .. } = entry?;
@@ -533,9 +570,15 @@ impl<F: ReadAt> Database<F> {
                 _ => {}
             }
         }
+        Ok((is_enabled, revision))
+    }
+
+    fn settings(&self) -> Result<Settings, BackupError> {
+        let (is_enabled, revision) = self.auth()?;
         // All members of the new cluster must choose the same secret. Only the whole file reveals it: the hash of the
         // backup is in logs.
-        let secret = || self.digest(Sha256::new_with_prefix("quorate tokens"), self.reader.bytes());
+        let hasher = Sha256::new_with_prefix("quorate tokens");
+        let secret = || FileDigest::new(self.reader.file(), hasher, self.reader.bytes()).finish();
         Ok(Settings {
             revision,
             secret: is_enabled.then(secret).transpose()?.map(Secret),
@@ -726,7 +769,10 @@ mod tests {
             let state = State { compacted, applied: (9, 2), metadata: metadata() };
             let file = file(&state, &records);
             let database = Database::open(&file[..]).unwrap();
-            let summary = database.check().unwrap();
+            let mut seen = Vec::new();
+            let summary = database.check_each(|at, record| seen.push((at, record.clone()))).unwrap();
+            prop_assert_eq!(&seen, &records);
+            prop_assert_eq!(database.lease_ids().unwrap(), BTreeSet::from([-5, 7]));
             let last = records.last().map_or(1, |(at, _)| at.main);
             prop_assert_eq!(summary.revision, last.max(compacted));
             prop_assert_eq!(summary.compacted, if compacted > 0 { compacted } else { -1 });
@@ -735,6 +781,25 @@ mod tests {
             prop_assert_eq!(database.records().collect::<Result<Vec<_>, _>>().unwrap(), records);
             prop_assert_eq!(database.metadata().unwrap(), metadata());
         }
+    }
+
+    #[test]
+    fn a_large_record_is_sent_in_pieces() {
+        let key = Bytes::from(vec![b'k'; 5 * PIECE_BYTES]);
+        let records = || {
+            [Ok::<_, Infallible>((
+                Revision { main: 2, sub: 0 },
+                Record::Delete { key: key.clone() },
+            ))]
+            .into_iter()
+        };
+        let mut longest = 0;
+        write(&State::default(), records, &mut |piece, _| {
+            longest = longest.max(piece.len());
+            true
+        })
+        .unwrap();
+        assert!(longest < 2 * PIECE_BYTES, "{longest}");
     }
 
     #[test]

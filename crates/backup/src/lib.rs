@@ -8,6 +8,7 @@
 //! trusts.
 
 mod bolt;
+mod digest;
 mod error;
 pub mod etcd;
 pub mod etcd_log;

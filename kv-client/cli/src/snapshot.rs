@@ -8,10 +8,11 @@ mod source;
 mod status;
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use kv_backup::BackupError;
 
 use super::{
@@ -20,7 +21,7 @@ use super::{
     global::GlobalArgs,
 };
 use restore::{RESTORE_HELP, Restore};
-pub(super) use save::{download, progress, save_silently};
+pub(super) use save::{download, save_silently};
 
 /// Commands about backups.
 #[derive(Clone, Debug, Subcommand)]
@@ -46,6 +47,21 @@ pub(super) async fn run(global: &GlobalArgs, command: &SnapshotCommand) -> Outco
         SnapshotCommand::Save { file } => save::run(global, file).await,
         SnapshotCommand::Status { file } => status::run(global, file),
         SnapshotCommand::Restore(args) => restore::run(args),
+    }
+}
+
+/// Shows how many bytes a step has dealt with, if somebody can see it.
+pub(super) fn progress(step: &'static str) -> ProgressBar {
+    if !io::stderr().is_terminal() {
+        return ProgressBar::hidden();
+    }
+    let style = ProgressStyle::with_template("{msg} {bytes} of about {total_bytes}  {binary_bytes_per_sec}");
+    let bar = ProgressBar::new(0)
+        .with_message(step)
+        .with_finish(ProgressFinish::AndClear);
+    match style {
+        Ok(style) => bar.with_style(style),
+        Err(_) => bar,
     }
 }
 

@@ -167,6 +167,26 @@ async fn etcd_works_with_backups_around_the_size_of_a_branch() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcd_works_with_a_backup_whose_leaves_span_several_pages() {
+    const KEYS: usize = 1280;
+    if !oracle::is_here() {
+        return;
+    }
+    let work = tempfile::tempdir().unwrap();
+    let node = Target::nodes(1).await;
+    let client = client(&node);
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("k{number:04}")).collect();
+    for keys in keys.chunks(64) {
+        futures::future::join_all(keys.iter().map(|key| put(&client, key, 2100))).await;
+    }
+    let backup = work.path().join("backup");
+    // No two of these values fit a page.
+    assert!(save(&node, &backup) < KEYS);
+    let etcd = Target::etcd_from(&backup).await;
+    works_with(&etcd, &everything(&client).await.kvs, work.path()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_backup_with_a_lone_child_is_restored_and_can_be_made_safe_for_etcd() {
     if !oracle::is_here() {
         return;

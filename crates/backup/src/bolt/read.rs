@@ -238,6 +238,11 @@ impl<'a, F: ReadAt> Entries<'a, F> {
         }
     }
 
+    /// Length of the pages read so far.
+    pub(crate) fn visited_bytes(&self) -> u64 {
+        self.visited_bytes
+    }
+
     fn visit(&mut self, next: Next) -> Result<(), BackupError> {
         let page = match next {
             Next::Page(id) => self.reader.page(id)?,

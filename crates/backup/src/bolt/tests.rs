@@ -157,6 +157,24 @@ fn every_number_of_leaves_keeps_the_invariants_of_bbolt() {
 }
 
 #[test]
+fn leaves_of_several_pages_keep_the_invariants_of_bbolt() {
+    let lengths = (0..4 * write::DOUBLED_AFTER).map(|number| (17, 2000 + number * 7 % 3000));
+    let buckets = [("key".to_owned(), pairs_of(lengths))].into();
+    let file = write(&buckets);
+    assert_eq!(check(&file).map(|found| found == buckets), Ok(true));
+    assert!(read(&file).unwrap() == buckets);
+}
+
+#[test]
+fn a_large_database_is_little_larger_than_its_entries() {
+    const PODS: u64 = 2_000_000;
+    let mut outline = Outline::default();
+    (0..PODS).for_each(|_| outline.add(&[0; 17], 2800));
+    let (layout, _) = Layout::new(vec![("key", outline)]);
+    assert!((PODS * 2800..PODS * 2900).contains(&layout.bytes()), "{layout:?}");
+}
+
+#[test]
 fn the_checker_finds_each_kind_of_mistake() {
     // Pages 4 to 9 are leaves of two pages each, and 10 is their branch.
     let file = write(&leaves(3, 100));

@@ -1,7 +1,10 @@
 //! Writes a database from front to back.
 //!
 //! The first pages say where everything else is. So all entries are counted first ([`Outline`]), which decides the
-//! place of every page, and written afterwards ([`Bucket`]). Memory only holds one key per page.
+//! place of every page, and written afterwards ([`Bucket`]). Memory only holds one key per leaf.
+//!
+//! The leaves of a large bucket span several pages, as bbolt's own do if their entries are large. That keeps the list of
+//! leaves short, and the file small: a single page has room for one pod of 2.8 kB, and the rest of it would be empty.
 
 use super::{
     BRANCH, BUCKET_BYTES, ELEMENT_BYTES, FREELIST, HEAD_BYTES, IS_BUCKET, LEAF, MAGIC, META, VERSION, fnv,
@@ -9,6 +12,10 @@ use super::{
 
 /// Size of a page.
 pub(super) const PAGE_BYTES: usize = 4096;
+/// The room in a leaf doubles after this many leaves, up to [`DOUBLINGS_MAX`] times.
+pub(super) const DOUBLED_AFTER: usize = 1024;
+/// The largest leaves have 256 KiB. When etcd changes one, it writes all of it again, divided into single pages.
+const DOUBLINGS_MAX: usize = 6;
 /// Maximum number of elements in a page. More would not fit its count.
 const ELEMENTS_MAX: usize = u16::MAX as usize - 1;
 /// The pages before the first bucket: two meta pages, the empty list of free pages, and the list of buckets.
@@ -19,17 +26,21 @@ const DIRECTORY: u64 = 3;
 struct Packer {
     elements: usize,
     bytes: usize,
+    /// Number of pages begun, each with its overflow.
+    begun: usize,
 }
 
 impl Packer {
     /// Adds an entry with this many bytes of key and value. Returns whether it is the first one of a page.
     fn add(&mut self, data_bytes: usize) -> bool {
         let bytes = ELEMENT_BYTES + data_bytes;
-        let is_first = self.elements == 0 || self.elements == ELEMENTS_MAX || self.bytes + bytes > PAGE_BYTES;
+        let room = PAGE_BYTES << (self.begun / DOUBLED_AFTER).min(DOUBLINGS_MAX);
+        let is_first = self.elements == 0 || self.elements == ELEMENTS_MAX || self.bytes + bytes > room;
         if is_first {
             *self = Packer {
                 elements: 0,
                 bytes: HEAD_BYTES,
+                begun: self.begun + 1,
             };
         }
         self.elements += 1;
@@ -197,6 +208,7 @@ impl Bucket {
     fn leaf(&mut self) -> Vec<u8> {
         let page = std::mem::replace(&mut self.page, Page::new(LEAF));
         let counted = self.leaves.pop();
+        self.page.data.reserve(self.leaves.last().copied().unwrap_or(0));
         assert_eq!(counted, Some(page.bytes()), "these entries were not counted");
         let page = page.finish(self.next);
         self.next += pages(page.len());

@@ -77,7 +77,7 @@ impl Source {
     pub(super) async fn save_backup(&self, file: &File, path: &Path) -> Result<(), Failure> {
         let mut failed = None;
         for endpoint in &self.config.endpoints {
-            match snapshot::download(&self.client, endpoint, file, path, snapshot::progress()).await {
+            match snapshot::download(&self.client, endpoint, file, path, snapshot::progress("saving")).await {
                 Ok(()) => return Ok(()),
                 // Another member may respond. The file may contain a part of the backup.
                 Err(failure) => failed = Some(failure),

@@ -11,7 +11,7 @@ use kv_process::{errln, private};
 use super::member::MemberFlags;
 use super::source::Source;
 use super::status::{Checked, check};
-use super::{beside, put_in_place, unreadable, unwritable};
+use super::{beside, progress, put_in_place, unreadable, unwritable};
 use crate::{
     commands::Outcome,
     exit::{Exit, Failure},
@@ -126,7 +126,8 @@ fn copy(source: Source<'_>, file: &Path, part: &Path, skip_hash: bool) -> Result
         // What is left can then be read like a copy of etcd's database.
         etcd::remove_hash(&copy).map_err(not_written)?;
     }
-    let checked = check(copy.try_clone().map_err(not_written)?).map_err(|error| unreadable(file, error))?;
+    let checked = check(copy.try_clone().map_err(not_written)?, &progress("checking"));
+    let checked = checked.map_err(|error| unreadable(file, error))?;
     copy.sync_all().map_err(not_written)?;
     Ok(checked)
 }

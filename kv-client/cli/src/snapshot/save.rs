@@ -1,21 +1,21 @@
 //! `snapshot save`: downloads a backup, and replaces the file only once it has been checked.
 
 use std::fs::{self, File};
-use std::io::{self, BufWriter, IsTerminal, Write};
+use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use kv_client::Client;
 use kv_process::{errln, private};
 
 use super::status::{Checked, check, show};
-use super::{beside, put_in_place, unreadable, unwritable};
+use super::{beside, progress, put_in_place, unreadable, unwritable};
 use crate::{commands::Outcome, exit::Failure, global::GlobalArgs};
 
 pub(super) async fn run(global: &GlobalArgs, file: &Path) -> Outcome {
     let client = Client::new(global.config())?;
     let endpoint = global.endpoints.first().map_or("", String::as_str);
-    let checked = save(&client, endpoint, file, progress()).await?;
+    let checked = save(&client, endpoint, file, progress).await?;
     // Standard output is reserved for what scripts read.
     errln!("Snapshot saved at {}", file.display());
     if client
@@ -30,7 +30,7 @@ pub(super) async fn run(global: &GlobalArgs, file: &Path) -> Outcome {
 
 /// Saves and checks a backup while something else is on the screen. Returns its size in bytes.
 pub(crate) async fn save_silently(client: &Client, endpoint: &str, file: &Path) -> Result<u64, Failure> {
-    let checked = save(client, endpoint, file, ProgressBar::hidden()).await?;
+    let checked = save(client, endpoint, file, |_| ProgressBar::hidden()).await?;
     Ok(checked.bytes)
 }
 
@@ -38,16 +38,16 @@ async fn save(
     client: &Client,
     endpoint: &str,
     file: &Path,
-    progress: ProgressBar,
+    progress: fn(&'static str) -> ProgressBar,
 ) -> Result<Checked, Failure> {
     let file = &regular_file(file)?;
     let new = beside(file, "part");
     let out = private::create(&new).map_err(|error| unwritable(&new, &error))?;
     let _rest = Rest(&new);
-    download(client, endpoint, &out, &new, progress).await?;
+    download(client, endpoint, &out, &new, progress("saving")).await?;
     // Checks the file on disk, not the bytes in memory.
     let part = new.clone();
-    let checked = elsewhere(move || check(File::open(part)?)).await;
+    let checked = elsewhere(move || check(File::open(part)?, &progress("checking"))).await;
     let checked = checked.map_err(|error| unreadable(&new, error))?;
     put_in_place(&new, file)?;
     Ok(checked)
@@ -92,19 +92,6 @@ pub(crate) async fn download(
 async fn elsewhere<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let done = tokio::task::spawn_blocking(work).await;
     done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
-}
-
-/// Shows the progress of a download, if somebody can see it.
-pub(crate) fn progress() -> ProgressBar {
-    if !io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template("{bytes} of about {total_bytes}  {binary_bytes_per_sec}");
-    let bar = ProgressBar::new(0);
-    match style {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
-    }
 }
 
 /// The file to replace, with links resolved. Devices and pipes are rejected, because they would be lost.

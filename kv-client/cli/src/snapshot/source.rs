@@ -13,7 +13,7 @@ use kv_process::private;
 use zip::read::{ZipReadOptions, read_zipfile_from_stream_with_options};
 use zip::{ZipArchive, result::ZipResult};
 
-use super::{unreadable, unwritable};
+use super::{progress, unreadable, unwritable};
 use crate::exit::{Exit, Failure};
 use crate::text::size;
 
@@ -24,6 +24,8 @@ const AHEAD_BYTES_MAX: u64 = 32 << 20;
 const ZIP_FILES_MAX: usize = 1_000;
 /// Bytes that are copied at a time.
 const PIECE_BYTES: usize = 256 << 10;
+/// Bytes that are copied between two files before the progress is shown again.
+const STEP_BYTES: u64 = 64 << 20;
 
 /// A format that packs files.
 struct Packer {
@@ -118,7 +120,7 @@ impl Source<'_> {
     }
 
     /// Writes the plain backup to a file at `out_path`, without checking it.
-    pub(super) fn copy_to(mut self, out: &File, out_path: &Path) -> Result<(), Failure> {
+    pub(super) fn copy_to(self, out: &File, out_path: &Path) -> Result<(), Failure> {
         let copy = Transfer {
             from: self.path,
             out,
@@ -126,12 +128,7 @@ impl Source<'_> {
         };
         if let Some(length) = self.plain_length() {
             copy.check_space(length)?;
-            // Between two files, the system may share the blocks.
-            let copied = self
-                .file
-                .rewind()
-                .and_then(|()| io::copy(&mut self.file, &mut &*out));
-            return copied.map(drop).map_err(|error| unwritable(out_path, &error));
+            return copy_file(&self.file, length, out).map_err(|error| unwritable(out_path, &error));
         }
         let whole = self.head.as_slice().chain(&self.file);
         if GZIP.has_made(&self.head) {
@@ -333,6 +330,19 @@ impl<R: Read> Read for Tee<'_, R> {
         match self.failure {
             Some(_) => Err(io::ErrorKind::Other.into()),
             None => Ok(length),
+        }
+    }
+}
+
+fn copy_file(mut from: &File, length: u64, mut to: &File) -> io::Result<()> {
+    let progress = progress("copying");
+    progress.set_length(length);
+    from.rewind()?;
+    loop {
+        // Between two files, the system may share the blocks.
+        match io::copy(&mut from.take(STEP_BYTES), &mut to)? {
+            0 => return Ok(()),
+            bytes => progress.inc(bytes),
         }
     }
 }

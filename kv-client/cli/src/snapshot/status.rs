@@ -4,11 +4,13 @@ use std::fs::File;
 use std::io::{BufReader, Seek};
 use std::path::Path;
 
+use indicatif::ProgressBar;
 use kv_backup::{Backup, BackupError, legacy};
+use kv_core::Record;
 use kv_process::errln;
 use serde_json::json;
 
-use super::{source::Source, unreadable};
+use super::{progress, source::Source, unreadable};
 use crate::{
     commands::Outcome,
     exit::Exit,
@@ -35,7 +37,7 @@ pub(super) struct Checked {
 
 pub(super) fn run(global: &GlobalArgs, file: &Path) -> Outcome {
     let plain = Source::open(file)?.into_plain_file()?;
-    let checked = check(plain).map_err(|error| unreadable(file, error))?;
+    let checked = check(plain, &progress("checking")).map_err(|error| unreadable(file, error))?;
     if !checked.not_for_etcd.is_empty() {
         let users = kv_process::plain::Plain(checked.not_for_etcd.join(", "));
         errln!("In etcd, these users would need a new password: {users}");
@@ -49,10 +51,17 @@ pub(super) fn run(global: &GlobalArgs, file: &Path) -> Outcome {
 }
 
 /// Reads all of a backup.
-pub(super) fn check(mut file: File) -> Result<Checked, BackupError> {
+pub(super) fn check(mut file: File, progress: &ProgressBar) -> Result<Checked, BackupError> {
     match Backup::of_file(file.try_clone()?)? {
         Backup::Etcd(database) => {
-            let summary = database.check()?;
+            progress.set_length(file.metadata()?.len());
+            let summary = database.check_each(|_, record| {
+                if let Record::Put(kv) = record {
+                    progress.inc((kv.key.len() + kv.value.len()) as u64);
+                }
+            });
+            progress.finish_and_clear();
+            let summary = summary?;
             Ok(Checked {
                 hash: format!("{:x}", summary.checksum),
                 revision: summary.revision,

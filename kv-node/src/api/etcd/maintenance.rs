@@ -201,35 +201,36 @@ impl MaintenanceService {
         let node = self.0.node().clone();
         let whole = Arc::new(AtomicBool::new(false));
         let is_whole = whole.clone();
-        let pieces = backup::stream(self.0.node().store().clone()).map(move |piece| {
-            let _one = &one;
-            let backup::Piece {
-                bytes,
-                remaining_bytes,
-            } = piece.map_err(ApiError::from)?;
-            if remaining_bytes == 0 {
-                whole.store(true, Ordering::Relaxed);
-                let text = format!("A backup of revision {} was taken", header.revision);
-                node.instruments().timeline().note(Kind::Backup, text);
-            }
-            Ok(pb::SnapshotResponse {
-                header: Some(header),
-                remaining_bytes,
-                blob: bytes,
-                version: ETCD_CLUSTER_VERSION.into(),
-            })
-        });
+        let pieces = backup::stream(self.0.node().store().clone())
+            .await
+            .map(move |piece| {
+                let _one = &one;
+                let backup::Piece {
+                    bytes,
+                    remaining_bytes,
+                } = piece.map_err(ApiError::from)?;
+                if remaining_bytes == 0 {
+                    whole.store(true, Ordering::Relaxed);
+                    let text = format!("A backup of revision {} was taken", header.revision);
+                    node.instruments().timeline().note(Kind::Backup, text);
+                }
+                Ok(pb::SnapshotResponse {
+                    header: Some(header),
+                    remaining_bytes,
+                    blob: bytes,
+                    version: ETCD_CLUSTER_VERSION.into(),
+                })
+            });
         // A client that has read nothing for too long gets no more, and not all of them notice that the end is missing.
         let end = stream::once(async move {
             let why = "quorate: the backup is incomplete, because it was not read for too long";
             (!is_whole.load(Ordering::Relaxed)).then(|| Err(Status::deadline_exceeded(why)))
         });
-        let mut pieces = pieces.chain(end.filter_map(std::future::ready)).boxed();
-        let first = pieces.next().await;
+        let pieces = pieces.chain(end.filter_map(std::future::ready)).boxed();
         // A member that is joining may have learned only after the first check that authentication is enabled, and the backup contains
         // all users.
         session.allow(Asked::Admin).await?;
-        Ok(stream::iter(first).chain(pieces).boxed())
+        Ok(pieces)
     }
 }
 

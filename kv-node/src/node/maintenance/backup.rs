@@ -8,7 +8,7 @@
 //! it. The founders are those of the node's flags, unless the restore has named them ([`Founder`]).
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, BufReader},
     path::{Path, PathBuf},
@@ -19,14 +19,17 @@ use bytes::Bytes;
 use futures::Stream;
 use kv_backup::{
     BackupError, Changes, Founder, RESTORE_FILE,
-    etcd::{self, Database},
+    etcd::{self, Database, Summary},
     legacy::Decoder,
 };
-use kv_core::{MetadataEntry, Record, Revision};
+use kv_core::{Record, Revision};
 use kv_process::panics::as_here;
-use kv_store::{AppliedPoint, Install, SnapshotError, Store, StoreFault};
+use kv_store::{AppliedPoint, Install, SnapshotError, SnapshotView, Store, StoreFault};
 use openraft::{Membership, errors::MembershipError};
-use tokio::{runtime::Handle, sync::mpsc};
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, oneshot},
+};
 
 use crate::{
     format::{
@@ -41,6 +44,8 @@ const QUEUE_PIECES: usize = 2;
 /// A client that reads nothing for this long gets no more. Until a backup ends, nothing that it contains can be compacted, so
 /// the store would grow up to its quota.
 const UNREAD_MAX: Duration = Duration::from_secs(120);
+/// How often a restore logs its progress.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A piece of a backup that is being sent.
 #[derive(Debug)]
@@ -53,26 +58,43 @@ pub(crate) struct Piece {
 
 /// Streams a backup of the current state of a store. A separate thread reads the store, no faster than the client
 /// receives it.
-pub(crate) fn stream(store: Store) -> impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static {
+///
+/// Returns as soon as the contents of the backup are fixed. The first piece comes only after all of them have been counted,
+/// which for a large store takes longer than clients wait for a response to begin.
+pub(crate) async fn stream(store: Store) -> impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static {
     let (sender, receiver) = mpsc::channel(QUEUE_PIECES);
+    let (unfixed, fixed) = oneshot::channel::<()>();
     let runtime = Handle::current();
     tokio::task::spawn_blocking(as_here(move || {
         // This fails once the client has disconnected, or if it does not read. The end is missing then.
         let send = |piece| runtime.block_on(sender.send_timeout(piece, UNREAD_MAX)).is_ok();
         let started = Instant::now();
-        match write(&store, &mut |piece| send(Ok(piece))) {
+        let view = store.snapshot();
+        drop(unfixed);
+        let is_wanted = || !sender.is_closed();
+        match view.and_then(|view| write_view(&view, is_wanted, &mut |piece| send(Ok(piece)))) {
             Ok(()) => metrics::backup_took(started.elapsed()),
             Err(fault) => {
                 send(Err(fault));
             }
         }
     }));
+    // Nothing is sent: the channel only closes.
+    let _ = fixed.await;
     tokio_stream::wrappers::ReceiverStream::new(receiver)
 }
 
 /// Passes the pieces of a backup to `send` until it returns `false`.
 pub(crate) fn write(store: &Store, send: &mut impl FnMut(Piece) -> bool) -> Result<(), StoreFault> {
-    let view = store.snapshot()?;
+    write_view(&store.snapshot()?, || true, send)
+}
+
+/// Like [`write()`]. Also stops, even before the first piece, once `is_wanted` returns `false`.
+fn write_view(
+    view: &SnapshotView,
+    is_wanted: impl Fn() -> bool,
+    send: &mut impl FnMut(Piece) -> bool,
+) -> Result<(), StoreFault> {
     let header = view.header();
     let point = RaftPoint::decode(&header.raft).map_err(|error| StoreFault::Damaged(error.to_string()))?;
     let applied = point
@@ -83,12 +105,23 @@ pub(crate) fn write(store: &Store, send: &mut impl FnMut(Piece) -> bool) -> Resu
         applied,
         metadata: view.metadata().to_vec(),
     };
-    etcd::write(&state, || view.records(), &mut |bytes, remaining_bytes| {
+    // An error without a fault ends the backup early.
+    let records = || {
+        view.records().map(|record| {
+            if is_wanted() {
+                record.map_err(Some)
+            } else {
+                Err(None)
+            }
+        })
+    };
+    let written = etcd::write(&state, records, &mut |bytes, remaining_bytes| {
         send(Piece {
             bytes: bytes.into(),
             remaining_bytes,
         })
-    })
+    });
+    written.or_else(|fault| fault.map_or(Ok(()), Err))
 }
 
 /// Why a backup in a data directory cannot be restored.
@@ -123,6 +156,35 @@ pub enum RestoreError {
 pub(crate) struct Backup {
     dir: PathBuf,
     changes: Changes,
+    /// What [`Backup::check`] has found in a database of etcd.
+    survey: Option<Survey>,
+}
+
+/// What must be known about a database before its first record is imported.
+#[derive(Debug, Clone)]
+struct Survey {
+    summary: Summary,
+    /// The keys whose last write names a lease that does not exist. Some bugs of etcd have left such keys behind, which it
+    /// then keeps forever.
+    orphans: BTreeMap<Vec<u8>, Revision>,
+}
+
+impl Survey {
+    /// Reads and checks the whole database.
+    fn of(database: &Database<File>) -> Result<Survey, BackupError> {
+        // If they cannot be read, the check fails as well, and says more about why.
+        let leases = database.lease_ids().unwrap_or_default();
+        let mut orphans = BTreeMap::new();
+        let summary = database.check_each(|at, record| match record {
+            Record::Put(kv) if kv.lease != 0 && !leases.contains(&kv.lease) => {
+                orphans.insert(kv.key.to_vec(), at);
+            }
+            record => {
+                orphans.remove(&record.key()[..]);
+            }
+        })?;
+        Ok(Survey { summary, orphans })
+    }
 }
 
 impl Backup {
@@ -142,15 +204,25 @@ impl Backup {
         Ok(Some(Backup {
             dir: dir.to_owned(),
             changes,
+            survey: None,
         }))
     }
 
-    /// Identifies the backup and the changes to it. Reads all of it.
+    /// Reads and checks all of the backup. Returns what identifies it and the changes to it.
     ///
     /// # Errors
     /// When it cannot be read, or is damaged.
-    pub(crate) fn hash(&self) -> Result<String, RestoreError> {
-        let hash = Backup::hash_of(&self.dir.join(RESTORE_FILE))?;
+    pub(crate) fn check(&mut self) -> Result<String, RestoreError> {
+        let path = self.dir.join(RESTORE_FILE);
+        tracing::info!(file = %path.display(), "checking the backup");
+        let unreadable = |error| RestoreError::Unreadable(path.clone(), error);
+        let hash = match kv_backup::Backup::open(&path).map_err(unreadable)? {
+            kv_backup::Backup::Etcd(database) => {
+                let survey = self.survey.insert(Survey::of(&database).map_err(unreadable)?);
+                survey.summary.hash.to_string()
+            }
+            kv_backup::Backup::Legacy(_) => Backup::hash_of(&path)?,
+        };
         Ok(match self.changes.revisions_skipped {
             0 => hash,
             skipped => format!("{hash}+{skipped}"),
@@ -160,7 +232,7 @@ impl Backup {
     /// The hash of a backup. Reads all of it.
     ///
     /// # Errors
-    /// As [`Backup::hash`].
+    /// As [`Backup::check`].
     pub(crate) fn hash_of(path: &Path) -> Result<String, RestoreError> {
         let hash = kv_backup::Backup::hash_of(path);
         let hash = hash.map_err(|error| RestoreError::Unreadable(path.to_owned(), error))?;
@@ -198,28 +270,31 @@ impl Backup {
         store: &Store,
         point: AppliedPoint,
     ) -> Result<Install, RestoreError> {
-        let summary = database.check()?;
+        let Survey { summary, orphans } = self.survey.clone().map_or_else(|| Survey::of(database), Ok)?;
         let (revision, compacted) = match self.changes.revisions_skipped {
             0 => (summary.revision, summary.compacted),
             skipped => (summary.revision + skipped, summary.revision + skipped),
         };
         let mut install = store.begin_import(revision, compacted, point)?;
-        let mut leases = BTreeSet::new();
         for entry in database.metadata()? {
-            if let MetadataEntry::Lease { id, .. } = &entry {
-                leases.insert(*id);
-            }
             install.import_metadata(&entry)?;
         }
-        let orphans = orphans(database, &leases)?;
         if !orphans.is_empty() {
             tracing::warn!(
                 keys = orphans.len(),
                 "the backup contains keys whose lease is missing: keeping them without a lease"
             );
         }
-        for record in database.records() {
+        let mut reported = Instant::now();
+        for (record, done) in database.records().zip(0_u64..) {
             let (at, mut record) = record?;
+            if reported.elapsed() >= REPORT_INTERVAL {
+                reported = Instant::now();
+                tracing::info!(
+                    percent = 100 * done / summary.entries.max(1),
+                    "restoring the backup"
+                );
+            }
             if let Record::Put(kv) = &mut record
                 && orphans.get(&kv.key[..]) == Some(&at)
             {
@@ -245,27 +320,6 @@ impl Backup {
                 _ => Ok(()),
             })
     }
-}
-
-/// The keys whose last write names a lease that does not exist. Some bugs of etcd have left such keys behind, which it
-/// then keeps forever.
-fn orphans(
-    database: &Database<File>,
-    leases: &BTreeSet<i64>,
-) -> Result<BTreeMap<Vec<u8>, Revision>, RestoreError> {
-    let mut orphans = BTreeMap::new();
-    for record in database.records() {
-        let (at, record) = record?;
-        match &record {
-            Record::Put(kv) if kv.lease != 0 && !leases.contains(&kv.lease) => {
-                orphans.insert(kv.key.to_vec(), at);
-            }
-            record => {
-                orphans.remove(&record.key()[..]);
-            }
-        }
-    }
-    Ok(orphans)
 }
 
 /// Restores a backup that release 0.1 wrote: a snapshot of the store.

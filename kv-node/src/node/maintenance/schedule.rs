@@ -203,7 +203,8 @@ impl Scheduled {
 
     async fn save(&self) -> Result<(), ScheduleError> {
         let status = self.node.status();
-        let bytes = status.db_used_bytes;
+        // The store is compressed, but a backup is not.
+        let bytes = status.db_used_bytes.max(self.node.store().live_bytes());
         let out = self.in_dir(move |files| files.begin(bytes)).await?;
         let files = self.files.clone();
         if let Err(error) = self.write(out).await {
@@ -221,11 +222,11 @@ impl Scheduled {
 
     async fn write(&self, mut out: File) -> Result<(), ScheduleError> {
         let (mut pace, mut unsynced, mut is_first) = (Pace::new(self.writes.clone()), 0, true);
-        let mut pieces = std::pin::pin!(backup::stream(self.node.store().clone()));
+        let mut pieces = std::pin::pin!(backup::stream(self.node.store().clone()).await);
         while let Some(piece) = pieces.next().await {
             let piece = piece?;
             if std::mem::take(&mut is_first) {
-                // Only now is the size known. It can be twice that of the store, because etcd's pages have 4 KiB.
+                // Only now is the size known. With small values, it is several times theirs.
                 let (files, bytes) = (self.files.clone(), piece.remaining_bytes);
                 let checked = spawn_blocking(move || files.check_space(bytes));
                 timeout(STALLED_AFTER, checked).await???;

@@ -239,8 +239,9 @@ impl Running {
             tracing::info!("restoring the backup from which the cluster is created");
             self.progress.send_replace("restoring a backup".to_owned());
         }
+        let checked = self.backup.clone();
         tokio::task::spawn_blocking(move || {
-            let backup = Backup::find(&dir)?;
+            let backup = Backup::find(&dir)?.map(|found| checked.unwrap_or(found));
             match (founders, backup) {
                 (Some(founders), Some(backup)) => {
                     backup.restore(&store, founders)?;

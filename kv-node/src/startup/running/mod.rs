@@ -201,6 +201,8 @@ pub type PeerPort = Front<PeerServerGuarded>;
 pub struct Running {
     config: Config,
     dial: Option<ClientTls>,
+    /// The backup that was in the data directory at the start, and has been checked.
+    backup: Option<Backup>,
     local: Arc<Mutex<Local>>,
     control: Control,
     peers: Port<PeerPort>,
@@ -250,12 +252,13 @@ impl Running {
             has_log,
         )?);
         config.tls.load_own(&mut tls, &config.data_dir)?;
-        let backup = Backup::find(&config.data_dir)?;
-        let backup = backup.map(|backup| backup.hash()).transpose()?;
+        let mut backup = Backup::find(&config.data_dir)?;
+        let hash = backup.as_mut().map(Backup::check).transpose()?;
         let peer_ports = listen_all(&config.listen_peer, &tls.peer, "--listen-peer-urls").await?;
         let client_ports = listen_all(&config.listen_client, &tls.client, "--listen-client-urls").await?;
         let metrics_ports = listen_all(&config.listen_metrics, &tls.client, "--listen-metrics-urls").await?;
-        let running = Running::with(config, flags.own, dir, backup, tls.dial)?;
+        let mut running = Running::with(config, flags.own, dir, hash, tls.dial)?;
+        running.backup = backup;
         let for_members = Bounds::for_members();
         let for_clients = Bounds::for_clients(kv_serve::raise_open_files());
         let for_probes = Bounds::for_probes();
@@ -336,6 +339,7 @@ impl Running {
             control,
             config,
             dial,
+            backup: None,
             local,
             progress,
             stop: CancellationToken::new(),

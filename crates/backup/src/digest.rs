@@ -1,0 +1,48 @@
+//! Hashes the beginning of a file, a part at a time.
+
+use std::io;
+
+use sha2::{Digest, Sha256};
+
+use crate::{bolt::ReadAt, error::HASH_BYTES};
+
+/// Bytes that are read at a time.
+const READ_BYTES: u64 = 256 << 10;
+
+/// The SHA-256 of a file up to a position, while it is being computed.
+pub(crate) struct FileDigest<'a, F> {
+    file: &'a F,
+    hasher: Sha256,
+    buffer: Vec<u8>,
+    at: u64,
+    end: u64,
+}
+
+impl<'a, F: ReadAt> FileDigest<'a, F> {
+    /// Continues `hasher` with everything before `end`.
+    pub(crate) fn new(file: &'a F, hasher: Sha256, end: u64) -> FileDigest<'a, F> {
+        FileDigest {
+            file,
+            hasher,
+            buffer: vec![0; READ_BYTES.min(end) as usize],
+            at: 0,
+            end,
+        }
+    }
+
+    /// Hashes at least what is before `position`.
+    pub(crate) fn advance_to(&mut self, position: u64) -> io::Result<()> {
+        while self.at < position.min(self.end) {
+            let part = &mut self.buffer[..READ_BYTES.min(self.end - self.at) as usize];
+            self.file.read_at(part, self.at)?;
+            self.hasher.update(&*part);
+            self.at += part.len() as u64;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn finish(mut self) -> io::Result<[u8; HASH_BYTES]> {
+        self.advance_to(self.end)?;
+        Ok(self.hasher.finalize().into())
+    }
+}
