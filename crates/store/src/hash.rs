@@ -1,13 +1,18 @@
 //! A hash of the history since the last compaction, which is the same on every node.
 
-use std::{ops::Bound, sync::Arc};
+use std::{
+    ops::{Bound, RangeInclusive},
+    sync::Arc,
+};
 
+use bytes::Bytes;
 use kv_core::{Error, Revision};
 
 use crate::{
     Store,
     block::Unpacked,
     codec::Key,
+    engine::Engine,
     error::{ReadError, StoreFault},
     live::{Live, Pin},
     record::RecordView,
@@ -39,9 +44,29 @@ impl Store {
     /// [`ReadError::Refused`] for a revision that is compacted or in the future;
     /// [`ReadError::Overtaken`] if compactions interrupted it too often.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
+        self.hash_with(|current, compacted| {
+            let revision = if revision == 0 { current } else { revision };
+            if revision < compacted {
+                return Err(Error::Compacted);
+            }
+            Ok(Hashing::new(0..=revision, u64::MAX, compacted))
+        })
+    }
+
+    /// Like [`Store::hash_kv`], for the records of some revisions that the compaction keeps, even if all of those are compacted.
+    /// Ends early, after a whole revision, once it has read `bytes_max` of records; [`HashKv::revision`] says where.
+    ///
+    /// # Errors
+    /// As [`Store::hash_kv`].
+    pub fn hash_slice(&self, revisions: RangeInclusive<i64>, bytes_max: u64) -> Result<HashKv, ReadError> {
+        self.hash_with(|_, compacted| Ok(Hashing::new(revisions.clone(), bytes_max, compacted)))
+    }
+
+    /// `begin` gets the current and the compacted revision of each attempt.
+    fn hash_with(&self, begin: impl Fn(i64, i64) -> Result<Hashing, Error>) -> Result<HashKv, ReadError> {
         for _ in 0..TRIES {
             let live = self.live();
-            match Store::try_hash_kv(&live, revision) {
+            match Store::try_hash(&live, &begin) {
                 Ok(None) => {}
                 Ok(Some(hash)) => return Ok(hash),
                 Err(ReadError::StoreFault(fault)) => return Err(live.witness(fault).into()),
@@ -52,28 +77,19 @@ impl Store {
     }
 
     /// `None` if there was a compaction meanwhile.
-    fn try_hash_kv(live: &Arc<Live>, revision: i64) -> Result<Option<HashKv>, ReadError> {
+    fn try_hash(
+        live: &Arc<Live>,
+        begin: impl Fn(i64, i64) -> Result<Hashing, Error>,
+    ) -> Result<Option<HashKv>, ReadError> {
         let (pin, (current, compacted, items)) = Pin::new(live.clone(), |core| {
             (core.state.revision(), core.state.compacted(), live.queue.pushed())
         });
-        let revision = if revision == 0 { current } else { revision };
-        if revision > current {
+        let mut hash = begin(current, compacted)?;
+        if hash.revision > current {
             return Err(Error::FutureRevision.into());
         }
-        if revision < compacted {
-            return Err(Error::Compacted.into());
-        }
         live.wait_written(items)?;
-        let mut hash = HashKv {
-            hash: 0,
-            compacted,
-            revision,
-        };
-        let end = Revision {
-            main: revision,
-            sub: i64::MAX,
-        };
-        let (from, to) = (Key::FIRST_BLOCK.to_bytes(), Key::Block(end).to_bytes());
+        let (from, to) = hash.keys(&*live.engine)?;
         let (mut blocks, mut bytes) = (Vec::with_capacity(BLOCKS_PER_LOCK), 0);
         for pair in pin
             .live()
@@ -88,14 +104,70 @@ impl Store {
                 if !hash.add(pin.live(), &mut blocks)? {
                     return Ok(None);
                 }
+                if hash.is_complete {
+                    break;
+                }
                 bytes = 0;
             }
         }
-        Ok(hash.add(pin.live(), &mut blocks)?.then_some(hash))
+        Ok(hash.add(pin.live(), &mut blocks)?.then(|| hash.finish()))
     }
 }
 
-impl HashKv {
+/// A hash that is being computed.
+struct Hashing {
+    hash: u32,
+    compacted: i64,
+    /// The first and the last revision to hash.
+    from: i64,
+    revision: i64,
+    /// Once so many more bytes have been read, the revision reached is the last one.
+    bytes_left: u64,
+    /// Whether a record after the last revision has been seen.
+    is_complete: bool,
+}
+
+impl Hashing {
+    fn new(revisions: RangeInclusive<i64>, bytes_max: u64, compacted: i64) -> Hashing {
+        Hashing {
+            hash: 0,
+            compacted,
+            from: (*revisions.start()).max(0),
+            revision: (*revisions.end()).max(0),
+            bytes_left: bytes_max,
+            is_complete: false,
+        }
+    }
+
+    /// The keys of the first and the last block that may be needed.
+    fn keys(&self, engine: &dyn Engine) -> Result<(Bytes, Bytes), StoreFault> {
+        let key = |main, sub| Key::Block(Revision { main, sub }).to_bytes();
+        let (lowest, start) = (Key::FIRST_BLOCK.to_bytes(), key(self.from.min(self.revision), 0));
+        let first = engine.last((Bound::Included(&lowest), Bound::Included(&start)))?;
+        Ok((first.map_or(start, |(key, _)| key), key(self.revision, i64::MAX)))
+    }
+
+    /// Counts a record as read. Returns whether it is one of the revisions to hash.
+    fn admit(&mut self, at: Revision, bytes: usize) -> bool {
+        self.is_complete |= at.main > self.revision;
+        if self.is_complete || at.main < self.from {
+            return false;
+        }
+        self.bytes_left = self.bytes_left.saturating_sub(bytes as u64);
+        if self.bytes_left == 0 {
+            self.revision = at.main;
+        }
+        true
+    }
+
+    fn finish(self) -> HashKv {
+        HashKv {
+            hash: self.hash,
+            compacted: self.compacted,
+            revision: self.revision,
+        }
+    }
+
     /// Adds the records of some blocks that the compaction keeps; false if there was another compaction
     /// meanwhile.
     fn add(&mut self, live: &Live, blocks: &mut Vec<Unpacked>) -> Result<bool, StoreFault> {
@@ -106,7 +178,7 @@ impl HashKv {
         for block in blocks.drain(..) {
             for entry in block.records() {
                 let (at, encoded) = entry?;
-                let in_range = at.main <= self.revision;
+                let in_range = self.admit(at, encoded.len());
                 if in_range && core.state.kept(at, RecordView::decode(encoded)?.key()) {
                     self.hash = crc32c::crc32c_append(self.hash, &at.to_bytes());
                     self.hash = crc32c::crc32c_append(self.hash, &(encoded.len() as u64).to_le_bytes());

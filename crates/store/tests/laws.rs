@@ -112,6 +112,30 @@ proptest! {
     }
 
     #[test]
+    fn slices_of_a_hash_do_not_depend_on_blocks_and_sweeps(
+        commands in prop::collection::vec(command(), 20..60),
+        batch in 1..10_usize,
+        bytes_max in 0..300_u64,
+    ) {
+        let [one, other] = [(); 2].map(|()| Store::in_memory(options()).expect("opens"));
+        let entries: Vec<_> = (1..).zip(commands.into_iter().map(Some)).collect();
+        one.apply(&entries, Bytes::new()).expect("applies");
+        for entries in entries.chunks(batch) {
+            other.apply(entries, Bytes::new()).expect("applies");
+            other.sync().expect("syncs");
+        }
+        sweep(&other);
+        let (mut from, last) = (0, one.revision());
+        prop_assert_eq!(one.hash_slice(0..=last, u64::MAX).expect("hashes"), other.hash_kv(0).expect("hashes"));
+        while from <= last {
+            let slice = one.hash_slice(from..=last, bytes_max).expect("hashes");
+            prop_assert!((from..=last).contains(&slice.revision));
+            prop_assert_eq!(other.hash_slice(from..=slice.revision, u64::MAX).expect("hashes"), slice);
+            from = slice.revision + 1;
+        }
+    }
+
+    #[test]
     fn a_snapshot_arrives_completely_after_many_interruptions(
         commands in prop::collection::vec(command(), 20..60),
         lasts in prop::collection::vec(0..40_usize, 1..6),

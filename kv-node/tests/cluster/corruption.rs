@@ -7,26 +7,35 @@ use kv_node::internals::open_store;
 
 use super::*;
 
-fn put(key: &'static str, value: &'static str) -> Command {
+fn put(key: &'static str, value: &str) -> Command {
     Command::Put(Put {
         key: key.into(),
-        value: value.into(),
+        value: value.to_owned().into(),
         ..Put::default()
     })
 }
 
-/// Replaces the store with one that has applied the same number of entries, but contains different values.
-fn forged() -> Env {
-    let open = |dir: &Path, cluster_id: u64| {
+/// The values of the key `a`: a small one, after `mib` large ones.
+fn values(mib: usize) -> Vec<String> {
+    let mut values = vec!["v".repeat(1 << 20); mib];
+    values.push("1".to_owned());
+    values
+}
+
+/// Replaces the store with one that has applied the same number of entries, but whose last value differs.
+fn forged(mib: usize) -> Env {
+    let open = move |dir: &Path, cluster_id: u64| {
         let honest = open_store(dir, cluster_id)?;
         let point = honest.applied().unwrap();
         drop(honest);
         std::fs::remove_dir_all(dir).unwrap();
         let forged = open_store(dir, cluster_id)?;
         let mut entries: Vec<kv_store::Entry> = (0..=point.index).map(|index| (index, None)).collect();
-        let at = entries.len() - 2;
-        entries[at].1 = Some(put("a", "1"));
-        entries[at + 1].1 = Some(put("b", "forged"));
+        let puts = values(mib).into_iter().map(|value| put("a", &value));
+        let at = entries.len() - mib - 2;
+        for (entry, put) in entries[at..].iter_mut().zip(puts.chain([put("b", "forged")])) {
+            entry.1 = Some(put);
+        }
         forged.apply(&entries, point.raft).unwrap();
         forged.sync().unwrap();
         Ok(forged)
@@ -38,8 +47,8 @@ fn forged() -> Env {
 }
 
 /// Starts three nodes with two keys, and forges the data of the last one. `own` are the checks of that node,
-/// `others` those of the other two.
-async fn with_forged(root: &Path, others: CorruptionChecks, own: CorruptionChecks) -> Vec<Up> {
+/// `others` those of the other two. `mib` MiB of history come before the difference.
+async fn with_forged(root: &Path, mib: usize, others: CorruptionChecks, own: CorruptionChecks) -> Vec<Up> {
     let machines: Vec<Machine> = (0..3).map(|i| Machine::new(root, &format!("n{i}"))).collect();
     let config = |i: usize, checks| Config {
         corruption_checks: checks,
@@ -47,13 +56,15 @@ async fn with_forged(root: &Path, others: CorruptionChecks, own: CorruptionCheck
     };
     let started = (0..3).map(|i| start(config(i, others)));
     let mut nodes = futures::future::join_all(started).await;
-    nodes[0].put("a", "1").await;
+    for value in values(mib) {
+        nodes[0].put("a", &value).await;
+    }
     nodes[0].put("b", "1").await;
     until_equal(&nodes).await;
     nodes.pop().unwrap().stop().await;
     let mut running = Running::open(config(2, own)).await.unwrap();
-    let node = running.start(forged()).await.unwrap();
-    assert_eq!(node.store().revision(), 3);
+    let node = running.start(forged(mib)).await.unwrap();
+    assert_eq!(node.store().revision(), 3 + mib as i64);
     nodes.push(Up { running, node });
     nodes
 }
@@ -83,7 +94,17 @@ async fn a_member_that_differs_finds_out_when_it_starts() {
         at_start: true,
         interval: None,
     };
-    is_found(with_forged(root.path(), CorruptionChecks::OFF, at_start).await).await;
+    is_found(with_forged(root.path(), 0, CorruptionChecks::OFF, at_start).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_difference_is_found_beyond_the_first_slice_of_a_store() {
+    let root = tempfile::tempdir().unwrap();
+    let at_start = CorruptionChecks {
+        at_start: true,
+        interval: None,
+    };
+    is_found(with_forged(root.path(), 17, CorruptionChecks::OFF, at_start).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,5 +115,5 @@ async fn the_leader_finds_a_member_that_differs() {
         at_start: true,
         interval: Some(Duration::from_millis(50)),
     };
-    is_found(with_forged(root.path(), often, CorruptionChecks::OFF).await).await;
+    is_found(with_forged(root.path(), 0, often, CorruptionChecks::OFF).await).await;
 }

@@ -4,35 +4,44 @@
 //! intervals. A member that differs from the majority gets the alarm CORRUPT, and the cluster rejects all changes until
 //! an administrator disarms it. Hashes are comparable only if the same history is kept, so a compaction during a
 //! comparison makes it start over.
+//!
+//! Comparisons run in the background, and never delay a start. A large store is compared in slices of revisions, with pauses: a
+//! hash of all of it would take minutes, hold up sweeps, and often be overtaken by a compaction.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::StreamExt;
 use kv_core::{Alarm, AlarmChange, AlarmKind, Command};
-use kv_store::{ReadError, Store};
+use kv_store::{HashKv, ReadError, Store};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::Status;
 
 use crate::{
     cluster::{
-        control::{Calls, ControlClient},
+        control::{Calls, ControlClient, ControlError},
         status::MemberInfo,
     },
     consensus::raft::leader::Leader,
-    node::{Ids, Node},
+    node::Node,
     runtime::blocking::spawn_blocking,
 };
 
-/// The call with which peers request a hash.
+/// The call with which peers request the hash of the whole store.
 const CALL: &str = "hash";
-/// Timeout for a hash. It can take long, because every record is read.
+/// The call for the hash of a slice. It has its own name, because earlier releases would ignore where the slice begins.
+const SLICE_CALL: &str = "hash-slice";
+/// Bytes of records in a slice.
+const SLICE_BYTES: u64 = 16 << 20;
+/// The pause after a slice is this many times as long as hashing it took, so a node reads for a twentieth of the time.
+const PAUSE_FACTOR: u32 = 19;
+/// Timeout for a hash. That of a whole store can take long.
 const HASH_TIMEOUT: Duration = Duration::from_secs(120);
 /// Attempts at one comparison. An attempt fails if a compaction interferes or other members are behind.
 const TRIES: usize = 5;
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Number of members asked at the same time. Each reads its whole store.
+/// Number of members asked at the same time.
 const ASKED_AT_A_TIME: usize = 2;
 
 /// When the data of members is compared.
@@ -59,6 +68,9 @@ struct HashRequest {
     cluster_id: u64,
     /// The revision up to which to hash.
     revision: i64,
+    /// The first revision of a slice.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    from: Option<i64>,
 }
 
 /// A hash, and the compacted revision that it depends on.
@@ -66,6 +78,12 @@ struct HashRequest {
 struct Hash {
     hash: u32,
     compacted: i64,
+}
+
+impl From<HashKv> for Hash {
+    fn from(HashKv { hash, compacted, .. }: HashKv) -> Hash {
+        Hash { hash, compacted }
+    }
 }
 
 /// The response of a member; `None` if it cannot compute the hash now.
@@ -80,33 +98,42 @@ struct Hashes {
 
 /// Lets peers ask for hashes.
 pub(crate) fn add_to(calls: Calls, cluster_id: u64, store: Store) -> Calls {
-    let hashes = Hashes {
+    let hashes = Arc::new(Hashes {
         cluster_id,
         store,
         one: Semaphore::new(1),
-    };
-    calls.with(CALL, &Arc::new(hashes), hash_for_peer)
+    });
+    calls
+        .with(CALL, &hashes, hash_for_peer)
+        .with(SLICE_CALL, &hashes, hash_for_peer)
 }
 
 async fn hash_for_peer(hashes: Arc<Hashes>, request: HashRequest) -> Result<HashAnswer, Status> {
     if request.cluster_id != hashes.cluster_id {
         return Ok(None);
     }
-    let Ok(_one) = hashes.one.try_acquire() else {
-        return Ok(None);
+    let HashRequest { revision, from, .. } = request;
+    let one = match from {
+        // Slices are quick, so it is worth waiting.
+        Some(_) => hashes.one.acquire().await.ok(),
+        None => hashes.one.try_acquire().ok(),
     };
-    Ok(hash(&hashes.store, request.revision).await)
+    let Some(_one) = one else { return Ok(None) };
+    let hashed = hash(&hashes.store, move |store| match from {
+        Some(from) => store.hash_slice(from..=revision, u64::MAX),
+        None => store.hash_kv(revision),
+    });
+    Ok(hashed.await.map(Hash::from))
 }
 
 /// `None` if the revision is compacted or not applied yet, or if the store cannot be read, which is logged.
-async fn hash(store: &Store, revision: i64) -> Option<Hash> {
+async fn hash(
+    store: &Store,
+    work: impl FnOnce(&Store) -> Result<HashKv, ReadError> + Send + 'static,
+) -> Option<HashKv> {
     let store = store.clone();
-    let hashed = spawn_blocking(move || store.hash_kv(revision)).await;
-    match hashed {
-        Ok(Ok(hashed)) => Some(Hash {
-            hash: hashed.hash,
-            compacted: hashed.compacted,
-        }),
+    match spawn_blocking(move || work(&store)).await {
+        Ok(Ok(hashed)) => Some(hashed),
         Ok(Err(ReadError::Refused(_) | ReadError::Overtaken { .. })) | Err(_) => None,
         Ok(Err(error)) => {
             tracing::error!(%error, "cannot read the whole store");
@@ -142,75 +169,157 @@ async fn caught_up(node: &Node) {
 
 /// Compares this node with the members that answer, and raises the alarm for those that differ.
 async fn check(node: &Node, client: &ControlClient) {
-    for attempt in 1..=TRIES {
-        let Ids {
-            cluster_id,
-            member_id: own,
-        } = node.identity();
-        let mut others = node.members();
-        others.retain(|member| member.id != own);
+    let mut comparison = Comparison {
+        node,
+        client,
+        slice_bytes: SLICE_BYTES,
+        from: 0,
+        last: node.store().revision(),
+        silent: BTreeSet::new(),
+    };
+    while !comparison.others().is_empty() {
+        let Some(compared) = comparison.next_slice().await else {
+            return tracing::debug!("could not compare this member with any other member");
+        };
+        let Compared { revision, hashes, .. } = &compared;
+        let differing = differing(hashes);
+        for member_id in &differing {
+            raise(node, *member_id, *revision, hashes).await;
+        }
+        if !differing.is_empty() {
+            return;
+        }
+        if *revision >= comparison.last {
+            return tracing::debug!(revision, members = hashes.len(), "the members have the same data");
+        }
+        comparison.from = revision + 1;
+        comparison.silent.extend(compared.silent);
+        tokio::time::sleep(compared.took * PAUSE_FACTOR).await;
+    }
+}
+
+/// One pass through the store.
+struct Comparison<'a> {
+    node: &'a Node,
+    client: &'a ControlClient,
+    slice_bytes: u64,
+    /// The revisions that are left.
+    from: i64,
+    last: i64,
+    /// Members that have not responded. Each further slice would wait for them again.
+    silent: BTreeSet<u64>,
+}
+
+/// The comparable hashes of a slice.
+struct Compared {
+    /// Its last revision.
+    revision: i64,
+    /// By member, beginning with this node.
+    hashes: Vec<(u64, u32)>,
+    /// The members that did not respond.
+    silent: Vec<u64>,
+    /// How long this node needed for its hash.
+    took: Duration,
+}
+
+impl Comparison<'_> {
+    fn others(&self) -> Vec<MemberInfo> {
+        let mut others = self.node.members();
+        others.retain(|member| {
+            member.id != self.node.identity().member_id && !self.silent.contains(&member.id)
+        });
         for member in &mut others {
             member
                 .peer_urls
-                .extend(node.membership().former_peer_urls(member.id));
+                .extend(self.node.membership().former_peer_urls(member.id));
         }
-        let members = 1 + others.len();
-        let revision = node.store().revision();
-        let Some(hash) = hash(node.store(), revision).await else {
+        others
+    }
+
+    /// `None` if it cannot be compared with any member.
+    async fn next_slice(&mut self) -> Option<Compared> {
+        for attempt in 1..=TRIES {
+            if let Some(compared) = self.attempt().await {
+                let hashes = &compared.hashes;
+                // A member that did not answer may show which of them are right. It only answers one request at a time, and
+                // after a power failure, all members compare themselves at once.
+                let is_decided = majority(hashes).is_some() || hashes.len() > self.others().len();
+                if hashes.len() > 1 && (is_decided || attempt == TRIES) {
+                    return Some(compared);
+                }
+            }
             tokio::time::sleep(RETRY_PAUSE).await;
-            continue;
+        }
+        None
+    }
+
+    async fn attempt(&mut self) -> Option<Compared> {
+        let (ids, store) = (self.node.identity(), self.node.store());
+        if self.from == 0 {
+            // The hash of a whole store is refused once its revision is compacted.
+            self.last = store.revision();
+        }
+        let (revisions, bytes, began) = (self.from..=self.last, self.slice_bytes, Instant::now());
+        let own = hash(store, move |store| store.hash_slice(revisions, bytes)).await?;
+        let mut compared = Compared {
+            revision: own.revision,
+            hashes: vec![(ids.member_id, own.hash)],
+            silent: Vec::new(),
+            took: began.elapsed(),
         };
-        let hashes = ask_all(client, others, HashRequest { cluster_id, revision }).await;
-        let comparable = hashes
-            .iter()
-            .filter(|(_, other)| other.compacted == hash.compacted);
-        let mut hashes: Vec<(u64, u32)> = comparable.map(|(id, other)| (*id, other.hash)).collect();
-        if hashes.is_empty() && members > 1 {
-            tokio::time::sleep(RETRY_PAUSE).await;
-            continue;
+        let is_whole = self.from == 0 && own.revision == self.last;
+        let request = HashRequest {
+            cluster_id: ids.cluster_id,
+            revision: own.revision,
+            from: (!is_whole).then_some(self.from),
+        };
+        for (id, answer) in ask_all(self.client, self.others(), request).await {
+            match answer {
+                Asked::Answered(Some(other)) if other.compacted == own.compacted => {
+                    compared.hashes.push((id, other.hash))
+                }
+                Asked::Answered(_) => {}
+                Asked::KnowsNoSlices => {
+                    (self.from, self.slice_bytes) = (0, u64::MAX);
+                    return None;
+                }
+                Asked::Silent => compared.silent.push(id),
+            }
         }
-        hashes.insert(0, (own, hash.hash));
-        let differing = differing(&hashes);
-        // A member that did not answer may show which of them are right. It only answers one request at a time, and
-        // after a power failure, all members compare themselves at once.
-        if !differing.is_empty() && majority(&hashes).is_none() && hashes.len() < members && attempt < TRIES {
-            tokio::time::sleep(RETRY_PAUSE).await;
-            continue;
-        }
-        if differing.is_empty() {
-            tracing::debug!(revision, members = hashes.len(), "the members have the same data");
-        }
-        for member_id in differing {
-            raise(node, member_id, revision, &hashes).await;
-        }
-        return;
+        Some(compared)
     }
-    tracing::debug!("could not compare this member with any other member");
 }
 
-/// Asks the members for their hashes. Those that do not respond are left out.
-async fn ask_all(client: &ControlClient, members: Vec<MemberInfo>, request: HashRequest) -> Vec<(u64, Hash)> {
-    let mut left = members.into_iter();
-    let mut asked: FuturesUnordered<_> = (&mut left)
-        .take(ASKED_AT_A_TIME)
-        .map(|member| ask(client, member, request))
-        .collect();
-    let mut answers = Vec::new();
-    while let Some(answer) = asked.next().await {
-        answers.extend(answer);
-        asked.extend(left.next().map(|member| ask(client, member, request)));
-    }
-    answers
+/// What came of asking a member.
+enum Asked {
+    Answered(HashAnswer),
+    /// It runs an earlier release, which can only hash its whole store.
+    KnowsNoSlices,
+    Silent,
 }
 
-async fn ask(client: &ControlClient, member: MemberInfo, request: HashRequest) -> Option<(u64, Hash)> {
+/// Asks the members for their hashes.
+async fn ask_all(
+    client: &ControlClient,
+    members: Vec<MemberInfo>,
+    request: HashRequest,
+) -> Vec<(u64, Asked)> {
+    let asked = futures::stream::iter(members).map(|member| ask(client, member, request));
+    asked.buffer_unordered(ASKED_AT_A_TIME).collect().await
+}
+
+async fn ask(client: &ControlClient, member: MemberInfo, request: HashRequest) -> (u64, Asked) {
+    let call = if request.from.is_some() { SLICE_CALL } else { CALL };
     for url in &member.peer_urls {
-        match client.call::<HashAnswer>(url, CALL, &request, HASH_TIMEOUT).await {
-            Ok(hash) => return Some((member.id, hash?)),
+        match client.call(url, call, &request, HASH_TIMEOUT).await {
+            Ok(answer) => return (member.id, Asked::Answered(answer)),
+            Err(ControlError::Unsupported { name: SLICE_CALL, .. }) => {
+                return (member.id, Asked::KnowsNoSlices);
+            }
             Err(error) => tracing::debug!(%error, "a member did not return its hash"),
         }
     }
-    None
+    (member.id, Asked::Silent)
 }
 
 /// The hash of most of the members compared.
