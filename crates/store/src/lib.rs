@@ -26,6 +26,8 @@ mod engine;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
+#[cfg(test)]
+mod golden;
 mod hash;
 mod history;
 mod home;

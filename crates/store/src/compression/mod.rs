@@ -13,7 +13,7 @@ mod training;
 pub(crate) use compressor::Compressor;
 pub(crate) use dictionaries::{Coding, Dictionaries};
 
-/// zstd's level. Higher ones take much more time for a few percent.
+/// zstd's level. With a dictionary, higher ones take more time and compress no better.
 const LEVEL: i32 = 1;
 /// Larger inputs are not compressed, so that a stored length cannot make a reader allocate more. Requests are smaller.
 const INPUT_BYTES_MAX: usize = 64 << 20;

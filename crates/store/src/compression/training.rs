@@ -8,8 +8,10 @@ use zstd::zstd_safe::{CCtx, CDict, compress_bound, train_from_buffer};
 
 use super::LEVEL;
 
-/// A dictionary has this part of the size of its sample.
+/// A dictionary has this part of the size of its sample …
 const DICTIONARY_PART: usize = 16;
+/// … and at most this size. For the pods of Kubernetes, larger ones compress no better.
+const DICTIONARY_BYTES_MAX: usize = 32 << 10;
 /// Only the beginning of a larger input is sampled. Later parts find their matches in earlier ones.
 const INPUT_BYTES_MAX: usize = 16 << 10;
 /// One in so many inputs is kept from the training, to judge its result.
@@ -94,7 +96,8 @@ impl Training {
         if newest.is_none() && together > before - before / 4 {
             return None;
         }
-        let mut dictionary = Vec::with_capacity(self.sample_bytes / DICTIONARY_PART);
+        let mut dictionary =
+            Vec::with_capacity(DICTIONARY_BYTES_MAX.min(self.sample_bytes / DICTIONARY_PART));
         train_from_buffer(&mut dictionary, &lessons.bytes, &lessons.lengths).ok()?;
         let prepared = CDict::try_create(&dictionary, LEVEL)?;
         if trials.compressed_bytes(context, Some(&prepared)) >= before - before / 10 {

@@ -123,7 +123,7 @@ pub trait Engine: Send + Sync + 'static {
     /// [`EngineError`] if it cannot be read.
     fn last(&self, range: KeyRange<'_>) -> Result<Option<(Bytes, Bytes)>, EngineError>;
 
-    /// Applies a batch. After a crash, either all or none of its writes are recovered.
+    /// Applies a batch. After a crash, either all or none of its writes are recovered, and a lookup sees either all or none.
     ///
     /// # Errors
     /// After [`EngineError::NoSpace`] nothing has changed; after any other error the engine must be reopened.

@@ -1,0 +1,82 @@
+//! What a store of format 4 contains must stay readable. `golden/format-4` has the pairs of its engine after [`write`]: blocks with
+//! and without a dictionary, a saved index, and what was swept and written since. It never changes.
+
+use std::{collections::BTreeSet, ops::Bound};
+
+use bytes::Bytes;
+use kv_core::{Command, Compact, DeleteRange, LeaseGrant, Put, Range};
+use quorate_fuzzing::pieces;
+
+use crate::{
+    Batch, Drive, Options, Store, SweepStep,
+    current::FIRST,
+    load::{Reading, load},
+    sim::SimDir,
+};
+
+fn open(dir: &SimDir) -> Store {
+    let options = Options {
+        drive: Drive::Caller,
+        ..Options::default()
+    };
+    Store::open_simulated(dir, options).unwrap()
+}
+
+fn write(store: &Store) {
+    let apply = |command| {
+        let index = store.applied().map_or(1, |point| point.index + 1);
+        store.apply(&[(index, Some(command))], Bytes::new()).unwrap();
+        store.drive().unwrap();
+    };
+    let put = |number: i64| {
+        let words = (0..40_u8).map(|word| blake3::hash(&[word]).to_hex()[..12].to_owned());
+        Command::Put(Put {
+            key: format!("/objects/{}", number % 60).into(),
+            value: format!("{number} {}", words.collect::<Vec<_>>().join(" ")).into(),
+            lease: number % 2,
+            ..Put::default()
+        })
+    };
+    apply(Command::LeaseGrant(LeaseGrant {
+        id: 1,
+        ttl_s: 60,
+        now_ms: 0,
+    }));
+    (0..100).map(put).for_each(apply);
+    assert!(store.save_index().unwrap());
+    (100..110).map(put).for_each(apply);
+    apply(Command::DeleteRange(DeleteRange {
+        key: "/objects/7".into(),
+        ..DeleteRange::default()
+    }));
+    apply(Command::Compact(Compact { revision: 105 }));
+    while store.sweep_step().unwrap() == SweepStep::Removed {}
+    store.sync().unwrap();
+}
+
+#[test]
+fn a_store_of_format_4_opens_whole() {
+    let (dir, mut batch) = (SimDir::new(), Batch::default());
+    for pair in pieces(include_bytes!("golden/format-4")).chunks(2) {
+        batch.put(Bytes::from_static(pair[0]), Bytes::from_static(pair[1]));
+    }
+    let engine = dir.engine(FIRST.generation);
+    engine.batch(&batch).unwrap();
+    let kinds = engine
+        .scan((Bound::Unbounded, Bound::Unbounded))
+        .map(|pair| pair.unwrap().0[0]);
+    assert_eq!(kinds.collect::<BTreeSet<_>>().len(), 6, "every kind of key");
+    let contents = load(&*engine, 0, Reading::Quick).unwrap();
+    assert!(contents.meta.saved.is_some(), "the saved index is used");
+
+    let (store, twin) = (open(&dir), open(&SimDir::new()));
+    write(&twin);
+    assert!(twin.with_state(|state| *state == contents.state));
+    assert_eq!(store.hash_kv(0).unwrap(), twin.hash_kv(0).unwrap());
+    let all = Range {
+        key: "/".into(),
+        range_end: "0".into(),
+        ..Range::default()
+    };
+    assert_eq!(store.range(&all).unwrap(), twin.range(&all).unwrap());
+}
