@@ -1,7 +1,8 @@
 //! The format on disk: records and segment headers.
 //!
-//! A segment is a file of fixed size: one header block of 4096 bytes, then records at multiples of eight,
-//! then zeros. All numbers are little-endian. A record:
+//! A segment is a file whose size never changes: one header block of 4096 bytes, then records at multiples of eight,
+//! then zeros. In a recycled segment, the zeros may end at [`zeros_end`], and the rest is left from the file's
+//! earlier use. All numbers are little-endian. A record:
 //!
 //! ```text
 //! 0   crc      u32  CRC32C over log id, segment number, own offset, and everything from `length` to the padding
@@ -25,6 +26,8 @@ use crate::types::Position;
 pub(crate) const FORMAT_VERSION: u32 = 1;
 /// Size of the block at the start of a segment.
 pub(crate) const HEADER_BLOCK_BYTES: u32 = 4096;
+/// Size of a block of the file system, and of a page of its cache.
+pub(crate) const PAGE_BYTES: u32 = 4096;
 /// Size of a record without its payload.
 pub(crate) const RECORD_HEADER_BYTES: u32 = 24;
 /// Size of the position at the start of an entry's payload.
@@ -78,6 +81,11 @@ pub(crate) fn encoded_bytes(payload_bytes: u32) -> u32 {
 /// Payload size of a record that contains an entry.
 pub(crate) fn entry_payload_bytes(entry_bytes: usize) -> u32 {
     ENTRY_PREFIX_BYTES + entry_bytes as u32
+}
+
+/// How far zeros reach at least after records that end at `end`, unless the segment ends first.
+pub(crate) fn zeros_end(end: u32) -> u32 {
+    (end + 1).next_multiple_of(PAGE_BYTES)
 }
 
 /// Initial value of the checksums in a segment. It differs for every segment of every log.
@@ -176,6 +184,9 @@ pub(crate) struct SegmentHeader {
     /// Where the records of the segment before end; 0 for the first segment.
     pub(crate) previous_end: u32,
     pub(crate) state: LogState,
+    /// Whether the file was another segment before. Earlier releases ignore this, and take what is left from then
+    /// for a torn write, which they overwrite with zeros.
+    pub(crate) is_recycled: bool,
 }
 
 /// State of the log at the start of a segment. With it, older segments can be deleted.
@@ -218,6 +229,7 @@ impl SegmentHeader {
             block.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
             block.extend_from_slice(bytes);
         }
+        block.push(u8::from(self.is_recycled));
         assert!(
             block.len() <= HEADER_BLOCK_BYTES as usize,
             "vote and committed mark are bounded"
@@ -266,6 +278,7 @@ impl Cursor<'_> {
                 vote: self.bytes()?,
                 committed: self.bytes()?,
             },
+            is_recycled: self.take(1)?[0] == 1,
         })
     }
 
@@ -352,6 +365,7 @@ mod tests {
                 vote: Some(Bytes::from_static(b"vote")),
                 committed: Some(Bytes::new()),
             },
+            is_recycled: true,
         }
     }
 

@@ -88,7 +88,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         payload: vec![b'e'; bytes].into(),
     };
     type Step = fn(&Wal, &dyn Fn(u64, u64, usize) -> Entry);
-    let logs: [Step; 4] = [
+    let logs: [Step; 5] = [
         |_, _| {},
         |wal, entry| {
             wal.save_vote(Bytes::from_static(b"vote"), |_| {});
@@ -111,6 +111,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
             wal.save_vote(Bytes::from_static(b"later"), |_| {});
             wal.append(vec![entry(3, 41, 1)], |_| {});
             wal.truncate_after(None, |_| {});
+        },
+        // Ends in a recycled segment, with old records after the new ones.
+        |wal, entry| {
+            for index in 0..16 {
+                wal.append(vec![entry(1, index, 1500)], |_| {});
+                wal.purge(Position::new(1, index.saturating_sub(1)), |_| {});
+                while wal.drive() == Driven::Worked {}
+            }
         },
     ];
     let log = |step: &Step| {
@@ -279,6 +287,16 @@ mod tests {
         quorate_fuzzing::twin("wal", seeds(), segments);
     }
 
+    #[test]
+    fn a_seed_ends_in_a_recycled_segment() {
+        let is_recycled = |input: &Vec<u8>| {
+            let file = unfold(split(input).pop().unwrap());
+            let header = SegmentHeader::decode(&file[..HEADER_BLOCK_BYTES as usize]);
+            header.unwrap().is_recycled && file[SEGMENT_BYTES - 4096..].contains(&b'e')
+        };
+        assert!(seeds().iter().any(is_recycled));
+    }
+
     /// A log of one segment with these records.
     fn log(header: &SegmentHeader, records: &[(Kind, &[u8])]) -> Vec<u8> {
         let mut input = header.encode()[..HEAD_BYTES].to_vec();
@@ -302,6 +320,7 @@ mod tests {
             segment_bytes: SEGMENT_BYTES as u32,
             previous_end: 0,
             state: format::LogState::default(),
+            is_recycled: false,
         };
         let refused = |header: &SegmentHeader, records: &[(Kind, &[u8])]| {
             let disk = disk_of(&log(header, records), true);

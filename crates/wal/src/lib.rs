@@ -2,13 +2,13 @@
 //!
 //! A [`Wal`] is a directory of segment files. One writer appends records to them in the order of the requests:
 //! entries, votes, committed marks, truncations and purges. Requests that arrive while the disk syncs form the
-//! next batch, which needs a single sync (group commit).
+//! next batch, which needs a single sync (group commit). The file of a purged segment is recycled for a new one.
 //!
 //! Guarantees:
 //! - Acknowledged requests survive a crash of the process or a power cut. The recovered log is exactly the
 //!   result of the first requests, up to some point.
 //! - Damage to acknowledged records is detected, never served. `recovery` describes the one exception: the last
-//!   batch before a power cut, if the record that proves it durable is damaged too.
+//!   batch before a crash, if the record that proves it durable is missing or damaged too.
 //! - A full disk loses nothing: the writer waits for space.
 //! - After a failed sync, no request is acknowledged any more.
 //!

@@ -1,7 +1,7 @@
 //! The names of the files of a log.
 
-/// Name of the preallocated file.
-pub(crate) const SPARE_NAME: &str = "spare";
+/// Names of the files that are ready to become segments. There are several, because purges come in bursts.
+pub(crate) const SPARE_NAMES: [&str; 3] = ["spare", "spare-2", "spare-3"];
 
 /// Name of the segment with this number.
 pub(crate) fn file_name(segment: u32) -> String {
@@ -28,7 +28,7 @@ mod tests {
             "0000000001",
             "000000000x.wal",
             "0000000001.wal.bak",
-            SPARE_NAME,
+            SPARE_NAMES[1],
         ] {
             assert_eq!(parse_name(name), None, "{name}");
         }

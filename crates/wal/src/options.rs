@@ -9,6 +9,8 @@ use crate::format::{HEADER_BLOCK_BYTES, encoded_bytes, entry_payload_bytes};
 
 /// Largest size of a segment in bytes; offsets within a segment have 32 bits.
 pub const MAX_SEGMENT_BYTES: u64 = 1 << 30;
+/// The header of a segment, and a page of records.
+const MIN_SEGMENT_BYTES: u64 = 8 << 10;
 
 /// Called after every sync with the time it took.
 pub type SyncObserver = Arc<dyn Fn(Duration) + Send + Sync>;
@@ -33,7 +35,7 @@ pub struct Options {
     /// Use the node's ID.
     pub log_id: u64,
     /// Size of a segment file in bytes, a multiple of 4096 up to [`MAX_SEGMENT_BYTES`]. A new value applies to
-    /// new segments.
+    /// new segments. An entry that does not fit gets a larger one.
     pub segment_bytes: u64,
     /// Whether to create an empty log if there is none. Otherwise opening fails with [`OpenError::Missing`], and
     /// nothing is written.
@@ -98,10 +100,19 @@ impl Options {
         self.segment_bytes as u32
     }
 
-    /// Pause between deletions of purged segments. There is none if the caller runs the writer.
+    /// Pause between removals of purged segments. There is none if the caller runs the writer.
     pub(crate) fn removal_pause(&self) -> Duration {
         match self.drive {
-            Drive::Thread => Duration::from_millis(200),
+            Drive::Thread => Duration::from_millis(50),
+            Drive::Caller => Duration::ZERO,
+        }
+    }
+
+    /// How long the durability mark waits for another batch, which makes it unnecessary. It does not wait if the
+    /// caller runs the writer.
+    pub(crate) fn mark_delay(&self) -> Duration {
+        match self.drive {
+            Drive::Thread => Duration::from_millis(100),
             Drive::Caller => Duration::ZERO,
         }
     }
@@ -109,21 +120,18 @@ impl Options {
     /// Rejects invalid options.
     pub(crate) fn check(&self) -> Result<(), OpenError> {
         let refuse = |text: String| Err(OpenError::Options(text));
-        if self.segment_bytes > MAX_SEGMENT_BYTES || !self.segment_bytes.is_multiple_of(4096) {
+        let sizes = MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES;
+        if !sizes.contains(&self.segment_bytes) || !self.segment_bytes.is_multiple_of(4096) {
             return refuse(format!(
-                "segment_bytes is {}, must be a multiple of 4096 up to {MAX_SEGMENT_BYTES}",
+                "segment_bytes is {}, must be a multiple of 4096 from {MIN_SEGMENT_BYTES} to {MAX_SEGMENT_BYTES}",
                 self.segment_bytes
             ));
         }
-        // In 64 bits, so that no value of the option can overflow.
-        let needed = self.max_record_bytes as u64 + 64;
-        if needed > self.segment_bytes
-            || u64::from(HEADER_BLOCK_BYTES + encoded_bytes(entry_payload_bytes(self.max_record_bytes)))
-                > self.segment_bytes
-        {
+        let overhead = HEADER_BLOCK_BYTES + encoded_bytes(entry_payload_bytes(0));
+        if self.max_record_bytes as u64 > MAX_SEGMENT_BYTES - u64::from(overhead) {
             return refuse(format!(
-                "an entry of max_record_bytes ({}) does not fit into a segment of {} bytes",
-                self.max_record_bytes, self.segment_bytes
+                "an entry of max_record_bytes ({}) does not fit into a segment of {MAX_SEGMENT_BYTES} bytes",
+                self.max_record_bytes
             ));
         }
         if self.batch_bytes == 0 {
@@ -165,14 +173,15 @@ pub struct Torn {
     pub segment: String,
     /// Byte offset at which it began.
     pub offset: u64,
-    /// Bytes from there to the last one that was not zero.
+    /// Bytes from there to the last one that was not zero. In a recycled segment, this includes what was left
+    /// from its earlier use.
     pub bytes: u64,
 }
 
 /// Statistics of a running log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Segment files, without the preallocated one.
+    /// Segment files, without the spare ones, of which there are up to three.
     pub segments: usize,
     /// Bytes allocated for these files on disk.
     pub disk_bytes: u64,

@@ -14,6 +14,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
 use crate::disk::{Disk, DiskFile};
+use crate::format::PAGE_BYTES;
 
 /// How much of a removed file is freed at once, and the pause after it. With the mount option `discard`, the
 /// disk is notified of every free block and does nothing else meanwhile: for 50 to 100 ms after a segment of 64
@@ -218,12 +219,23 @@ impl DiskFile for RealFile {
     }
 
     fn clear(&self, range: Range<u64>) -> io::Result<()> {
-        const ZEROS: &[u8] = &[0; 64 << 10];
-        for offset in range.clone().step_by(ZEROS.len()) {
-            let count = (range.end - offset).min(ZEROS.len() as u64);
-            self.file.write_all_at(&ZEROS[..count as usize], offset)?;
+        // Page by page: Linux caches a larger write as one unit, which each record would then make dirty as a whole.
+        const ZEROS: &[u8] = &[0; PAGE_BYTES as usize];
+        let mut offset = range.start;
+        while offset < range.end {
+            let end = (offset + 1).next_multiple_of(ZEROS.len() as u64).min(range.end);
+            self.file
+                .write_all_at(&ZEROS[..(end - offset) as usize], offset)?;
+            offset = end;
         }
         Ok(())
+    }
+
+    #[cfg(target_os = "linux")]
+    fn evict_from(&self, offset: u64) {
+        if let Err(error) = rustix::fs::fadvise(&self.file, offset, None, rustix::fs::Advice::DontNeed) {
+            tracing::debug!(%error, "cannot drop a segment from the page cache");
+        }
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -7,15 +7,19 @@
 //!   and its header says where the records end.
 //! - In the last segment, if a whole record after it says that D was durable: damage. Every later batch
 //!   contains such a record. The writer also writes one (a durability mark of 24 bytes) when the log is opened
-//!   and whenever it runs out of work. It syncs this mark separately only when the log is closed.
+//!   and when it has been out of work for 100 ms. It syncs this mark separately only when the log is closed.
 //! - In the last segment without such a record: a torn write. It belongs to the last batch, and nothing proves
 //!   that the sync of this batch returned. It is overwritten with zeros before anything is appended, so that it
 //!   cannot reappear.
 //!
 //! So only one kind of damage to records goes unnoticed: damage to the last batch, if its durability mark is
-//! damaged too or did not reach the disk (a power cut within moments of the batch). It is removed like a torn
+//! damaged too or did not reach the disk (a crash within moments of the batch). It is removed like a torn
 //! write and reported as [`Torn`]. Deletion of the newest segment is not noticed here either, but deletion of
 //! an older one is. Damaged entries are never served: every record is verified again when it is read.
+//!
+//! The same rules hold for a recycled segment, whose old records fail their checksums. Parts of a torn write may
+//! lie anywhere among them, so all of them are overwritten with zeros too. That is reported as [`Torn`] only if
+//! the zeros that the writer puts after its records are missing, or a whole record of this segment follows.
 //!
 //! After a crash of the process alone, the page cache may contain data that is not on disk yet. After a failed
 //! sync, it may even treat pages as clean that never reached the disk. So the last batch is written and synced
@@ -32,24 +36,14 @@ use crate::format::{
     encoded_bytes, segment_seed,
 };
 use crate::index::LogIndex;
-use crate::names::{file_name, parse_name};
+use crate::names::{SPARE_NAMES, file_name, parse_name};
 use crate::options::{MAX_SEGMENT_BYTES, Options, Recovery, Torn};
 use crate::replay::Replay;
-use crate::scan::{Behind, Scanner};
-use crate::segment::{activate, make_spare, remove_spare};
+use crate::scan::Scanner;
+use crate::segment::{Segment, Spares, remove_segment, remove_spare};
 
 /// How much is rewritten or overwritten with zeros at once.
 const REPAIR_BLOCK_BYTES: u32 = 1 << 20;
-
-/// An open segment.
-pub(crate) struct Segment {
-    pub(crate) number: u32,
-    pub(crate) file: Arc<dyn DiskFile>,
-    pub(crate) bytes: u32,
-    /// Largest index of any entry ever written to it. The segment can be deleted once the log is purged up to
-    /// there.
-    pub(crate) max_index: Option<u64>,
-}
 
 /// The end of the last segment.
 #[derive(Debug, Clone, Copy)]
@@ -75,16 +69,21 @@ pub(crate) struct Recovered {
 /// Opens the log on `disk`, or creates one if the options allow it.
 pub(crate) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, OpenError> {
     let started = Instant::now();
-    let numbers = segment_numbers(disk)?;
+    let names = disk.list().map_err(OpenError::io("listing the directory"))?;
+    let numbers = segment_numbers(&names)?;
     let mut recovered = match numbers.first() {
         None if !options.create => return Err(OpenError::Missing),
         None => create(disk, options)?,
         Some(_) => read(disk, options, &numbers)?,
     };
-    remove_spare(disk).map_err(OpenError::io("removing the spare segment"))?;
+    for name in names.iter().filter(|name| SPARE_NAMES.contains(&name.as_str())) {
+        remove_spare(disk, name).map_err(OpenError::io("removing a spare segment"))?;
+    }
     let purged = recovered.state.purged.map(|position| position.index);
     while is_oldest_purged(&recovered.segments, purged) {
-        remove_oldest(disk, &mut recovered.segments).map_err(OpenError::io("removing purged segments"))?;
+        remove_segment(disk, recovered.segments[0].number)
+            .map_err(OpenError::io("removing purged segments"))?;
+        recovered.segments.pop_front();
         recovered.report.removed_segments += 1;
     }
     recovered.report.entries = recovered.index.len() as u64;
@@ -92,8 +91,7 @@ pub(crate) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, O
     Ok(recovered)
 }
 
-fn segment_numbers(disk: &dyn Disk) -> Result<Vec<u32>, OpenError> {
-    let names = disk.list().map_err(OpenError::io("listing the directory"))?;
+fn segment_numbers(names: &[String]) -> Result<Vec<u32>, OpenError> {
     let mut numbers: Vec<u32> = names.iter().filter_map(|name| parse_name(name)).collect();
     numbers.sort_unstable();
     for pair in numbers.windows(2) {
@@ -112,6 +110,7 @@ fn create(disk: &dyn Disk, options: &Options) -> Result<Recovered, OpenError> {
         segment_bytes: options.segment_size(),
         previous_end: 0,
         state: LogState::default(),
+        is_recycled: false,
     };
     let failed = |error| match error {
         WriteError::Full(source) | WriteError::Fatal(source) => OpenError::Io {
@@ -119,18 +118,12 @@ fn create(disk: &dyn Disk, options: &Options) -> Result<Recovered, OpenError> {
             source,
         },
     };
-    let file = make_spare(disk, header.segment_bytes).map_err(failed)?;
-    activate(disk, file.as_ref(), &header).map_err(failed)?;
-    let bytes = header.segment_bytes;
+    let mut spares = Spares::new(header.segment_bytes);
+    let first = spares.activate(disk, header).map_err(failed)?;
     Ok(Recovered {
         index: LogIndex::default(),
-        state: header.state,
-        segments: VecDeque::from([Segment {
-            number: 1,
-            file,
-            bytes,
-            max_index: None,
-        }]),
+        state: LogState::default(),
+        segments: VecDeque::from([first]),
         end: End {
             written: HEADER_BLOCK_BYTES,
             durable: HEADER_BLOCK_BYTES,
@@ -166,6 +159,7 @@ fn read(disk: &dyn Disk, options: &Options, numbers: &[u32]) -> Result<Recovered
             file: Arc::clone(file),
             bytes: header.segment_bytes,
             max_index: walk.max_index,
+            is_recycled: header.is_recycled,
         });
     }
     let (last, header) = &opened[opened.len() - 1];
@@ -175,7 +169,7 @@ fn read(disk: &dyn Disk, options: &Options, numbers: &[u32]) -> Result<Recovered
         records: replay.records(),
         ..Recovery::default()
     };
-    if tail.behind_end > tail.end {
+    if tail.is_torn {
         report.torn = Some(Torn {
             segment: file_name(header.segment),
             offset: u64::from(tail.end),
@@ -267,6 +261,8 @@ struct Tail {
     durable: u32,
     /// End of the last byte after `end` that is not zero.
     behind_end: u32,
+    /// Whether something was written after `end`, since the file became this segment.
+    is_torn: bool,
     marked: bool,
 }
 
@@ -291,6 +287,7 @@ fn walk(
         end: start,
         durable: start,
         behind_end: start,
+        is_torn: false,
         marked: false,
     };
     let mut max_index = None;
@@ -299,13 +296,19 @@ fn walk(
             Ok(found) => found,
             Err(reason) if known_end.is_some() => return Err(damaged(tail.end, reason)),
             Err(reason) => {
-                let Behind { witness, nonzero_end } = scanner.behind(tail.end).map_err(reading())?;
-                if let Some(witness) = witness {
+                let behind = scanner
+                    .behind(tail.end, replay.next_sequence())
+                    .map_err(reading())?;
+                if let Some(witness) = behind.witness {
                     let reason =
                         format!("{reason}, but according to the record at byte {witness} it was durable");
                     return Err(damaged(tail.end, &reason));
                 }
-                tail.behind_end = nonzero_end;
+                tail.behind_end = behind.nonzero_end;
+                tail.is_torn = match header.is_recycled {
+                    true => behind.has_records || !behind.begins_with_zeros,
+                    false => behind.nonzero_end > tail.end,
+                };
                 break;
             }
         };
@@ -324,7 +327,7 @@ fn walk(
     Ok(Walk { tail, max_index })
 }
 
-/// Rewrites and syncs the records that may not be durable yet, and overwrites a torn write with zeros.
+/// Rewrites and syncs the records that may not be durable yet, and overwrites what follows them with zeros.
 fn repair(file: &dyn DiskFile, tail: Tail) -> std::io::Result<()> {
     let mut block = Vec::new();
     let mut offset = tail.durable;
@@ -342,7 +345,9 @@ fn repair(file: &dyn DiskFile, tail: Tail) -> std::io::Result<()> {
         file.write_all_at(&zeros[..count as usize], u64::from(offset))?;
         offset += count;
     }
-    file.sync_data()
+    file.sync_data()?;
+    file.evict_from(u64::from(tail.end));
+    Ok(())
 }
 
 /// Whether all entries of the oldest segment are purged. Never true for the only segment.
@@ -351,15 +356,4 @@ pub(crate) fn is_oldest_purged(segments: &VecDeque<Segment>, purged: Option<u64>
         && segments[0]
             .max_index
             .is_none_or(|max| purged.is_some_and(|upto| max <= upto))
-}
-
-/// Deletes the oldest segment and returns its number.
-///
-/// The removal is durable before the next one begins, so that a crash leaves no gap in the numbers.
-pub(crate) fn remove_oldest(disk: &dyn Disk, segments: &mut VecDeque<Segment>) -> std::io::Result<u32> {
-    let number = segments[0].number;
-    disk.remove(&file_name(number))?;
-    disk.sync_dir()?;
-    segments.pop_front();
-    Ok(number)
 }

@@ -61,6 +61,11 @@ impl Replay {
         self.records
     }
 
+    /// The sequence number that the next record must have.
+    pub(crate) fn next_sequence(&self) -> u64 {
+        self.state.next_sequence
+    }
+
     /// Whether the next segment, with this state in its header, continues the records before it.
     pub(crate) fn continues_as(&self, header: &LogState) -> bool {
         let reached = LogState {

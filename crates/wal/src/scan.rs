@@ -4,7 +4,7 @@ use std::io;
 
 use crate::disk::DiskFile;
 use crate::format::{
-    HEADER_BLOCK_BYTES, Kind, RECORD_HEADER_BYTES, RecordHeader, checksum_ok, encoded_bytes,
+    HEADER_BLOCK_BYTES, Kind, RECORD_HEADER_BYTES, RecordHeader, checksum_ok, encoded_bytes, zeros_end,
 };
 
 /// How much is read at once.
@@ -24,6 +24,10 @@ pub(crate) struct ScannedRecord<'a> {
 pub(crate) struct Behind {
     /// Offset of a whole record which says that the start of the search was durable.
     pub(crate) witness: Option<u32>,
+    /// Whether there is any whole record.
+    pub(crate) has_records: bool,
+    /// Whether there are only zeros up to [`zeros_end`].
+    pub(crate) begins_with_zeros: bool,
     /// End of the last byte that is not zero, or the start of the search if there is none.
     pub(crate) nonzero_end: u32,
 }
@@ -93,33 +97,34 @@ impl<'a> Scanner<'a> {
         }))
     }
 
-    /// Searches everything from `start` to the end of the segment.
-    pub(crate) fn behind(&mut self, start: u32) -> io::Result<Behind> {
+    /// Searches everything from `start`, where the record with the number `sequence` belongs, to the end of the
+    /// segment.
+    pub(crate) fn behind(&mut self, start: u32, sequence: u64) -> io::Result<Behind> {
+        let first = self.bytes(start, zeros_end(start).min(self.size) - start)?;
         let mut behind = Behind {
             witness: None,
+            has_records: false,
+            begins_with_zeros: nonzero_end(first).is_none(),
             nonzero_end: start,
         };
         let mut block_start = start;
-        while block_start < self.size {
+        while block_start < self.size && behind.witness.is_none() {
             let count = WINDOW_BYTES.min(self.size - block_start);
             let block = self.bytes(block_start, count)?;
             if let Some(end) = nonzero_end(block) {
                 behind.nonzero_end = block_start + end;
-                let candidates = candidates(block, block_start, start);
-                for candidate in candidates {
-                    if behind.witness.is_none() && self.is_witness(candidate, start)? {
-                        behind.witness = Some(candidate);
+                for offset in candidates(block, block_start, start, sequence) {
+                    let Ok(found) = self.record(offset)? else { continue };
+                    behind.has_records = true;
+                    if found.durable > start {
+                        behind.witness = Some(offset);
+                        break;
                     }
                 }
             }
             block_start += count;
         }
         Ok(behind)
-    }
-
-    /// Whether there is a whole record at `offset` that was written when `start` was already durable.
-    fn is_witness(&mut self, offset: u32, start: u32) -> io::Result<bool> {
-        Ok(self.record(offset)?.is_ok_and(|found| found.durable > start))
     }
 }
 
@@ -136,8 +141,9 @@ fn nonzero_end(block: &[u8]) -> Option<u32> {
     Some((page * PAGE + last) as u32 + 1)
 }
 
-/// Offsets in `block` at which a record may start that was written when `start` was already durable.
-fn candidates(block: &[u8], block_start: u32, start: u32) -> Vec<u32> {
+/// Offsets in `block` at which a record may start, if the one at `start` has the number `sequence`. The old
+/// records of a recycled segment have lower numbers.
+fn candidates(block: &[u8], block_start: u32, start: u32, sequence: u64) -> Vec<u32> {
     assert!(
         block_start.is_multiple_of(8) && start >= HEADER_BLOCK_BYTES,
         "records start at multiples of 8"
@@ -150,8 +156,10 @@ fn candidates(block: &[u8], block_start: u32, start: u32) -> Vec<u32> {
             Some(bytes) => {
                 let mut array = [0; RECORD_HEADER_BYTES as usize];
                 array.copy_from_slice(bytes);
-                let claims = |header: RecordHeader| header.durable > start && header.durable <= offset;
-                if RecordHeader::parse(&array).is_ok_and(claims) {
+                let possible = sequence..=sequence + u64::from((offset - start) / RECORD_HEADER_BYTES);
+                let fits =
+                    |header: RecordHeader| possible.contains(&header.sequence) && header.durable <= offset;
+                if RecordHeader::parse(&array).is_ok_and(fits) {
                     offsets.push(offset);
                 }
             }

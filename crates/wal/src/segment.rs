@@ -1,50 +1,162 @@
-//! Creates segment files.
+//! Creates segment files, and recycles them.
 //!
-//! A segment is created under the name `spare`, allocated in full, given its header, synced, and only then
-//! renamed to its number. So a numbered file without a complete header is damaged.
+//! A segment begins as a spare: a file of full size that is either newly allocated or a purged segment. It is
+//! given its header, synced, and only then renamed to its number. So a numbered file without a complete header is
+//! damaged. Spares are deleted when the log is opened, so a crash may leave them in any state.
+//!
+//! A sync of blocks that were never written also waits for the file system's journal, so a new segment is cleared
+//! ahead of the records, which doubles the bytes written. A recycled one needs no clearing. Its old records stay
+//! in the file, but their checksums are those of another segment.
 
 use std::io;
 use std::sync::Arc;
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::WriteError;
-use crate::format::SegmentHeader;
-use crate::names::{SPARE_NAME, file_name};
+use crate::format::{HEADER_BLOCK_BYTES, SegmentHeader, zeros_end};
+use crate::names::{SPARE_NAMES, file_name};
 
-/// Creates and allocates a spare file. An existing one is replaced.
-pub(crate) fn make_spare(disk: &dyn Disk, segment_bytes: u32) -> Result<Arc<dyn DiskFile>, WriteError> {
-    remove_spare(disk).map_err(WriteError::of_write)?;
-    let file = disk.create(SPARE_NAME).map_err(WriteError::of_write)?;
-    if let Err(error) = file.allocate(u64::from(segment_bytes)) {
-        // A partly allocated file would occupy the last free blocks of a full disk.
-        if let Err(error) = remove_spare(disk) {
-            tracing::warn!(%error, "cannot remove the log's spare segment");
-        }
-        return Err(WriteError::of_write(error));
-    }
-    Ok(file)
+/// An open segment.
+pub(crate) struct Segment {
+    pub(crate) number: u32,
+    pub(crate) file: Arc<dyn DiskFile>,
+    pub(crate) bytes: u32,
+    /// Largest index of any entry ever written to it. The segment can be deleted once the log is purged up to
+    /// there.
+    pub(crate) max_index: Option<u64>,
+    /// See [`SegmentHeader::is_recycled`].
+    pub(crate) is_recycled: bool,
 }
 
-/// Removes the spare file if there is one. Not synced: a spare that reappears after a crash is replaced.
-pub(crate) fn remove_spare(disk: &dyn Disk) -> io::Result<()> {
-    match disk.remove(SPARE_NAME) {
+struct Spare {
+    file: Arc<dyn DiskFile>,
+    bytes: u32,
+    is_recycled: bool,
+}
+
+/// The files that are ready to become segments.
+pub(crate) struct Spares {
+    segment_bytes: u32,
+    /// In the order of [`SPARE_NAMES`]. The last one is used first.
+    ready: Vec<Spare>,
+}
+
+impl Spares {
+    /// None yet, for segments of this size.
+    pub(crate) fn new(segment_bytes: u32) -> Spares {
+        Spares {
+            segment_bytes,
+            ready: Vec::new(),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ready.is_empty()
+    }
+
+    /// Creates and allocates a spare of this size, unless the next one is large enough.
+    pub(crate) fn provide(&mut self, disk: &dyn Disk, bytes: u32) -> Result<(), WriteError> {
+        if self.ready.last().is_some_and(|spare| spare.bytes >= bytes) {
+            return Ok(());
+        }
+        self.release(disk).map_err(WriteError::of_write)?;
+        // A new spare can only be the first one, and is replaced here.
+        self.ready.clear();
+        let name = SPARE_NAMES[0];
+        remove_spare(disk, name).map_err(WriteError::of_write)?;
+        let file = disk.create(name).map_err(WriteError::of_write)?;
+        if let Err(error) = file.allocate(u64::from(bytes)) {
+            // A partly allocated file would occupy the last free blocks of a full disk.
+            if let Err(error) = remove_spare(disk, name) {
+                tracing::warn!(%error, "cannot remove the log's spare segment");
+            }
+            return Err(WriteError::of_write(error));
+        }
+        self.ready.push(Spare {
+            file,
+            bytes,
+            is_recycled: false,
+        });
+        Ok(())
+    }
+
+    /// Keeps a purged segment as a spare. Deletes it instead if there are enough, if it has another size, or if a
+    /// reader still holds it and must find its entries there.
+    pub(crate) fn recycle(&mut self, disk: &dyn Disk, segment: &Segment) -> io::Result<()> {
+        let is_fit = segment.bytes == self.segment_bytes && Arc::strong_count(&segment.file) == 1;
+        let Some(name) = SPARE_NAMES.get(self.ready.len()).filter(|_| is_fit) else {
+            return remove_segment(disk, segment.number);
+        };
+        let renamed = disk.rename(&file_name(segment.number), name);
+        match renamed.map_err(WriteError::of_write) {
+            Ok(()) => {}
+            Err(WriteError::Full(_)) => return remove_segment(disk, segment.number),
+            Err(WriteError::Fatal(error)) => return Err(error),
+        }
+        // Otherwise a crash could bring back the old name with the new header.
+        disk.sync_dir()?;
+        segment.file.evict_from(0);
+        self.ready.push(Spare {
+            file: Arc::clone(&segment.file),
+            bytes: segment.bytes,
+            is_recycled: true,
+        });
+        Ok(())
+    }
+
+    /// Deletes the recycled spares, to free their space.
+    pub(crate) fn release(&mut self, disk: &dyn Disk) -> io::Result<()> {
+        while self.ready.pop_if(|spare| spare.is_recycled).is_some() {
+            remove_spare(disk, SPARE_NAMES[self.ready.len()])?;
+        }
+        Ok(())
+    }
+
+    /// Turns a spare, which is created if necessary, into the segment that `header` describes. The spare
+    /// determines `is_recycled`, and may be larger. Can be called again after [`WriteError::Full`].
+    pub(crate) fn activate(
+        &mut self,
+        disk: &dyn Disk,
+        mut header: SegmentHeader,
+    ) -> Result<Segment, WriteError> {
+        self.provide(disk, header.segment_bytes)?;
+        let last = self.ready.len() - 1;
+        let Spare {
+            file,
+            bytes,
+            is_recycled,
+        } = &self.ready[last];
+        (header.segment_bytes, header.is_recycled) = (*bytes, *is_recycled);
+        let mut start = header.encode();
+        if header.is_recycled {
+            start.resize(zeros_end(HEADER_BLOCK_BYTES) as usize, 0);
+        }
+        file.write_all_at(&start, 0).map_err(WriteError::of_write)?;
+        file.sync_data().map_err(WriteError::of_sync)?;
+        disk.rename(SPARE_NAMES[last], &file_name(header.segment))
+            .map_err(WriteError::of_write)?;
+        disk.sync_dir().map_err(WriteError::of_sync)?;
+        Ok(Segment {
+            number: header.segment,
+            file: self.ready.remove(last).file,
+            bytes: header.segment_bytes,
+            max_index: None,
+            is_recycled: header.is_recycled,
+        })
+    }
+}
+
+/// Removes a spare if it exists. Not synced: a spare that reappears after a crash is removed again.
+pub(crate) fn remove_spare(disk: &dyn Disk, name: &str) -> io::Result<()> {
+    match disk.remove(name) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }
 }
 
-/// Turns the spare file into the segment that `header` describes. Can be called again after
-/// [`WriteError::Full`].
-pub(crate) fn activate(
-    disk: &dyn Disk,
-    spare: &dyn DiskFile,
-    header: &SegmentHeader,
-) -> Result<(), WriteError> {
-    spare
-        .write_all_at(&header.encode(), 0)
-        .map_err(WriteError::of_write)?;
-    spare.sync_data().map_err(WriteError::of_sync)?;
-    disk.rename(SPARE_NAME, &file_name(header.segment))
-        .map_err(WriteError::of_write)?;
-    disk.sync_dir().map_err(WriteError::of_sync)
+/// Deletes a segment. The removal is durable before the next one begins, so that a crash leaves no gap in the
+/// numbers.
+pub(crate) fn remove_segment(disk: &dyn Disk, number: u32) -> io::Result<()> {
+    disk.remove(&file_name(number))?;
+    disk.sync_dir()
 }

@@ -357,3 +357,34 @@ fn refuse_misfit(position: Position, misfit: Misfit) -> io::Error {
 fn refuse(text: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, text)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::SimDisk;
+
+    #[test]
+    fn a_read_that_was_planned_before_a_purge_finds_its_entries() {
+        let options = Options {
+            segment_bytes: 8 << 10,
+            max_record_bytes: 2000,
+            cache_bytes: 0,
+            drive: Drive::Caller,
+            ..Options::default()
+        };
+        let (wal, _) = Wal::open(SimDisk::new().mount(), options).unwrap();
+        let entry = |index| Entry {
+            position: Position::new(1, index),
+            payload: vec![index as u8; 1000].into(),
+        };
+        wal.append((0..3).map(entry).collect(), |_| {});
+        assert_eq!(wal.drive(), Driven::Worked);
+        let plan = Plan::new(&wal.inner.shared.state.lock(), 0..3, usize::MAX).unwrap();
+        for index in 3..30 {
+            wal.append(vec![entry(index)], |_| {});
+            wal.purge(entry(index).position, |_| {});
+            assert_eq!(wal.drive(), Driven::Worked);
+        }
+        assert_eq!(plan.run(0).unwrap(), [0, 1, 2].map(entry));
+    }
+}

@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::disk::{Disk, DiskFile};
+use crate::disk::Disk;
 use crate::error::{Failure, WriteError};
 use crate::format::{
-    HEADER_BLOCK_BYTES, Kind, LogState, NUMBER_MAX, Placement, SEGMENT_MAX, SegmentHeader, encode,
-    encode_position, encoded_bytes, entry_payload_bytes, segment_seed,
+    HEADER_BLOCK_BYTES, Kind, LogState, NUMBER_MAX, PAGE_BYTES, Placement, SEGMENT_MAX, SegmentHeader,
+    encode, encode_position, encoded_bytes, entry_payload_bytes, segment_seed, zeros_end,
 };
 use crate::options::{Options, SyncObserver};
-use crate::recovery::{End, Segment};
-use crate::segment::{activate, make_spare};
+use crate::recovery::End;
+use crate::segment::{Segment, Spares};
 use crate::state::{Batch, State};
 use crate::types::{Location, Position, Record};
 
@@ -59,12 +59,15 @@ pub(crate) struct Writer {
     cleared: u32,
     /// State of the log after the last encoded record.
     state: LogState,
-    spare: Option<Arc<dyn DiskFile>>,
+    spares: Spares,
     spare_retry_at: Option<Instant>,
     /// Index up to which the log is durably purged.
     purged: Option<u64>,
     removal_pause: Duration,
     removed_at: Option<Instant>,
+    mark_delay: Duration,
+    /// When the last batch gets its durability mark, unless another batch comes first.
+    mark_due: Option<Instant>,
     /// Encoded records, which are written at `end.written`.
     buffer: Vec<u8>,
     batch: Option<Progress>,
@@ -107,10 +110,12 @@ impl Writer {
             cleared: 0,
             purged: state.purged.map(|position| position.index),
             state,
-            spare: None,
+            spares: Spares::new(options.segment_size()),
             spare_retry_at: None,
             removal_pause: options.removal_pause(),
             removed_at: None,
+            mark_delay: options.mark_delay(),
+            mark_due: None,
             buffer: Vec::new(),
             batch: None,
             syncs: 0,
@@ -129,7 +134,7 @@ impl Writer {
             return self.abandon(shared);
         }
         let Some(mut progress) = self.batch.take().or_else(|| self.take(shared, all)) else {
-            return match self.remove_purged(shared) {
+            return match self.tidy_when_idle(shared) {
                 Ok(()) => Driven::Idle,
                 Err(error) => self.fail(shared, &error),
             };
@@ -139,9 +144,7 @@ impl Writer {
             Err(WriteError::Full(error)) => {
                 self.batch = Some(progress);
                 self.note_stall(shared, &error);
-                // Deleting a purged segment frees space, so do it without a pause.
-                self.removed_at = None;
-                match self.remove_purged(shared) {
+                match self.make_room(shared) {
                     Ok(()) => Driven::Full,
                     Err(error) => self.fail(shared, &error),
                 }
@@ -168,7 +171,7 @@ impl Writer {
             let needed = self.buffer.len() as u32 + record_bytes(record);
             if needed > self.active().bytes - self.end.written {
                 self.flush()?;
-                self.roll()?;
+                self.roll(record_bytes(record))?;
             }
             let location = self.encode(record);
             if let Record::Entry { ticket, entry } = record {
@@ -258,14 +261,42 @@ impl Writer {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let offset = u64::from(self.end.written);
-        self.active()
-            .file
-            .write_all_at(&self.buffer, offset)
-            .map_err(WriteError::of_write)?;
-        self.end.written += self.buffer.len() as u32;
+        let records_bytes = self.buffer.len();
+        let end = self.end.written + records_bytes as u32;
+        let written = if self.active().is_recycled {
+            self.write_with_zeros(end)
+        } else {
+            let file = &self.active().file;
+            file.write_all_at(&self.buffer, u64::from(self.end.written))
+        };
+        self.buffer.truncate(records_bytes);
+        written.map_err(WriteError::of_write)?;
+        self.end.written = end;
         self.buffer.clear();
         self.buffer.shrink_to(WRITE_BYTES);
+        Ok(())
+    }
+
+    /// Writes the buffer, whose records end at `end`, to a recycled segment. Adds zeros up to the end of a page,
+    /// with room for a durability mark: they show recovery that nothing is torn, and the system would read a page
+    /// from the disk before it changes only a part of it.
+    fn write_with_zeros(&mut self, end: u32) -> std::io::Result<()> {
+        let start = self.end.written;
+        let cleared = zeros_end(end + encoded_bytes(0)).min(self.active().bytes);
+        if cleared > self.cleared {
+            self.buffer.resize((cleared - start) as usize, 0);
+        }
+        // The next batch changes the last page again, so it must not be cached in one unit with the pages before it.
+        let last_page = end - end % PAGE_BYTES;
+        let is_long = last_page >= start + PAGE_BYTES;
+        let split = if is_long { last_page } else { start };
+        let (head, tail) = self.buffer.split_at((split - start) as usize);
+        for (part, offset) in [(head, start), (tail, split)] {
+            if !part.is_empty() {
+                self.active().file.write_all_at(part, u64::from(offset))?;
+            }
+        }
+        self.cleared = cleared;
         Ok(())
     }
 
@@ -285,32 +316,22 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends the active segment and starts the next one.
-    fn roll(&mut self) -> Result<(), WriteError> {
+    /// Ends the active segment and starts the next one, which has room for a record of this size.
+    fn roll(&mut self, record_bytes: u32) -> Result<(), WriteError> {
         self.sync()?;
-        let spare = match &self.spare {
-            Some(spare) => Arc::clone(spare),
-            None => make_spare(self.disk.as_ref(), self.segment_bytes)?,
-        };
-        self.spare = Some(Arc::clone(&spare));
         if self.active().number >= SEGMENT_MAX || self.state.next_sequence > NUMBER_MAX {
             return Err(WriteError::Fatal(std::io::Error::other(OUT_OF_NUMBERS)));
         }
+        let needed = (HEADER_BLOCK_BYTES + record_bytes).next_multiple_of(HEADER_BLOCK_BYTES);
         let header = SegmentHeader {
             log_id: self.log_id,
             segment: self.active().number + 1,
-            segment_bytes: self.segment_bytes,
+            segment_bytes: self.segment_bytes.max(needed),
             previous_end: self.end.written,
             state: self.state.clone(),
+            is_recycled: false,
         };
-        activate(self.disk.as_ref(), spare.as_ref(), &header)?;
-        self.spare = None;
-        let segment = Segment {
-            number: header.segment,
-            file: spare,
-            bytes: self.segment_bytes,
-            max_index: None,
-        };
+        let segment = self.spares.activate(self.disk.as_ref(), header)?;
         self.segments.push_back(segment);
         self.end = End {
             written: HEADER_BLOCK_BYTES,
@@ -327,11 +348,11 @@ impl Writer {
         self.purged = self.state.purged.map(|position| position.index);
         {
             let mut state = shared.lock();
-            for segment in &self.segments {
-                state
-                    .files
-                    .entry(segment.number)
-                    .or_insert_with(|| Arc::clone(&segment.file));
+            for segment in self.segments.iter().rev() {
+                if state.files.contains_key(&segment.number) {
+                    break;
+                }
+                state.files.insert(segment.number, Arc::clone(&segment.file));
             }
             state.mark_durable(&progress.placed, progress.batch.bytes);
             state.stalled_since = None;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kv_wal::sim::{Crash, Fault, SimDisk};
 use kv_wal::{Disk, Drive, Driven, MAX_STATE_BYTES, OpenError, Options, Position, Wal};
-use support::{Model, Run, driven, entry, reply, small};
+use support::{Model, Run, driven, entry, records_end, reply, segments, small};
 
 const SEGMENT_BYTES: u64 = 12 << 10;
 
@@ -265,6 +265,26 @@ fn all_that_waits_shares_one_sync() {
     assert_eq!(wal.drive(), Driven::Idle);
 }
 
+/// The thread waits for another batch first, but needs no request to write it.
+#[test]
+fn the_last_batch_gets_its_durability_mark_when_the_log_is_idle() {
+    let disk = SimDisk::new();
+    let wal = open(&disk, small(SEGMENT_BYTES));
+    let (done, result) = reply();
+    wal.append(vec![entry(1, 0, &[1; 8])], done);
+    result.recv().unwrap().unwrap();
+    let name = segments(&disk).remove(0);
+    let give_up = Instant::now() + Duration::from_secs(30);
+    while records_end(&disk.contents(&name).unwrap()) == 4096 + 48 {
+        assert!(Instant::now() < give_up, "there is no mark");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    disk.crash(Crash::KeepAll);
+    disk.flip_bit(&name, (4096 + 40) * 8);
+    let refused = Wal::open(disk.mount(), small(SEGMENT_BYTES)).map(|_| ());
+    assert!(matches!(refused, Err(OpenError::Damaged { .. })), "{refused:?}");
+}
+
 #[test]
 fn syncs_are_observed() {
     let (sender, observed) = channel();
@@ -417,7 +437,7 @@ fn options_that_contradict_each_other_are_refused() {
             ..Options::default()
         },
         Options {
-            segment_bytes: 8 << 20,
+            segment_bytes: 4096,
             ..Options::default()
         },
         Options {

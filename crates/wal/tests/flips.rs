@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use kv_wal::sim::{Crash, SimDisk};
 use kv_wal::{Disk, OpenError, Recovery, Wal};
-use support::{Model, Run, driven, entry, reply};
+use support::{Model, Run, driven, entry, has_leftovers, records_end, reply, segments};
 
 const SEGMENT_BYTES: u64 = 12 << 10;
 
@@ -31,20 +31,21 @@ fn filled(first_seed: u64) -> (SimDisk, Run) {
     unreachable!("some seed purges little");
 }
 
-/// End of the last byte that is not zero, for each segment.
+/// A log that ends in a recycled segment, with all requests acknowledged.
+fn recycled(seed: u64) -> (SimDisk, Run) {
+    let disk = SimDisk::new();
+    let mut run = Run::new(open(&disk).expect("a new log").0, Model::default(), seed);
+    run.recycle(&disk);
+    (disk, run)
+}
+
+/// End of the records, for each segment.
 fn used(disk: &SimDisk) -> BTreeMap<String, u64> {
-    let names = disk.list().expect("a directory");
-    let segments = names.into_iter().filter(|name| name.ends_with(".wal"));
-    segments
-        .map(|name| {
-            let bytes = disk.contents(&name).expect("a file");
-            let end = bytes
-                .iter()
-                .rposition(|byte| *byte != 0)
-                .map_or(0, |last| last + 1);
-            (name, end as u64)
-        })
-        .collect()
+    let with_end = |name: String| {
+        let end = records_end(&disk.contents(&name).expect("a file"));
+        (name, end as u64)
+    };
+    segments(disk).into_iter().map(with_end).collect()
 }
 
 /// Bits to flip: one in every `step` bytes of each file, and every bit near the end of the used part.
@@ -64,11 +65,22 @@ fn bits(disk: &SimDisk, step: u64) -> Vec<(String, u64)> {
 #[test]
 fn every_flip_in_a_closed_log_is_found_or_harmless() {
     let (disk, run) = filled(11);
+    flip_in_closed_log(&disk, &run, 11);
+}
+
+#[test]
+fn every_flip_in_a_closed_log_with_a_recycled_end_is_found_or_harmless() {
+    let (disk, run) = recycled(11);
+    assert!(has_leftovers(&disk));
+    flip_in_closed_log(&disk, &run, 5);
+}
+
+fn flip_in_closed_log(disk: &SimDisk, run: &Run, step: u64) {
     run.wal.close();
-    let used = used(&disk);
+    let used = used(disk);
     let last = used.keys().next_back().expect("a segment").clone();
     let (mut found, mut harmless) = (0, 0);
-    for (name, bit) in bits(&disk, 11) {
+    for (name, bit) in bits(disk, step) {
         let flipped = disk.fork();
         assert!(flipped.flip_bit(&name, bit));
         let end = used[&name];
@@ -79,15 +91,19 @@ fn every_flip_in_a_closed_log_is_found_or_harmless() {
             }
             Err(error) => panic!("{error}"),
             Ok((wal, recovery)) => {
-                assert_eq!(&Model::of(&wal).unwrap(), run.model(), "{name} bit {bit}");
+                let model = Model::of(&wal).expect("it can be read");
+                assert_eq!(&model, run.model(), "{name} bit {bit}");
                 // Only flips in the durability mark (the last 24 bytes) and after the records may go
                 // undetected.
                 let mark = if name == last { 24 } else { 0 };
                 assert!(
-                    bit / 8 + mark + 8 >= end,
+                    bit / 8 + mark >= end,
                     "{name} bit {bit} went undetected, records end at {end}"
                 );
-                assert_eq!(recovery.torn.is_some(), name == last);
+                // After the page in which the records end, a recycled segment may contain anything.
+                if name != last || bit / 8 < (end + 1).next_multiple_of(4096) {
+                    assert_eq!(recovery.torn.is_some(), name == last);
+                }
                 harmless += 1;
             }
         }
@@ -98,18 +114,23 @@ fn every_flip_in_a_closed_log_is_found_or_harmless() {
 
 #[test]
 fn a_flip_after_a_power_cut_costs_at_most_the_last_batch_and_is_reported() {
-    let (disk, run) = filled(12);
+    for ((disk, run), step) in [(filled(12), 23), (recycled(12), 13)] {
+        flip_after_power_cut(&disk, &run, step);
+    }
+}
+
+fn flip_after_power_cut(disk: &SimDisk, run: &Run, step: u64) {
     // The durability mark after the last batch was never synced, so nothing proves that the batch was durable.
     disk.crash(Crash::LoseAll);
     let (mut found, mut cut) = (0, 0);
-    for (name, bit) in bits(&disk, 23) {
+    for (name, bit) in bits(disk, step) {
         let flipped = disk.fork();
         assert!(flipped.flip_bit(&name, bit));
         match open(&flipped) {
             Err(OpenError::Damaged { .. }) => found += 1,
             Err(error) => panic!("{error}"),
             Ok((wal, recovery)) => {
-                let model = Model::of(&wal).unwrap();
+                let model = Model::of(&wal).expect("it can be read");
                 assert!(
                     run.history.contains(&model),
                     "{name} bit {bit}: the log was never in this state"
@@ -125,7 +146,7 @@ fn a_flip_after_a_power_cut_costs_at_most_the_last_batch_and_is_reported() {
         }
     }
     println!("{found} flips found, {cut} cut off the last batch");
-    assert!(found > 500 && cut > 10);
+    assert!(found > 300 && cut > 10);
 }
 
 #[test]

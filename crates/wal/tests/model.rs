@@ -17,6 +17,7 @@ enum Step {
     Purge { back: u64 },
     PurgeBeyond { ahead: u64 },
     Sync,
+    Recycle,
     Close,
     Kill,
 }
@@ -30,6 +31,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0..12u64).prop_map(|back| Step::Purge { back }),
         1 => (0..5u64).prop_map(|ahead| Step::PurgeBeyond { ahead }),
         2 => Just(Step::Sync),
+        1 => Just(Step::Recycle),
         1 => Just(Step::Close),
         1 => Just(Step::Kill),
     ]
@@ -104,6 +106,17 @@ impl Pair {
                 self.wal.purge(upto, good);
             }
             Step::Sync => self.sync(),
+            Step::Recycle => {
+                // Enough to fill a segment, purge it, and need another one.
+                for _ in 0..2 {
+                    self.run(&Step::Append {
+                        count: 7,
+                        bytes: 1999,
+                    });
+                    self.run(&Step::Purge { back: 1 });
+                    self.sync();
+                }
+            }
             Step::Close => {
                 self.wal.close();
                 self.wal = Self::open(&self.disk);

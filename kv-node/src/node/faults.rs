@@ -220,6 +220,10 @@ impl DiskFile for SlowFile {
         self.file.clear(range)
     }
 
+    fn evict_from(&self, offset: u64) {
+        self.file.evict_from(offset);
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         // The log syncs on a thread of its own.
         std::thread::sleep(Duration::from_millis(self.delay_ms.load(Ordering::Relaxed)));

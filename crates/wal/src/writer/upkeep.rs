@@ -1,4 +1,4 @@
-//! Work that the writer does after a batch: deletes purged segments, allocates and clears space ahead, and
+//! Work that the writer does after a batch: recycles purged segments, allocates and clears space ahead, and
 //! writes the mark that proves the batch durable.
 
 use std::time::Instant;
@@ -8,40 +8,61 @@ use parking_lot::Mutex;
 use super::Writer;
 use crate::error::WriteError;
 use crate::format::{HEADER_BLOCK_BYTES, Kind, Placement, encode, encoded_bytes, segment_seed};
-use crate::recovery::{is_oldest_purged, remove_oldest};
-use crate::segment::make_spare;
+use crate::recovery::is_oldest_purged;
 use crate::state::State;
 
 /// How much of a segment is cleared at once. The next sync has to wait for this write, so it must be small.
 const CLEAR_BYTES: u32 = 256 << 10;
 
 impl Writer {
-    /// Does all of this after a batch. The mark is skipped if requests are waiting.
+    /// Does all of this after a batch. The mark is skipped if requests are waiting, and may be delayed.
     pub(super) fn tidy(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
         self.remove_purged(shared)?;
         self.allocate_ahead(shared)?;
         self.clear_ahead();
+        self.mark_due = Some(Instant::now() + self.mark_delay);
         if shared.lock().has_work() {
             return Ok(());
         }
-        self.mark()
+        self.mark_if_due()
     }
 
-    /// Deletes segments whose entries are all purged, with a pause between them: the file system needs
+    /// Does what has become due since the last batch.
+    pub(super) fn tidy_when_idle(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
+        self.remove_purged(shared)?;
+        self.mark_if_due()
+    }
+
+    /// When the writer needs another step, even if there is no request.
+    pub(crate) fn upkeep_due(&self) -> Option<Instant> {
+        self.removal_due().into_iter().chain(self.mark_due).min()
+    }
+
+    /// Frees what it can of a full disk. The spares did not help, as on a copy-on-write file system, so their space
+    /// is freed. A purged segment needs no pause now: it becomes the next spare, or is deleted the next time.
+    pub(super) fn make_room(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
+        self.spares.release(self.disk.as_ref())?;
+        self.removed_at = None;
+        self.remove_purged(shared)
+    }
+
+    /// Recycles or deletes segments whose entries are all purged, with a pause between them: the file system needs
     /// milliseconds for each, and a batch that arrives meanwhile has to wait.
-    pub(super) fn remove_purged(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
+    fn remove_purged(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
         while self.removal_due().is_some_and(|at| at <= Instant::now()) {
-            let number = remove_oldest(self.disk.as_ref(), &mut self.segments)?;
+            let oldest = &self.segments[0];
+            // From here on, no new reader gets the file.
+            shared.lock().files.remove(&oldest.number);
+            self.spares.recycle(self.disk.as_ref(), oldest)?;
+            self.segments.pop_front();
             self.removed_at = Some(Instant::now());
-            let mut state = shared.lock();
-            state.files.remove(&number);
-            self.publish(&mut state.counters);
+            self.publish(&mut shared.lock().counters);
         }
         Ok(())
     }
 
-    /// When the next purged segment can be deleted, if there is one.
-    pub(crate) fn removal_due(&self) -> Option<Instant> {
+    /// When the next purged segment can be removed, if there is one.
+    fn removal_due(&self) -> Option<Instant> {
         let due = || {
             self.removed_at
                 .map_or_else(Instant::now, |at| at + self.removal_pause)
@@ -53,12 +74,12 @@ impl Writer {
     /// in the middle of a batch.
     fn allocate_ahead(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
         let early = self.end.written < self.active().bytes / 2;
-        if !early && self.spare.is_none() {
+        if !early && self.spares.is_empty() {
             if self.spare_retry_at.is_some_and(|at| Instant::now() < at) {
                 return Ok(());
             }
-            match make_spare(self.disk.as_ref(), self.segment_bytes) {
-                Ok(spare) => self.spare = Some(spare),
+            match self.spares.provide(self.disk.as_ref(), self.segment_bytes) {
+                Ok(()) => {}
                 Err(WriteError::Full(error)) => {
                     self.spare_retry_at = Some(Instant::now() + self.full_retry);
                     let known = std::mem::replace(&mut shared.lock().counters.no_room_ahead, true);
@@ -75,12 +96,12 @@ impl Writer {
         Ok(())
     }
 
-    /// Clears the next part of the active segment once the previous one is half used. Errors are ignored: a
-    /// write to the same part would report them.
+    /// Clears the next part of a new segment once the previous one is half used. Errors are ignored: a write to
+    /// the same part would report them.
     fn clear_ahead(&mut self) {
         let (written, bytes) = (self.end.written, self.active().bytes);
         let from = self.cleared.max(written);
-        if from < bytes && from - written < CLEAR_BYTES / 2 {
+        if !self.active().is_recycled && from < bytes && from - written < CLEAR_BYTES / 2 {
             self.cleared = from.saturating_add(CLEAR_BYTES).min(bytes);
             let range = u64::from(from)..u64::from(self.cleared);
             if let Err(error) = self.active().file.clear(range) {
@@ -89,8 +110,15 @@ impl Writer {
         }
     }
 
+    fn mark_if_due(&mut self) -> std::io::Result<()> {
+        match self.mark_due.take_if(|due| *due <= Instant::now()) {
+            Some(_) => self.mark(),
+            None => Ok(()),
+        }
+    }
+
     /// Writes a durability mark after the last batch: a record that proves that the batch is durable. It is not
-    /// synced, so it costs nothing. If a crash loses it, only the proof is lost.
+    /// synced. If a crash loses it, only the proof is lost.
     pub(crate) fn mark(&mut self) -> std::io::Result<()> {
         let room = self.active().bytes - self.end.written;
         let nothing_to_prove = self.end.marked || self.end.written == HEADER_BLOCK_BYTES;
@@ -123,11 +151,13 @@ impl Writer {
         }
     }
 
-    /// Writes a last durability mark and syncs it, when the log is closed.
+    /// Writes a last durability mark and syncs it, when the log is closed. Also deletes the recycled spares, which
+    /// an earlier release would leave in place.
     pub(crate) fn seal(&mut self) -> std::io::Result<()> {
         self.mark()?;
         self.sync().map_err(|error| match error {
             WriteError::Full(error) | WriteError::Fatal(error) => error,
-        })
+        })?;
+        self.spares.release(self.disk.as_ref())
     }
 }

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 
 use bytes::Bytes;
-use kv_wal::{Driven, Entry, Options, Position, Wal};
+use kv_wal::sim::SimDisk;
+use kv_wal::{Disk, Driven, Entry, Options, Position, Wal};
 
 /// Small segments, so that a short run uses many of them.
 pub fn small(segment_bytes: u64) -> Options {
@@ -61,6 +62,30 @@ pub fn read_all(wal: &Wal) -> io::Result<Vec<Entry>> {
         }
         entries.extend(more);
     }
+}
+
+/// The names of the segments on a disk, oldest first.
+pub fn segments(disk: &SimDisk) -> Vec<String> {
+    let mut names = disk.list().expect("a directory");
+    names.retain(|name| name.ends_with(".wal"));
+    names.sort();
+    names
+}
+
+/// Where the records of an undamaged segment end.
+pub fn records_end(segment: &[u8]) -> usize {
+    let mut end = 4096;
+    while segment.get(end + 9..end + 12) == Some(b"qWr") {
+        let length = segment[end + 4..end + 8].try_into().expect("4 bytes");
+        end += 24 + (u32::from_le_bytes(length) as usize).next_multiple_of(8);
+    }
+    end
+}
+
+/// Whether something follows the records of the newest segment. Without a crash, it is left from an earlier use.
+pub fn has_leftovers(disk: &SimDisk) -> bool {
+    let newest = segments(disk).pop().and_then(|name| disk.contents(&name));
+    newest.is_some_and(|bytes| bytes[records_end(&bytes)..].iter().any(|byte| *byte != 0))
 }
 
 pub struct Random(pub u64);
@@ -254,6 +279,19 @@ impl Run {
         };
         self.change(&Change::Purge(upto));
         self.wal.purge(upto, self.ack());
+    }
+
+    /// Appends and purges until the newest segment is a recycled one with some records, and with old ones after
+    /// them. Everything is acknowledged then.
+    pub fn recycle(&mut self, disk: &SimDisk) {
+        loop {
+            self.append();
+            self.purge();
+            while self.wal.drive() == Driven::Worked {}
+            if has_leftovers(disk) {
+                return;
+            }
+        }
     }
 
     /// Sends `count` random requests, or fewer if the log fails, and drives the log after every few of them.

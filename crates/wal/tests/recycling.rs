@@ -1,0 +1,208 @@
+//! Purged segments become new ones. Their old records stay in the files, and must not matter.
+
+mod support;
+
+use std::sync::atomic::Ordering;
+
+use kv_wal::sim::{Crash, Fault, SimDisk};
+use kv_wal::{Disk, Driven, OpenError, Options, Position, Wal};
+use support::{Model, Run, driven, entry, has_leftovers, records_end, segments};
+
+const SEGMENT_BYTES: u64 = 20 << 10;
+
+fn open(disk: &SimDisk) -> (Wal, kv_wal::Recovery) {
+    Wal::open(disk.mount(), driven(SEGMENT_BYTES)).expect("it opens")
+}
+
+/// A log that ends in a recycled segment.
+fn recycled(seed: u64) -> (SimDisk, Run) {
+    let disk = SimDisk::new();
+    let mut run = Run::new(open(&disk).0, Model::default(), seed);
+    run.recycle(&disk);
+    (disk, run)
+}
+
+/// Appends entries of 1,000 bytes, each in a batch of its own.
+fn append(wal: &Wal, count: u64) {
+    let next = wal.last().map_or(0, |last| last.index + 1);
+    for index in next..next + count {
+        wal.append(vec![entry(1, index, &[7; 1000])], |_| {});
+        assert_eq!(wal.drive(), Driven::Worked);
+    }
+}
+
+fn purge_all(wal: &Wal) {
+    wal.purge(wal.last().expect("an entry"), |_| {});
+    assert_eq!(wal.drive(), Driven::Worked);
+}
+
+fn spares(disk: &SimDisk) -> usize {
+    disk.list().expect("a directory").len() - segments(disk).len()
+}
+
+#[test]
+fn old_records_are_not_reported_as_a_torn_write() {
+    for seed in 0..100 {
+        let (disk, mut run) = recycled(seed);
+        run.drive(seed as usize % 20);
+        for crash in [Crash::KeepAll, Crash::LoseAll] {
+            let crashed = disk.fork();
+            crashed.crash(crash);
+            let (wal, recovery) = open(&crashed);
+            assert_eq!(recovery.torn, None, "seed {seed}");
+            assert_eq!(&Model::of(&wal).unwrap(), run.model());
+        }
+    }
+}
+
+/// Each run goes on until the next segments have been recycled and used.
+#[test]
+fn a_power_cut_or_an_error_at_any_operation_loses_nothing_acknowledged() {
+    let mut torn = 0;
+    for seed in 0..2 {
+        let (whole, mut run) = recycled(seed);
+        let (first, newest) = (whole.operations() + 1, segments(&whole).pop());
+        run.drive(70);
+        assert!(segments(&whole).first() > newest.as_ref(), "nothing was recycled");
+        for operation in first..=whole.operations() {
+            for fault in [Fault::PowerOff, Fault::Error(std::io::ErrorKind::Other)] {
+                let (disk, mut run) = recycled(seed);
+                disk.fail_at(operation, fault);
+                run.drive(70);
+                for crash in [Crash::LoseAll, Crash::KeepAll, Crash::Random(operation)] {
+                    let crashed = disk.fork();
+                    crashed.crash(crash);
+                    let (wal, recovery) = open(&crashed);
+                    run.check_recovered(&wal);
+                    torn += u64::from(recovery.torn.is_some());
+                    assert!(!has_leftovers(&crashed), "a torn write could come back");
+                    assert_eq!(spares(&crashed), 0);
+                }
+            }
+        }
+    }
+    assert!(torn > 10, "{torn}");
+}
+
+/// A disk that loses a write shows zeros or old records in its place.
+#[test]
+fn a_lost_write_is_damage_or_reported() {
+    let disk = SimDisk::new();
+    let (wal, _) = open(&disk);
+    while !has_leftovers(&disk) {
+        append(&wal, 1);
+        purge_all(&wal);
+    }
+    let name = segments(&disk).pop().unwrap();
+    let before = disk.contents(&name).unwrap();
+    let next = wal.last().unwrap().index + 1;
+    let batch = (next..next + 10).map(|index| entry(1, index, &[7; 1000]));
+    wal.append(batch.collect(), |_| {});
+    assert_eq!(wal.drive(), Driven::Worked);
+    let lose = |crash| {
+        let crashed = disk.fork();
+        crashed.crash(crash);
+        let file = crashed.open(&name).unwrap();
+        file.write_all_at(&before[..12 << 10], 0).unwrap();
+        Wal::open(crashed.mount(), driven(SEGMENT_BYTES)).map(|(_, recovery)| recovery)
+    };
+    assert!(matches!(lose(Crash::KeepAll), Err(OpenError::Damaged { .. })));
+    // Without the durability mark, nothing proves that the batch was acknowledged.
+    let torn = lose(Crash::LoseAll).unwrap().torn.unwrap();
+    assert_eq!(torn.offset, records_end(&before) as u64);
+}
+
+#[test]
+fn a_log_that_is_purged_needs_no_new_space() {
+    let disk = SimDisk::new();
+    let (wal, _) = open(&disk);
+    append(&wal, 100);
+    purge_all(&wal);
+    assert_eq!((segments(&disk).len(), spares(&disk)), (1, 3));
+    disk.set_capacity(Some(0));
+    for _ in 0..20 {
+        append(&wal, 25);
+        purge_all(&wal);
+    }
+    assert!(!wal.stats().no_room_ahead);
+    wal.close();
+    assert!(spares(&disk) <= 1, "earlier releases delete only one");
+}
+
+#[test]
+fn spares_give_way_if_overwriting_needs_space() {
+    let disk = SimDisk::new();
+    let (wal, _) = open(&disk);
+    append(&wal, 100);
+    purge_all(&wal);
+    append(&wal, 16);
+    assert!(has_leftovers(&disk) && spares(&disk) == 2);
+    let start = Model::of(&wal).unwrap();
+    let mut run = Run::new(wal, start, 1);
+    disk.refuse_writes(true);
+    for _ in 0..20 {
+        run.request();
+    }
+    assert_eq!(run.wal.drive(), Driven::Full);
+    assert_eq!(spares(&disk), 1, "only the newly allocated one stays");
+    assert!(disk.contents("spare").unwrap().iter().all(|byte| *byte == 0));
+    let crashed = disk.fork();
+    crashed.refuse_writes(false);
+    crashed.crash(Crash::Random(1));
+    run.check_recovered(&open(&crashed).0);
+    disk.refuse_writes(false);
+    while run.wal.drive() == Driven::Worked {}
+    assert_eq!(run.acked.load(Ordering::SeqCst), run.history.len() - 1);
+    disk.crash(Crash::LoseAll);
+    assert_eq!(&Model::of(&open(&disk).0).unwrap(), run.model());
+}
+
+#[test]
+fn a_segment_of_another_size_is_deleted() {
+    let disk = SimDisk::new();
+    let (wal, _) = open(&disk);
+    append(&wal, 20);
+    wal.close();
+    let options = Options {
+        segment_bytes: 2 * SEGMENT_BYTES,
+        ..driven(SEGMENT_BYTES)
+    };
+    let (wal, _) = Wal::open(disk.mount(), options.clone()).unwrap();
+    for _ in 0..10 {
+        append(&wal, 20);
+        purge_all(&wal);
+    }
+    wal.close();
+    let (wal, _) = Wal::open(disk.mount(), options).unwrap();
+    assert_eq!(wal.last(), Some(Position::new(1, 219)));
+    assert_eq!(wal.stats().disk_bytes, 2 * SEGMENT_BYTES);
+}
+
+#[test]
+fn an_entry_that_exceeds_a_segment_gets_a_larger_one() {
+    let options = Options {
+        max_record_bytes: 100_000,
+        ..driven(SEGMENT_BYTES)
+    };
+    // The first size fills a usual segment exactly.
+    for bytes in [16_344, 16_345, 100_000] {
+        // There is no spare, a new one, or several recycled ones.
+        for before in [1, 10, 100] {
+            let disk = SimDisk::new();
+            let (wal, _) = Wal::open(disk.mount(), options.clone()).unwrap();
+            append(&wal, before);
+            purge_all(&wal);
+            let large = entry(1, before, &vec![9; bytes]);
+            wal.append(vec![large.clone()], |_| {});
+            disk.refuse_writes(before == 10);
+            wal.drive();
+            disk.refuse_writes(false);
+            wal.drive();
+            append(&wal, 20);
+            disk.crash(Crash::LoseAll);
+            let (wal, recovery) = Wal::open(disk.mount(), options.clone()).unwrap();
+            assert_eq!((recovery.entries, recovery.torn), (21, None));
+            assert_eq!(wal.read(before..before + 1, 0).unwrap(), [large]);
+        }
+    }
+}
