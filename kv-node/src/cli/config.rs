@@ -58,7 +58,7 @@ pub struct Config {
     pub election_timeout_ms: u64,
     /// Number of log entries between two snapshots.
     pub snapshot_count: u64,
-    /// Size of the log on disk above which it is purged, even if it has few entries.
+    /// Limit of the log on disk, even if it has few entries. The log of a small store is purged long before.
     pub log_bytes_max: u64,
     /// Interval of progress notifications on idle watches that requested them.
     pub watch_progress_interval: Duration,

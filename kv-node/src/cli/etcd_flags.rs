@@ -91,7 +91,7 @@ const FLAGS: &[Flag] = &[
     flag(
         "max-wals",
         &[],
-        Unsupported::NoEffect("the log is limited by --snapshot-count and to 256 MiB"),
+        Unsupported::NoEffect("the log is limited by --snapshot-count and by the size of the store"),
     ),
     flag("backend-bbolt-freelist-type", &[], ENGINE),
     flag("backend-batch-interval", &[], ENGINE),

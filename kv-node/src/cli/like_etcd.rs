@@ -312,7 +312,7 @@ mod tests {
     #[test]
     fn values_out_of_range_are_replaced() {
         for (line, expected) in [
-            ("--snapshot-count 0", "--snapshot-count=25000"),
+            ("--snapshot-count 0", "--snapshot-count=500000"),
             (
                 "--auth-token-ttl 0 --bcrypt-cost 50",
                 "--auth-token-ttl=300 --bcrypt-cost=10",
@@ -334,7 +334,7 @@ mod tests {
             assert_eq!(rewritten(line, &[], ""), expected);
         }
         let variables = [("QUORATE_SNAPSHOT_COUNT", "0"), ("ETCD_SNAPSHOT_COUNT", "7")];
-        assert_eq!(rewritten("", &variables, ""), "--snapshot-count=25000");
+        assert_eq!(rewritten("", &variables, ""), "--snapshot-count=500000");
     }
 
     #[test]

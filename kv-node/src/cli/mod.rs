@@ -55,8 +55,8 @@ use request_limits::TxnOps;
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// More than fits on any disk. Clients read the quota as a signed number.
 const NO_QUOTA_BYTES: u64 = i64::MAX as u64;
-/// Size on disk above which the log is purged.
-const LOG_BYTES_MAX: u64 = 256 << 20;
+/// Limit of the log on disk. The entries that it keeps for followers take at most half of it.
+const LOG_BYTES_MAX: u64 = 2 << 30;
 
 /// Purging the log after fewer entries only costs time.
 const SNAPSHOT_COUNT_MIN: u64 = 10;
@@ -280,8 +280,8 @@ pub struct Args {
     /// How long a leader may be unreachable before another is elected; one whose process has died is replaced much sooner
     #[arg(long, env = "QUORATE_ELECTION_TIMEOUT", value_name = "MS", default_value = "1000", value_parser = clap::value_parser!(u64).range(20..=50_000))]
     pub election_timeout: u64,
-    /// Number of log entries after which the log is purged
-    #[arg(long, env = "QUORATE_SNAPSHOT_COUNT", value_name = "N", default_value = "25000", value_parser = clap::value_parser!(u64).range(1..))]
+    /// Number of log entries after which the log is purged, unless its size requires that earlier
+    #[arg(long, env = "QUORATE_SNAPSHOT_COUNT", value_name = "N", default_value = "500000", value_parser = clap::value_parser!(u64).range(1..))]
     pub snapshot_count: u64,
     /// Maximum duration of a request
     #[arg(long, env = "QUORATE_REQUEST_TIMEOUT", value_name = "MS", default_value = "5000", value_parser = clap::value_parser!(u64).range(100..=600_000))]

@@ -7,7 +7,7 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -42,6 +42,8 @@ pub(crate) type FreeBytes = Arc<dyn Fn(&Path) -> std::io::Result<u64> + Send + S
 pub(crate) struct Space {
     /// The disk is nearly full.
     exhausted: Arc<AtomicBool>,
+    /// The free disk space at the last check.
+    free_bytes: Arc<AtomicU64>,
     /// The store uses as much disk space as the quota allows. With small values, this is more than the size of all
     /// keys and values.
     quota_used: Arc<AtomicBool>,
@@ -55,6 +57,7 @@ impl Space {
     pub(crate) fn new(wal: Wal, store: Store, quota_bytes: u64) -> Space {
         Space {
             exhausted: Arc::default(),
+            free_bytes: Arc::new(u64::MAX.into()),
             quota_used: Arc::default(),
             wal,
             store,
@@ -85,6 +88,12 @@ impl Space {
     /// Whether the disk is nearly full.
     pub(crate) fn is_disk_low(&self) -> bool {
         self.exhausted.load(Ordering::Relaxed)
+    }
+
+    /// The disk space that the log has or could take.
+    pub(crate) fn log_room_bytes(&self) -> u64 {
+        let free_bytes = self.free_bytes.load(Ordering::Relaxed);
+        free_bytes.saturating_add(self.wal.stats().disk_bytes)
     }
 
     /// Whether too much of the log is waiting for the disk.
@@ -126,6 +135,7 @@ impl Space {
             Ok(free) => free,
             Err(error) => return tracing::warn!(%error, dir = %dir.display(), "cannot read the free space"),
         };
+        self.free_bytes.store(free, Ordering::Relaxed);
         let exhausted = free < FREE_BYTES_MIN;
         if exhausted != self.exhausted.swap(exhausted, Ordering::Relaxed) {
             if exhausted {

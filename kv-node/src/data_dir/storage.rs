@@ -24,6 +24,9 @@ pub(crate) type OpenStore = Arc<dyn Fn(&Path, u64) -> Result<Store, StorageError
 /// Default of `--memory-budget`.
 pub(crate) const CACHES_BYTES: u64 = 64 << 20;
 
+/// Size of a segment of the log. Space is taken and freed in whole segments, and a start reads the last one to its end.
+const SEGMENT_BYTES: u64 = 16 << 20;
+
 /// The sizes of a node's caches in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Caches {
@@ -122,6 +125,7 @@ pub(crate) fn open_log(
         log_id: identity.node_id,
         // An empty log in place of a missing one would be accepted by the next start.
         create: !identity.log_created,
+        segment_bytes: SEGMENT_BYTES,
         max_record_bytes: format::MAX_ENTRY_BYTES,
         on_sync: Some(on_sync),
         // Raft's log cannot reject an entry. Writers are slowed down instead, see `Space::log_is_behind`.

@@ -1,9 +1,14 @@
 //! Limits the size of the log on disk.
+//!
+//! Entries that the store contains are kept only to spare a follower a snapshot. The larger the store, the more a
+//! snapshot costs, and the more entries are worth their space and the time to read them at a start.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
+use kv_store::Store;
 use kv_wal::Wal;
 use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::Instant;
 
 use crate::{
     consensus::{peer::network::Network, raft::Raft},
@@ -12,38 +17,74 @@ use crate::{
 
 /// How often the size of the log is checked.
 const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// When the log is purged because of its size, a quarter of the limit is kept, so that a follower that was briefly
-/// away does not need a snapshot.
-const LOG_PART_KEPT: u64 = 4;
+/// How long a snapshot usually takes at most, which only syncs the store. If it takes longer, the next check purges.
+const SNAPSHOT_PAUSE: Duration = Duration::from_millis(100);
+/// The log keeps this part of the size of the store on disk, or of the space that there is for the log if that is less.
+const STORE_PART_KEPT: u64 = 4;
+/// What the log keeps even if the store is small, so that a follower that was briefly away needs no snapshot.
+const LOG_KEPT_BYTES_MIN: u64 = 32 << 20;
+/// The log is purged when it has grown by this much, or by a sixteenth of what it keeps.
+const PURGE_STEP_BYTES: u64 = 4 << 20;
+/// A follower counts as catching up for this long after it last confirmed an entry.
+const CATCHING_UP_FOR: Duration = Duration::from_secs(5);
 
-/// Purges the log when it is larger than `bytes_max` or the disk is nearly full: `--snapshot-count` only limits the
-/// number of its entries. openraft only purges entries that a snapshot contains and that are not being sent to a
-/// follower. It builds no new snapshot while one is being transferred. If the disk is nearly full, `network` no longer
-/// delays that, and stops sending the purged entries: a follower that is slower than the clients would otherwise need them
-/// forever.
-pub(crate) async fn bound_log(raft: Raft, wal: Wal, space: Space, network: Network, bytes_max: u64) {
+/// Purges the log by its size: `--snapshot-count` only limits the number of its entries. It purges a little at a time,
+/// so that the segments can be recycled.
+///
+/// openraft only purges entries that a snapshot contains and that are not being sent to a follower. It builds no new
+/// snapshot while one is being transferred. If the disk is nearly full, `network` no longer delays that, and stops sending
+/// the purged entries: a follower that is slower than the clients would otherwise need them forever.
+pub(crate) async fn bound_log(
+    raft: Raft,
+    wal: Wal,
+    store: Store,
+    space: Space,
+    network: Network,
+    bytes_max: u64,
+) {
+    let (mut followers, mut surplus) = (Followers::default(), Surplus::default());
     loop {
         tokio::time::sleep(LOG_CHECK_INTERVAL).await;
-        network.transfers().note_disk(space.is_disk_low());
-        if wal.stats().disk_bytes <= bytes_max && !space.is_disk_low() {
-            continue;
-        }
-        let Some(upto) = wal.last_before(bytes_max / LOG_PART_KEPT) else {
+        let is_disk_low = space.is_disk_low();
+        network.transfers().note_disk(is_disk_low);
+        followers.note(matched(&raft), Instant::now());
+        let store_bytes = store.size().map_or(0, |size| size.disk_bytes);
+        let room_bytes = if is_disk_low { 0 } else { space.log_room_bytes() };
+        let kept_bytes = kept_bytes(store_bytes, room_bytes, bytes_max);
+        let Some(mut upto) = surplus.last(&wal, kept_bytes) else {
             continue;
         };
-        let snapshot = snapshot_index(&raft);
-        if snapshot < Some(upto) && raft.trigger().snapshot().await.is_err() {
-            return;
+        let purged = wal.purged().map(|purged| purged.index);
+        if !is_disk_low && let Some(slowest) = followers.slowest(purged, Instant::now()) {
+            upto = upto.min(slowest);
         }
-        let Some(snapshot) = snapshot else { continue };
+        if Some(upto) <= purged {
+            continue;
+        }
+        if snapshot_index(&raft) < Some(upto) {
+            if raft.trigger().snapshot().await.is_err() {
+                return;
+            }
+            tokio::time::sleep(SNAPSHOT_PAUSE).await;
+        }
+        let Some(snapshot) = snapshot_index(&raft) else {
+            continue;
+        };
         let upto = upto.min(snapshot);
         if raft.trigger().purge_log(upto).await.is_err() {
             return;
         }
-        if space.is_disk_low() {
+        if is_disk_low {
             network.extent().send_modify(|extent| extent.unwanted = upto);
         }
     }
+}
+
+/// How many bytes of entries are kept. Half of `bytes_max` is left for headers, and for what arrives until a purge.
+fn kept_bytes(store_bytes: u64, room_bytes: u64, bytes_max: u64) -> u64 {
+    (store_bytes.min(room_bytes) / STORE_PART_KEPT)
+        .max(LOG_KEPT_BYTES_MIN)
+        .min(bytes_max / 2)
 }
 
 /// Index of the last entry in the latest snapshot.
@@ -51,4 +92,91 @@ fn snapshot_index(raft: &Raft) -> Option<u64> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     metrics.snapshot.map(|id| id.index)
+}
+
+/// On a leader, each member with the index of the last entry that it has confirmed.
+fn matched(raft: &Raft) -> Vec<(u64, u64)> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let members = metrics.replication.iter().flatten();
+    let matched = members.filter_map(|(member, matched)| Some((*member, matched.as_ref()?.index)));
+    matched.collect()
+}
+
+/// The entries that the log need not keep. Finding them locks the log and visits all others, so it is not repeated
+/// until something has changed by a step.
+#[derive(Default)]
+struct Surplus {
+    /// The bytes written to the log and those to keep, in steps, when `last` was found.
+    found_at: Option<(u64, u64)>,
+    last: Option<u64>,
+}
+
+impl Surplus {
+    /// Index of the last of them.
+    fn last(&mut self, wal: &Wal, kept_bytes: u64) -> Option<u64> {
+        let step = (kept_bytes / 16).clamp(1, PURGE_STEP_BYTES).next_power_of_two();
+        let now = Some((wal.stats().written_bytes / step, kept_bytes / step));
+        if std::mem::replace(&mut self.found_at, now) != now {
+            self.last = wal.last_before(kept_bytes);
+        }
+        self.last
+    }
+}
+
+/// For each follower, the last entry that it has confirmed, and since when. One that has received a snapshot for
+/// minutes needs all entries since then, also at moments when none are being sent to it.
+#[derive(Default)]
+struct Followers(BTreeMap<u64, (u64, Instant)>);
+
+impl Followers {
+    fn note(&mut self, matched: Vec<(u64, u64)>, now: Instant) {
+        let before = std::mem::take(&mut self.0);
+        for (member, index) in matched {
+            let unchanged = before.get(&member).filter(|(known, _)| *known == index);
+            self.0.insert(member, unchanged.copied().unwrap_or((index, now)));
+        }
+    }
+
+    /// The last entry of the slowest follower that is catching up from a log that is purged up to `purged`.
+    fn slowest(&self, purged: Option<u64>, now: Instant) -> Option<u64> {
+        let followers = self.0.values();
+        let catching_up =
+            followers.filter(|(index, since)| Some(*index) >= purged && now < *since + CATCHING_UP_FOR);
+        catching_up.map(|(index, _)| *index).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_follows_the_store_between_a_floor_and_a_ceiling() {
+        for (store_mib, kept_mib) in [(0, 32), (100, 32), (1000, 250), (4096, 1024), (30_000, 1024)] {
+            assert_eq!(kept_bytes(store_mib << 20, u64::MAX, 2 << 30), kept_mib << 20);
+        }
+        assert_eq!(kept_bytes(0, 0, 8 << 20), 4 << 20, "the ceiling wins");
+        assert_eq!(kept_bytes(8 << 30, 1 << 30, 2 << 30), 256 << 20, "a small disk");
+    }
+
+    #[test]
+    fn only_a_follower_that_catches_up_from_the_log_holds_it() {
+        let (mut followers, start) = (Followers::default(), Instant::now());
+        followers.note(vec![(1, 900), (2, 100)], start);
+        assert_eq!(followers.slowest(Some(100), start), Some(100));
+        assert_eq!(
+            followers.slowest(Some(101), start),
+            Some(900),
+            "2 needs a snapshot"
+        );
+
+        let later = start + CATCHING_UP_FOR;
+        followers.note(vec![(1, 950), (2, 100)], later);
+        assert_eq!(followers.slowest(None, later), Some(950), "2 is away");
+        followers.note(vec![(1, 950), (2, 400)], later);
+        assert_eq!(followers.slowest(None, later), Some(400), "2 is back");
+        followers.note(Vec::new(), later);
+        assert_eq!(followers.slowest(None, later), None, "another node leads");
+    }
 }

@@ -159,6 +159,7 @@ impl Running {
             log_size::bound_log(
                 inner.raft.clone(),
                 inner.wal.clone(),
+                inner.store.clone(),
                 inner.space.clone(),
                 network.clone(),
                 self.config.log_bytes_max,
