@@ -202,7 +202,7 @@ pub struct Args {
     /// Maximum number of learners that clients may add; those that join through --join do not count
     #[arg(long, alias = "experimental-max-learners", env = "QUORATE_MAX_LEARNERS", value_name = "N", default_value = "1", value_parser = clap::value_parser!(u16).range(0..=64))]
     pub max_learners: u16,
-    /// Maximum number of bytes in use in the store; 0 for 2 GiB, -1 for no limit
+    /// Maximum number of bytes in use in the store, before compression; 0 for 2 GiB, -1 for no limit
     #[arg(
         long,
         env = "QUORATE_QUOTA_BACKEND_BYTES",
@@ -688,6 +688,14 @@ mod tests {
     fn config(line: &str) -> Result<Config, Box<dyn std::error::Error>> {
         let words = std::iter::once("kv-node").chain(line.split_whitespace());
         Ok(Line::try_parse_from(words)?.args.config()?)
+    }
+
+    #[test]
+    fn takes_a_quota_of_any_size() {
+        for bytes in [32u64 << 30, 4 << 40] {
+            let config = config(&format!("--quota-backend-bytes {bytes}")).unwrap();
+            assert_eq!(config.quota_bytes, bytes);
+        }
     }
 
     #[test]

@@ -68,7 +68,7 @@ pub struct Status {
     pub is_learner: bool,
     /// Bytes of the store on disk.
     pub db_size_bytes: u64,
-    /// Bytes of the store that are in use.
+    /// Bytes of the store that are in use, as the quota counts them: before compression.
     pub db_used_bytes: u64,
     /// Maximum number of bytes in use.
     pub quota_bytes: u64,
@@ -76,6 +76,14 @@ pub struct Status {
     pub revision: i64,
     /// Current problems, such as alarms.
     pub errors: Vec<String>,
+}
+
+impl Status {
+    /// What etcd calls the size of the database. Tools and alerts compare it with the quota, and expect it to include
+    /// the bytes in use, which compressed files do not.
+    pub(crate) fn etcd_db_size_bytes(&self) -> u64 {
+        self.db_size_bytes.max(self.db_used_bytes)
+    }
 }
 
 /// A condition for being ready.

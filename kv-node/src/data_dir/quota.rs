@@ -1,6 +1,8 @@
 //! Checks whether there is space for writes: on the disk, in the quota, and in the queue of log entries that wait
 //! for the disk.
 //!
+//! The quota counts keys and values at their full size, so that what fits does not depend on how well it compresses.
+//!
 //! The leader decides whether a write is refused. A follower with a full disk pauses until there is space.
 
 use std::{
@@ -22,6 +24,9 @@ use crate::data_dir::log_dir::LOG;
 /// With less free disk space than this, writes that grow the store are rejected. The rest is for the next segment
 /// of the log, and for the store to write what is already in the log.
 pub(crate) const FREE_BYTES_MIN: u64 = 192 << 20;
+/// A warning is logged when this percentage of the quota is used, and again only after the use was below the second one.
+const QUOTA_WARNING_PERCENT: u64 = 80;
+const QUOTA_RELIEF_PERCENT: u64 = 70;
 /// How often the free space is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// New proposals are rejected while more log bytes than this are waiting for the disk.
@@ -113,11 +118,29 @@ impl Space {
         self.quota_bytes
     }
 
-    /// Checks the disk of `dir` until the task is dropped. Logs when the disk is nearly full and when there is
-    /// space again.
+    /// What the quota counts: the size of all keys and values with their history, or the space that they take on disk
+    /// if that is more.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        let on_disk = self.store.size().map_or(0, |size| size.used_bytes);
+        on_disk.max(self.store.live_bytes())
+    }
+
+    /// Checks the disk of `dir` until the task is dropped. Logs when the disk or the quota is nearly full, and when
+    /// the disk has space again.
     pub(crate) async fn watch(self, dir: impl AsRef<Path>, free_bytes: FreeBytes) {
+        let mut has_warned = false;
         loop {
             self.look(dir.as_ref(), free_bytes(dir.as_ref()));
+            let (used_bytes, quota_bytes) = (self.used_bytes(), self.quota_bytes);
+            let is_near = is_near_quota(used_bytes, quota_bytes, has_warned);
+            if is_near && !has_warned {
+                tracing::warn!(
+                    used_bytes,
+                    quota_bytes,
+                    "quota nearly used up: compact, delete keys, or raise --quota-backend-bytes"
+                );
+            }
+            has_warned = is_near;
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
@@ -153,6 +176,15 @@ impl Space {
     }
 }
 
+fn is_near_quota(used_bytes: u64, quota_bytes: u64, was_near: bool) -> bool {
+    let percent = if was_near {
+        QUOTA_RELIEF_PERCENT
+    } else {
+        QUOTA_WARNING_PERCENT
+    };
+    used_bytes >= quota_bytes / 100 * percent
+}
+
 /// The free disk space for a directory, from the file system.
 ///
 /// # Errors
@@ -171,5 +203,21 @@ pub(crate) fn free_bytes_of_node(data_dir: &Path) -> std::io::Result<u64> {
     match log.exists() {
         true => Ok(of_store.min(free_bytes(&log)?)),
         false => Ok(of_store),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_that_hovers_near_its_quota_is_reported_once() {
+        let mut is_near = false;
+        let seen = [79, 80, 75, 81, 69, 79].map(|gib: u64| {
+            is_near = is_near_quota(gib << 30, 100 << 30, is_near);
+            is_near
+        });
+        assert_eq!(seen, [false, true, true, true, false, false]);
+        assert!(!is_near_quota(1 << 50, i64::MAX as u64, false));
     }
 }

@@ -325,7 +325,7 @@ impl Node {
             applied_index: metrics.last_applied.map_or(0, |id| id.index),
             is_learner: metrics.state == ServerState::Learner,
             db_size_bytes: size.disk_bytes,
-            db_used_bytes: size.used_bytes,
+            db_used_bytes: space.used_bytes(),
             quota_bytes: space.quota_bytes(),
             revision: store.revision(),
             errors,

@@ -168,6 +168,11 @@ async fn a_full_quota_raises_an_alarm_that_clears_automatically() {
     let large = "v".repeat(60_000);
     up.put("a", &large).await;
     up.put("b", &large).await;
+    let used_bytes = up.node.status().db_used_bytes;
+    assert!(
+        used_bytes >= 120_000,
+        "{used_bytes} must not depend on compression"
+    );
     until("the alarm is raised", || !up.node.alarms().is_empty()).await;
     let put = Command::Put(Put {
         key: "c".into(),

@@ -36,6 +36,7 @@ pub(super) struct MaintenanceService(pub(super) Api);
 impl MaintenanceService {
     fn status(&self) -> pb::StatusResponse {
         let status = self.0.node().status();
+        let db_size = signed(status.etcd_db_size_bytes().max(1));
         let mut errors = status.errors;
         if status.leader.is_none() && errors.is_empty() {
             errors.push("etcdserver: no leader".into());
@@ -44,7 +45,7 @@ impl MaintenanceService {
             header: Some(self.0.header(status.revision)),
             version: ETCD_VERSION.into(),
             // etcdctl 3.6 divides by this.
-            db_size: signed(status.db_size_bytes.max(1)),
+            db_size,
             leader: status.leader.unwrap_or(0),
             raft_index: status.last_log_index,
             raft_term: status.term,

@@ -20,6 +20,7 @@ pub(super) struct Gauges {
     log_bytes: Gauge,
     log_queued: Gauge,
     log_written: Gauge,
+    store_bytes: Gauge,
     db_total: Gauge,
     db_in_use: Gauge,
     quota: Gauge,
@@ -48,6 +49,7 @@ impl Gauges {
             log_bytes: gauge!("quorate_wal_disk_bytes"),
             log_queued: gauge!("quorate_wal_queued_bytes"),
             log_written: gauge!("etcd_disk_wal_write_bytes_total"),
+            store_bytes: gauge!("quorate_store_disk_bytes"),
             db_total: gauge!("etcd_mvcc_db_total_size_in_bytes"),
             db_in_use: gauge!("etcd_mvcc_db_total_size_in_use_in_bytes"),
             quota: gauge!("etcd_server_quota_backend_bytes"),
@@ -79,7 +81,8 @@ impl Gauges {
         self.log_bytes.set(log.disk_bytes as f64);
         self.log_queued.set(log.queued_bytes as f64);
         self.log_written.set(log.written_bytes as f64);
-        self.db_total.set(status.db_size_bytes as f64);
+        self.store_bytes.set(status.db_size_bytes as f64);
+        self.db_total.set(status.etcd_db_size_bytes() as f64);
         self.db_in_use.set(status.db_used_bytes as f64);
         self.quota.set(status.quota_bytes as f64);
         self.revision.set(status.revision as f64);
@@ -143,16 +146,23 @@ pub(super) fn describe() {
     describe_gauge!("quorate_raft_term", "Current Raft term.");
     describe_gauge!("quorate_raft_last_index", "Index of the last log entry.");
     describe_gauge!("quorate_wal_segments", "Number of log segment files.");
-    describe_gauge!("quorate_wal_disk_bytes", "Size of the log on disk.");
+    describe_gauge!(
+        "quorate_wal_disk_bytes",
+        "Size of the log on disk, without up to three spare segments."
+    );
     describe_gauge!(
         "quorate_wal_queued_bytes",
         "Bytes waiting to be written to the log."
     );
     describe_gauge!("etcd_disk_wal_write_bytes_total", "Bytes written to the log.");
-    describe_gauge!("etcd_mvcc_db_total_size_in_bytes", "Size of the store on disk.");
+    describe_gauge!("quorate_store_disk_bytes", "Size of the store on disk.");
+    describe_gauge!(
+        "etcd_mvcc_db_total_size_in_bytes",
+        "Size of the store on disk, or the bytes in use if that is more."
+    );
     describe_gauge!(
         "etcd_mvcc_db_total_size_in_use_in_bytes",
-        "Size of the store on disk, without space that is about to be freed."
+        "Bytes in use, which the quota counts: keys and values before compression, or their space on disk if that is more."
     );
     describe_gauge!(
         "etcd_server_quota_backend_bytes",
