@@ -227,13 +227,17 @@ impl Session {
     pub(super) async fn leases(&self) -> Result<(i64, Vec<i64>), ApiError> {
         self.wait_until_readable(Consistency::Linearizable).await?;
         let caller = self.caller().await?;
-        self.node().store().with_state(|state| {
-            let ids: Vec<i64> = state.lease_ends().map(|(_, id)| id).collect();
+        let (revision, ids) = self.node().store().with_state(|state| {
+            let ids: Vec<i64> = state.leases().collect();
             for &id in &ids {
                 state.authorize(&caller, Request::LeaseKeys(id))?;
             }
-            Ok((state.revision(), ids))
-        })
+            Ok::<_, ApiError>((state.revision(), ids))
+        })?;
+        let left_ms = self.node().leases_left_ms(&ids).await?;
+        let mut by_end: Vec<_> = left_ms.into_iter().zip(ids).collect();
+        by_end.sort_unstable();
+        Ok((revision, by_end.into_iter().map(|(_, id)| id).collect()))
     }
 
     /// Lists one level of a hierarchy of keys. Returns the current revision as well.

@@ -8,10 +8,12 @@
 //! | `membership` | joining, leaving, and autopilot |
 //! | `lease` | renewals and expiry |
 //! | `control` | the calls between nodes that do not belong to Raft |
+//! | `releases` | whether all members run this release |
 //! | `status` | members and their state, as clients and probes see them |
 
 pub(crate) mod bootstrap;
 pub(crate) mod control;
 pub(crate) mod lease;
 pub(crate) mod membership;
+pub(crate) mod releases;
 pub(crate) mod status;

@@ -281,8 +281,12 @@ fn json() {
         ballot: Some(ballot),
         floor: Some(1),
     };
+    let speaks = Speaks {
+        protocol: 1,
+        protocol_min: 1,
+    };
     let hello = Hello {
-        speaks: Speaks::OURS,
+        speaks,
         instance: 5,
         seen,
         restored: None,
@@ -290,7 +294,7 @@ fn json() {
     };
     golden.json("Hello", &hello);
     let request = MemberRequest {
-        speaks: Speaks::OURS,
+        speaks,
         cluster_id: 7,
         node_id: 2,
         member: member.clone(),

@@ -24,8 +24,9 @@ pub(crate) mod maintenance;
 
 use crate::{
     cluster::{
-        lease::renew::Renewer,
+        lease::{renew::Renewer, route::Route},
         membership::{Membership, Refused, rules::Change},
+        releases::Releases,
         status::{Applying, Check, MemberInfo, Status, alarm_text},
     },
     consensus::{
@@ -93,6 +94,8 @@ pub(crate) struct NodeInner {
     pub(crate) read_index: ReadIndex,
     pub(crate) clock: ClusterClock,
     pub(crate) renewer: Renewer,
+    pub(crate) leases: Route,
+    pub(crate) releases: Releases,
     pub(crate) space: Space,
     pub(crate) membership: Membership,
     pub(crate) instruments: Instruments,
@@ -198,7 +201,27 @@ impl Node {
     /// # Errors
     /// See [`ProposeError`].
     pub async fn renew_lease(&self, id: i64) -> Result<i64, ProposeError> {
-        self.inner.renewer.renew(id).await
+        self.renew_lease_patiently(id, Instant::now()).await
+    }
+
+    /// Like [`Node::renew_lease`], but may wait for further renewals `until` then.
+    pub(crate) async fn renew_lease_patiently(&self, id: i64, until: Instant) -> Result<i64, ProposeError> {
+        self.inner.renewer.renew(id, until).await
+    }
+
+    /// The milliseconds that each of these leases has left, according to the leader; `None` for those that do not exist. With
+    /// at least one ID, it includes a [`Node::read_barrier`].
+    ///
+    /// # Errors
+    /// See [`ReadBarrierError`].
+    pub async fn leases_left_ms(&self, ids: &[i64]) -> Result<Vec<Option<u64>>, ReadBarrierError> {
+        self.inner.leases.time_left_ms(ids).await
+    }
+
+    /// Whether all members are known to run this release or a later one. Until then, renewals of leases go through the log,
+    /// and the store keeps a format that the previous release can open.
+    pub fn members_are_upgraded(&self) -> bool {
+        self.inner.releases.are_current()
     }
 
     /// The applied state.

@@ -1,5 +1,5 @@
-//! Lease metrics with etcd's names. They are counted when commands are applied, so every member has them, not only
-//! the leader.
+//! Lease metrics with etcd's names. They are counted when commands are applied, so every member has them. The
+//! exception are renewals that do not go through the log, which only the leader counts, as in etcd.
 
 use kv_core::{Outcome, Response};
 use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram, histogram};
@@ -15,9 +15,14 @@ pub(crate) const TTL: &str = "etcd_debugging_lease_ttl_total";
 pub(crate) fn describe() {
     describe_counter!(GRANTED, "Leases granted.");
     describe_counter!(REVOKED, "Leases revoked, including expired ones.");
-    describe_counter!(RENEWED, "Lease renewals.");
+    describe_counter!(RENEWED, "Lease renewals. Only the leader counts all of them.");
     describe_counter!(EXPIRED, "Leases expired.");
     describe_histogram!(TTL, "TTLs of granted leases in seconds.");
+}
+
+/// Counts renewals that this node has kept in memory.
+pub(crate) fn renewed(leases: usize) {
+    counter!(RENEWED).increment(leases as u64);
 }
 
 /// Handles for the metrics. They must be created after the recorder is installed.

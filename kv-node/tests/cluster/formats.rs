@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::{Router, body::Body, routing::get};
 use kv_node::{
-    ProposeError,
+    Change, ProposeError,
     internals::{ApiError, Attempt, ControlClient, Member, Network, decode, dial},
 };
 use kv_proto::peer::ProposeRequest;
@@ -157,4 +157,31 @@ async fn a_leader_says_that_it_does_not_understand() {
     // The command must not get into the log, where it would stop every node.
     up.put("a", "2").await;
     up.stop().await;
+}
+
+impl Up {
+    /// Adds a learner that has not started. Returns its ID.
+    pub(crate) async fn add_learner(&self, address: &str) -> u64 {
+        let peer_urls = vec![format!("http://{address}")];
+        let give_up = Instant::now() + DEADLINE;
+        loop {
+            if let Some(added) = self
+                .node
+                .members()
+                .iter()
+                .find(|member| member.peer_urls == peer_urls)
+            {
+                return added.id;
+            }
+            let add = Change::Add {
+                peer_urls: peer_urls.clone(),
+                is_learner: true,
+            };
+            // It is refused until the members have been connected for a while.
+            if let Err(error) = self.node.change_members(add, give_up).await {
+                assert!(Instant::now() < give_up, "{error}");
+                tokio::time::sleep(common::POLL).await;
+            }
+        }
+    }
 }

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use common::{HandClock, POLL};
+use common::{DEADLINE, HandClock, POLL};
 use kv_core::{Command, LeaseGrant, LeaseTerm, Put};
 use kv_node::Env;
-use tokio::runtime::{Builder, Runtime};
+use tokio::{
+    runtime::{Builder, Runtime},
+    time::Instant,
+};
 
 use super::{
     Config, Machine, Up, start, start_in, static_list,
@@ -78,6 +81,23 @@ impl Cluster {
         self.ups().position(Up::leads).unwrap()
     }
 
+    /// Waits until all members know each other and have the same log. Returns its term and its last index.
+    async fn settled(&self) -> (u64, u64) {
+        let end = |up: &Up| (up.node.term(), up.node.status().last_log_index);
+        until("the cluster has settled", || {
+            self.ups().all(|up| {
+                let is_announced = up
+                    .node
+                    .members()
+                    .iter()
+                    .all(|member| !member.client_urls.is_empty());
+                is_announced && up.node.members_are_upgraded() && end(up) == end(&self.nodes[0].0)
+            })
+        })
+        .await;
+        end(&self.nodes[0].0)
+    }
+
     /// Stops a node as if its process were killed.
     fn kill(&mut self, at: usize) {
         drop(self.nodes.remove(at));
@@ -100,12 +120,35 @@ impl Up {
         .await;
     }
 
-    /// A lease and its remaining time, according to this node.
+    /// Renews a lease, also if there is an election, and returns its TTL in seconds.
+    async fn renew(&self, id: i64) -> i64 {
+        through_elections(async || self.node.renew_lease(id).await).await
+    }
+
+    /// The remaining time of a lease, as this node reports it to clients.
+    async fn left(&self, id: i64) -> Option<Duration> {
+        let left_ms = through_elections(async || self.node.leases_left_ms(&[id]).await).await;
+        left_ms[0].map(Duration::from_millis)
+    }
+
+    /// A lease and its remaining time, according to the replicated state.
     fn lease(&self, id: i64) -> Option<(LeaseTerm, Duration)> {
         let now_ms = self.node.clock_ms();
         let term = self.node.store().with_state(|state| state.lease(id))?;
         let left_ms = term.expires_at_ms.saturating_sub(now_ms);
         Some((term, Duration::from_millis(left_ms)))
+    }
+}
+
+/// Repeats a request that finds no leader, which can happen at any time on a busy machine.
+async fn through_elections<T, E: std::fmt::Debug>(request: impl AsyncFn() -> Result<T, E>) -> T {
+    let give_up = Instant::now() + DEADLINE;
+    loop {
+        match request().await {
+            Ok(answer) => return answer,
+            Err(error) => assert!(Instant::now() < give_up, "{error:?}"),
+        }
+        tokio::time::sleep(POLL).await;
     }
 }
 
@@ -165,29 +208,84 @@ async fn a_lease_survives_a_time_without_a_quorum() {
     .await;
 }
 
+/// Also shows that nothing is written now and then while leases are kept alive.
 #[tokio::test(flavor = "multi_thread")]
-async fn renewals_go_through_any_node_and_gather() {
+async fn renewals_through_any_node_write_nothing() {
     let cluster = Cluster::start().await;
+    let first = &cluster.nodes[0].0;
+    for id in 1..=20 {
+        first.grant(id, 60).await;
+    }
+    // On a busy machine, a leader can lose its quorum at any time, and then all leases are restarted through the log.
+    let give_up = Instant::now() + DEADLINE;
+    loop {
+        let before = cluster.settled().await;
+        let mut left = Vec::new();
+        for up in cluster.ups() {
+            cluster.clock.advance(TTL / 4);
+            let renewals = (0..100).map(|n| up.renew(n % 22));
+            for (n, ttl_s) in futures::future::join_all(renewals).await.into_iter().enumerate() {
+                assert_eq!(ttl_s, if (1..=20).contains(&(n % 22)) { 60 } else { 0 });
+            }
+            cluster.clock.advance(TTL / 4);
+            for up in cluster.ups() {
+                left.push(up.left(1).await);
+            }
+        }
+        // The passing of time is the subject: the leader looks for expired leases twice a second.
+        tokio::time::sleep(Duration::from_millis(600)).await;
+        let after = cluster.settled().await;
+        if after == before {
+            assert_eq!(left, [Some(TTL * 3 / 4); 9]);
+            return;
+        }
+        assert!(
+            Instant::now() < give_up,
+            "the log's end has moved from {before:?} to {after:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewal_outlives_the_leader_that_kept_it() {
+    let mut cluster = Cluster::start().await;
+    cluster.nodes[0].0.grant(7, 60).await;
+    cluster.settled().await;
+    for _ in 0..3 {
+        cluster.clock.advance(TTL / 2);
+        assert_eq!(cluster.nodes[0].0.renew(7).await, 60);
+    }
     let leader = cluster.leader().await;
-    let follower = &cluster.nodes[(leader + 1) % 3].0;
-    for id in 1..=100 {
-        follower.grant(id, 60).await;
+    cluster.kill(leader);
+    cluster.leader().await;
+    for up in cluster.ups() {
+        assert_eq!(up.left(7).await, Some(TTL));
+        assert!(up.node.members_are_upgraded(), "a dead member keeps its release");
     }
-    let first = follower.lease(1).unwrap().0;
-    cluster.clock.advance(Duration::from_secs(1));
-    let log_before = follower.node.status().last_log_index;
-    let renewals = (0..500).map(|n| follower.node.renew_lease(n % 102));
-    let renewed = futures::future::join_all(renewals).await;
-    for (n, ttl) in renewed.into_iter().enumerate() {
-        let exists = (1..=100).contains(&(n % 102));
-        assert_eq!(ttl.unwrap(), if exists { 60 } else { 0 });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_a_quorum_renews_nothing() {
+    let cluster = Cluster::start().await;
+    cluster.nodes[0].0.grant(7, 60).await;
+    cluster.settled().await;
+    let leader = &cluster.nodes[cluster.leader().await].0;
+    cluster.switches.set(|_, _| Passage::Still);
+    leader.node.renew_lease(7).await.unwrap_err();
+}
+
+/// Such a member may run the previous release, which only knows what is in the log.
+#[tokio::test(flavor = "multi_thread")]
+async fn renewals_go_through_the_log_while_a_member_is_unknown() {
+    let cluster = Cluster::start().await;
+    let up = &cluster.nodes[0].0;
+    up.grant(7, 60).await;
+    up.add_learner(&common::free_address()).await;
+    for up in cluster.ups() {
+        cluster.clock.advance(TTL / 4);
+        assert_eq!(up.renew(7).await, 60);
+        assert_eq!(up.lease(7).unwrap().1, TTL);
     }
-    let entries = follower.node.status().last_log_index - log_before;
-    assert!(entries < 50, "{entries} entries for 500 renewals");
-    until("renewed here too", || {
-        follower.lease(1).unwrap().0.expires_at_ms > first.expires_at_ms
-    })
-    .await;
 }
 
 /// etcd has the same minimum TTL with these timeouts.

@@ -19,7 +19,7 @@ pub struct Mistake {
 }
 
 /// All mistakes.
-pub const MISTAKES: [Mistake; 26] = [
+pub const MISTAKES: [Mistake; 28] = [
     mistake(
         "ack-before-sync",
         "the log reports a batch as durable before it is synced",
@@ -109,6 +109,16 @@ pub const MISTAKES: [Mistake; 26] = [
         "lease-clock-counts-twice",
         "the lease clock counts the time before a timestamp twice",
         "etcd #2508",
+    ),
+    mistake(
+        "lease-renewed-without-quorum",
+        "a leader renews leases without confirming that it still leads",
+        "etcd #15247",
+    ),
+    mistake(
+        "lease-renewed-while-expiring",
+        "a leader renews a lease in memory although its expiry is on the way to the log",
+        "etcd #14758",
     ),
     mistake(
         "lock-not-waited-for",

@@ -84,6 +84,8 @@ found! {
     watch_hides_compaction 141 "watches are reliable";
     lease_ended_by_stale_list 75 "leases never end early";
     lease_clock_counts_twice 0 "leases never end early";
+    lease_renewed_without_quorum 40 "leases never end early";
+    lease_renewed_while_expiring 75 "leases never end early";
     lock_not_waited_for 0 "locks have one owner at a time";
     range_torn 12 "transactions are strictly serializable";
     txn_compares_early 0 "transactions are strictly serializable";

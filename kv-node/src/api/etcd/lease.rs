@@ -1,4 +1,4 @@
-//! etcd's Lease service. `kv_core` implements leases, and `crate::cluster::lease` the clock by which they expire.
+//! etcd's Lease service. `kv_core` implements leases, and `crate::cluster::lease` their renewals and expiry.
 
 use std::pin::Pin;
 
@@ -8,11 +8,13 @@ use kv_proto::{
     Method,
     etcdserverpb::{self as pb, lease_server::Lease},
 };
+use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::watch::needs_leader;
 use crate::{
     api::{calls::Api, errors::ApiError, metrics::counted, session::Session},
+    cluster::lease::patience::{Patience, Turn},
     consensus::read_index::ReadBarrierError,
     format::types::ProposeError,
     node::Node,
@@ -81,11 +83,10 @@ impl LeaseService {
         session: &Session,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {
-        self.0.barrier().await?;
+        let left_ms = self.0.node().leases_left_ms(&[request.id]).await?[0];
         if request.keys {
             session.allow(Asked::LeaseKeys(request.id)).await?;
         }
-        let now_ms = self.0.node().clock_ms();
         let (revision, found) = self.0.node().store().with_state(|state| {
             let keys = |id| {
                 let keys = state.lease_keys(id).filter(|_| request.keys);
@@ -100,12 +101,11 @@ impl LeaseService {
             ttl: -1,
             ..pb::LeaseTimeToLiveResponse::default()
         };
-        let Some((term, keys)) = found else {
+        let (Some((term, keys)), Some(left_ms)) = (found, left_ms) else {
             return Ok(answer);
         };
-        let remaining_s = term.expires_at_ms.saturating_sub(now_ms) / 1000;
         Ok(pb::LeaseTimeToLiveResponse {
-            ttl: i64::try_from(remaining_s).unwrap_or(i64::MAX),
+            ttl: (left_ms / 1000).cast_signed().min(term.ttl_s),
             granted_ttl: term.ttl_s,
             keys,
             ..answer
@@ -124,11 +124,12 @@ impl LeaseService {
 /// Renews a lease. The TTL in the response is 0 if the lease does not exist.
 async fn keep_alive(
     session: Session,
+    turn: Turn,
     request: Result<pb::LeaseKeepAliveRequest, Status>,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let id = request?.id;
     session.allow(Asked::LeaseRenew(id)).await?;
-    let renewed = session.node().renew_lease(id).await;
+    let renewed = session.node().renew_lease_patiently(id, turn.until).await;
     let ttl = renewed.map_err(ApiError::from)?;
     Ok(pb::LeaseKeepAliveResponse {
         header: Some(session.header(session.node().store().revision())),
@@ -180,9 +181,10 @@ impl Lease for LeaseService {
         if needs_leader && !self.0.node().is_led().await {
             return Err(ApiError::from(ReadBarrierError::NoLeader).into());
         }
+        let mut patience = Patience::default();
         let answers = request
             .into_inner()
-            .map(move |request| keep_alive(session.clone(), request))
+            .map(move |request| keep_alive(session.clone(), patience.next(Instant::now()), request))
             .buffered(RENEWALS_MAX);
         let end = end(self.0.node().clone(), needs_leader);
         let under_way = Some((Box::pin(answers), Box::pin(end)));

@@ -12,8 +12,9 @@ use crate::{
     format::types::Member,
 };
 
-/// The newest version of the protocol between nodes that this release supports.
-pub(crate) const PROTOCOL: u32 = 1;
+/// The newest version of the protocol between nodes that this release supports. Nodes of version 2 keep renewals of leases in
+/// the leader's memory, and can open stores of format 4.
+pub(crate) const PROTOCOL: u32 = 2;
 /// The oldest supported version: that of the previous release, so that consecutive releases work together.
 pub(crate) const PROTOCOL_MIN: u32 = 1;
 

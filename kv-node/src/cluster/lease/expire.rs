@@ -1,17 +1,16 @@
 //! Expires leases: the leader proposes to revoke those whose TTL has elapsed.
 //!
-//! While there is no leader with a quorum, no client can renew its lease. So a new leader, or one that regained its
-//! quorum, first restarts all leases with their full TTL, as in etcd.
+//! A new leader does not know the renewals that the previous one kept in memory, and while there is no leader with a quorum,
+//! no client can renew its lease. So a new leader, or one that regained its quorum, first restarts all leases with their full
+//! TTL, as in etcd.
 
 use std::time::Duration;
 
-use kv_core::{Caller, Command, LeaseExpire, LeaseRenew, State};
-use kv_store::Store;
+use kv_core::{Caller, Command, LeaseExpire, LeaseRenew};
 use tokio::time::Instant;
 
-use crate::consensus::{
-    clock::ClusterClock, raft::leader::Leadership, read_index::ReadIndex, write::propose::Proposer,
-};
+use super::{keeper::Keeper, ledger::Due};
+use crate::consensus::write::propose::Proposer;
 
 /// Maximum number of leases that one command expires: all their keys are deleted in one step of the state machine.
 const IDS_MAX: usize = 256;
@@ -22,111 +21,124 @@ const RENEWALS_MAX: usize = 4096;
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after an attempt that failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The replicated clock advances at least this often while there are leases, so that little time is lost if all
-/// nodes stop.
+/// Shortest pause between two checks, for each lease that the first had to look at. A check looks at all leases that are kept
+/// alive, and holds up the state machine meanwhile.
+const PAUSE_PER_LEASE_US: u64 = 20;
+/// Members of the previous release tell the time left by their own clocks, which fall behind when they restart. For them, the
+/// replicated clock advances at least this often while there are leases.
 const TICK_MS: u64 = 10_000;
 /// Timeout for confirming leadership and proposing a command.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Expires leases while this node leads.
 pub(crate) struct Expiry {
-    pub(crate) store: Store,
-    pub(crate) clock: ClusterClock,
-    pub(crate) leadership: Leadership,
-    pub(crate) read_index: ReadIndex,
+    pub(crate) keeper: Keeper,
     pub(crate) proposer: Proposer,
-}
-
-/// What to do next.
-#[derive(Debug, PartialEq, Eq)]
-enum Due {
-    /// Nothing for this long.
-    Nothing(Duration),
-    /// Expire these leases. If there are none, only advance the replicated clock.
-    Now(Vec<i64>),
 }
 
 impl Expiry {
     /// Runs until it is dropped.
-    pub(crate) async fn run(mut self) {
-        // The term in which this node leads and has renewed all leases.
-        let mut renewed_in = None;
+    pub(crate) async fn run(self) {
+        let mut leadership = self.keeper.leadership.clone();
         loop {
-            let term = self
-                .leadership
-                .own_term()
-                .filter(|_| self.leadership.has_quorum());
-            // In a standby, leases end when they end in the source. After its promotion they begin anew.
-            let is_standby = self.store.with_state(|state| state.source().is_some());
-            if term.is_none() || is_standby {
-                renewed_in = None;
-                self.leadership.changed(Instant::now() + LOOK_INTERVAL).await;
-                continue;
-            }
-            if renewed_in != term {
-                match self.renew_all().await {
-                    true => renewed_in = term,
-                    false => tokio::time::sleep(RETRY_PAUSE).await,
-                }
-                continue;
-            }
-            let now_ms = self.clock.now_ms();
-            match self.store.with_state(|state| due(state, now_ms)) {
-                Due::Nothing(pause) => tokio::time::sleep(pause).await,
-                Due::Now(ids) => {
-                    if !self.expire(ids).await {
-                        tokio::time::sleep(RETRY_PAUSE).await;
-                    }
-                }
+            let pause = match leadership.own_term() {
+                Some(term) => self.step_with_quorum(term).await.unwrap_or(RETRY_PAUSE),
+                None => LOOK_INTERVAL,
+            };
+            if !pause.is_zero() {
+                leadership.changed(Instant::now() + pause).await;
             }
         }
     }
 
-    async fn renew_all(&self) -> bool {
-        let ids: Vec<i64> = self.store.with_state(|state| state.leases().collect());
+    /// Abandons a step if the quorum is lost meanwhile. Otherwise it could end when the quorum is back, and the time without
+    /// one would go unnoticed.
+    async fn step_with_quorum(&self, term: u64) -> Option<Duration> {
+        let lost = async {
+            while self.keeper.leadership.has_quorum() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = lost => {
+                self.keeper.with_ledger(term, |ledger, _, _| ledger.is_restarted = false);
+                None
+            }
+            pause = self.step(term) => pause,
+        }
+    }
+
+    /// Does what is next for the leader of `term`. Returns the pause until the next step, or `None` after a failure.
+    async fn step(&self, term: u64) -> Option<Duration> {
+        let keeper = &self.keeper;
+        // In a standby, leases end when they end in the source. After its promotion they begin anew.
+        if keeper.store.with_state(|state| state.source().is_some()) {
+            keeper.with_ledger(term, |ledger, _, _| ledger.is_restarted = false);
+            return Some(LOOK_INTERVAL);
+        }
+        let look = keeper.with_ledger(term, |ledger, state, now_ms| {
+            let is_tick_due = state.leases().len() > 0 && now_ms >= state.clock_ms() + TICK_MS;
+            let due = ledger.is_restarted.then(|| ledger.due(state, now_ms, IDS_MAX));
+            Some((due?, now_ms, is_tick_due))
+        });
+        match look.flatten() {
+            None => self.restart_all(term).await?,
+            Some((Due::Now(ids), ..)) => self.expire(term, ids).await?,
+            Some((_, _, true)) if !keeper.releases.are_current() => self.expire(term, Vec::new()).await?,
+            Some((Due::Later { next_ms, looked_at }, now_ms, _)) => {
+                let rest = Duration::from_micros(looked_at as u64 * PAUSE_PER_LEASE_US);
+                return Some(
+                    Duration::from_millis(next_ms - now_ms)
+                        .max(rest)
+                        .min(LOOK_INTERVAL),
+                );
+            }
+        }
+        Some(Duration::ZERO)
+    }
+
+    async fn restart_all(&self, term: u64) -> Option<()> {
+        // Otherwise the list could lack a lease of an earlier term.
+        self.keeper
+            .read_index
+            .barrier(Instant::now() + TIMEOUT)
+            .await
+            .ok()?;
+        let ids: Vec<i64> = self
+            .keeper
+            .with_ledger(term, |_, state, _| state.leases().collect())?;
         for ids in ids.chunks(RENEWALS_MAX) {
             let ids = ids.to_vec();
-            let command = Command::LeaseRenew(LeaseRenew { ids, now_ms: 0 });
-            let deadline = Instant::now() + TIMEOUT;
-            let renewed = self
-                .proposer
-                .propose_here(&command.by(Caller::Node), deadline)
-                .await;
-            if let Err(error) = renewed {
-                tracing::debug!(%error, "cannot renew all leases yet");
-                return false;
-            }
+            self.propose(term, Command::LeaseRenew(LeaseRenew { ids, now_ms: 0 }))
+                .await?;
         }
-        true
+        self.keeper
+            .with_ledger(term, |ledger, _, _| ledger.is_restarted = true)
     }
 
-    async fn expire(&self, ids: Vec<i64>) -> bool {
-        let deadline = Instant::now() + TIMEOUT;
-        // A leader that was disconnected or suspended learns here that it no longer leads, or that leases were
-        // renewed. Even without this check, it could not commit anything.
-        if self.read_index.barrier(deadline).await.is_err() {
-            return false;
-        }
-        let command = Command::LeaseExpire(LeaseExpire { ids, now_ms: 0 });
-        let expired = self
-            .proposer
-            .propose_here(&command.by(Caller::Node), deadline)
-            .await;
-        if let Err(error) = &expired {
-            tracing::debug!(%error, "cannot expire leases yet");
-        }
-        expired.is_ok()
+    /// Without IDs, only advances the replicated clock.
+    async fn expire(&self, term: u64, ids: Vec<i64>) -> Option<()> {
+        // A leader that was disconnected or suspended learns here that it has no quorum. An expiry that it appended
+        // nevertheless could be committed later, although the clients had no chance to renew.
+        self.keeper
+            .read_index
+            .barrier(Instant::now() + TIMEOUT)
+            .await
+            .ok()?;
+        let expire = LeaseExpire {
+            ids: ids.clone(),
+            now_ms: 0,
+        };
+        self.propose(term, Command::LeaseExpire(expire)).await?;
+        self.keeper.with_ledger(term, |ledger, _, _| ledger.settle(&ids))
     }
-}
 
-fn due(state: &State, now_ms: u64) -> Due {
-    let over = state.lease_ends().take_while(|(end_ms, _)| *end_ms <= now_ms);
-    let ids: Vec<i64> = over.take(IDS_MAX).map(|(_, id)| id).collect();
-    let Some((next_ms, _)) = state.lease_ends().next() else {
-        return Due::Nothing(LOOK_INTERVAL);
-    };
-    if !ids.is_empty() || now_ms >= state.clock_ms() + TICK_MS {
-        return Due::Now(ids);
+    async fn propose(&self, term: u64, command: Command) -> Option<()> {
+        let (command, deadline) = (command.by(Caller::Node), Instant::now() + TIMEOUT);
+        let proposed = self.proposer.propose_in_term(command, term, deadline).await;
+        let logged =
+            proposed.inspect_err(|error| tracing::debug!(%error, "cannot restart or expire leases yet"));
+        logged.ok()
     }
-    Due::Nothing(Duration::from_millis(next_ms - now_ms).min(LOOK_INTERVAL))
 }

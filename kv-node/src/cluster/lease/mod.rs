@@ -1,8 +1,48 @@
 //! Leases on a running node: renewals and expiry. What a lease is, and which keys are attached to it, is decided in
 //! `kv_core`. Time is that of [`crate::consensus::clock`].
 //!
-//! A lease never expires earlier than its TTL after the last acknowledged renewal, no matter how often the leader
-//! changes or how long there is none. Only a leader that a quorum has just confirmed expires leases.
+//! | module | contents |
+//! | --- | --- |
+//! | `patience` | how long a renewal may wait for others |
+//! | `renew` | batches the renewals that arrive at a node |
+//! | `route` | takes questions about leases to the leader |
+//! | `keeper` | answers them there |
+//! | `ledger` | what the leader remembers |
+//! | `expire` | restarts all leases in a new term, and ends those whose time is up |
+//!
+//! Grants, revocations and expiries go through the log. Renewals do not: the leader keeps them in memory, so leases that are
+//! kept alive write nothing. The deadline in the replicated state is therefore only a lower bound, and only the leader knows
+//! how long a lease has left.
+//!
+//! # Why no lease ends early
+//!
+//! A lease must last for its TTL from the moment at which a client sent a renewal that was acknowledged. Before the leader
+//! of term *R* records a renewal, it passes a read barrier: a quorum confirms that it still leads, and it applies all that
+//! is committed. An expiry is chosen by the leader of some term *E*, and is appended in that term or not at all. It is never
+//! forwarded.
+//!
+//! - *E* < *R*. The expiry is before the first entry of *R*, or is never committed, whoever leads later. So the barrier has
+//!   applied it, and the renewal finds no lease.
+//! - *E* > *R*. The leader of *E* was elected after the renewal was sent, or the quorum would not have confirmed. It chooses
+//!   nothing before it has applied all earlier terms and then restarted every lease with its full TTL. It makes no
+//!   difference whether the leader of *R* died, was paused or handed over, or is the same node.
+//! - *E* = *R*. Both happen in one process, because a restarted leader needs a new term, and under the lock of the ledger.
+//!   If the renewal is first, the lease is not chosen. Otherwise the lease is marked until its expiry has been applied, also
+//!   while the outcome of that is unknown, and renewals of a marked lease go through the log. The order there decides: the
+//!   state machine skips a lease whose replicated deadline has not passed, and a renewal after the expiry finds no lease.
+//!
+//! Nothing else in the state machine looks at a deadline. A lease that is revoked and granted again under its ID has a new
+//! replicated deadline, which protects it from an expiry that was meant for its predecessor.
+//!
+//! # Mixed releases
+//!
+//! Nodes of the previous release take the replicated deadline for the real one: they report it to clients, and as leaders
+//! they do not tie an expiry to the term in which they chose it. So renewals go through the log until all members are known
+//! to run this release ([`super::releases`]). Both ways can be mixed freely, because the later deadline counts.
 
 pub(crate) mod expire;
+pub(crate) mod keeper;
+mod ledger;
+pub(crate) mod patience;
 pub(crate) mod renew;
+pub(crate) mod route;

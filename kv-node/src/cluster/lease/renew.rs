@@ -1,28 +1,38 @@
-//! Batches lease renewals: all that are waiting on a node go into one command.
+//! Batches lease renewals: all that are waiting on a node go to the leader together.
 //!
-//! A renewal is written to the log, so the next leader knows about it. While one command is in progress, new renewals
-//! are collected for the next one. Thousands of leases therefore need only a few commands per second.
+//! While one batch is in progress, new renewals are collected for the next. Those that the leader cannot keep in memory are
+//! written to the log, in one command.
 
 use std::collections::BTreeMap;
 
 use kv_core::{Caller, Command, LeaseRenew, Outcome, Response};
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
-use crate::{consensus::write::propose::Proposer, format::types::ProposeError, runtime::batch::gather};
+use super::{
+    keeper::Question,
+    route::{IDS_MAX, Route},
+};
+use crate::{
+    consensus::{read_index::ReadBarrierError, write::propose::Proposer},
+    format::types::ProposeError,
+    runtime::batch::gather,
+};
 
 /// Maximum number of renewals waiting on one node. Further ones get `etcdserver: too many requests`.
 pub(crate) const PENDING_MAX: usize = 16384;
-/// Maximum number of leases in one command.
-const IDS_MAX: usize = 4096;
+/// A batch of this size waits for no more renewals: its messages are a small part of its cost.
+const BATCH_ENOUGH: usize = 16;
 
 /// TTL in seconds; 0 if there is no such lease.
 type Renewed = Result<i64, ProposeError>;
 
 struct RenewRequest {
     id: i64,
+    /// Until when it may wait for others.
+    until: Instant,
     answer: oneshot::Sender<Renewed>,
 }
 
@@ -33,21 +43,22 @@ pub(crate) struct Renewer {
 }
 
 impl Renewer {
-    /// Starts the task that proposes the batches, each with this `timeout`. Must be called inside a tokio runtime.
-    pub(crate) fn start(proposer: Proposer, timeout: Duration) -> Renewer {
+    /// Starts the task that sends the batches. Must be called inside a tokio runtime.
+    pub(crate) fn start(route: Route, proposer: Proposer) -> Renewer {
         let (queue, waiting) = mpsc::channel(PENDING_MAX);
-        kv_process::spawn(run(proposer, timeout, waiting));
+        kv_process::spawn(run(route, proposer, waiting));
         Renewer { queue }
     }
 
-    /// Restarts the lease's TTL and returns it in seconds, or 0 if there is no such lease.
+    /// Restarts the lease's TTL and returns it in seconds, or 0 if there is no such lease. The renewal may wait for
+    /// others `until` then.
     ///
     /// # Errors
     /// See [`ProposeError`]. If the outcome is unknown, the lease may have been renewed.
-    pub(crate) async fn renew(&self, id: i64) -> Result<i64, ProposeError> {
+    pub(crate) async fn renew(&self, id: i64, until: Instant) -> Result<i64, ProposeError> {
         let (answer, renewed) = oneshot::channel();
         self.queue
-            .try_send(RenewRequest { id, answer })
+            .try_send(RenewRequest { id, until, answer })
             .map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => ProposeError::TooManyRequests,
                 mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
@@ -56,9 +67,10 @@ impl Renewer {
     }
 }
 
-async fn run(proposer: Proposer, timeout: Duration, mut queue: mpsc::Receiver<RenewRequest>) {
+async fn run(route: Route, proposer: Proposer, mut queue: mpsc::Receiver<RenewRequest>) {
     let mut round = Vec::new();
     while gather(&mut queue, &mut round, IDS_MAX).await {
+        linger(&mut queue, &mut round).await;
         // Renewals whose callers are gone are dropped.
         round.retain(|waiting| !waiting.answer.is_closed());
         // Each lease is renewed only once, even if several callers wait for it.
@@ -68,8 +80,8 @@ async fn run(proposer: Proposer, timeout: Duration, mut queue: mpsc::Receiver<Re
         if ids.is_empty() {
             continue;
         }
-        let renewed = renew(&proposer, ids, timeout).await;
-        for RenewRequest { id, answer } in round.drain(..) {
+        let renewed = renew(&route, &proposer, &ids).await;
+        for RenewRequest { id, answer, .. } in round.drain(..) {
             let ttl_s = match &renewed {
                 Ok(ttls_s) => Ok(ttls_s.get(&id).copied().unwrap_or(0)),
                 Err(error) => Err(*error),
@@ -80,19 +92,59 @@ async fn run(proposer: Proposer, timeout: Duration, mut queue: mpsc::Receiver<Re
     }
 }
 
-async fn renew(
+/// Adds renewals to a batch for as long as all in it can wait.
+async fn linger(queue: &mut mpsc::Receiver<RenewRequest>, round: &mut Vec<RenewRequest>) {
+    while round.len() < BATCH_ENOUGH
+        && let Some(until) = round.iter().map(|waiting| waiting.until).min()
+        && until > Instant::now()
+    {
+        let room = IDS_MAX - round.len();
+        match tokio::time::timeout_at(until, queue.recv_many(round, room)).await {
+            Ok(0) | Err(_) => return,
+            Ok(_) => {}
+        }
+    }
+}
+
+/// Returns the TTLs by ID.
+async fn renew(route: &Route, proposer: &Proposer, ids: &[i64]) -> Result<BTreeMap<i64, i64>, ProposeError> {
+    let deadline = route.deadline();
+    let told = route.ask(Question::Renew, ids, deadline).await;
+    let told = told.map_err(|error| match error {
+        ReadBarrierError::NoLeader => ProposeError::NoLeader,
+        ReadBarrierError::TooManyRequests => ProposeError::TooManyRequests,
+        ReadBarrierError::TimedOut => ProposeError::TimedOut,
+        ReadBarrierError::Stopped => ProposeError::Stopped,
+    })?;
+    let (mut ttls_s, mut rest) = (BTreeMap::new(), Vec::new());
+    for (&id, ttl_s) in ids.iter().zip(told) {
+        match ttl_s {
+            Some(ttl_s) => ttls_s.extend([(id, ttl_s.cast_signed())]),
+            None => rest.push(id),
+        }
+    }
+    if !rest.is_empty() {
+        match renew_in_log(proposer, rest, deadline).await {
+            Ok(logged) => ttls_s.extend(logged),
+            // The others were renewed, so the batch must not be reported as not executed.
+            Err(error) if !error.is_unknown() && !ttls_s.is_empty() => return Err(ProposeError::LeaderLost),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(ttls_s)
+}
+
+async fn renew_in_log(
     proposer: &Proposer,
     ids: Vec<i64>,
-    timeout: Duration,
+    deadline: Instant,
 ) -> Result<BTreeMap<i64, i64>, ProposeError> {
     // The callers' permissions were checked when their requests arrived.
     let command = Command::LeaseRenew(LeaseRenew {
         ids: ids.clone(),
         now_ms: 0,
     });
-    let Outcome { result, .. } = proposer
-        .propose(&command.by(Caller::Node), Instant::now() + timeout)
-        .await?;
+    let Outcome { result, .. } = proposer.propose(&command.by(Caller::Node), deadline).await?;
     match result {
         Ok(Response::LeaseRenew { ttls_s }) if ttls_s.len() == ids.len() => {
             Ok(ids.into_iter().zip(ttls_s).collect())

@@ -301,6 +301,21 @@ impl Network {
     /// # Errors
     /// If the member has no usable peer URL.
     pub fn connect(&self, target: u64, member: &Member) -> Result<Client, Status> {
+        let stamp = Stamp {
+            cluster: self.cluster_id.into(),
+            source: self.node_id.into(),
+            target: target.into(),
+        };
+        Ok(
+            PeerClient::with_interceptor(self.transport(target, member)?, stamp)
+                // Each frame in a response is limited, but not their number.
+                .max_decoding_message_size(usize::MAX)
+                .max_encoding_message_size(format::MAX_FRAME_BYTES),
+        )
+    }
+
+    /// Like [`Network::connect`], for any service of the peer port.
+    pub(crate) fn transport(&self, target: u64, member: &Member) -> Result<Transport, Status> {
         let member = self.known.lock().found(target, member);
         let url = member
             .peer_urls
@@ -315,22 +330,12 @@ impl Network {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let stamp = Stamp {
-            cluster: self.cluster_id.into(),
-            source: self.node_id.into(),
-            target: target.into(),
-        };
         let connector = Connector {
             tls: self.tls.clone(),
             alpn: Alpn::Http2,
             server_name: None,
         };
-        Ok(
-            PeerClient::with_interceptor(counted((self.dial)(endpoint, connector), target), stamp)
-                // Each frame in a response is limited, but not their number.
-                .max_decoding_message_size(usize::MAX)
-                .max_encoding_message_size(format::MAX_FRAME_BYTES),
-        )
+        Ok(counted((self.dial)(endpoint, connector), target))
     }
 
     /// The shared client for forwarding requests to `target`.

@@ -122,20 +122,27 @@ impl Proposer {
         result.unwrap_or(Err(ProposeError::NoLeader))
     }
 
-    /// Proposes a validated command, but only if this node leads.
+    /// Proposes a small command with a timestamp, but only if this node leads in `term`, and waits until it is applied.
     ///
     /// # Errors
-    /// See [`Proposer::propose`]; [`ProposeError::NoLeader`] if this node does not lead.
-    pub(crate) async fn propose_here(
+    /// See [`Proposer::propose`]; [`ProposeError::NoLeader`] if this node does not lead in that term.
+    pub(crate) async fn propose_in_term(
         &self,
-        command: &Command,
+        mut command: Command,
+        term: u64,
         deadline: Instant,
-    ) -> Result<Outcome, ProposeError> {
-        let proposal = Proposal::new(command).map_err(|_| ProposeError::TooLarge)?;
-        match self.here(proposal, command, deadline).await {
-            Attempt::Done(outcome) => Ok(outcome),
-            Attempt::NotLeader => Err(ProposeError::NoLeader),
-            Attempt::Failed(error) => Err(error),
+    ) -> Result<(), ProposeError> {
+        if self.space.log_is_behind() {
+            return Err(ProposeError::TooManyRequests);
+        }
+        command.stamp(self.clock.stamp(term).ok_or(ProposeError::NoLeader)?);
+        let proposal = Proposal::new(&command).map_err(|_| ProposeError::TooLarge)?;
+        match tokio::time::timeout_at(deadline, self.submitter.submit_in_term(proposal, term)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(SubmitError::NotLeader)) => Err(ProposeError::NoLeader),
+            Ok(Err(SubmitError::Stopped)) => Err(ProposeError::Stopped),
+            Ok(Err(SubmitError::Lost)) => Err(ProposeError::LeaderLost),
+            Err(_) => Err(ProposeError::TimedOut),
         }
     }
 

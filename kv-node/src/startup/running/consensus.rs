@@ -11,7 +11,12 @@ use tokio_util::task::TaskTracker;
 use super::{Running, error::RunError};
 use crate::{
     cli::config::Config,
-    cluster::{control::ControlClient, lease::renew::Renewer, membership::Membership},
+    cluster::{
+        control::ControlClient,
+        lease::{keeper::Keeper, renew::Renewer, route::Route},
+        membership::Membership,
+        releases::Releases,
+    },
     consensus::{
         clock::ClusterClock,
         peer::network::Network,
@@ -85,13 +90,22 @@ impl Running {
         let proposer = Proposer::new(
             raft.clone(),
             leadership.clone(),
-            network,
+            network.clone(),
             read_index.clone(),
             space.clone(),
             clock.clone(),
             timeout,
         );
-        let renewer = Renewer::start(proposer.clone(), timeout);
+        let releases = Releases::new(ids.cluster_id, &raft, client.clone());
+        let keeper = Keeper::new(
+            store.clone(),
+            clock.clone(),
+            leadership.clone(),
+            read_index.clone(),
+            releases.clone(),
+        );
+        let leases = Route::new(ids.cluster_id, keeper, network, timeout);
+        let renewer = Renewer::start(leases.clone(), proposer.clone());
         let membership = Membership::new(
             ids.cluster_id,
             raft.clone(),
@@ -119,6 +133,8 @@ impl Running {
                 read_index,
                 clock,
                 renewer,
+                leases,
+                releases,
                 space,
                 membership,
                 instruments,

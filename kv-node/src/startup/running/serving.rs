@@ -82,6 +82,7 @@ impl Running {
         let calls = self.control.add_to(Calls::when_up());
         let calls = corruption::add_to(calls, cluster_id, inner.store.clone());
         let calls = rolled_back::add_to(calls, cluster_id, network.promises());
+        let calls = inner.leases.add_to(calls);
         let calls = overview.add_to(calls);
         self.peers.set(Front {
             path: "/quorate.peer.v1.Peer/",
@@ -165,11 +166,9 @@ impl Running {
                 self.config.log_bytes_max,
             ),
         );
+        self.background(node, inner.releases.clone().follow());
         let expiry = Expiry {
-            store: inner.store.clone(),
-            clock: inner.clock.clone(),
-            leadership: inner.leadership.clone(),
-            read_index: inner.read_index.clone(),
+            keeper: inner.leases.keeper().clone(),
             proposer: inner.proposer.clone(),
         };
         self.background(node, expiry.run());
