@@ -1,6 +1,9 @@
 //! Data and messages of other releases.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicUsize, Ordering},
+};
 
 use axum::{Router, body::Body, routing::get};
 use kv_node::{
@@ -184,4 +187,70 @@ impl Up {
             }
         }
     }
+}
+
+/// Gives a node the empty store of format 3 that the previous release would have created.
+fn with_store_of_format_3() -> Env {
+    let real = Env::real();
+    let open = real.store.clone();
+    let store = move |dir: &Path, cluster_id| {
+        let text = "quorate store 3\ngeneration 1\ndurable 0\n";
+        let current = format!("{text}checksum {:08x}\n", crc32c::crc32c(text.as_bytes()));
+        std::fs::create_dir_all(dir).unwrap();
+        std::fs::write(dir.join("CURRENT"), current).unwrap();
+        open(dir, cluster_id)
+    };
+    Env {
+        store: Arc::new(store),
+        ..real
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
+    let root = tempfile::tempdir().unwrap();
+    let machines = ["n0", "n1", "n2"].map(|name| Machine::new(root.path(), name));
+    let list = static_list(&machines[..2]);
+    let first = start(machines[0].config("n0", list.clone()));
+    let second = start(machines[1].config("n1", list.clone()));
+    let (first, second) = tokio::join!(first, second);
+    let learner = first.add_learner(&machines[2].peer).await;
+    second.stop().await;
+    std::fs::remove_dir_all(machines[1].dir.join("store")).unwrap();
+    let second = start_in(with_store_of_format_3(), machines[1].config("n1", list)).await;
+    second.put("a", "1").await;
+    assert!(
+        !second.node.members_are_upgraded(),
+        "the learner does not respond"
+    );
+
+    let hello = reqwest::get(format!("http://{}/quorate/hello", machines[0].peer)).await;
+    let mut hello: Value = hello.unwrap().json().await.unwrap();
+    (hello["seen"]["node_id"], hello["protocol"]) = (json!(learner), json!(1));
+    let (hello, asked) = (Arc::new(Mutex::new(hello)), Arc::new(AtomicUsize::new(0)));
+    let (answer, count) = (hello.clone(), asked.clone());
+    let answer = async move || {
+        count.fetch_add(1, Ordering::SeqCst);
+        answer.lock().unwrap().to_string()
+    };
+    let server = former_release(
+        &machines[2].peer,
+        Router::new().route("/quorate/hello", get(answer)),
+    )
+    .await;
+    until("the learner was asked repeatedly", || {
+        asked.load(Ordering::SeqCst) >= 3
+    })
+    .await;
+    assert!(!second.node.members_are_upgraded() && !second.node.store().format_is_current());
+
+    hello.lock().unwrap()["protocol"] = json!(2);
+    until("the store is upgraded", || {
+        second.node.store().format_is_current()
+    })
+    .await;
+    assert_eq!(second.get("a").await.unwrap(), "1");
+    server.abort();
+    first.stop().await;
+    second.stop().await;
 }

@@ -5,6 +5,7 @@ pub(crate) mod alarms;
 pub(crate) mod backup;
 pub(crate) mod compaction;
 pub(crate) mod corruption;
+pub(crate) mod format;
 pub(crate) mod log_size;
 pub(crate) mod retention;
 pub(crate) mod schedule;

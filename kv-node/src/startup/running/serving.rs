@@ -24,7 +24,7 @@ use crate::{
     data_dir::quota::FreeBytes,
     node::{
         Ids, Node,
-        maintenance::{alarms, compaction, corruption, log_size, schedule, sweep},
+        maintenance::{alarms, compaction, corruption, format, log_size, schedule, sweep},
     },
     overview::{self, Overview},
     runtime::{blocking::block_in_place, wall_clock::UnixClock},
@@ -167,6 +167,7 @@ impl Running {
             ),
         );
         self.background(node, inner.releases.clone().follow());
+        self.background(node, format::upgrade(node.clone()));
         let expiry = Expiry {
             keeper: inner.leases.keeper().clone(),
             proposer: inner.proposer.clone(),

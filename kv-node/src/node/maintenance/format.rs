@@ -1,0 +1,35 @@
+//! Changes the store to the format of this release once all members run it. Until then, every member can go back to the
+//! previous release, which cannot open that format.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::{node::Node, runtime::blocking::spawn_blocking};
+
+/// Pause between two checks.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns once the store has the current format.
+pub(crate) async fn upgrade(node: Node) {
+    while !node.store().format_is_current() {
+        tokio::time::sleep(LOOK_INTERVAL).await;
+        if !all_are_upgraded(&node).await {
+            continue;
+        }
+        let store = node.store().clone();
+        match spawn_blocking(move || store.upgrade_format()).await {
+            Ok(Ok(())) => tracing::info!(
+                "all members are upgraded, so the store has changed its format: the previous release can no longer open it"
+            ),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot change the format of the store yet"),
+            Err(_) => return,
+        }
+    }
+}
+
+async fn all_are_upgraded(node: &Node) -> bool {
+    let deadline = Instant::now() + node.limits().request_timeout;
+    // A node that is behind may not know all members.
+    node.members_are_upgraded() && node.read_barrier(deadline).await.is_ok() && node.members_are_upgraded()
+}
