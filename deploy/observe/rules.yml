@@ -92,6 +92,16 @@ groups:
           summary: The member {{ $labels.instance }} no longer applies entries, so its clients' requests fail.
           description: Check whether the disk of its store is full or stuck. Its log has the details.
 
+      - alert: QuorateStoreDamaged
+        expr: >-
+          quorate_store_damaged{job="quorate"} == 1
+          or increase(quorate_store_scrub_failures_total{job="quorate"}[2h]) > 0
+        labels: {severity: critical}
+        annotations:
+          runbook_url: docs/operating/runbooks.md#quoratestoredamaged
+          summary: The member {{ $labels.instance }} has found damaged or unreadable data on its disk.
+          description: Check its disk. If it is the only member, do not restart it, and do not compact, before you have read the runbook.
+
       - alert: QuorateHeartbeatsLost
         expr: >-
           rate(etcd_network_peer_sent_failures_total{job="quorate"}[5m])

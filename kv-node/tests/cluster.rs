@@ -12,6 +12,8 @@ mod autopilot;
 mod backup;
 #[path = "cluster/corruption.rs"]
 mod corruption;
+#[path = "cluster/damage.rs"]
+mod damage;
 #[path = "cluster/errors.rs"]
 mod errors;
 #[path = "cluster/formats.rs"]

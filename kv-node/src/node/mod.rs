@@ -339,6 +339,7 @@ impl Node {
         if space.is_exhausted() && !alarms.iter().any(is_own) {
             errors.push("NOSPACE".to_owned());
         }
+        errors.extend(store.damage().map(|what| StoreFault::Damaged(what).to_string()));
         let size = store.size().unwrap_or_default();
         Status {
             leader: self.inner.leadership.alive(&metrics),
@@ -489,7 +490,9 @@ impl Node {
                 },
                 _ = refused.changed() => {}
                 _ = look.tick() => match self.store().trouble() {
-                    Some(StoreFault::NoSpace { .. }) | None => {}
+                    Some(StoreFault::NoSpace { .. }) | None => if let Some(damage) = self.repairable_damage() {
+                        return damage.to_string();
+                    },
                     Some(fault) => return fault.to_string(),
                 },
             }

@@ -18,7 +18,7 @@ use metrics::{
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use parking_lot::Mutex;
 
-use super::{leases, operations};
+use super::{leases, operations, scrub};
 
 /// How often samples are merged into the buckets of their histograms, so that they do not accumulate if the metrics
 /// are never scraped.
@@ -149,6 +149,7 @@ fn describe_process() {
     );
     leases::describe();
     operations::describe();
+    scrub::describe();
     slow_applies().increment(0);
     for name in [HEARTBEAT_FAILURES, FAILED_READ_INDEXES, SLOW_READ_INDEXES] {
         counter!(name).increment(0);

@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | `metrics` | the Prometheus recorder of the process, and the metrics of disk, network and Raft |
 //! | `operations`, `leases` | counts of what the applied commands did |
+//! | `scrub` | the progress of verifying the store |
 //! | `instruments` | what the console shows: durations of requests, stages of log entries, busy keys, the timeline |
 //!
 //! Metrics that need the types of the API are in `api::metrics`: calls by gRPC code, and gauges that are read from the
@@ -15,3 +16,4 @@ pub(crate) mod instruments;
 pub(crate) mod leases;
 pub(crate) mod metrics;
 pub(crate) mod operations;
+pub(crate) mod scrub;

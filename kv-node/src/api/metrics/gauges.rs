@@ -23,6 +23,7 @@ pub(super) struct Gauges {
     store_bytes: Gauge,
     db_total: Gauge,
     db_in_use: Gauge,
+    damaged: Gauge,
     quota: Gauge,
     revision: Gauge,
     compacted: Gauge,
@@ -52,6 +53,7 @@ impl Gauges {
             store_bytes: gauge!("quorate_store_disk_bytes"),
             db_total: gauge!("etcd_mvcc_db_total_size_in_bytes"),
             db_in_use: gauge!("etcd_mvcc_db_total_size_in_use_in_bytes"),
+            damaged: gauge!("quorate_store_damaged"),
             quota: gauge!("etcd_server_quota_backend_bytes"),
             revision: gauge!("etcd_debugging_mvcc_current_revision"),
             compacted: gauge!("etcd_debugging_mvcc_compact_revision"),
@@ -84,6 +86,7 @@ impl Gauges {
         self.store_bytes.set(status.db_size_bytes as f64);
         self.db_total.set(status.etcd_db_size_bytes() as f64);
         self.db_in_use.set(status.db_used_bytes as f64);
+        flag(&self.damaged, node.store().damage().is_some());
         self.quota.set(status.quota_bytes as f64);
         self.revision.set(status.revision as f64);
         self.compacted.set(node.store().compacted() as f64);
@@ -142,6 +145,10 @@ pub(super) fn describe() {
     describe_gauge!(
         "etcd_server_proposals_applied_total",
         "Index of the last applied log entry."
+    );
+    describe_gauge!(
+        "quorate_store_damaged",
+        "1 while the store is known to be damaged, else 0."
     );
     describe_gauge!("quorate_raft_term", "Current Raft term.");
     describe_gauge!("quorate_raft_last_index", "Index of the last log entry.");

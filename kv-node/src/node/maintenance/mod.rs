@@ -1,5 +1,5 @@
-//! What a node does besides serving requests: it limits its disk usage, compacts old revisions, compares itself with the
-//! other members, raises alarms, and streams backups.
+//! What a node does besides serving requests: it limits its disk usage, compacts old revisions, verifies its store,
+//! compares itself with the other members, raises alarms, and streams backups.
 
 pub(crate) mod alarms;
 pub(crate) mod backup;
@@ -9,4 +9,5 @@ pub(crate) mod format;
 pub(crate) mod log_size;
 pub(crate) mod retention;
 pub(crate) mod schedule;
+pub(crate) mod scrub;
 pub(crate) mod sweep;

@@ -23,7 +23,7 @@ use kv_serve::Listener;
 use kv_store::{EngineError, StoreFault};
 use kv_tls::{ClientTls, ServerTls};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 mod consensus;
@@ -97,6 +97,7 @@ pub(crate) async fn run_as(
 ) -> Result<(), RunError> {
     tokio::pin!(shutdown);
     let mut has_run = false;
+    let mut repaired: Option<Instant> = None;
     loop {
         match Box::pin(run_once(
             config.clone(),
@@ -110,6 +111,13 @@ pub(crate) async fn run_as(
             Ok(Ended::ToStartAgain(why)) => {
                 tracing::warn!("restarting from the data directory: {why}");
                 has_run = true;
+            }
+            Ok(Ended::Damaged(fault)) => {
+                if repaired.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL_MIN) {
+                    return Err(RunError::Failed(fault.to_string()));
+                }
+                tracing::error!("restarting to verify the store, and to rebuild it if necessary: {fault}");
+                (has_run, repaired) = (true, Some(Instant::now()));
             }
             // The disk is full again.
             Err(error) if has_run && error.is_full_disk() => {
@@ -132,11 +140,16 @@ const STOP_WITHIN: Duration = Duration::from_secs(25);
 /// How often a node whose disk was full tries to start again.
 const ROOM_RETRY: Duration = Duration::from_secs(1);
 
+/// A node that finds damage again within this time exits, so that a failing disk does not hide behind restarts.
+const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(10 * 60);
+
 /// Why a node stopped without an error.
 enum Ended {
     Asked,
     /// The store only has to be reopened, or the next start decides what becomes of the member.
     ToStartAgain(String),
+    /// The next start verifies the whole store.
+    Damaged(StoreFault),
 }
 
 async fn run_once(
@@ -179,11 +192,21 @@ async fn run_once(
         running.leave(&node).await;
     }
     let trouble = node.store().trouble();
+    let damage = failure
+        .as_ref()
+        .and(node.store().damage())
+        .map(StoreFault::Damaged);
+    if damage.is_some() {
+        block_in_place(|| node.store().distrust());
+    }
     let is_rolled_back = running.local.lock().identity().rolled_back;
     running.stop(&node).await;
     // Dropping the last reference closes the store. This can hang as well, so the deadline still applies.
     drop(node);
     drop(deadline);
+    if let Some(fault) = damage {
+        return Ok(Ended::Damaged(fault));
+    }
     match (failure, trouble) {
         (None, _) => Ok(Ended::Asked),
         (Some(_), _) if is_rolled_back => Ok(Ended::ToStartAgain("it is an older copy".to_owned())),

@@ -24,7 +24,7 @@ use crate::{
     data_dir::quota::FreeBytes,
     node::{
         Ids, Node,
-        maintenance::{alarms, compaction, corruption, format, log_size, schedule, sweep},
+        maintenance::{alarms, compaction, corruption, format, log_size, schedule, scrub, sweep},
     },
     overview::{self, Overview},
     runtime::{blocking::block_in_place, wall_clock::UnixClock},
@@ -142,6 +142,7 @@ impl Running {
         let dir = self.config.data_dir.clone();
         self.background(node, inner.space.clone().watch(dir, free_bytes));
         self.background(node, alarms::run(node.clone()));
+        self.background(node, scrub::run(inner.store.clone(), unix_time.clone()));
         if let Some(retention) = self.config.retention {
             let dir = self.config.data_dir.clone();
             self.background(node, compaction::run(node.clone(), retention, dir, unix_time));
