@@ -34,7 +34,7 @@ pub(crate) struct Caches {
     log: u64,
     /// Values that were read or written recently.
     values: u64,
-    /// Pages of the engine. They serve only values that are not in the cache above.
+    /// Pages of the engine. They serve only writes, and small values that are not in the cache above.
     pages: u64,
 }
 
@@ -45,7 +45,8 @@ impl Caches {
         Caches {
             log: eighth,
             values: bytes - 2 * eighth,
-            pages: eighth,
+            // In memory, a page takes several times the bytes that the engine counts.
+            pages: eighth / 4,
         }
     }
 
