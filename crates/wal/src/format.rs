@@ -120,6 +120,15 @@ impl RecordHeader {
     }
 }
 
+/// Whether a part of a payload looks like the start of a record. Clients choose these bytes, and could give them the
+/// checksum and sequence number of a later segment.
+pub(crate) fn imitates_record(payload: &[u8]) -> bool {
+    let (words, _) = payload.as_chunks::<8>();
+    words
+        .iter()
+        .any(|word| word[1..4] == MARK && Kind::from_byte(word[0]).is_some())
+}
+
 /// Verifies the checksum of a whole record (fixed part, payload, padding) at `offset`.
 pub(crate) fn checksum_ok(seed: u32, offset: u32, record: &[u8]) -> bool {
     record.len() >= RECORD_HEADER_BYTES as usize && u32_at(record, 0) == checksum(seed, offset, &record[4..])

@@ -33,7 +33,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::{OpenError, WriteError};
 use crate::format::{
     FORMAT_VERSION, HEADER_BLOCK_BYTES, HeaderError, LogState, NUMBER_MAX, SEGMENT_MAX, SegmentHeader,
-    encoded_bytes, segment_seed,
+    encoded_bytes, imitates_record, segment_seed,
 };
 use crate::index::LogIndex;
 use crate::names::{SPARE_NAMES, file_name, parse_name};
@@ -159,6 +159,7 @@ fn read(disk: &dyn Disk, options: &Options, numbers: &[u32]) -> Result<Recovered
             file: Arc::clone(file),
             bytes: header.segment_bytes,
             max_index: walk.max_index,
+            has_imitation: walk.has_imitation,
             is_recycled: header.is_recycled,
         });
     }
@@ -269,6 +270,7 @@ struct Tail {
 struct Walk {
     tail: Tail,
     max_index: Option<u64>,
+    has_imitation: bool,
 }
 
 /// Replays one segment. `known_end` is the end of its records, if there is a segment after it.
@@ -290,7 +292,7 @@ fn walk(
         is_torn: false,
         marked: false,
     };
-    let mut max_index = None;
+    let (mut max_index, mut has_imitation) = (None, false);
     while known_end != Some(tail.end) {
         let found = match scanner.record(tail.end).map_err(reading())? {
             Ok(found) => found,
@@ -322,9 +324,14 @@ fn walk(
             .apply(header.segment, tail.end, &found)
             .map_err(|error| damaged(tail.end, &error.to_string()))?;
         max_index = max_index.max(entry);
+        has_imitation |= imitates_record(found.payload);
         tail.end += encoded_bytes(payload_bytes);
     }
-    Ok(Walk { tail, max_index })
+    Ok(Walk {
+        tail,
+        max_index,
+        has_imitation,
+    })
 }
 
 /// Rewrites and syncs the records that may not be durable yet, and overwrites what follows them with zeros.

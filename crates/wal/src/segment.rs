@@ -26,6 +26,9 @@ pub(crate) struct Segment {
     pub(crate) max_index: Option<u64>,
     /// See [`SegmentHeader::is_recycled`].
     pub(crate) is_recycled: bool,
+    /// Whether a payload in it [imitates a record](crate::format::imitates_record). Left over in a recycled segment,
+    /// that could pass for the proof of a lost write, and the log would not open.
+    pub(crate) has_imitation: bool,
 }
 
 struct Spare {
@@ -80,10 +83,12 @@ impl Spares {
         Ok(())
     }
 
-    /// Keeps a purged segment as a spare. Deletes it instead if there are enough, if it has another size, or if a
-    /// reader still holds it and must find its entries there.
+    /// Keeps a purged segment as a spare. Deletes it instead if there are enough, if it has another size or an
+    /// imitation, or if a reader still holds it and must find its entries there.
     pub(crate) fn recycle(&mut self, disk: &dyn Disk, segment: &Segment) -> io::Result<()> {
-        let is_fit = segment.bytes == self.segment_bytes && Arc::strong_count(&segment.file) == 1;
+        let is_fit = segment.bytes == self.segment_bytes
+            && !segment.has_imitation
+            && Arc::strong_count(&segment.file) == 1;
         let Some(name) = SPARE_NAMES.get(self.ready.len()).filter(|_| is_fit) else {
             return remove_segment(disk, segment.number);
         };
@@ -141,6 +146,7 @@ impl Spares {
             file: self.ready.remove(last).file,
             bytes: header.segment_bytes,
             max_index: None,
+            has_imitation: false,
             is_recycled: header.is_recycled,
         })
     }

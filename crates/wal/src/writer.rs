@@ -16,7 +16,7 @@ use crate::disk::Disk;
 use crate::error::{Failure, WriteError};
 use crate::format::{
     HEADER_BLOCK_BYTES, Kind, LogState, NUMBER_MAX, PAGE_BYTES, Placement, SEGMENT_MAX, SegmentHeader,
-    encode, encode_position, encoded_bytes, entry_payload_bytes, segment_seed, zeros_end,
+    encode, encode_position, encoded_bytes, entry_payload_bytes, imitates_record, segment_seed, zeros_end,
 };
 use crate::options::{Options, SyncObserver};
 use crate::recovery::End;
@@ -214,8 +214,9 @@ impl Writer {
                 payload_bytes = entry.payload.len() as u32;
                 self.state.last = Some(entry.position);
                 let active = self.segments.len() - 1;
-                let max_index = &mut self.segments[active].max_index;
-                *max_index = (*max_index).max(Some(entry.position.index));
+                let active = &mut self.segments[active];
+                active.max_index = active.max_index.max(Some(entry.position.index));
+                active.has_imitation |= imitates_record(&entry.payload);
             }
             Record::Vote(vote) => {
                 encode(buffer, placement, Kind::Vote, &[vote]);

@@ -130,6 +130,28 @@ fn a_log_that_is_purged_needs_no_new_space() {
 }
 
 #[test]
+fn a_segment_in_which_an_entry_imitates_a_record_is_not_recycled() {
+    let imitation = [&[0; 8][..], b"\x06qWr", &[0; 12]].concat();
+    for (payload, is_recycled) in [(&imitation[..], false), (&imitation[1..], true)] {
+        for is_reopened in [false, true] {
+            let disk = SimDisk::new();
+            let mut wal = open(&disk).0;
+            wal.append(vec![entry(1, 0, payload)], |_| {});
+            assert_eq!(wal.drive(), Driven::Worked);
+            if is_reopened {
+                wal.close();
+                wal = open(&disk).0;
+            }
+            append(&wal, 20);
+            purge_all(&wal);
+            let files = disk.list().unwrap();
+            let has_it = |name: &String| disk.contents(name).unwrap()[4096 + 40..].starts_with(payload);
+            assert_eq!(files.iter().any(has_it), is_recycled, "{files:?}");
+        }
+    }
+}
+
+#[test]
 fn spares_give_way_if_overwriting_needs_space() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);
