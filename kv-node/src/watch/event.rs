@@ -42,11 +42,11 @@ pub struct Event {
 }
 
 /// Approximate memory use of an event, without its key and value.
-const OVERHEAD_BYTES: usize = 256;
+const EVENT_OVERHEAD_BYTES: usize = 256;
 
 /// The approximate memory use of the event of a record.
 pub(super) fn bytes_of(record: &Record) -> usize {
-    OVERHEAD_BYTES
+    EVENT_OVERHEAD_BYTES
         + match record {
             Record::Put(kv) => kv.key.len() + kv.value.len(),
             Record::Delete { key } => key.len(),

@@ -29,7 +29,7 @@ pub(super) const SLICE_BYTES_MIN: usize = 8 << 10;
 /// Memory for the runs that are kept, in bytes.
 const RUNS_BYTES_MAX: usize = 4 << 20;
 /// Approximate memory use of a run, without its events.
-const OVERHEAD_BYTES: usize = 256;
+const RUN_OVERHEAD_BYTES: usize = 256;
 
 /// What the watches that can share runs have in common.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,7 +132,7 @@ impl Run {
     }
 
     fn memory_bytes(&self) -> usize {
-        OVERHEAD_BYTES + self.bytes.len() + size_of_val(&self.ends[..])
+        RUN_OVERHEAD_BYTES + self.bytes.len() + size_of_val(&self.ends[..])
     }
 }
 
