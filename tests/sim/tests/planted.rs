@@ -69,26 +69,26 @@ macro_rules! found {
 
 found! {
     ack_before_sync 5 "that its log had reported as durable";
-    vote_not_synced 5 "has lost a vote that its log had reported as durable";
-    truncate_forgotten 22 "the log is damaged";
-    purge_beyond_durable 125 "does not respond";
+    vote_not_synced 234 "has lost a vote that its log had reported as durable";
+    truncate_forgotten 50 "the log is damaged";
+    purge_beyond_durable 333 "does not respond";
     applied_point_lags 0 "the states at entry";
     membership_before_snapshot 32 "the states at entry";
     unanswered_append_counts 0 "does not respond";
     vote_request_is_grant 3 "cannot continue";
-    read_without_quorum 0 "transactions are strictly serializable";
+    read_without_quorum 2 "transactions are strictly serializable";
     read_before_applied 1 "transactions are strictly serializable";
-    retry_of_unknown 49 "transactions are strictly serializable";
-    unknown_reported_as_failed 29 "transactions are strictly serializable";
+    retry_of_unknown 52 "transactions are strictly serializable";
+    unknown_reported_as_failed 45 "transactions are strictly serializable";
     watch_skips_at_sync 0 "watches are reliable";
     watch_hides_compaction 141 "watches are reliable";
-    lease_ended_by_stale_list 75 "leases never end early";
+    lease_ended_by_stale_list 12 "leases never end early";
     lease_clock_counts_twice 0 "leases never end early";
     lease_renewed_without_quorum 40 "leases never end early";
-    lease_renewed_while_expiring 75 "leases never end early";
+    lease_renewed_while_expiring 103 "leases never end early";
     lock_not_waited_for 0 "locks have one owner at a time";
     range_torn 12 "transactions are strictly serializable";
-    txn_compares_early 0 "transactions are strictly serializable";
+    txn_compares_early 1 "transactions are strictly serializable";
     write_not_applied_here 14 "reads see all writes acknowledged by the same node";
     openraft_times_elections 0 "although no leader has failed";
     leaving_voter_never_campaigns 7 "does not respond";
