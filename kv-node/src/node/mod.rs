@@ -201,12 +201,7 @@ impl Node {
     /// # Errors
     /// See [`ProposeError`].
     pub async fn renew_lease(&self, id: i64) -> Result<i64, ProposeError> {
-        self.renew_lease_patiently(id, Instant::now()).await
-    }
-
-    /// Like [`Node::renew_lease`], but may wait for further renewals `until` then.
-    pub(crate) async fn renew_lease_patiently(&self, id: i64, until: Instant) -> Result<i64, ProposeError> {
-        self.inner.renewer.renew(id, until).await
+        self.inner.renewer.renew(id).await
     }
 
     /// The milliseconds that each of these leases has left, according to the leader; `None` for those that do not exist. With

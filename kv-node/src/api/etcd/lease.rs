@@ -8,13 +8,11 @@ use kv_proto::{
     Method,
     etcdserverpb::{self as pb, lease_server::Lease},
 };
-use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::watch::needs_leader;
 use crate::{
     api::{calls::Api, errors::ApiError, metrics::counted, session::Session},
-    cluster::lease::patience::{Patience, Turn},
     consensus::read_index::ReadBarrierError,
     format::types::ProposeError,
     node::Node,
@@ -124,12 +122,11 @@ impl LeaseService {
 /// Renews a lease. The TTL in the response is 0 if the lease does not exist.
 async fn keep_alive(
     session: Session,
-    turn: Turn,
     request: Result<pb::LeaseKeepAliveRequest, Status>,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let id = request?.id;
     session.allow(Asked::LeaseRenew(id)).await?;
-    let renewed = session.node().renew_lease_patiently(id, turn.until).await;
+    let renewed = session.node().renew_lease(id).await;
     let ttl = renewed.map_err(ApiError::from)?;
     Ok(pb::LeaseKeepAliveResponse {
         header: Some(session.header(session.node().store().revision())),
@@ -181,10 +178,9 @@ impl Lease for LeaseService {
         if needs_leader && !self.0.node().is_led().await {
             return Err(ApiError::from(ReadBarrierError::NoLeader).into());
         }
-        let mut patience = Patience::default();
         let answers = request
             .into_inner()
-            .map(move |request| keep_alive(session.clone(), patience.next(Instant::now()), request))
+            .map(move |request| keep_alive(session.clone(), request))
             .buffered(RENEWALS_MAX);
         let end = end(self.0.node().clone(), needs_leader);
         let under_way = Some((Box::pin(answers), Box::pin(end)));

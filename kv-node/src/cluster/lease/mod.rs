@@ -3,7 +3,6 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `patience` | how long a renewal may wait for others |
 //! | `renew` | batches the renewals that arrive at a node |
 //! | `route` | takes questions about leases to the leader |
 //! | `keeper` | answers them there |
@@ -43,6 +42,5 @@
 pub(crate) mod expire;
 pub(crate) mod keeper;
 mod ledger;
-pub(crate) mod patience;
 pub(crate) mod renew;
 pub(crate) mod route;

@@ -23,16 +23,12 @@ use crate::{
 
 /// Maximum number of renewals waiting on one node. Further ones get `etcdserver: too many requests`.
 pub(crate) const PENDING_MAX: usize = 16384;
-/// A batch of this size waits for no more renewals: its messages are a small part of its cost.
-const BATCH_ENOUGH: usize = 16;
 
 /// TTL in seconds; 0 if there is no such lease.
 type Renewed = Result<i64, ProposeError>;
 
 struct RenewRequest {
     id: i64,
-    /// Until when it may wait for others.
-    until: Instant,
     answer: oneshot::Sender<Renewed>,
 }
 
@@ -50,15 +46,14 @@ impl Renewer {
         Renewer { queue }
     }
 
-    /// Restarts the lease's TTL and returns it in seconds, or 0 if there is no such lease. The renewal may wait for
-    /// others `until` then.
+    /// Restarts the lease's TTL and returns it in seconds, or 0 if there is no such lease.
     ///
     /// # Errors
     /// See [`ProposeError`]. If the outcome is unknown, the lease may have been renewed.
-    pub(crate) async fn renew(&self, id: i64, until: Instant) -> Result<i64, ProposeError> {
+    pub(crate) async fn renew(&self, id: i64) -> Result<i64, ProposeError> {
         let (answer, renewed) = oneshot::channel();
         self.queue
-            .try_send(RenewRequest { id, until, answer })
+            .try_send(RenewRequest { id, answer })
             .map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => ProposeError::TooManyRequests,
                 mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
@@ -70,7 +65,6 @@ impl Renewer {
 async fn run(route: Route, proposer: Proposer, mut queue: mpsc::Receiver<RenewRequest>) {
     let mut round = Vec::new();
     while gather(&mut queue, &mut round, IDS_MAX).await {
-        linger(&mut queue, &mut round).await;
         // Renewals whose callers are gone are dropped.
         round.retain(|waiting| !waiting.answer.is_closed());
         // Each lease is renewed only once, even if several callers wait for it.
@@ -81,27 +75,13 @@ async fn run(route: Route, proposer: Proposer, mut queue: mpsc::Receiver<RenewRe
             continue;
         }
         let renewed = renew(&route, &proposer, &ids).await;
-        for RenewRequest { id, answer, .. } in round.drain(..) {
+        for RenewRequest { id, answer } in round.drain(..) {
             let ttl_s = match &renewed {
                 Ok(ttls_s) => Ok(ttls_s.get(&id).copied().unwrap_or(0)),
                 Err(error) => Err(*error),
             };
             // The caller may be gone.
             let _ = answer.send(ttl_s);
-        }
-    }
-}
-
-/// Adds renewals to a batch for as long as all in it can wait.
-async fn linger(queue: &mut mpsc::Receiver<RenewRequest>, round: &mut Vec<RenewRequest>) {
-    while round.len() < BATCH_ENOUGH
-        && let Some(until) = round.iter().map(|waiting| waiting.until).min()
-        && until > Instant::now()
-    {
-        let room = IDS_MAX - round.len();
-        match tokio::time::timeout_at(until, queue.recv_many(round, room)).await {
-            Ok(0) | Err(_) => return,
-            Ok(_) => {}
         }
     }
 }
