@@ -108,15 +108,6 @@ impl Options {
         }
     }
 
-    /// How long the durability mark waits for another batch, which makes it unnecessary. It does not wait if the
-    /// caller runs the writer.
-    pub(crate) fn mark_delay(&self) -> Duration {
-        match self.drive {
-            Drive::Thread => Duration::from_millis(100),
-            Drive::Caller => Duration::ZERO,
-        }
-    }
-
     /// Rejects invalid options.
     pub(crate) fn check(&self) -> Result<(), OpenError> {
         let refuse = |text: String| Err(OpenError::Options(text));

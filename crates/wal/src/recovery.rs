@@ -7,13 +7,13 @@
 //!   and its header says where the records end.
 //! - In the last segment, if a whole record after it says that D was durable: damage. Every later batch
 //!   contains such a record. The writer also writes one (a durability mark of 24 bytes) when the log is opened
-//!   and when it has been out of work for 100 ms. It syncs this mark separately only when the log is closed.
+//!   and whenever it runs out of work. It syncs this mark separately only when the log is closed.
 //! - In the last segment without such a record: a torn write. It belongs to the last batch, and nothing proves
 //!   that the sync of this batch returned. It is overwritten with zeros before anything is appended, so that it
 //!   cannot reappear.
 //!
 //! So only one kind of damage to records goes unnoticed: damage to the last batch, if its durability mark is
-//! damaged too or did not reach the disk (a crash within moments of the batch). It is removed like a torn
+//! damaged too or did not reach the disk (a power cut within moments of the batch). It is removed like a torn
 //! write and reported as [`Torn`]. Deletion of the newest segment is not noticed here either, but deletion of
 //! an older one is. Damaged entries are never served: every record is verified again when it is read.
 //!

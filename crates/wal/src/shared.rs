@@ -26,12 +26,12 @@ impl SharedLog {
     fn run(&self) {
         let _alarm = Alarm(self);
         loop {
-            let (driven, upkeep_due) = {
+            let (driven, removal_due) = {
                 let mut writer = self.writer.lock();
-                (writer.step(&self.state, false), writer.upkeep_due())
+                (writer.step(&self.state, false), writer.removal_due())
             };
             let mut state = self.state.lock();
-            match (driven, upkeep_due) {
+            match (driven, removal_due) {
                 (Driven::Worked, _) => {}
                 (Driven::Idle, Some(due)) => {
                     while !state.has_work()

@@ -65,9 +65,6 @@ pub(crate) struct Writer {
     purged: Option<u64>,
     removal_pause: Duration,
     removed_at: Option<Instant>,
-    mark_delay: Duration,
-    /// When the last batch gets its durability mark, unless another batch comes first.
-    mark_due: Option<Instant>,
     /// Encoded records, which are written at `end.written`.
     buffer: Vec<u8>,
     batch: Option<Progress>,
@@ -114,8 +111,6 @@ impl Writer {
             spare_retry_at: None,
             removal_pause: options.removal_pause(),
             removed_at: None,
-            mark_delay: options.mark_delay(),
-            mark_due: None,
             buffer: Vec::new(),
             batch: None,
             syncs: 0,
@@ -134,7 +129,7 @@ impl Writer {
             return self.abandon(shared);
         }
         let Some(mut progress) = self.batch.take().or_else(|| self.take(shared, all)) else {
-            return match self.tidy_when_idle(shared) {
+            return match self.remove_purged(shared) {
                 Ok(()) => Driven::Idle,
                 Err(error) => self.fail(shared, &error),
             };

@@ -265,7 +265,7 @@ fn all_that_waits_shares_one_sync() {
     assert_eq!(wal.drive(), Driven::Idle);
 }
 
-/// The thread waits for another batch first, but needs no request to write it.
+/// It is written after the batch is acknowledged, so there is no event to wait for.
 #[test]
 fn the_last_batch_gets_its_durability_mark_when_the_log_is_idle() {
     let disk = SimDisk::new();

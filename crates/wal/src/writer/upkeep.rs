@@ -15,27 +15,15 @@ use crate::state::State;
 const CLEAR_BYTES: u32 = 256 << 10;
 
 impl Writer {
-    /// Does all of this after a batch. The mark is skipped if requests are waiting, and may be delayed.
+    /// Does all of this after a batch. The mark is skipped if requests are waiting.
     pub(super) fn tidy(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
         self.remove_purged(shared)?;
         self.allocate_ahead(shared)?;
         self.clear_ahead();
-        self.mark_due = Some(Instant::now() + self.mark_delay);
         if shared.lock().has_work() {
             return Ok(());
         }
-        self.mark_if_due()
-    }
-
-    /// Does what has become due since the last batch.
-    pub(super) fn tidy_when_idle(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
-        self.remove_purged(shared)?;
-        self.mark_if_due()
-    }
-
-    /// When the writer needs another step, even if there is no request.
-    pub(crate) fn upkeep_due(&self) -> Option<Instant> {
-        self.removal_due().into_iter().chain(self.mark_due).min()
+        self.mark()
     }
 
     /// Frees what it can of a full disk. The spares did not help, as on a copy-on-write file system, so their space
@@ -48,7 +36,7 @@ impl Writer {
 
     /// Recycles or deletes segments whose entries are all purged, with a pause between them: the file system needs
     /// milliseconds for each, and a batch that arrives meanwhile has to wait.
-    fn remove_purged(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
+    pub(super) fn remove_purged(&mut self, shared: &Mutex<State>) -> std::io::Result<()> {
         while self.removal_due().is_some_and(|at| at <= Instant::now()) {
             let oldest = &self.segments[0];
             // From here on, no new reader gets the file.
@@ -62,7 +50,7 @@ impl Writer {
     }
 
     /// When the next purged segment can be removed, if there is one.
-    fn removal_due(&self) -> Option<Instant> {
+    pub(crate) fn removal_due(&self) -> Option<Instant> {
         let due = || {
             self.removed_at
                 .map_or_else(Instant::now, |at| at + self.removal_pause)
@@ -107,13 +95,6 @@ impl Writer {
             if let Err(error) = self.active().file.clear(range) {
                 tracing::debug!(%error, "cannot clear the next part of the log's segment");
             }
-        }
-    }
-
-    fn mark_if_due(&mut self) -> std::io::Result<()> {
-        match self.mark_due.take_if(|due| *due <= Instant::now()) {
-            Some(_) => self.mark(),
-            None => Ok(()),
         }
     }
 
