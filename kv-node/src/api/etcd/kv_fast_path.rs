@@ -23,10 +23,8 @@ use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::Service;
 
 use super::{KV_PATH, behind_tonic, kv::KvService};
-use crate::runtime::blocking::block_in_place;
+use crate::{api::server::PREFIX_BYTES, runtime::blocking::block_in_place};
 
-/// Length of the prefix of a gRPC message: a flag for compression, and the length of the message.
-const PREFIX_BYTES: usize = 5;
 /// Larger responses are encoded on a thread that serves no other request.
 const LARGE_BYTES: usize = 4 << 20;
 /// The header of requests that may be compressed.

@@ -30,7 +30,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// stay open between them, as with gRPC.
 const GATEWAY: [&str; 2] = ["/v3/", "/v3beta/"];
 /// Length of the prefix of each gRPC message: a compression flag and the length of the message.
-const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// The body of an incoming request.
 pub struct Arriving {

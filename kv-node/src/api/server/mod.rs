@@ -38,7 +38,7 @@ use crate::{
     consensus::peer::network::member_of, runtime::urls::Listen, security::auth::ConnectionInfo,
     telemetry::metrics::Traffic,
 };
-pub(crate) use arriving::Arriving;
+pub(crate) use arriving::{Arriving, PREFIX_BYTES};
 pub use kv_serve::Security;
 use traced::Traced;
 pub(crate) use unread::NextMessage;

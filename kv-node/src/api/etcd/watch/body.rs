@@ -26,7 +26,7 @@ use super::{
     responses::Answer,
 };
 use crate::{
-    api::server::{NextMessage, SMALL_BYTES},
+    api::server::{NextMessage, PREFIX_BYTES, SMALL_BYTES},
     watch::Priority,
 };
 
@@ -36,8 +36,6 @@ const UNWRITTEN_MAX: usize = 4;
 const UNWRITTEN_TO_COLLECT: usize = 2;
 /// Small responses are copied into one frame until it has this size.
 const COPIED_BYTES: usize = 16 << 10;
-/// Length of the prefix of a gRPC message: a flag for compression, and the length of the message.
-const PREFIX_BYTES: usize = 5;
 
 /// Responses that are ready at the same time.
 pub(super) struct Batch {
