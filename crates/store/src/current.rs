@@ -1,9 +1,23 @@
 //! Which generation of the data is live, in a real or a simulated directory, and in which format.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
+
+use crate::error::OpenError;
+
+/// The version of the whole format: layout, keys, records.
+pub(crate) const FORMAT: u32 = 4;
+/// The same engine, without compressed blocks and a saved index.
+pub(crate) const PLAIN_FORMAT: u32 = 3;
+/// The keys and records of format 3, with sled alone as the engine.
+pub(crate) const SLED_FORMAT: u32 = 2;
 
 /// Whether a store has the current format, and may therefore contain what the previous release cannot read. Clones share the answer.
 #[derive(Debug, Clone)]
@@ -36,3 +50,110 @@ pub(crate) const FIRST: Current = Current {
     generation: 1,
     durable_index: 0,
 };
+
+pub(crate) fn text(format: u32, current: Current) -> String {
+    let Current {
+        generation,
+        durable_index,
+    } = current;
+    let body = format!("quorate store {format}\ngeneration {generation}\ndurable {durable_index}\n");
+    let crc = crc32c::crc32c(body.as_bytes());
+    format!("{body}checksum {crc:08x}\n")
+}
+
+pub(crate) fn write(dir: &Path, format: u32, current: Current) -> io::Result<()> {
+    let temporary = dir.join("CURRENT.new");
+    let mut file = File::create(&temporary)?;
+    file.write_all(text(format, current).as_bytes())?;
+    file.sync_all()?;
+    fs::rename(temporary, dir.join("CURRENT"))?;
+    File::open(dir)?.sync_all()
+}
+
+/// Returns the format and the contents of a `CURRENT` file.
+pub(crate) fn parse(dir: &Path, bytes: &[u8]) -> Result<(u32, Current), OpenError> {
+    let damaged = || OpenError::Damaged {
+        dir: dir.to_owned(),
+        reason: "the file CURRENT is damaged".into(),
+    };
+    let found = std::str::from_utf8(bytes).map_err(|_| damaged())?;
+    let (body, checksum) = found.rsplit_once("checksum ").ok_or_else(damaged)?;
+    let crc = u32::from_str_radix(checksum.trim_end(), 16).map_err(|_| damaged())?;
+    if crc != crc32c::crc32c(body.as_bytes()) {
+        return Err(damaged());
+    }
+    let mut lines = body.lines();
+    let mut field = |name: &str| {
+        lines
+            .next()
+            .and_then(|line| line.strip_prefix(name)?.parse::<u64>().ok())
+    };
+    let format = field("quorate store ").ok_or_else(damaged)?;
+    let format = u32::try_from(format).unwrap_or(u32::MAX);
+    if format > FORMAT {
+        return Err(OpenError::NewerVersion {
+            dir: dir.to_owned(),
+            found: format,
+            known: FORMAT,
+        });
+    }
+    if format < SLED_FORMAT {
+        return Err(OpenError::Damaged {
+            dir: dir.to_owned(),
+            reason: format!("it has format {format}, which is no longer supported"),
+        });
+    }
+    let current = Current {
+        generation: field("generation ").ok_or_else(damaged)?,
+        durable_index: field("durable ").ok_or_else(damaged)?,
+    };
+    // The text must be exactly what this version writes, so that every flipped bit is detected.
+    if found != text(format, current) {
+        return Err(damaged());
+    }
+    Ok((format, current))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn current_comes_back_and_flips_are_found() {
+        let dir = Path::new("d");
+        let current = Current {
+            generation: 12,
+            durable_index: 34_567,
+        };
+        let text = text(FORMAT, current);
+        assert_eq!(parse(dir, text.as_bytes()).expect("parses"), (FORMAT, current));
+        for at in 0..text.len() {
+            for bit in 0..8 {
+                let mut flipped = text.clone().into_bytes();
+                flipped[at] ^= 1 << bit;
+                let result = parse(dir, &flipped);
+                assert!(
+                    matches!(result, Err(OpenError::Damaged { .. })),
+                    "byte {at} bit {bit}: {result:?}"
+                );
+            }
+        }
+        assert!(parse(dir, &text.as_bytes()[..text.len() / 2]).is_err());
+        assert!(parse(dir, b"").is_err());
+    }
+
+    #[test]
+    fn a_newer_format_is_named() {
+        let body = "quorate store 7\nsomething else\n";
+        let text = format!("{body}checksum {:08x}\n", crc32c::crc32c(body.as_bytes()));
+        let result = parse(Path::new("d"), text.as_bytes());
+        assert!(matches!(
+            result,
+            Err(OpenError::NewerVersion {
+                found: 7,
+                known: FORMAT,
+                ..
+            })
+        ));
+    }
+}

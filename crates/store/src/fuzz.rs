@@ -11,9 +11,8 @@ use crate::{
     block::Unpacked,
     codec::{self, Key, Layout, take_bytes, take_i64, take_varint},
     compression::Dictionaries,
-    current::{Current, FIRST},
+    current::{self, Current, FIRST},
     engine::{Batch, KeyRange},
-    home,
     meta::{Meta, MetadataTally, Tally},
     sim::SimDir,
     snapshot::{CHUNK_HEAD_BYTES, FORMAT, METADATA, RECORDS, TRAILER, seal_chunk},
@@ -67,8 +66,8 @@ pub fn snapshot(input: &[u8]) {
 /// # Panics
 /// If they are accepted, although this release would not write them.
 pub fn current(input: &[u8]) {
-    let check = |text: &[u8]| match home::parse(Path::new("d"), text) {
-        Ok((format, current)) => assert_eq!(home::text(format, current).as_bytes(), text),
+    let check = |text: &[u8]| match current::parse(Path::new("d"), text) {
+        Ok((format, current)) => assert_eq!(current::text(format, current).as_bytes(), text),
         Err(error) => assert!(!error.to_string().is_empty()),
     };
     check(input);
@@ -106,7 +105,7 @@ pub fn current_seeds() -> Vec<Vec<u8>> {
         durable_index: 34_567,
     };
     [FIRST, later]
-        .map(|current| home::text(home::FORMAT, current).into_bytes())
+        .map(|current| current::text(current::FORMAT, current).into_bytes())
         .into()
 }
 

@@ -15,7 +15,7 @@
 
 use std::{
     fs::{self, File, TryLockError},
-    io::{self, Write},
+    io,
     ops::Bound,
     path::{Path, PathBuf},
     sync::{
@@ -29,7 +29,7 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    current::{Current, FIRST, Format},
+    current::{Current, FIRST, FORMAT, Format, PLAIN_FORMAT, SLED_FORMAT, parse, write},
     engine::{
         Batch, CLOSING_POLL, CLOSING_WAIT_MAX, Engine, EngineError, MemEngine, SledEngine, SledOptions,
         ValueLog,
@@ -38,13 +38,6 @@ use crate::{
     options::Tuning,
     sim::SimDir,
 };
-
-/// The version of the whole format: layout, keys, records.
-pub(crate) const FORMAT: u32 = 4;
-/// The same engine, without compressed blocks and a saved index.
-const PLAIN_FORMAT: u32 = 3;
-/// The keys and records of format 3, with sled alone as the engine.
-const SLED_FORMAT: u32 = 2;
 
 const VERIFY: &str = "VERIFY";
 
@@ -456,96 +449,10 @@ fn generations(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(found)
 }
 
-pub(crate) fn text(format: u32, current: Current) -> String {
-    let Current {
-        generation,
-        durable_index,
-    } = current;
-    let body = format!("quorate store {format}\ngeneration {generation}\ndurable {durable_index}\n");
-    let crc = crc32c::crc32c(body.as_bytes());
-    format!("{body}checksum {crc:08x}\n")
-}
-
-fn write(dir: &Path, format: u32, current: Current) -> io::Result<()> {
-    let temporary = dir.join("CURRENT.new");
-    let mut file = File::create(&temporary)?;
-    file.write_all(text(format, current).as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, dir.join("CURRENT"))?;
-    File::open(dir)?.sync_all()
-}
-
-/// Returns the format and the contents of a `CURRENT` file.
-pub(crate) fn parse(dir: &Path, bytes: &[u8]) -> Result<(u32, Current), OpenError> {
-    let damaged = || OpenError::Damaged {
-        dir: dir.to_owned(),
-        reason: "the file CURRENT is damaged".into(),
-    };
-    let found = std::str::from_utf8(bytes).map_err(|_| damaged())?;
-    let (body, checksum) = found.rsplit_once("checksum ").ok_or_else(damaged)?;
-    let crc = u32::from_str_radix(checksum.trim_end(), 16).map_err(|_| damaged())?;
-    if crc != crc32c::crc32c(body.as_bytes()) {
-        return Err(damaged());
-    }
-    let mut lines = body.lines();
-    let mut field = |name: &str| {
-        lines
-            .next()
-            .and_then(|line| line.strip_prefix(name)?.parse::<u64>().ok())
-    };
-    let format = field("quorate store ").ok_or_else(damaged)?;
-    let format = u32::try_from(format).unwrap_or(u32::MAX);
-    if format > FORMAT {
-        return Err(OpenError::NewerVersion {
-            dir: dir.to_owned(),
-            found: format,
-            known: FORMAT,
-        });
-    }
-    if format < SLED_FORMAT {
-        return Err(OpenError::Damaged {
-            dir: dir.to_owned(),
-            reason: format!("it has format {format}, which is no longer supported"),
-        });
-    }
-    let current = Current {
-        generation: field("generation ").ok_or_else(damaged)?,
-        durable_index: field("durable ").ok_or_else(damaged)?,
-    };
-    // The text must be exactly what this version writes, so that every flipped bit is detected.
-    if found != text(format, current) {
-        return Err(damaged());
-    }
-    Ok((format, current))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn current_comes_back_and_flips_are_found() {
-        let dir = Path::new("d");
-        let current = Current {
-            generation: 12,
-            durable_index: 34_567,
-        };
-        let text = text(FORMAT, current);
-        assert_eq!(parse(dir, text.as_bytes()).expect("parses"), (FORMAT, current));
-        for at in 0..text.len() {
-            for bit in 0..8 {
-                let mut flipped = text.clone().into_bytes();
-                flipped[at] ^= 1 << bit;
-                let result = parse(dir, &flipped);
-                assert!(
-                    matches!(result, Err(OpenError::Damaged { .. })),
-                    "byte {at} bit {bit}: {result:?}"
-                );
-            }
-        }
-        assert!(parse(dir, &text.as_bytes()[..text.len() / 2]).is_err());
-        assert!(parse(dir, b"").is_err());
-    }
+    use crate::current::text;
 
     #[test]
     fn a_store_of_the_old_format_is_copied() {
@@ -590,20 +497,5 @@ mod tests {
         drop((engine, generation, home));
         let home = Home::open(dir, options).expect("opens again");
         assert_eq!(pairs(&*home.open_live().expect("opens").0), expected);
-    }
-
-    #[test]
-    fn a_newer_format_is_named() {
-        let body = "quorate store 7\nsomething else\n";
-        let text = format!("{body}checksum {:08x}\n", crc32c::crc32c(body.as_bytes()));
-        let result = parse(Path::new("d"), text.as_bytes());
-        assert!(matches!(
-            result,
-            Err(OpenError::NewerVersion {
-                found: 7,
-                known: FORMAT,
-                ..
-            })
-        ));
     }
 }
