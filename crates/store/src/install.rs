@@ -388,7 +388,7 @@ impl Install {
         })
     }
 
-    /// Spares the first start after a restore from reading everything once more.
+    /// Without this, the first start after a restore would read everything again.
     fn save_index(&mut self, contents: &mut Contents) -> Result<(), SnapshotError> {
         let Contents { state, meta, .. } = contents;
         let mut saving = Saving::new(state);

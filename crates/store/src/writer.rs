@@ -118,7 +118,7 @@ impl Writer {
         if written {
             self.queue.batch_written(items.len());
             match self.builder.compressor.learn(&*self.engine) {
-                // The store does without this dictionary.
+                // If the disk is full, the dictionary is discarded.
                 Ok(()) | Err(StoreFault::NoSpace { .. }) => {}
                 Err(fault) => return Err(self.give_up(fault)),
             }

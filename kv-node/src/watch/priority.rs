@@ -23,7 +23,7 @@ const YIELDING_MAX: Duration = Duration::from_millis(50);
 #[derive(Debug, Default)]
 pub(crate) struct Priority {
     sent: AtomicU64,
-    /// The value of `sent` when a write last yielded in vain.
+    /// The value of `sent` when a write last yielded and no late event was sent.
     settled: AtomicU64,
 }
 

@@ -1,4 +1,4 @@
-//! Compresses what is worth it, with the newest dictionary.
+//! Compresses data with the newest dictionary, and skips data that does not shrink.
 
 use std::sync::Arc;
 

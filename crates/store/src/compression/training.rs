@@ -1,7 +1,7 @@
 //! When to learn a dictionary, from what, and whether it is an improvement.
 //!
-//! Everything is measured in bytes written, not in time, so a quiet store does nothing. Attempts that lead nowhere become rare. So do
-//! successful ones, because every dictionary is kept for good: after the n-th, n² times the size of a sample has to be written, which
+//! Everything is measured in bytes written, not in time, so a quiet store does nothing. Failed attempts become rare. So do
+//! successful ones, because every dictionary is kept forever: after the n-th, n² times the size of a sample has to be written, which
 //! allows about 150 dictionaries for the first terabyte.
 
 use zstd::zstd_safe::{CCtx, CDict, compress_bound, train_from_buffer};

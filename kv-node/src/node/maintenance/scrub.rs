@@ -1,6 +1,6 @@
 //! Verifies the whole store slowly, after the start and then daily, and decides what becomes of a damaged one.
 //!
-//! Whoever finds damage, the scrub or a read, the store remembers it. The node then restarts, verifies everything, and
+//! The store remembers damage that the scrub or a read has found. The node then restarts, verifies everything, and
 //! sets the store aside and rebuilds it (`data_dir::storage`). If there is nothing to rebuild it from, the node keeps
 //! running instead, because all other values can still be read.
 

@@ -40,7 +40,7 @@ pub struct KubeArgs {
     /// Number of pods
     #[arg(long, default_value_t = 10_000, value_parser = Grouped(clap::value_parser!(u64).range(1..=PODS_MAX)))]
     pub(super) pods: u64,
-    /// Number of pods that an earlier run created, and that create skips
+    /// Number of pods that already exist, which create skips
     #[arg(long, default_value_t = 0, value_parser = Grouped(clap::value_parser!(u64).range(0..=PODS_MAX)))]
     pub(super) existing: u64,
     /// Update at most this many different pods, chosen evenly from all
