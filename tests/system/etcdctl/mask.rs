@@ -26,7 +26,8 @@ const MASKS: [(&str, &str); 26] = [
         "$1<id>",
     ),
     (r#""(?:\\x[0-9a-f]{2}|\\u[0-9a-f]{4})+""#, "<bytes>"),
-    (r"\b[0-9a-f]{14,16}\b", "<id>"),
+    // IDs are random and have no leading zeros, so one in 4,096 has fewer than 14 digits. Hashes have up to 10.
+    (r"\b[0-9a-f]{11,16}\b", "<id>"),
     (r"\b[0-9]{16,20}\b", "<id>"),
     (
         r#"("raft_term" ?: ?|"RaftTerm" ?: ?|raftTerm" ?: ?)[0-9]+"#,
@@ -83,4 +84,13 @@ pub(crate) fn mask(printed: &str, endpoint: &str, work: &str) -> String {
         text = pattern.replace_all(&text, *with).into_owned();
     }
     text
+}
+
+#[test]
+fn short_ids_are_masked_and_not_confused_with_hashes() {
+    let printed = r#"Member 21072b12d0971, "hash":4294967295, "hash":7"#;
+    assert_eq!(
+        mask(printed, "http://node", "/work"),
+        r#"Member <id>, "hash":<hash>, "hash":<hash>"#
+    );
 }
