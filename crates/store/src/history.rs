@@ -114,7 +114,8 @@ impl Store {
             };
             writes.into_iter().map(place).collect()
         };
-        let value = |place: Option<Revision>| place.map_or(Ok(None), |at| live.value(at));
+        // These values have been replaced, so caching them would only evict current ones.
+        let value = |place: Option<Revision>| place.map_or(Ok(None), |at| live.read(at, false));
         let values: Result<_, _> = places.into_iter().map(value).collect();
         values.map_err(|fault| live.witness(fault))
     }

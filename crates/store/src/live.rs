@@ -163,7 +163,8 @@ impl Live {
         }
     }
 
-    fn read(&self, at: Revision, is_cached: bool) -> Result<Option<KeyValue>, StoreFault> {
+    /// Like [`Live::value`]. A value from the engine is added to the cache only if `is_cached`.
+    pub(crate) fn read(&self, at: Revision, is_cached: bool) -> Result<Option<KeyValue>, StoreFault> {
         // The queue first: a record leaves it only once the engine has it.
         match self.queue.find(at) {
             Some(Record::Put(kv)) => return Ok(Some(kv)),
