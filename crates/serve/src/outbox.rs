@@ -10,8 +10,7 @@
 //! h2 ends with does, and if there is none, [`Turn::poll_between`] causes it.
 
 use std::{
-    cell::Cell,
-    io, mem,
+    io,
     pin::{Pin, pin},
     sync::{
         Arc,
@@ -32,15 +31,8 @@ use crate::{authority::PAYLOAD_BYTES_MAX, clients::Connection};
 const FULL_BYTES: usize = 64 << 10;
 /// h2 flushes after a frame of this size, even if more are ready.
 const LARGE_FRAME_BYTES: usize = 1 << 10;
-/// A connection does not keep a buffer that has grown beyond this …
+/// A buffer that has grown beyond this is not kept.
 const KEPT_BYTES: usize = 4 << 10;
-/// … and a thread does not keep one beyond this.
-const SPARE_BYTES_MAX: usize = 160 << 10;
-
-thread_local! {
-    /// An empty buffer for the next connection that has much to send. Growing a new one would copy the data several times.
-    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-}
 
 /// The stream of a connection, which keeps written data until it is flushed.
 ///
@@ -127,12 +119,8 @@ impl<T> Outbox<T> {
         self.turn.clone()
     }
 
+    /// A full frame is usually followed by more. Growing frame by frame would copy a long response once more.
     fn make_room(&mut self, bytes: usize) {
-        if self.data.capacity() <= KEPT_BYTES && self.data.len() + bytes > KEPT_BYTES {
-            let small = mem::replace(&mut self.data, SPARE.take());
-            self.data.extend_from_slice(&small);
-        }
-        // A full frame is usually followed by more. Growing frame by frame would copy a long response once more.
         if bytes >= PAYLOAD_BYTES_MAX as usize {
             self.data
                 .reserve(FULL_BYTES.saturating_sub(self.data.len()) + bytes);
@@ -155,11 +143,7 @@ impl<T: AsyncWrite + Unpin> Outbox<T> {
             }
         }
         self.data.clear();
-        if self.data.capacity() > KEPT_BYTES {
-            let mut large = mem::take(&mut self.data);
-            large.shrink_to(SPARE_BYTES_MAX);
-            SPARE.set(large);
-        }
+        self.data.shrink_to(KEPT_BYTES);
         (self.sent, self.has_waited) = (0, false);
         Poll::Ready(Ok(()))
     }
@@ -182,7 +166,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Outbox<T> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let is_full = self.data.len() >= FULL_BYTES;
-        let more_may_follow = mem::take(&mut self.unflushed) >= LARGE_FRAME_BYTES && !is_full;
+        let more_may_follow = std::mem::take(&mut self.unflushed) >= LARGE_FRAME_BYTES && !is_full;
         self.turn.needs_flush.store(more_may_follow, SeqCst);
         if more_may_follow {
             return Poll::Ready(Ok(()));
