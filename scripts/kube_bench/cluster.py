@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import socket
 import subprocess
 import time
@@ -125,6 +126,27 @@ class Cluster:
         for node in self.nodes:
             node.kill()
 
+    def add_node(self) -> float:
+        """Adds a member with an empty disk, and returns the seconds until it has caught up."""
+        node = Node(len(self.nodes) + 1, self.folder)
+        shutil.rmtree(node.data, ignore_errors=True)
+        output_of(self.command("member", "add", node.name, "--peer-urls", node.peer_url))
+        self.nodes.append(node)
+        started = time.monotonic()
+        node.start([*self._command, "--initial-cluster-state=existing"], self.members)
+        node.wait_until_ready()
+        return time.monotonic() - started
+
+    def remove_last_node(self) -> None:
+        node = self.nodes.pop()
+        try:
+            members = self.nodes[0].call("cluster/member/list", {}).json()["members"]
+            (member,) = (member for member in members if member["peerURLs"] == [node.peer_url])
+            output_of(self.command("member", "remove", f"{int(member['ID']):x}"))
+        finally:
+            node.kill()
+        shutil.rmtree(node.data, ignore_errors=True)
+
     def lead_from_last_node(self) -> None:
         """A single client talks to the first node. Whether that one leads would change its results by a third."""
         status = self.nodes[-1].call("maintenance/status", {}).json()
@@ -156,7 +178,7 @@ class Cluster:
 
     def fill(self, pods: int, *flags: object) -> Any:
         """Creates pods until there are so many."""
-        (phase,) = self.kube("create", "--pods", pods, "--existing", self.pods, "--watchers", 0, *flags)
+        (phase,) = self.kube("create", "--pods", pods, "--existing", min(self.pods, pods), "--watchers", 0, *flags)
         self.pods = max(self.pods, pods)
         return phase
 

@@ -1,16 +1,19 @@
-"""The long form: one node that grows to millions of pods, and is then restarted, compacted, saved and restored."""
+"""The long form: one node that grows to millions of pods, and is then restarted, compacted, copied to new members, saved and restored."""
 
 import base64
+import json
 import os
 import shutil
+import signal
 import subprocess
 import time
 from argparse import Namespace
 from collections.abc import Callable
+from typing import Any
 
 from kube.processes import Failure, say
 
-from .cluster import PREFIX, Cluster, disk_mb
+from .cluster import PREFIX, START_SECONDS_MAX, Cluster, disk_mb
 from .rows import Figures, ready_after_kill
 
 RATE = "updates a second with"
@@ -77,6 +80,45 @@ def compact(cluster: Cluster, _: Namespace) -> Figures:
     yield "disk, MB", cluster.disk_mb()
 
 
+def join(cluster: Cluster, args: Namespace) -> Figures:
+    """A second member joins the idle cluster. A third joins under load, as the replacement for a lost one does."""
+    try:
+        before = cluster.usage()
+        yield "a second member has caught up without load, s", cluster.add_node()
+        yield "CPU time of both, s", (cluster.usage() - before).cpu_seconds
+        cluster.settle()
+        _, usual = _under_load(cluster, args, lambda: time.sleep(args.seconds))
+        seconds, meanwhile = _under_load(cluster, args, cluster.add_node)
+        yield f"a third has caught up at {args.rate:,} updates a second, s", seconds
+        yield "their p99 before, ms", usual["p99_ms"]
+        yield "their p99 meanwhile, ms", meanwhile["p99_ms"]
+        yield "disk of the third, MB", disk_mb(cluster.nodes[-1].data)
+        yield "peak memory of a node, MB", cluster.peak_memory_mb()
+    finally:
+        while len(cluster.nodes) > 1:
+            cluster.remove_last_node()
+
+
+def _under_load(cluster: Cluster, args: Namespace, work: Callable[[], object]) -> tuple[float, Any]:
+    """The duration of some work, and the results of the updates during that time."""
+    load = ["--pods", cluster.pods, "--working-set", 10_000, "--watchers", 0, "--rate", args.rate, "--duration", f"{START_SECONDS_MAX}s"]
+    command = cluster.command("bench", "kube", "update", *load, "--prefix", PREFIX, "-w", "json")
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:
+        lines = iter(child.stdout or [])
+        try:
+            # The updates begin after the results of reading the pods.
+            next(lines, None)
+            started = time.monotonic()
+            work()
+            seconds = time.monotonic() - started
+        finally:
+            child.send_signal(signal.SIGINT)
+        phases = [json.loads(line) for line in lines]
+    if child.returncode != 0 or phases[0]["errors"]:
+        raise Failure(f"{' '.join(command)} failed: {phases}")
+    return seconds, phases[0]["rows"][0]
+
+
 def backup(cluster: Cluster, _: Namespace) -> Figures:
     file = cluster.folder / "backup.db"
     yield from _run(cluster.command("snapshot", "save", file))
@@ -118,5 +160,5 @@ def _run(command: list[str]) -> Figures:
 
 
 STEPS: dict[str, Callable[[Cluster, Namespace], Figures]] = {
-    step.__name__: step for step in (baseline, fill, update, restart, compact, backup, restore)
+    step.__name__: step for step in (baseline, fill, update, restart, compact, join, backup, restore)
 }

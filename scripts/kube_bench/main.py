@@ -54,7 +54,7 @@ def _parse(description: str) -> argparse.Namespace:
         ("pods", 150_000, "pods of update, p99 and random, and of the baseline of long"),
         ("updates", 60_000, "updates of update, random and long"),
         ("seconds", 20, "duration of leases and of each half of p99; lag takes half of it, and put a quarter twice"),
-        ("rate", 500, "updates a second of p99"),
+        ("rate", 500, "updates a second of p99, and of join in long"),
         ("leases", 1_000, "leases"),
         ("watchers", 1_000, "watchers of lag"),
         ("watch-rate", 100, "puts a second of lag"),

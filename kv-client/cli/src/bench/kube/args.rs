@@ -35,7 +35,7 @@ pub(super) enum Phase {
 #[command(name = "kube", after_help = HELP)]
 pub struct KubeArgs {
     /// What to do, in this order
-    #[arg(value_name = "PHASE", default_values = ["create", "update", "list"])]
+    #[arg(value_name = "PHASE", value_delimiter = ',', default_values = ["create", "update", "list"])]
     pub(super) phases: Vec<Phase>,
     /// Number of pods
     #[arg(long, default_value_t = 10_000, value_parser = Grouped(clap::value_parser!(u64).range(1..=PODS_MAX)))]

@@ -26,6 +26,13 @@ use crate::{Exit, Failure, GlobalArgs, Interrupts, WriteOut, print};
 
 /// Runs the phases, and prints the results of each when it ends.
 pub(crate) async fn run(global: &GlobalArgs, args: &KubeArgs) -> Result<Exit, Failure> {
+    if args.existing > args.pods {
+        return Err(Failure::new(
+            Exit::Usage,
+            "--existing is more than --pods",
+            "--pods counts all pods, including those that exist",
+        ));
+    }
     warn_if_unoptimized();
     let client = Client::new(global.config())?;
     let mut load = Load {
@@ -65,7 +72,7 @@ impl<'a> Load<'a> {
         let (global, args) = (self.global, self.args);
         let connections = connect(global, args.conns).await?;
         let watchers = Watchers::start(global, args).await?;
-        let count = args.pods.saturating_sub(args.existing);
+        let count = args.pods - args.existing;
         let started = Instant::now();
         let writes = self.writes(Pace::start(count, None, None));
         let clients = connections.iter().cycle().take(args.clients as usize);

@@ -9,7 +9,7 @@ use std::time::Duration;
 const MIB: f64 = (1 << 20) as f64;
 /// The rate with which a transfer starts while clients write, in bytes per second like all rates here.
 const INITIAL: f64 = 20.0 * MIB;
-/// The lowest rate, so that every transfer ends. 28 GB take an hour.
+/// The lowest rate, so that every transfer ends. That is 30 GB an hour, and several times as much before compression.
 const LOWEST: f64 = 8.0 * MIB;
 /// More than any disk or network delivers.
 const UNLIMITED: f64 = 1e12;
