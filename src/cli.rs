@@ -158,7 +158,7 @@ fn put_command_first(arguments: &mut [OsString]) {
     let is_command = |at: &usize| {
         WITH_CLIENT_FLAGS.iter().any(|name| arguments[*at] == *name)
             // The word could also be a value, or a key.
-            && kv_cli::command(PROGRAM)
+            && kv_cli::CommandLine::command(PROGRAM)
                 .try_get_matches_from(&arguments[..*at])
                 .is_ok_and(|before| before.subcommand().is_none())
     };
@@ -241,7 +241,7 @@ pub(crate) fn command() -> Command {
 
 /// Our command with the client's subcommands, each of which has the client's global options.
 pub(crate) fn whole() -> Command {
-    let client = kv_cli::command(PROGRAM);
+    let client = kv_cli::CommandLine::command(PROGRAM);
     let own = kv_cli::without_empty_variables(Own::command());
     let names: Vec<&str> = client
         .get_subcommands()

@@ -202,6 +202,44 @@ groups:
             It will close idle connections, and then reject new ones. Raise the hard limit (`ulimit -Hn`, LimitNOFILE), or find the
             client with too many connections.
 
+      - alert: QuorateAuditLinesDropped
+        expr: increase(quorate_audit_dropped_lines_total{job="quorate"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operating/runbooks.md#quorateauditlinesdropped
+          summary: "{{ $labels.instance }} has dropped lines of its audit log."
+          description: >-
+            The disk of --audit-log is full, failing or too slow. The node's log says which.
+
+      - alert: QuorateArchiveBehind
+        expr: quorate_archive_lag_seconds{job="quorate"} > 60 or increase(quorate_archive_failures_total{job="quorate"}[2m]) > 2
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operating/runbooks.md#quoratearchivebehind
+          summary: "{{ $labels.instance }} cannot keep the archive up to date."
+          description: >-
+            Writes go on, but a restore would lack the latest ones. `quorate status` shows the reason.
+
+      - alert: QuorateArchiveHasGap
+        expr: increase(quorate_archive_gaps_total{job="quorate"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operating/runbooks.md#quoratearchivehasgap
+          summary: "{{ $labels.instance }} has left a gap in the archive."
+          description: >-
+            Revisions were compacted before they could be uploaded. `quorate archive list` shows what can be restored.
+
+      - alert: QuorateStandbyBehind
+        expr: quorate_standby_lag_seconds{job="quorate"} > 60
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operating/runbooks.md#quoratestandbybehind
+          summary: "The standby that {{ $labels.instance }} leads is more than a minute behind."
+          description: >-
+            A forced promotion would lose the latest writes. `quorate status` shows the reason.
+
   - name: quorate-balancers
     rules:
       - alert: QuorateBalancerDown

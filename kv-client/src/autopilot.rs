@@ -7,21 +7,25 @@ use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
+use kv_proto::copies::Copies;
 use kv_proto::{
     cluster::{Cluster, Next},
     was_no_grpc,
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use tonic::body::Body;
-use tonic::{Code, Status};
+use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::connection::{Channel, SendError};
 use crate::{Client, Error, failover};
 
 /// Maximum size of a response, in bytes.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+const ANSWER_BYTES_MAX: usize = 128 << 20;
 /// Timeout for the other endpoints if one knows no leader. A node needs about a second for its first report.
 const OTHERS_WITHIN: Duration = Duration::from_secs(2);
+
+/// Marks a status, see [`is_turned_away`].
+const TURNED_AWAY: &str = "quorate-turned-away";
 
 /// The members as the leader sees them, and its planned changes. IDs are hexadecimal, times in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -96,8 +100,16 @@ impl Client {
     /// # Errors
     /// As [`Client::autopilot`].
     pub async fn cluster(&self) -> Result<Cluster, Error> {
+        Ok(self.cluster_with_copies().await?.0)
+    }
+
+    /// Like [`Client::cluster`], and how far its archive is, or the cluster itself as a standby.
+    ///
+    /// # Errors
+    /// As [`Client::autopilot`].
+    pub async fn cluster_with_copies(&self) -> Result<(Cluster, Copies), Error> {
         let report = failover::read(self.pool(), self.limits(), fetch_cluster).await?;
-        if report.leader.is_some() {
+        if report.0.leader.is_some() {
             return Ok(report);
         }
         // That member may be cut off from the others.
@@ -108,7 +120,7 @@ impl Client {
         }
         while let Some(other) = others.next().await {
             if let Ok(other) = other
-                && other.leader.is_some()
+                && other.0.leader.is_some()
             {
                 return Ok(other);
             }
@@ -134,8 +146,9 @@ async fn fetch(channel: Channel) -> Result<Autopilot, Status> {
     Ok(Autopilot { json, ..report })
 }
 
-async fn fetch_cluster(channel: Channel) -> Result<Cluster, Status> {
-    decode(&json(channel, "v1/cluster").await?)
+async fn fetch_cluster(channel: Channel) -> Result<(Cluster, Copies), Status> {
+    let json = json(channel, "v1/cluster").await?;
+    Ok((decode(&json)?, decode(&json)?))
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(json: &str) -> Result<T, Status> {
@@ -154,6 +167,16 @@ pub(crate) async fn send(
     path: &str,
     body: Bytes,
 ) -> Result<String, Status> {
+    let body = exchange(channel, method, path, body).await?;
+    Ok(String::from_utf8_lossy(&body).into_owned())
+}
+
+pub(crate) async fn exchange(
+    channel: Channel,
+    method: Method,
+    path: &str,
+    body: Bytes,
+) -> Result<Bytes, Status> {
     let uri = format!("{}{path}", channel.origin);
     let request = Request::builder()
         .method(method)
@@ -176,7 +199,7 @@ pub(crate) async fn send(
     if !status.is_success() {
         return Err(refusal(status, &body));
     }
-    Ok(String::from_utf8_lossy(&body).into_owned())
+    Ok(body)
 }
 
 fn unknown_call() -> Status {
@@ -190,12 +213,16 @@ fn refusal(status: StatusCode, body: &[u8]) -> Status {
         message: Option<String>,
         /// The name of the error; the text if there is no message, as at the limits for connections and requests.
         error: Option<String>,
+        outcome: Option<String>,
     }
     // An etcd with a newer grpc-go refuses everything but gRPC with 415; others reset the stream.
     if matches!(status, StatusCode::NOT_FOUND | StatusCode::UNSUPPORTED_MEDIA_TYPE) {
         return unknown_call();
     }
     let problem = serde_json::from_slice::<Problem>(body).ok();
+    let is_not_executed = problem
+        .as_ref()
+        .is_some_and(|problem| problem.outcome.as_deref() == Some("not executed"));
     let message = problem.and_then(|problem| problem.message.or(problem.error));
     let message = message.unwrap_or_else(|| {
         format!(
@@ -205,11 +232,22 @@ fn refusal(status: StatusCode, body: &[u8]) -> Status {
         )
     });
     let code = match status {
-        StatusCode::TOO_MANY_REQUESTS => Code::ResourceExhausted,
+        StatusCode::TOO_MANY_REQUESTS | StatusCode::INSUFFICIENT_STORAGE => Code::ResourceExhausted,
         _ if status.is_server_error() => Code::Unavailable,
         _ => Code::FailedPrecondition,
     };
-    Status::new(code, message)
+    let mut refusal = Status::new(code, message);
+    if is_not_executed && status == StatusCode::SERVICE_UNAVAILABLE {
+        refusal
+            .metadata_mut()
+            .insert(TURNED_AWAY, MetadataValue::from_static("1"));
+    }
+    refusal
+}
+
+/// Whether a server was unavailable, and has said that it did not execute the request.
+pub(crate) fn is_turned_away(status: &Status) -> bool {
+    status.metadata().contains_key(TURNED_AWAY)
 }
 
 #[cfg(test)]

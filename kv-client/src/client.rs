@@ -95,6 +95,21 @@ impl Client {
         self.write(&request).await
     }
 
+    /// Writes one key that expires after this many seconds: it gets a new lease, instead of the one in the request. Returns the
+    /// ID of that lease as well.
+    ///
+    /// # Errors
+    /// Those of [`Client::put`].
+    pub async fn put_with_ttl(&self, request: PutRequest, ttl_s: i64) -> Result<(PutResponse, i64), Error> {
+        let lease = self.lease_grant(ttl_s, 0).await?.id;
+        let written = self.put(PutRequest { lease, ..request }).await;
+        if matches!(written, Err(Error::Rejected { .. })) {
+            // If this fails too, the lease still expires.
+            let _ = self.lease_revoke(lease).await;
+        }
+        Ok((written?, lease))
+    }
+
     /// Deletes keys. Retried only if the previous attempt was certainly not executed.
     ///
     /// # Errors

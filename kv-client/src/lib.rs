@@ -18,6 +18,7 @@ mod endpoint;
 mod error;
 mod failover;
 mod follow;
+mod history;
 mod key_range;
 mod lease;
 mod lock;
@@ -26,6 +27,7 @@ mod lock_queue;
 mod login;
 mod mirror;
 mod pool;
+mod rewrite;
 mod standby;
 mod watch;
 
@@ -42,6 +44,7 @@ pub use documents::{Document, DocumentError, Documents};
 pub use election::{Leadership, Observe};
 pub use error::{Error, LeaseLoss};
 pub use follow::{Follow, Followed};
+pub use history::{HistoryRequest, When};
 pub use key_range::prefix_end;
 pub use lease::Lease;
 pub use lock::Lock;
@@ -49,6 +52,7 @@ pub use lock::Lock;
 pub use login::{LoginArgs, LoginError};
 pub use mirror::{Mirror, Mirrored};
 pub use pool::PENALTY;
+pub use rewrite::{Export, Rewrite};
 pub use watch::{Watch, WatchItem};
 
 /// Compiles the Rust program in docs/start/clients.md with the examples of this library.

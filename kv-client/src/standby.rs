@@ -1,11 +1,12 @@
-//! Calls for standbys, which copy another cluster until they are promoted. `quorate migrate` uses them.
+//! Calls for standbys, which copy another cluster until they are promoted. `quorate migrate` and nodes use them.
 
 use bytes::Bytes;
 use http::Method;
 use kv_proto::cluster::Standby;
 
-use crate::autopilot::{decode, send};
+use crate::autopilot::{decode, exchange, send};
 use crate::connection::Channel;
+use crate::rewrite::move_on;
 use crate::{Client, Error, failover};
 
 /// The path of both calls.
@@ -18,6 +19,20 @@ impl Client {
     /// [`Error::Rejected`] if the server is not Quorate, [`Error::NoQuorum`], [`Error::Timeout`].
     pub async fn standby(&self) -> Result<Standby, Error> {
         let call = async |channel: Channel| decode(&send(channel, Method::GET, PATH, Bytes::new()).await?);
+        failover::read(self.pool(), self.limits(), call).await
+    }
+
+    /// The encoded changes of the cluster after a position, for a standby of the same release. Empty if some of them are compacted.
+    ///
+    /// # Errors
+    /// As [`Client::standby`].
+    pub async fn changes(&self, revision: i64, index: u64) -> Result<Bytes, Error> {
+        let path = &format!("v1/cluster/changes?revision={revision}&index={index}");
+        let call = |channel: Channel| async move {
+            exchange(channel, Method::GET, path, Bytes::new())
+                .await
+                .map_err(move_on)
+        };
         failover::read(self.pool(), self.limits(), call).await
     }
 

@@ -165,8 +165,15 @@ export function encodeBytes(bytes) {
   return btoa(binary);
 }
 
+/** Bytes as a part of a URL. Keys can contain any bytes. */
+export const percentEncoded = (bytes) =>
+  Array.from(bytes, (byte) => (/[\w.~-]/.test(String.fromCharCode(byte)) ? String.fromCharCode(byte) : `%${byte.toString(16).padStart(2, "0")}`)).join("");
+
 /** The bytes behind base64. */
 export const decodeBytes = (base64 = "") => Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));
+
+/** The bytes of a key or a value in the JSON of history and undo. */
+export const bytesOf = (data) => (typeof data === "string" ? new TextEncoder().encode(data) : decodeBytes(data.base64));
 
 /** Bytes as text; invalid UTF-8 is shown as replacement characters. */
 export const text = (bytes) => new TextDecoder().decode(bytes);

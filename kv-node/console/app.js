@@ -1,7 +1,7 @@
 // The frame of the console: pages, the stream of reports, login, and the lock in front of changes.
 
 import { allowLogin, events, isAboutLogin, isLoggedIn, logOut, onLogin, reason, Refused, request } from "./api.js";
-import { ago, h, keep, put, say } from "./dom.js";
+import { h, keep, put, say } from "./dom.js";
 import * as backups from "./backups.js";
 import * as cluster from "./cluster.js";
 import * as holders from "./holders.js";
@@ -161,11 +161,7 @@ function open() {
   root.replaceChildren();
   document.title = `${title} · Quorate`;
   page = { module, ...module.open(root, app, decoded(rest)) };
-  for (const tab of find("tabs").children) {
-    const isCurrent = tab.dataset.path === name;
-    put(tab, "aria-current", isCurrent ? "page" : null);
-    if (isCurrent) tab.scrollIntoView({ block: "nearest", inline: "center" });
-  }
+  for (const tab of find("tabs").children) put(tab, "aria-current", tab.dataset.path === name ? "page" : null);
   refresh();
 }
 
@@ -222,8 +218,8 @@ function frame() {
 let last = Promise.resolve();
 
 /**
- * Shows a form and resolves to its values, or to null if it is closed. A field is `[name, label, properties]`. If another form is
- * open, this one waits.
+ * Shows a form and resolves to its values, or to null if it is closed. A field is `[name, label, properties]`, and each of its
+ * `options` a text or `[value, text]`. If another form is open, this one waits.
  */
 function ask(...form) {
   last = last.then(() => show(...form));
@@ -234,7 +230,7 @@ function show(title, text, fields, button) {
   const dialog = find("dialog");
   const inputs = fields.map(([name, label, { options, ...properties } = {}]) => {
     const field = options
-      ? h("select", { name, ...properties }, options.map((option) => h("option", { value: option }, option)))
+      ? h("select", { name, ...properties }, options.map((option) => [option].flat()).map(([value, text = value]) => h("option", { value }, text)))
       : h(properties.rows ? "textarea" : "input", { name, autocomplete: "off", spellcheck: false, ...properties });
     return h("label", {}, label, field);
   });

@@ -1,7 +1,8 @@
 // The first page: who leads, how far each member is, what is wrong, and what happened.
 
-import { etcd } from "./api.js";
-import { ago, bytes, command, duration, h, keep, number, put, s, say, setCommand, span } from "./dom.js";
+import { etcd, request, visible } from "./api.js";
+import { ago, bytes, command, duration, h, keep, keyCount, number, put, s, say, setCommand, span } from "./dom.js";
+import { link } from "./keys.js";
 import { undo } from "./lesson.js";
 import * as trace from "./trace.js";
 
@@ -11,6 +12,11 @@ const OLD_MS = 3000;
 const REPORTS_MS = 1000;
 /** How long the charts go back. */
 export const HISTORY_MS = 120_000;
+/** Pause between two requests for who loads the store, and how long one may take. */
+const USAGE_MS = 2000;
+const USAGE_WITHIN_MS = 15_000;
+/** Pause after a node has refused that request, or does not know it. */
+const USAGE_REFUSED_MS = 60_000;
 const DISARM = "quorate alarm disarm";
 /** Centre and radius of the ring of members in the picture. */
 const RING = { x: 200, y: 150, radius: 102 };
@@ -30,6 +36,8 @@ export function open(root, app) {
     summary: h("h1", {}),
     detail: h("p", { class: "soft" }),
     learners: h("p", { class: "soft" }),
+    archive: h("p", { class: "soft" }),
+    standby: h("p", { class: "soft" }),
     problems: h("ul", { class: "problems", "aria-label": "Problems" }),
     alarms: h("div", { class: "action", hidden: true }, h("button", { type: "button", class: "quiet", onclick: () => disarm(app) }, "Disarm all alarms"), command(DISARM)),
     picture: s("svg", { viewBox: "0 0 400 300", role: "group", class: "picture" }),
@@ -39,10 +47,11 @@ export function open(root, app) {
     busiest: h("ul", { class: "busiest" }),
   };
   const way = trace.panel(() => nameOf(app.report, app.report.leader));
+  const load = usage();
   const lesson = app.lesson.panel(app);
   if (lesson) root.append(lesson);
   root.append(
-    h("header", { class: "state" }, parts.summary, parts.detail, parts.learners, h("p", { class: "soft" }, "New to this? ", h("a", { href: "raft.html" }, "How Raft works here"))),
+    h("header", { class: "state" }, parts.summary, parts.detail, parts.standby, parts.archive, parts.learners, h("p", { class: "soft" }, "New to this? ", h("a", { href: "raft.html" }, "How Raft works here"))),
     parts.problems,
     parts.alarms,
     h("div", { class: "overview" }, h("section", { class: "card" }, parts.picture, h("p", { class: "soft" }, "The times show how long a heartbeat takes from the leader to a follower and back.")), h("section", { class: "card" }, parts.charts)),
@@ -58,13 +67,17 @@ export function open(root, app) {
         h("section", { class: "card" }, h("h2", {}, "Busiest keys"), parts.busiest),
       ),
     ),
+    // Last, because its height changes, and would move buttons away from under the pointer.
+    load.element,
   );
   const chart = charts(parts.charts);
   return {
     update({ report, history }) {
       headline(parts, app, report);
       say(parts.learners, aboutLearners(app, report));
-      parts.learners.hidden = !parts.learners.textContent;
+      say(parts.archive, aboutArchive(report.archive));
+      say(parts.standby, aboutStandby(report.standby));
+      for (const line of [parts.learners, parts.archive, parts.standby]) line.hidden = !line.textContent;
       problems(parts.problems, report.problems.map((problem) => inDemo(problem, app, report)));
       parts.alarms.hidden = !report.alarms.length;
       picture(parts.picture, app, report);
@@ -76,7 +89,8 @@ export function open(root, app) {
         // By the clock of the node: that of the browser may differ.
         say(element.lastChild, ago(Math.max(0, report.at_unix_ms + app.age() - event.at_unix_ms))),
       );
-      busiest(parts.busiest, report.busiest);
+      load.update(app);
+      ranking(parts.busiest, report.busiest.map(({ prefix, writes_per_s }) => ({ name: prefix, weight: writes_per_s, figure: `${number(writes_per_s)} writes/s` })), keyLink);
       const hidden = report.hides_busiest && "Only users with the role root can see them.";
       put(parts.busiest, "data-empty", hidden || (report.leader === null ? "Unknown without a leader." : "No writes at the moment."));
     },
@@ -93,6 +107,26 @@ function headline({ summary, detail }, app, report) {
   put(summary, "class", worst);
   const leader = report.leader === null ? "" : `${nameOf(report, report.leader)} leads in term ${report.term} · `;
   say(detail, `${leader}as seen by ${nameOf(report, report.reported_by)}, ${ago(app.age())}`);
+}
+
+const lag = (ms) => (ms < 1000 ? "up to date" : `${span(ms)} behind`);
+
+function aboutArchive(archive) {
+  if (!archive) return "";
+  if (archive.revision === null) return "Archive: not in use yet";
+  return archive.backup_unix_ms === null ? "Archive: waits for a full backup" : `Archive: ${lag(archive.lag_ms)}, at revision ${archive.revision}`;
+}
+
+function aboutStandby(standby) {
+  if (!standby) return "";
+  const words = {
+    seeding: "Standby: copies a full backup",
+    following: `Standby, which rejects writes: ${lag(standby.lag_ms)}, at revision ${standby.revision}`,
+    promoting: "Standby: takes over",
+    primary: "Primary: becomes the standby again if the other cluster takes over",
+  };
+  // The other states are listed as problems.
+  return words[standby.state] ?? "";
 }
 
 /** Why the cluster cannot lose more nodes than before, although it has more. */
@@ -316,7 +350,7 @@ function remarks(member, report, age, fault) {
 
 const MARKS = { snapshot: "Snapshot", committed: "Committed", applied: "Applied" };
 
-/** The log as a strip, on the same scale for all members. Each term has its colour. */
+/** The log as a strip, on the same scale for all members. Each term has its name and a calm colour, so that it does not look like a full disk. */
 function log(strip, indexes, member, report) {
   const logs = report.members.flatMap(({ node }) => (node ? [node.log] : []));
   const first = Math.min(...logs.map((one) => one.first));
@@ -330,7 +364,8 @@ function log(strip, indexes, member, report) {
   older.style.width = `calc(${place(oldest)} - ${place(log.first)})`;
   keep(terms, log.terms, (term) => term.term, () => h("span"), (element, term) => {
     const next = log.terms.find((other) => other.term > term.term)?.from ?? log.last;
-    put(element, "class", `term-${term.term % 6}`);
+    put(element, "class", `term-${term.term % 4}`);
+    say(element, `term ${term.term}`);
     element.style.right = `calc(100% - ${place(next)})`;
     element.style.width = `calc(${place(next)} - ${place(term.from)})`;
     put(element, "title", `Term ${term.term}, from entry ${number(term.from)}`);
@@ -356,14 +391,64 @@ const entry = (event) =>
     h("time", { dateTime: new Date(event.at_unix_ms).toISOString(), title: new Date(event.at_unix_ms).toLocaleString() }),
   );
 
-function busiest(list, found) {
-  const top = Math.max(1, ...found.map((one) => one.writes_per_s));
-  const create = () => h("li", {}, h("a", {}), h("span", {}), h("i", {}));
-  keep(list, found, (one) => one.prefix, create, (element, one) => {
-    const [link, rate, bar] = element.children;
-    say(link, one.prefix);
-    put(link, "href", `#/keys/${one.prefix.split("/").map(encodeURIComponent).join("/")}`);
-    say(rate, `${number(one.writes_per_s)} writes/s`);
-    bar.style.width = `${(one.writes_per_s / top) * 100}%`;
+const keyLink = (name) => h("a", { href: link(name) }, visible(name) || "all keys");
+const plain = (nameless) => (name) => h("span", { class: name ? "" : "soft" }, visible(name) || nameless);
+
+/** Fills a list with names, each with a figure and a bar for its weight. `label(name)` makes the element for a name. */
+function ranking(list, found, label) {
+  const top = Math.max(1, ...found.map(({ weight }) => weight));
+  const create = ({ name }) => h("li", {}, label(name), h("span", {}), h("i", {}));
+  keep(list, found, ({ name }) => name, create, (element, { weight, figure }) => {
+    say(element.children[1], figure);
+    element.lastChild.style.width = `${(weight / top) * 100}%`;
   });
+}
+
+// --- Who loads the store ---------------------------------------------------------------------------------------------
+
+function rate({ name, reads_per_s, writes_per_s }) {
+  const parts = Object.entries({ reads: reads_per_s, writes: writes_per_s }).filter(([, value]) => value);
+  return { name, weight: reads_per_s + writes_per_s, figure: parts.map(([what, value]) => `${number(value)} ${what}/s`).join(" · ") };
+}
+
+const size = (one) => ({ name: one.prefix, weight: one.bytes, figure: `${keyCount(one.keys)} · ${bytes(one.bytes)}` });
+
+const IDLE = "No requests at the moment.";
+/** Each with its title, its field, how to read an entry and show its name, and the text for an empty list. */
+const USAGE = [
+  ["Busiest users", "users", rate, plain("anonymous"), IDLE],
+  ["Busiest addresses", "addresses", rate, plain("unknown"), IDLE],
+  ["Busiest prefixes", "prefixes", rate, keyLink, IDLE],
+  ["Largest prefixes", "largest", size, keyLink, "There are no keys yet."],
+];
+
+/** The card for administrators. It has no timer of its own, so it asks only while the page is open and gets reports. */
+function usage() {
+  const lists = USAGE.map(([title, , , , none]) => h("ul", { class: "busiest", "aria-label": title, "data-empty": none }));
+  const columns = USAGE.map(([title], at) => h("div", {}, h("h3", {}, title), lists[at]));
+  const element = h("section", { class: "card usage", hidden: true }, h("h2", {}, "Who loads the store?"), h("div", {}, columns));
+  let isKnown = false;
+  let due = 0;
+
+  async function load() {
+    due = Infinity;
+    try {
+      const found = await (await request("GET", "/v1/cluster/usage", { signal: AbortSignal.timeout(USAGE_WITHIN_MS) })).json();
+      USAGE.forEach(([, field, read, label], at) => ranking(lists[at], found[field].map(read), label));
+      [isKnown, due] = [true, Date.now() + USAGE_MS];
+      element.classList.remove("stale");
+    } catch (error) {
+      // Behind a balancer, another node may know the request.
+      due = Date.now() + ([403, 404].includes(error.status) ? USAGE_REFUSED_MS : USAGE_MS);
+      element.classList.add("stale");
+    }
+  }
+
+  function update({ report, age }) {
+    put(element, "hidden", isKnown && !report.hides_busiest ? null : "");
+    // Each refusal would be a line in the audit log.
+    if (!report.hides_busiest && !document.hidden && age() < OLD_MS && Date.now() >= due) load();
+  }
+
+  return { element, update };
 }

@@ -1,6 +1,6 @@
 // Creates and updates elements. Text from the cluster is only ever set as text, never as HTML.
 
-import { withEndpoints, word } from "./shell.js";
+import { withEndpoints } from "./shell.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -82,6 +82,9 @@ const tenths = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 /** `12,345`, and `0.5` below 10. */
 export const number = (value) => (value < 10 ? tenths : whole).format(value);
 
+/** `1 key`, `12,345 keys` */
+export const keyCount = (count) => `${number(count)} ${count === 1 ? "key" : "keys"}`;
+
 /** `12 MiB` */
 export function bytes(value) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -136,14 +139,6 @@ export function setCommand(element, line) {
   const selection = getSelection();
   if (selection.isCollapsed || !selection.containsNode(element.firstChild, true)) say(element.firstChild, here(line));
 }
-
-/** A button, and beside it the command that does the same, if there is one, for pages with `endpoints()`. */
-export const action = (title, line, onclick, style = "quiet") =>
-  h("div", { class: "action" }, h("button", { type: "button", class: style, onclick }, title), line && h("code", {}, line));
-
-/** What a shell needs so that the commands beside the buttons go to this cluster. */
-export const endpoints = () =>
-  DEFAULT.test(location.host) ? "" : h("p", { class: "soft" }, "For the commands on this page, first run ", command(`export ETCDCTL_ENDPOINTS=${word(location.origin)}`));
 
 /** A title with text below it, for a page without data. */
 export const empty = (title, text) => h("div", { class: "empty" }, h("p", { class: "empty-title" }, title), h("p", {}, text));

@@ -1,11 +1,15 @@
-// Earlier revisions of a key, and keys that were deleted. Both are kept until they are compacted.
+// Who changed a key or a folder and when, and keys that were deleted. All of that is kept until it is compacted.
 
-import { decodeBytes, encodeBytes, etcd, nameOf, reason, Refused, request, stream, text, visible } from "./api.js";
-import { difference } from "./diff.js";
-import { h, number, put, say } from "./dom.js";
+import { bytesOf, decodeBytes, encode, encodeBytes, etcd, nameOf, reason, Refused, request, stream, visible } from "./api.js";
+import { h, keyCount, number, put, say } from "./dom.js";
+import { compared, moment, MOMENTS, scope, titleOf } from "./restore.js";
 
 /** Number of revisions that are shown at a time. */
 const REVISIONS = 10;
+/** Number of keys that the history of a folder names for each revision. */
+const NAMED = 3;
+/** Number of deleted keys and folders that are shown at a time. */
+const ROWS = 200;
 /** Number of revisions in which deletions are first searched for. Each further search covers ten times as many. */
 const SEARCHED = 1_000_000;
 /** A search that has found more deletions than this may leave out earlier ones. One request can delete more keys, and all of them are returned. */
@@ -14,6 +18,7 @@ const DELETIONS = 50_000;
 const ATTEMPTS_MAX = 10;
 /** Pause before it is repeated. */
 const AGAIN_MS = 300;
+const SLASH = 0x2f;
 
 /** How old revisions are, as far as the node knows. Older releases lack this. */
 export const ages = () => request("GET", "/v1/cluster/revisions").then((response) => response.json(), () => []);
@@ -25,15 +30,6 @@ export function between(from, to, ages) {
     after: Math.max(-Infinity, ...times(ages.filter(({ revision }) => revision < from))),
     before: Math.min(Date.now(), ...times(ages.filter(({ revision }) => revision >= to))),
   };
-}
-
-const clock = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
-
-/** When a revision was written, as exactly as the node knows it. */
-function written(revision, ages) {
-  if (!ages.length) return "";
-  const { after, before } = between(revision, revision, ages);
-  return after === -Infinity ? `before ${clock.format(before)}` : clock.formatRange(after, before);
 }
 
 /**
@@ -95,10 +91,12 @@ function deletions(range, signal) {
   return search;
 }
 
+const oldestKept = (compacted) => (compacted ? `Revisions before ${number(compacted)} have been compacted.` : "There is nothing older.");
+
 /** How far back a search has gone. */
 function reached({ from, compacted, isOver }) {
   if (!isOver) return `Nothing else since revision ${number(from)}.`;
-  return compacted ? `Revisions before ${number(compacted)} have been compacted.` : "There is nothing older.";
+  return oldestKept(compacted);
 }
 
 /** A button that loads more, and what it says about the result. `load` resolves to a text, and to whether there is more. */
@@ -122,67 +120,122 @@ function loader(title, load) {
   return { press, elements: [note, button] };
 }
 
-/** What a revision has done to the key. */
-const WORDS = { 0: "deleted", 1: "created" };
+const smallButton = (title, label, onclick) => h("button", { type: "button", class: "quiet small", "aria-label": label, onclick }, title);
+const restoreButton = (what, onclick) => smallButton("Restore", `Restore ${what}`, onclick);
+
+const clock = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+
+function authorOf({ kind, user, lease }) {
+  if (lease) return `lease ${lease} expired`;
+  return { client: visible(user ?? "anonymous"), node: "the cluster" }[kind] ?? kind;
+}
+
+/** When a revision was written and by whom, as parts of a paragraph. Only administrators get addresses. */
+function written({ time, unix_ms, author }) {
+  if (!time) return ["Time and author unknown"];
+  const addresses = Object.entries({ from: author.address, through: author.through !== author.address && author.through }).filter(([, address]) => address);
+  return [
+    h("time", { dateTime: time, title: time }, clock.format(unix_ms)),
+    " · ",
+    h("strong", { class: "author" }, authorOf(author)),
+    ...addresses.map(([word, address]) => ` ${word} ${visible(address)}`),
+  ];
+}
+
+/** One revision of a history. */
+const entry = (one, what, button, ...details) =>
+  h("li", {}, h("header", {}, h("h3", {}, `Revision ${number(one.revision)}: `, what), button), h("p", { class: "soft" }, written(one)), ...details);
+
+/** Loads the first page of a history, and further ones on request. `show(page)` returns false if older ones are of no use. */
+function pages(title, query, until, show, signal) {
+  const { press, elements } = loader(title, async () => {
+    let page;
+    try {
+      page = await (await request("GET", `/v1/history?${query}&limit=${REVISIONS}${until ? `&until=${until}` : ""}`, { signal })).json();
+    } catch (error) {
+      if (error.status === 404) return ["This node runs an older release, which cannot show the history.", false];
+      if (error.name === "bad_query") return [`Type a revision or a time, such as ${MOMENTS}.`, false];
+      throw error;
+    }
+    until = page.next;
+    return show(page) !== false && until ? ["", true] : [oldestKept(page.compacted), false];
+  });
+  press();
+  return elements;
+}
+
+const WORDS = { create: "created", update: "changed", delete: "deleted" };
+
+/** The history of a key, with what each revision has changed. `restore(revision)` goes back to before a revision. */
+export function history(key, restore, signal) {
+  const list = h("ol", { class: "revisions" });
+  /** The oldest revision that is shown, and the word for what it has done. */
+  let newer = null;
+  function show({ revisions }) {
+    for (const one of revisions) {
+      const { revision, changes: [change] } = one;
+      const word = h("span", {}, WORDS[change.action]);
+      if (one.deleted && newer) say(newer.word, "created again");
+      // A value lasted until the next change. Its own revision may have been compacted.
+      const replaced = newer?.revision;
+      const button = !one.deleted && replaced && restoreButton(`revision ${number(revision)}`, () => restore(replaced));
+      list.append(entry(one, word, button, compared(change)));
+      newer = { revision, word };
+    }
+  }
+  return h("section", {}, h("h3", {}, "History"), list, pages("Show earlier revisions", `${scope(key, false)}&values`, null, show, signal));
+}
 
 /**
- * The history of a key, with what each revision has changed, and its deletions. `newest` is its current revision, or null if it does not
- * exist. `read(key, revision)` returns an earlier one. `signal` ends the search for deletions.
+ * The history of all keys with a prefix, as the parts of a card. `choose(key)` shows one of them, `undo(revision, written)` reverses a
+ * revision, and `restore()` asks how far to go back.
  */
-export function history(key, newest, read, signal) {
-  const list = h("ol", { class: "revisions" });
-  const about = h("p", { class: "soft", hidden: true }, "Times are not stored. Since its start, a node remembers roughly when each revision was written.");
-  const past = deletions({ key: encodeBytes(key) }, signal);
-  let found = [];
-  /** The revision to show next; null if it can only be a deletion. */
-  let next = newest;
-  let oldest = Infinity;
-  /** What the oldest shown revision has done. */
-  let word = null;
+export function folderHistory(prefix, { choose, undo, restore }, signal) {
+  const until = h("input", { name: "until", autocomplete: "off", placeholder: MOMENTS });
+  const shown = h("section", {});
+  const folderLength = prefix.lastIndexOf(SLASH) + 1;
 
-  async function deletion() {
-    if (!found.length && !past.isOver) found = await past.next();
-    // The key may have been deleted since it was read.
-    found = found.filter(({ revision }) => revision < oldest);
-    const latest = found.shift();
-    return latest ? { revision: latest.revision, version: 0, value: null } : null;
-  }
-
-  async function load() {
-    const known = await ages();
-    about.hidden = !known.length;
-    for (let count = 0; count < REVISIONS; count++) {
-      next ??= await deletion();
-      if (!next) return [reached(past), !past.isOver];
-      const { revision, version, value } = next;
-      if (version === 0 && word) say(word, "created again");
-      const own = h("span", {}, WORDS[version] ?? "changed");
-      const title = [h("h3", {}, `Revision ${number(revision)}: `, own), h("p", { class: "soft" }, written(revision, known))];
-      let before = null;
-      try {
-        if (version !== 1) before = await read(key, revision - 1);
-      } catch (error) {
-        if (error.status !== 410) throw error;
-        list.append(h("li", {}, title));
-        return ["The revisions before it have been compacted.", false];
-      }
-      list.append(h("li", {}, title, difference(before && text(before.value), value && text(value))));
-      [oldest, next, word] = [revision, before, own];
+  function load() {
+    const list = h("ol", { class: "revisions" });
+    function show({ revisions, compacted, next }) {
+      // Of older revisions, only some writes are left, so their numbers of keys would be wrong.
+      list.append(...revisions.filter(({ revision }) => revision >= compacted).map((one) => row(one, one.revision > compacted)));
+      return next >= compacted;
     }
-    return ["", true];
+    shown.replaceChildren(list, ...pages("Show earlier changes", `${scope(prefix, true)}&keys=${NAMED}`, moment(until.value), show, signal));
   }
 
-  const { press, elements } = loader("Show earlier revisions", load);
-  // There is nothing else to see.
-  if (!newest) press();
-  return h("section", {}, h("h3", {}, "History"), about, list, elements);
+  function row(one, canUndo) {
+    const counts = Object.entries({ create: one.created, update: one.updated, delete: one.deleted }).filter(([, count]) => count);
+    const what = h("span", { class: one.deleted ? "bad" : "" }, counts.map(([action, count]) => `${WORDS[action]} ${keyCount(count)}`).join(", "));
+    const button = canUndo && smallButton("Undo", `Undo revision ${number(one.revision)}`, () => undo(one.revision, written(one)));
+    const more = one.created + one.updated + one.deleted - one.changes.length;
+    return entry(one, what, button, h("p", { class: "named" }, one.changes.map(named), more > 0 && h("span", { class: "soft" }, `and ${number(more)} more`)));
+  }
+
+  function named({ key: data, cut }) {
+    const key = bytesOf(data);
+    const name = visible(nameOf(key.slice(folderLength))) || "(empty name)";
+    return cut ? h("span", {}, `${name}…`) : h("button", { type: "button", onclick: () => choose(key) }, name);
+  }
+
+  load();
+  const title = folderLength === prefix.length ? titleOf(prefix) : `${titleOf(prefix)}…`;
+  return [
+    h("header", {}, h("h2", {}, `History of ${title}`), h("button", { type: "button", class: "quiet", onclick: restore }, "Restore …")),
+    h("form", { class: "until", onsubmit: (event) => (event.preventDefault(), load()) }, h("label", {}, "Up to revision or time", until), h("button", { class: "quiet" }, "Show")),
+    shown,
+  ];
 }
 
 /**
  * The deleted keys in a range, as a tree below `folder` like the existing keys: programs may have deleted thousands in a folder.
- * `choose(key)` shows one, and `signal` ends the search.
+ * `choose(key)` shows one, `review(prefix)` shows the history of a folder, `restore(what)` brings a key or a folder back, and `signal`
+ * ends the search.
  */
-export function bin(range, folder, choose, signal) {
+export function bin(range, folder, { choose, review, restore }, signal) {
+  const title = h("h3", {}, "Deleted keys");
+  const header = h("header", {}, title);
   const list = h("ul", { class: "tree" });
   const past = deletions(range, signal);
   const known = new Map();
@@ -193,7 +246,10 @@ export function bin(range, folder, choose, signal) {
       const id = encodeBytes(key);
       if (!known.has(id)) known.set(id, { key, revision, name: nameOf(key) });
     }
-    list.replaceChildren(...rows([...known.values()], folder));
+    const keys = [...known.values()];
+    list.replaceChildren(...rows(keys, folder));
+    // A search may cover only a part of the folder.
+    if (folder && keys.length && range.key === encode(folder)) header.replaceChildren(title, folderButtons(folder, keys));
     put(list, "data-empty", "No deletions found.");
     return [reached(past), !past.isOver];
   }
@@ -207,12 +263,39 @@ export function bin(range, folder, choose, signal) {
       if (!places.has(place)) places.set(place, []);
       places.get(place).push(one);
     }
-    return [...places].map(([place, inside]) => h("li", {}, place === inside[0] ? single(place, folder) : several(place, inside, folder)));
+    return some([...places], ([place, inside]) => h("li", {}, place === inside[0] ? single(place, folder) : several(place, inside, folder)));
+  }
+
+  /** The first rows, and a button for the next ones. */
+  function some(places, create) {
+    const rest = places.slice(ROWS);
+    function next() {
+      const added = some(rest, create);
+      more.replaceWith(...added);
+      added[0].querySelector("summary, button").focus();
+    }
+    const more = h("li", {}, h("button", { type: "button", onclick: next }, `Show more (${number(rest.length)} not shown)`));
+    return [...places.slice(0, ROWS).map(create), ...(rest.length ? [more] : [])];
+  }
+
+  /** `keys` are those below `path`, the latest deletion first. */
+  function folderButtons(path, keys) {
+    const [{ key, revision: last }] = keys;
+    // The path is for people: it does not tell which bytes it stands for.
+    const end = path.match(/\//g).reduce((from) => key.indexOf(SLASH, from) + 1, 0);
+    const prefix = key.slice(0, end);
+    return h(
+      "span",
+      { class: "beside" },
+      smallButton("History", `History of ${visible(path)}`, () => review(prefix)),
+      restoreButton(visible(path), () => restore({ key: prefix, isPrefix: true, last, first: keys.at(-1).revision })),
+    );
   }
 
   function single({ key, name, revision }, folder) {
     const when = h("span", { class: "soft" }, ` deleted at revision ${number(revision)}`);
-    return h("button", { type: "button", onclick: () => choose(key) }, visible(name.slice(folder.length)) || "(empty name)", when);
+    const show = h("button", { type: "button", onclick: () => choose(key) }, visible(name.slice(folder.length)) || "(empty name)", when);
+    return [show, h("span", { class: "beside" }, restoreButton(visible(name), () => restore({ key, last: revision })))];
   }
 
   /** A subfolder, which is filled when it is opened. */
@@ -224,10 +307,10 @@ export function bin(range, folder, choose, signal) {
       details.open ? opened.add(path) : opened.delete(path);
       if (details.open && !list.firstChild) list.append(...rows(keys, path));
     }
-    return details;
+    return [details, folderButtons(path, keys)];
   }
 
   const { press, elements } = loader("Search further back", load);
   press();
-  return h("section", {}, h("h3", {}, "Deleted keys"), h("p", { class: "soft" }, "Choose one to see its last values. Some may exist again."), list, elements);
+  return h("section", { class: "bin" }, header, h("p", { class: "soft" }, "The history of a key or a folder shows who deleted it. Some may exist again."), list, elements);
 }

@@ -1,19 +1,23 @@
 // Leases, and the locks and elections that are built on them.
 
 import { decodeBytes, encode, etcd, leaseId, prefixEnd, reason, text } from "./api.js";
-import { command, empty, h, keep, put, say, span } from "./dom.js";
+import { command, empty, h, keep, number, put, say, span } from "./dom.js";
 import { ages, between, deleted } from "./history.js";
+import { matches, omitted, row, searchField, table } from "./table.js";
 
 /** Interval at which the page is loaded again. */
 const REFRESH_MS = 3000;
 /** Number of leases that are listed. Of the others, as many are searched for locks at a time. */
 const LEASES_MAX = 200;
+/** Number of locks and elections that are shown. Each takes a request. */
+const QUEUES_MAX = 50;
 /** Number of entries of a queue that are shown. */
 const QUEUE_MAX = 100;
 /** Number of revisions in which the page searches for the moment when an entry became the first. */
 const SEARCHED = 100_000;
 /** Times that are known this exactly need no "at least". */
 const EXACT_MS = 3000;
+const COLUMNS = ["Lease", "Time left", "Keys"];
 
 const hex = (id) => BigInt(id).toString(16);
 /** The name of the lock or election in whose queue a key is, or null. Such keys end with the ID of their lease, as etcd's clients create them. */
@@ -31,6 +35,8 @@ export function open(root, app) {
   const locks = h("div", { class: "stack", hidden: true });
   const leases = h("tbody", {});
   const count = h("span", { class: "soft" }, "loading …");
+  const [moreQueues, moreLeases] = [h("p", { class: "soft" }), h("p", { class: "soft", role: "status" })];
+  const filter = searchField("Search locks by name, and leases by ID", () => wake());
   const partial = h("p", { class: "soft" });
   const problem = h("p", { class: "bad", role: "status", hidden: true });
   const none = h("div", { class: "card", hidden: true }, empty("Nobody holds a lock", ["To try it: ", command("quorate lock backup sleep 60")]));
@@ -39,45 +45,58 @@ export function open(root, app) {
     { class: "stack" },
     none,
     locks,
-    h("section", { class: "card" }, h("h2", {}, "Leases ", count), h("table", {}, h("thead", {}, h("tr", {}, ["Lease", "Time left", "Keys", ""].map((title) => h("th", {}, title)))), leases)),
+    moreQueues,
+    h("section", { class: "card leases" }, h("h2", {}, "Leases ", count), table(COLUMNS, leases), moreLeases),
   );
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Leases, locks and elections")),
     h("p", { class: "soft" }, "Programs use locks and elections to agree which of them does a job. These elections have nothing to do with the leader of the cluster. The first in the queue holds the lock or leads. A lease deletes its keys when its program stops renewing it, so a program that has crashed cannot keep a lock."),
+    h("div", { class: "toolbar" }, filter),
     partial,
     problem,
     content,
   );
   /** What was loaded last: the listed leases, and the queues, each with its name. */
   let [listed, queues] = [[], []];
-  /** The names of the locks and elections that were found, and the leases in which none has been searched for yet. */
-  const names = new Set();
+  /** The names of the locks and elections that were found, each with one of its leases, and the leases in which none has been searched for yet. */
+  const names = new Map();
   let unsearched = [];
   let isSearched = false;
   /** Since when each entry is at its place: between which revisions, and between which times. */
   const places = new Map();
   let searches = Promise.resolve();
   let isOpen = true;
+  /** Ends the pause between two loads. */
+  let wake = () => {};
   const leaving = new AbortController();
 
   async function load() {
     const { leases: all = [] } = await etcd("lease/leases");
     // The API lists them by their ends, which change with every renewal. Rows must not move under the pointer.
     const ids = all.map(({ ID }) => ID).sort();
-    const found = await Promise.all(ids.slice(0, LEASES_MAX).map(details));
+    const wanted = ids.filter((ID) => matches(filter, [leaseId(ID)]));
+    const first = new Set(wanted.slice(0, LEASES_MAX));
+    const found = await Promise.all([...first].map(details));
     if (!isOpen) return;
     listed = found.filter((lease) => !lease.isOver);
-    say(count, ids.length > LEASES_MAX ? `the first ${LEASES_MAX} of ${ids.length}` : String(listed.length));
+    say(count, number(ids.length));
+    say(moreLeases, omitted("leases", ids.length, wanted.length, first.size));
     note(listed);
+    forget(new Set(ids));
     await loadQueues();
     draw();
-    await search(ids.slice(LEASES_MAX));
+    await search(ids.filter((ID) => !first.has(ID)));
   }
 
   /** Notes the names of locks and elections. */
   function note(found) {
-    const queues = found.flatMap(({ ID, keys }) => keys.map((key) => queueOf(key, ID)));
-    for (const name of queues) if (name !== null) names.add(name);
+    const queues = found.flatMap(({ ID, keys }) => keys.map((key) => [queueOf(key, ID), ID]));
+    for (const [name, ID] of queues) if (name !== null) names.set(name, ID);
+  }
+
+  /** Queues that are not shown are not loaded, so only the end of a lease tells that one may be gone. If not, it is found again. */
+  function forget(alive) {
+    for (const [name, ID] of names) if (!alive.has(ID) && !queues.some(([shown]) => shown === name)) names.delete(name);
   }
 
   /** Searches the next part of the leases that are not listed. They can get a lock later, so all are searched again and again. */
@@ -97,19 +116,24 @@ export function open(root, app) {
       if (await app.ask(`Revoke lease ${id}?`, text, [], "Revoke")) await app.attempt(() => etcd("lease/revoke", { ID }));
     };
     const button = h("button", { type: "button", class: "quiet danger", onclick: revoke }, "Revoke");
-    return h("tr", {}, h("td", {}, h("code", {}, id)), h("td", {}), h("td", {}), h("td", {}, button));
+    const element = row(COLUMNS, button);
+    element.firstChild.append(h("code", {}, id));
+    return element;
   }
 
-  function update(row, { ID, ends, grantedTTL, keys }) {
-    say(row.children[1], `${left(ends)} of ${span(grantedTTL * 1000)}`);
+  function update({ children }, { ID, ends, grantedTTL, keys }) {
+    say(children[1], `${left(ends)} of ${span(grantedTTL * 1000)}`);
     // The lease is already in the first column.
     const shown = keys.slice(0, 3).map((key) => (queueOf(key, ID) === null ? key : `${queueOf(key, ID)} (lock or election)`));
-    say(row.children[2], shown.join(", ") + (keys.length > 3 ? ` and ${keys.length - 3} more` : ""));
+    say(children[2], shown.join(", ") + (keys.length > 3 ? ` and ${keys.length - 3} more` : ""));
   }
 
   async function loadQueues() {
     const ends = new Map(listed.map((lease) => [lease.ID, lease.ends]));
-    const all = await Promise.all([...names].map(async (name) => [name, await entries(name, ends)]));
+    const wanted = [...names.keys()].filter((name) => matches(filter, [name])).sort();
+    const first = wanted.slice(0, QUEUES_MAX);
+    say(moreQueues, names.size ? omitted("locks and elections", names.size, wanted.length, first.length) : "");
+    const all = await Promise.all(first.map(async (name) => [name, await entries(name, ends)]));
     const known = all.length ? await ages() : [];
     if (!isOpen) return;
     const current = new Set(all.flatMap(([name, waiting]) => waiting.map((one, at) => date(name, one, at === 0, known))));
@@ -170,9 +194,9 @@ export function open(root, app) {
     locks.hidden = !queues.length;
     keep(leases, listed, (lease) => lease.ID, create, update);
     const card = ([name]) => h("section", { class: "card" }, h("h2", {}, name), h("ol", { class: "queue" }));
-    const row = () => h("li", {}, h("strong", {}), " ", h("span", {}), h("span", { class: "soft" }));
+    const entry = () => h("li", {}, h("strong", {}), " ", h("span", {}), h("span", { class: "soft" }));
     keep(locks, queues, ([name]) => name, card, (element, [, waiting]) =>
-      keep(element.lastChild, waiting, (one) => `${one.id} ${one.revision}`, row, (item, one) => describe(item, one, waiting.indexOf(one))),
+      keep(element.lastChild, waiting, (one) => `${one.id} ${one.revision}`, entry, (item, one) => describe(item, one, waiting.indexOf(one))),
     );
   }
 
@@ -182,15 +206,16 @@ export function open(root, app) {
     const since = (before - after <= Math.max(EXACT_MS, passed / 8) ? "" : "at least ") + span(passed);
     const [holder, state, lease] = item.children;
     put(item, "class", at === 0 ? "holder" : "");
-    // Only elections ask for a value. `quorate lock` and etcd's clients write none for a lock.
-    say(holder, one.value || "A program that gave no name");
+    // Only elections ask for a value. `quorate lock` and etcd's clients write none for a lock, so its lease is all that is known.
+    say(holder, one.value || `Lease ${one.id}`);
     const place = at === 1 ? "next" : `number ${at} in the queue`;
     say(state, at === 0 ? `has held it for ${since}` : `has waited for ${since}, ${place}`);
-    say(lease, ` · lease ${one.id}${one.ends === undefined ? "" : `, ${left(one.ends)} left`}`);
+    say(lease, [one.value && ` · lease ${one.id}`, one.ends !== undefined && ` · expires in ${left(one.ends)} unless renewed`].filter(Boolean).join(""));
   }
 
   async function repeat() {
     while (isOpen) {
+      const searched = filter.value;
       try {
         await load();
         problem.hidden = true;
@@ -200,7 +225,7 @@ export function open(root, app) {
         problem.hidden = false;
       }
       put(content, "class", problem.hidden ? "stack" : "stack stale");
-      await new Promise((done) => setTimeout(done, REFRESH_MS));
+      if (filter.value === searched) await new Promise((done) => setTimeout((wake = done), REFRESH_MS));
     }
   }
   repeat();

@@ -1,9 +1,10 @@
 // Keys as a tree, their values and revisions, and changes to them.
 
-import { decodeBytes, encode, encodeBytes, etcd, isTemporary, leaseId, nameOf, prefixEnd, reason, Refused, request, stream, text, visible } from "./api.js";
+import { decodeBytes, encode, encodeBytes, etcd, isTemporary, leaseId, nameOf, percentEncoded, prefixEnd, reason, Refused, request, stream, text, visible } from "./api.js";
 import { difference } from "./diff.js";
 import { bytes, command, empty, h, keep, number, put, say, span } from "./dom.js";
-import { bin, history } from "./history.js";
+import { bin, folderHistory, history } from "./history.js";
+import { restore, restoreToMoment, undo } from "./restore.js";
 import { curl, curlEtcd, quorate } from "./shell.js";
 
 /** Number of keys and folders that are loaded at a time. */
@@ -22,9 +23,8 @@ const LEASE_MS = 3000;
 const CHANGES_MAX = 20;
 
 const utf8 = new TextEncoder();
-const byte = (value) => `%${value.toString(16).padStart(2, "0")}`;
-/** The path of a key in the REST API. Keys can contain any bytes. */
-const pathOf = (key) => `/v1/kv/${[...key].map((value) => (/[\w.~-]/.test(String.fromCharCode(value)) ? String.fromCharCode(value) : byte(value))).join("")}`;
+/** The path of a key in the REST API. */
+const pathOf = (key) => `/v1/kv/${percentEncoded(key)}`;
 const keyOf = (item) => (item.key === undefined ? decodeBytes(item.key_base64) : utf8.encode(item.key));
 
 export function open(root, app, prefix) {
@@ -38,7 +38,7 @@ export function open(root, app, prefix) {
   const changes = h("ol", { class: "changes", "aria-live": "polite", hidden: true });
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Keys")),
-    h("div", { class: "toolbar" }, search, live, h("button", { type: "button", class: "quiet", onclick: recall }, "Deleted keys"), h("button", { type: "button", onclick: create }, "New key")),
+    h("div", { class: "toolbar" }, search, live, h("button", { type: "button", class: "quiet", onclick: () => review(utf8.encode(prefixOfList())) }, "History"), h("button", { type: "button", class: "quiet", onclick: recall }, "Deleted keys"), h("button", { type: "button", onclick: create }, "New key")),
     h("div", { class: "columns keys" }, h("section", { class: "card" }, crumbs, list, more, deleted, changes), detail),
   );
   let folder = prefix;
@@ -50,6 +50,8 @@ export function open(root, app, prefix) {
   let followed = null;
   let loading = 0;
   let selected = null;
+  /** The prefix whose history is shown while no key is selected. */
+  let reviewed = null;
   /** The search for deleted keys, and their prefix. */
   let recalling = null;
   let recalled = null;
@@ -99,6 +101,8 @@ export function open(root, app, prefix) {
     });
     const found = [...folders, ...keys].sort((a, b) => (a.name < b.name ? -1 : 1));
     rows = isNext ? [...rows, ...found] : found;
+    // Only once the list could be read, and not after each change: the node visits all keys with the prefix.
+    if (!selected && wanted !== shown) showFolder(utf8.encode(wanted));
     if (!isNext) shown = wanted;
     if (live.firstChild.checked && followed !== prefixOfList()) follow({ target: live.firstChild });
     keep(list, rows, ({ id }) => id, ({ name, create }) => h("li", {}, create(name)), () => {});
@@ -134,8 +138,21 @@ export function open(root, app, prefix) {
 
   async function choose(key) {
     await show(key);
-    // On a phone, it is below the list.
-    detail.firstElementChild.scrollIntoView({ block: "nearest" });
+    reveal();
+  }
+
+  /** On a phone, the details are below the list. */
+  const reveal = () => detail.firstElementChild.scrollIntoView({ block: "nearest" });
+
+  function showFolder(prefix) {
+    [selected, reviewed] = [null, prefix];
+    const actions = { choose, undo: (revision, written) => reloadAfter(undo(app, revision, written)), restore: () => reloadAfter(restoreToMoment(app, prefix)) };
+    detail.replaceChildren(...folderHistory(prefix, actions, openNext()));
+  }
+
+  function review(prefix) {
+    showFolder(prefix);
+    reveal();
   }
 
   function recall() {
@@ -143,7 +160,14 @@ export function open(root, app, prefix) {
     recalling = new AbortController();
     recalled = prefixOfList();
     const parent = recalled.slice(0, recalled.lastIndexOf("/") + 1);
-    deleted.replaceChildren(bin(rangeOf(recalled), parent, choose, recalling.signal));
+    deleted.replaceChildren(bin(rangeOf(recalled), parent, { choose, review, restore: (what) => reloadAfter(restore(app, what)) }, recalling.signal));
+  }
+
+  async function reloadAfter(isTried) {
+    if (!(await isTried)) return;
+    load();
+    if (selected) show(selected);
+    else if (reviewed) showFolder(reviewed);
   }
 
   function forget() {
@@ -181,7 +205,7 @@ export function open(root, app, prefix) {
     const what = type === "DELETE" ? "deleted " : "written ";
     changes.prepend(h("li", {}, h("strong", {}, what), visible(nameOf(key)), h("span", { class: "soft" }, ` revision ${number(Number(kv.mod_revision))}, seen at ${new Date().toLocaleTimeString()}`)));
     if (changes.children.length > CHANGES_MAX) changes.lastChild.remove();
-    if (selected && nameOf(selected) === nameOf(key)) again ??= setTimeout(() => ((again = null), show(selected)), REFRESH_MS);
+    if (selected && nameOf(selected) === nameOf(key)) again ??= setTimeout(() => ((again = null), selected && show(selected)), REFRESH_MS);
   }
 
   async function create() {
@@ -209,7 +233,9 @@ export function open(root, app, prefix) {
   }
 
   function go(next) {
+    const left = folder;
     folder = next.slice(0, next.lastIndexOf("/") + 1);
+    if (folder !== left) selected = null;
     // The address may name a key, or the beginning of one.
     search.value = next === folder ? "" : next;
     if (folder !== shown) {
@@ -234,8 +260,8 @@ const rangeOf = (prefix) => (prefix ? { key: encode(prefix), range_end: prefixEn
 
 // --- One key ---------------------------------------------------------------------------------------------------------
 
-async function read(key, revision) {
-  const response = await request("GET", pathOf(key) + (revision ? `?rev=${revision}` : ""));
+async function read(key) {
+  const response = await request("GET", pathOf(key));
   const header = (name) => Number(response.headers.get(`quorate-${name}`) ?? 0);
   return {
     value: new Uint8Array(await response.arrayBuffer()),
@@ -249,15 +275,24 @@ async function read(key, revision) {
 /** The latest revision of a key, or revision 0 if it does not exist. */
 const latest = (key) => read(key).catch((error) => (error.status === 404 ? { revision: 0, value: new Uint8Array() } : Promise.reject(error)));
 
-/** Ends what belongs to the key that was opened last. */
+/** Ends what belongs to the key or the history that was opened last. */
 let opened = null;
+
+function openNext() {
+  opened?.abort();
+  opened = new AbortController();
+  return opened.signal;
+}
 
 async function details(root, key, app, changed) {
   const name = visible(nameOf(key));
-  opened?.abort();
-  opened = new AbortController();
-  const { signal } = opened;
+  const signal = openNext();
   const again = (pause_ms) => setTimeout(() => !signal.aborted && root.isConnected && details(root, key, app, changed), pause_ms);
+  async function goBack(last) {
+    if (!(await restore(app, { key, last }))) return;
+    changed();
+    await details(root, key, app, changed);
+  }
   let current;
   try {
     current = await read(key);
@@ -267,7 +302,7 @@ async function details(root, key, app, changed) {
     if (signal.aborted) return;
     const isGone = error.status === 404;
     root.replaceChildren(h("h2", {}, name), empty(isGone ? "Deleted" : "Not readable", isGone ? "This key does not exist any more." : reason(error)));
-    if (isGone) root.append(history(key, null, read, signal));
+    if (isGone) root.append(history(key, goBack, signal));
     if (isTemporary(error)) again(AGAIN_MS);
     return;
   }
@@ -278,7 +313,7 @@ async function details(root, key, app, changed) {
     h("header", {}, h("h2", {}, name), edit, remove),
     h("p", { class: "soft" }, `${bytes(current.value.length)} · revision ${number(current.revision)} · created at revision ${number(current.created)} · written ${number(current.version)} ${current.version === 1 ? "time" : "times"}`, lease),
     viewer(current.value),
-    history(key, current, read, signal),
+    history(key, goBack, signal),
   );
   // The rest stays as it is: somebody may be reading it.
   if (current.lease) countDown(lease, current.lease, () => signal.aborted || !root.isConnected, () => again(AGAIN_MS));

@@ -2,9 +2,12 @@
 
 import { etcd, request } from "./api.js";
 import { health } from "./cluster.js";
-import { action, command, endpoints, h, keep, put, say } from "./dom.js";
+import { command, h, keep, put, say } from "./dom.js";
 import { variable } from "./shell.js";
+import { change, matches, menu, omitted, row, searchField, table } from "./table.js";
 
+/** Number of members that are shown. */
+const ROWS_MAX = 100;
 const ADD = "quorate member add NAME --peer-urls URL";
 const REJOINS = " This demo then starts it again without data, and it joins as a new member.";
 const PEER_URL = { required: true, placeholder: "http://10.0.0.4:2380" };
@@ -13,7 +16,7 @@ const PEER_URL = { required: true, placeholder: "http://10.0.0.4:2380" };
 const NOT_IN_LISTS = /[,=]/;
 const NAME = { required: true, placeholder: "n4", pattern: "[^,=]*", title: "A name without , and =" };
 
-const COLUMNS = ["Name", "Role", "State", "Health", "Addresses", "Planned change"];
+const COLUMNS = ["Name", "Role", "State", "Health", "Client URLs", "Peer URLs", "ID", "Planned change"];
 
 const decimal = (id) => BigInt(`0x${id}`).toString();
 const urls = (text) => text.split(",").map((url) => url.trim());
@@ -37,29 +40,26 @@ const state = ({ role, health }) => (role === "leader" ? "leader" : ["healthy", 
 /** The colour of a member's health, as on its card on the first page. */
 const tone = ({ health }) => (health === "healthy" ? null : ["silent", "stalled"].includes(health) ? "bad" : "warn");
 
+const nameOf = (member) => member.name || member.id;
+
+/** The texts of a member's row. */
+const cells = (member) =>
+  [nameOf(member), member.role === "learner" ? "learner" : "voter", state(member), health(member), member.client_urls.join(" "), member.peer_urls.join(" "), member.id, member.next ?? ""];
+
 export function open(root, app) {
   const rows = h("tbody", {});
   const text = h("p", { class: "soft" });
-  const titles = COLUMNS.map((title) => h("th", {}, title));
-  const planned = titles.at(-1);
+  const note = h("p", { class: "soft", role: "status" });
+  const search = searchField("Search members", () => app.report && draw(app));
+  const list = table(COLUMNS, rows);
+  const planned = list.querySelectorAll("th")[COLUMNS.length - 1];
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Members"), text),
-    h("div", { class: "toolbar" }, action("Add a member", ADD, add, "")),
-    endpoints(),
-    h("section", { class: "card scroll" }, h("table", {}, h("thead", {}, h("tr", {}, titles, h("th", {}))), rows)),
+    h("div", { class: "toolbar" }, search, h("button", { type: "button", onclick: add }, "Add a member")),
+    h("section", { class: "card scroll" }, list, note),
     h("p", { class: "soft" }, "The role says who counts: a majority of the voters elects the leader and stores each write, while learners only copy the data. The state says who leads at the moment."),
     h("p", { class: "soft" }, "A node also joins automatically if it is started with --join. Autopilot, which runs on the leader, then makes it a voter if one is needed, and replaces or removes members that stay unreachable."),
   );
-
-  /** A button for a change, which asks for confirmation and for the fields. `line` is the equivalent command, `call` gets the answers. */
-  function change(name, line, { title, explained, fields = [], call, button = name, style }) {
-    async function run() {
-      if (!(await app.unlock())) return;
-      const answer = await app.ask(title, [explained, command(line)], fields, button);
-      if (answer) await app.attempt(() => call(answer));
-    }
-    return action(name, line, run, style);
-  }
 
   async function add() {
     if (!(await app.unlock())) return;
@@ -77,56 +77,60 @@ export function open(root, app) {
     await app.ask(`Now start ${answer.name}`, [`Start it with these environment variables. ${explained}`, command(settings(answer.name, added))], [], "Close");
   }
 
-  // On a phone, the name of its column stands before each value.
-  const create = () => h("tr", {}, COLUMNS.map((title) => h("td", { "data-title": title })), h("td", {}));
-
-  function update(row, member) {
+  function actions(member) {
     const { id } = member;
-    const name = member.name || id;
-    const cells = [name, member.role === "learner" ? "learner" : "voter", state(member), health(member), [...member.client_urls, ...member.peer_urls].join(" "), member.next ?? ""];
-    cells.forEach((value, at) => say(row.children[at], value));
-    put(row.children[COLUMNS.indexOf("Health")], "class", tone(member));
-    row.children[cells.length - 1].hidden = planned.hidden;
-    // What the buttons depend on. Otherwise they stay, so that they do not disappear under the pointer.
-    const canLead = member.role === "voter" && !["silent", "stalled", "unstarted"].includes(member.health);
-    const signature = [name, member.role, canLead, ...member.peer_urls].join(" ");
-    const actions = row.lastChild;
-    if (actions.dataset.signature === signature) return;
-    actions.dataset.signature = signature;
-    const lead = () =>
-      change("Make leader", `quorate move-leader ${id}`, {
-        title: `Make ${name} the leader?`,
-        explained: "Writes pause for a few milliseconds.",
-        call: () => request("POST", `/v1/cluster/leader/${id}`),
-        button: "Transfer leadership",
-      });
-    const promote = () =>
-      change("Promote", `quorate member promote ${id}`, {
-        title: `Make ${name} a voter?`,
-        explained: "Only possible once it has caught up.",
-        call: () => etcd("cluster/member/promote", { ID: decimal(id) }),
-      });
-    const move = change("Change address", `quorate member update ${id} --peer-urls URL`, {
+    const name = nameOf(member);
+    const lead = {
+      title: `Make ${name} the leader?`,
+      explained: "Writes pause for a few milliseconds.",
+      line: `quorate move-leader ${id}`,
+      call: () => request("POST", `/v1/cluster/leader/${id}`),
+      button: "Transfer leadership",
+    };
+    const promote = {
+      title: `Make ${name} a voter?`,
+      explained: "Only possible once it has caught up.",
+      line: `quorate member promote ${id}`,
+      call: () => etcd("cluster/member/promote", { ID: decimal(id) }),
+      button: "Promote",
+    };
+    const move = {
       title: `Change the peer URL of ${name}?`,
       explained: "The other members then look for it there.",
+      line: `quorate member update ${id} --peer-urls URL`,
       fields: [["url", "Its new peer URL", { ...PEER_URL, value: member.peer_urls.join() }]],
       call: ({ url }) => etcd("cluster/member/update", { ID: decimal(id), peerURLs: urls(url) }),
       button: "Change",
-    });
-    const remove = change("Remove", `quorate member remove ${id}`, {
+    };
+    const remove = {
       title: `Remove ${name}?`,
       explained: `Its data directory cannot be used again. The cluster refuses if the remaining members would have no majority.${app.lesson.demo ? REJOINS : ""}`,
+      line: `quorate member remove ${id}`,
       call: () => etcd("cluster/member/remove", { ID: decimal(id) }),
-      style: "quiet danger",
-    });
-    actions.replaceChildren(...(canLead ? [lead()] : []), ...(member.role === "learner" ? [promote()] : []), move, remove);
+      button: "Remove",
+    };
+    const canLead = member.role === "voter" && !["silent", "stalled", "unstarted"].includes(member.health);
+    const entry = (title, what, style) => [title, () => change(app, what), style];
+    return [canLead && entry("Make leader", lead), member.role === "learner" && entry("Make a voter", promote), entry("Change address", move), entry("Remove the member", remove, "danger")];
   }
 
-  return {
-    update({ report }) {
-      say(text, report.summary);
-      planned.hidden = !report.members.some((member) => member.next);
-      keep(rows, report.members, (member) => member.id, create, update);
-    },
-  };
+  const create = (member) => row(COLUMNS, menu(nameOf(member), () => actions(app.report.members.find(({ id }) => id === member.id))));
+
+  function update(element, member) {
+    cells(member).forEach((value, at) => say(element.children[at], value));
+    put(element.children[COLUMNS.indexOf("Health")], "class", tone(member));
+    element.children[COLUMNS.length - 1].hidden = planned.hidden;
+  }
+
+  function draw({ report }) {
+    say(text, report.summary);
+    planned.hidden = !report.members.some((member) => member.next);
+    const found = report.members.filter((member) => matches(search, cells(member)));
+    const shown = found.slice(0, ROWS_MAX);
+    // A member gets its name when it starts, and its menu is named after it.
+    keep(rows, shown, (member) => `${member.id} ${member.name}`, create, update);
+    say(note, omitted("members", report.members.length, found.length, shown.length));
+  }
+
+  return { update: draw };
 }

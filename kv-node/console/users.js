@@ -1,158 +1,221 @@
 // Users, roles and their permissions.
 
 import { decodeBytes, encode, etcd, isAboutLogin, isTemporary, nameOf, prefixEnd, reason, Refused, visible } from "./api.js";
-import { action, command, endpoints, h, say } from "./dom.js";
+import { h, keep, number, say } from "./dom.js";
 import { curlEtcd, quorate } from "./shell.js";
+import { change, matches, menu, omitted, row, searchField, table } from "./table.js";
+
+/** Number of users, and of roles, that are shown. Each takes a request. */
+const ROWS_MAX = 100;
+/** Number of roles of a user, and of permissions of a role, that are shown at first. */
+const ITEMS_MAX = 20;
+/** With more roles than this, a role is typed and not chosen. */
+const OPTIONS_MAX = 500;
+/** Pause before a search, so that typing causes few requests. */
+const SEARCH_MS = 200;
+
+const USERS = {
+  things: "users",
+  columns: ["User", "Roles"],
+  get: async (name) => (await etcd("auth/user/get", { name })).roles ?? [],
+  describe: (role) => role,
+  draw: (_, roles) => [roles.length ? roles.map(visible).join(", ") : h("span", { class: "soft" }, "no role")],
+  actions: userActions,
+};
+
+const ROLES = {
+  things: "roles",
+  columns: ["Role", "Permissions"],
+  get: async (role) => (await etcd("auth/role/get", { role })).perm ?? [],
+  describe: permission,
+  draw: (name, all) => (name === "root" ? ["everything"] : all.length ? permissions(all) : [h("span", { class: "soft" }, "no permission")]),
+  actions: roleActions,
+};
 
 export function open(root, app) {
   const state = h("p", { class: "soft" }, "Loading …");
-  const toggle = h("div", {});
-  const users = h("ul", { class: "plain" });
-  const roles = h("ul", { class: "plain" });
+  const search = searchField("Search users and roles", later);
+  const button = (title, style, what) => h("button", { type: "button", class: style, onclick: () => run(what()) }, title);
+  const toggle = button("", "quiet", () => (isEnabled ? DISABLE : ENABLE));
+  toggle.hidden = true;
+  const page = { run, roles: [] };
+  const [users, roles] = [USERS, ROLES].map((kind) => listing(kind, search, page));
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Users"), state),
-    h("div", { class: "toolbar" }, addUser(), addRole(), toggle),
-    endpoints(),
-    h("div", { class: "columns" }, h("section", { class: "card" }, h("h2", {}, "Users"), users), h("section", { class: "card" }, h("h2", {}, "Roles"), roles)),
+    h("div", { class: "toolbar" }, search, button("Add a user", "", () => ADD_USER), button("Add a role", "", () => ADD_ROLE), toggle),
+    h("div", { class: "accounts" }, users.element, roles.element),
   );
+  let isEnabled = false;
+  let isIncomplete = false;
+  let timer = null;
 
-  /**
-   * A button for a change, which asks for confirmation and for the fields. `line` is the equivalent command, if there is one. `call` gets the answers.
-   */
-  function change(name, line, { title, explained, fields = [], call, button = name, style }) {
-    async function run() {
-      if (!(await app.unlock())) return;
-      const answer = await app.ask(title, [explained, line && command(line)].filter(Boolean), fields, button);
-      if (!answer) return;
-      await app.attempt(() => call(answer));
-      await start();
-    }
-    return action(name, line, run, style);
-  }
-
-  /** A button that takes something away with one request, which is also its command if `line` is null. */
-  function removal(name, line, [method, message], texts) {
-    return change(name, line ?? curlEtcd(method, message), { ...texts, call: () => etcd(method, message) });
+  async function run(what) {
+    if (await change(app, what)) await load().catch(fail);
   }
 
   async function load() {
-    const status = await etcd("auth/status");
-    say(state, status.enabled ? "Authentication is enabled: every request needs a user." : "Authentication is disabled: everybody can do everything.");
-    toggle.replaceChildren(authentication(status.enabled));
-    const [{ users: names = [] }, { roles: kinds = [] }] = await Promise.all([etcd("auth/user/list"), etcd("auth/role/list")]);
-    const details = await Promise.all(names.map((name) => etcd("auth/user/get", { name })));
-    users.replaceChildren(...names.map((name, at) => user(name, details[at].roles ?? [], kinds)));
-    const granted = await Promise.all(kinds.map((role) => etcd("auth/role/get", { role })));
-    roles.replaceChildren(...kinds.map((name, at) => role(name, granted[at].perm ?? [])));
-    if (!names.length) users.append(h("li", { class: "soft" }, "There are no users."));
-    if (!kinds.length) roles.append(h("li", { class: "soft" }, "There are no roles."));
-  }
-
-  function authentication(isEnabled) {
-    if (isEnabled) {
-      return change("Disable authentication", "quorate auth disable", {
-        title: "Disable authentication?",
-        explained: "Everybody who reaches a node can then read and change everything.",
-        call: () => etcd("auth/disable"),
-        button: "Disable",
-      });
-    }
-    return change("Enable authentication", "quorate auth enable", {
-      title: "Enable authentication?",
-      explained: "This needs a user root with the role root. Programs without a user are rejected from then on.",
-      call: () => etcd("auth/enable"),
-      button: "Enable",
-    });
-  }
-
-  function user(name, own, kinds) {
-    const others = [...new Set([...kinds, "root"])].filter((kind) => !own.includes(kind));
-    const grant = () =>
-      change("Grant a role", quorate("user grant-role", [name, "ROLE"]), {
-        title: `Grant a role to ${name}`,
-        fields: [["role", "Role", { options: others }]],
-        call: ({ role }) => etcd("auth/user/grant", { user: name, role }),
-        button: "Grant",
-      });
-    const revoke = (role) =>
-      removal(`Revoke ${role}`, quorate("user revoke-role", [name, role]), ["auth/user/revoke", { name, role }], {
-        title: `Take the role ${role} from ${name}?`,
-        button: "Revoke",
-      });
-    const password = change("Password", quorate("user passwd", [name]), {
-      title: `New password for ${name}`,
-      explained: "All its tokens become invalid.",
-      fields: [["password", "Password", { type: "password", required: true, autocomplete: "new-password" }]],
-      call: (answer) => etcd("auth/user/changepw", { name, password: answer.password }),
-      button: "Change",
-    });
-    const remove = removal("Delete", quorate("user delete", [name]), ["auth/user/delete", { name }], {
-      title: `Delete the user ${name}?`,
-      style: "quiet danger",
-    });
-    const roles = own.length ? own.join(", ") : "no role";
-    return h("li", {}, h("p", {}, h("strong", {}, name), h("span", { class: "soft" }, ` · ${roles}`)), others.length > 0 && grant(), own.map(revoke), password, remove);
-  }
-
-  function role(name, permissions) {
-    const grant = () =>
-      change("Add a permission", quorate("role grant-permission", [name, "readwrite", "KEY"], "--prefix"), {
-        title: `Permission for ${name}`,
-        explained: "Leave the key empty for all keys. Without --prefix, the command is for KEY only; with a second key, for the range up to it.",
-        fields: [["kind", "Allow to", { options: ["READWRITE", "READ", "WRITE"] }], ["which", "For", { options: Object.keys(RANGES) }], ["key", "Key"], ["end", "End of the range, which is not part of it; empty for all later keys"]],
-        call: ({ kind, which, key, end }) => {
-          // It would be ignored, and the permission be for other keys than expected.
-          if (end && which !== RANGE) throw new Refused(400, { message: "Only a range has an end." });
-          return etcd("auth/role/grant", { name, perm: { permType: kind, ...RANGES[which](key, end) } });
-        },
-        button: "Grant",
-      });
-    const revoke = (one) =>
-      removal("Revoke", revocation(name, one), ["auth/role/revoke", { role: name, key: one.key, range_end: one.range_end }], {
-        title: "Revoke this permission?",
-        explained: permission(one),
-      });
-    const remove = removal("Delete", quorate("role delete", [name]), ["auth/role/delete", { role: name }], {
-      title: `Delete the role ${name}?`,
-      style: "quiet danger",
-    });
-    const list = permissions.map((one) => [h("p", { class: "soft" }, permission(one)), revoke(one)]);
-    return h("li", {}, h("p", {}, h("strong", {}, name)), name === "root" ? h("p", { class: "soft" }, "everything") : [...list.flat(), grant()], remove);
-  }
-
-  function addUser() {
-    return change("Add a user", "quorate user add NAME", {
-      title: "Add a user",
-      explained: "Without a password, the user can only log in with a certificate.",
-      fields: [["name", "Name", { required: true }], ["password", "Password", { type: "password", autocomplete: "new-password" }]],
-      call: ({ name, password }) => etcd("auth/user/add", { name, password, options: { no_password: !password } }),
-      button: "Add",
-      style: "",
-    });
-  }
-
-  function addRole() {
-    return change("Add a role", "quorate role add NAME", {
-      title: "Add a role",
-      explained: "Roles contain permissions, and users have roles.",
-      fields: [["name", "Name", { required: true }]],
-      call: ({ name }) => etcd("auth/role/add", { name }),
-      button: "Add",
-      style: "",
-    });
-  }
-
-  let isIncomplete = false;
-  function start() {
     isIncomplete = false;
-    return load().catch((error) => {
-      say(state, isAboutLogin(error) ? "Log in to see users and roles." : reason(error));
-      isIncomplete = isTemporary(error);
-    });
+    isEnabled = Boolean((await etcd("auth/status")).enabled);
+    say(state, isEnabled ? "Authentication is enabled: every request needs a user." : "Authentication is disabled: everybody can do everything.");
+    say(toggle, isEnabled ? "Disable authentication" : "Enable authentication");
+    toggle.hidden = false;
+    const [{ users: names = [] }, { roles: kinds = [] }] = await Promise.all([etcd("auth/user/list"), etcd("auth/role/list")]);
+    page.roles = kinds;
+    await Promise.all([users.replace(names), roles.replace(kinds)]);
   }
-  start();
-  return { update: () => isIncomplete && start() };
+
+  function later() {
+    clearTimeout(timer);
+    timer = setTimeout(() => Promise.all([users.draw(), roles.draw()]).catch(fail), SEARCH_MS);
+  }
+
+  function fail(error) {
+    say(state, isAboutLogin(error) ? "Log in to see users and roles." : reason(error));
+    isIncomplete = isTemporary(error);
+  }
+
+  load().catch(fail);
+  return { update: () => isIncomplete && load().catch(fail), leave: () => clearTimeout(timer) };
 }
+
+/** The table of users or of roles. The API lists only names, so the items of each, its roles or permissions, are loaded when it is shown. */
+function listing({ things, columns, get, describe, draw: cell, actions }, search, page) {
+  const rows = h("tbody", {});
+  const note = h("p", { class: "soft", role: "status" });
+  let names = null;
+  let loaded = new Map();
+  let drawing = 0;
+
+  async function draw() {
+    if (!names) return;
+    const [own, known] = [++drawing, loaded];
+    // A search in the items would miss those that are not loaded.
+    const isWhole = names.length <= ROWS_MAX;
+    const named = isWhole ? names : names.filter((name) => matches(search, [name]));
+    const first = named.slice(0, ROWS_MAX);
+    await Promise.all(first.filter((name) => !known.has(name)).map(async (name) => known.set(name, await get(name))));
+    if (own !== drawing) return;
+    const shown = first.filter((name) => matches(search, [name, ...known.get(name).map(describe)]));
+    const create = (name) => row(columns, menu(`${columns[0].toLowerCase()} ${visible(name)}`, () => entries(name)));
+    keep(rows, shown, (name) => name, create, (element, name) => update(element, name, known.get(name)));
+    const hint = isWhole ? "" : ` With so many ${things}, only names are searched.`;
+    say(note, omitted(things, names.length, isWhole ? shown.length : named.length, shown.length) + hint);
+  }
+
+  function entries(name) {
+    const all = actions(name, loaded.get(name) ?? [], page.roles).filter(Boolean);
+    return all.map(([title, what, style]) => [title, () => page.run(what), style]);
+  }
+
+  function update(element, name, items, count = ITEMS_MAX) {
+    say(element.firstChild, visible(name));
+    const more = h("button", { type: "button", class: "quiet", onclick: () => update(element, name, items, Infinity) }, `Show all ${number(items.length)}`);
+    element.children[1].replaceChildren(...cell(name, items.slice(0, count)), items.length > count ? h("div", {}, more) : "");
+  }
+
+  function replace(all) {
+    [names, loaded] = [all, new Map()];
+    return draw();
+  }
+
+  return { element: h("section", { class: "card", "aria-label": things }, table(columns, rows), note), draw, replace };
+}
+
+// --- Changes ---------------------------------------------------------------------------------------------------------
+
+const ENABLE = {
+  title: "Enable authentication?",
+  explained: "This needs a user root with the role root. Programs without a user are rejected from then on.",
+  line: "quorate auth enable",
+  call: () => etcd("auth/enable"),
+  button: "Enable",
+};
+
+const DISABLE = {
+  title: "Disable authentication?",
+  explained: "Everybody who reaches a node can then read and change everything.",
+  line: "quorate auth disable",
+  call: () => etcd("auth/disable"),
+  button: "Disable",
+};
+
+const ADD_USER = {
+  title: "Add a user",
+  explained: "Without a password, the user can only log in with a certificate.",
+  line: "quorate user add NAME",
+  fields: [["name", "Name", { required: true }], ["password", "Password", { type: "password", autocomplete: "new-password" }]],
+  call: ({ name, password }) => etcd("auth/user/add", { name, password, options: { no_password: !password } }),
+  button: "Add",
+};
+
+const ADD_ROLE = {
+  title: "Add a role",
+  explained: "Roles contain permissions, and users have roles.",
+  line: "quorate role add NAME",
+  fields: [["name", "Name", { required: true }]],
+  call: ({ name }) => etcd("auth/role/add", { name }),
+  button: "Add",
+};
+
+/** A change that takes something away with one request, which is also its command if `line` is null. `message` and `line` get the answers. */
+const removal = (method, message, line) => ({
+  line: (answers) => line(answers) ?? curlEtcd(method, message(answers)),
+  call: (answers) => etcd(method, message(answers)),
+});
+
+const choice = (roles) => ({ options: roles.map((role) => [role, visible(role)]) });
+
+function userActions(name, own, kinds) {
+  const others = [...new Set([...kinds, "root"])].filter((kind) => !own.includes(kind));
+  const grant = {
+    title: `Grant a role to ${name}`,
+    line: ({ role }) => quorate("user grant-role", [name, role || "ROLE"]),
+    fields: [["role", "Role", others.length > OPTIONS_MAX ? { required: true } : choice(others)]],
+    call: ({ role }) => etcd("auth/user/grant", { user: name, role }),
+    button: "Grant",
+  };
+  const revoke = {
+    title: `Take a role from ${name}`,
+    fields: [["role", "Role", choice(own)]],
+    ...removal("auth/user/revoke", ({ role }) => ({ name, role }), ({ role }) => quorate("user revoke-role", [name, role])),
+    button: "Revoke",
+  };
+  const password = {
+    title: `New password for ${name}`,
+    explained: "All its tokens become invalid.",
+    line: quorate("user passwd", [name]),
+    fields: [["password", "Password", { type: "password", required: true, autocomplete: "new-password" }]],
+    call: (answer) => etcd("auth/user/changepw", { name, password: answer.password }),
+    button: "Change",
+  };
+  const remove = { title: `Delete the user ${name}?`, ...removal("auth/user/delete", () => ({ name }), () => quorate("user delete", [name])), button: "Delete" };
+  return [others.length > 0 && ["Grant a role", grant], own.length > 0 && ["Revoke a role", revoke], ["Change the password", password], ["Delete the user", remove, "danger"]];
+}
+
+function roleActions(name, own) {
+  const grant = {
+    title: `Permission for ${name}`,
+    explained: "Leave the key empty for all keys. Without --prefix, the command is for KEY only; with a second key, for the range up to it.",
+    line: quorate("role grant-permission", [name, "readwrite", "KEY"], "--prefix"),
+    fields: [["kind", "Allow to", { options: ["READWRITE", "READ", "WRITE"] }], ["which", "For", { options: Object.keys(RANGES) }], ["key", "Key"], ["end", "End of the range, which is not part of it; empty for all later keys"]],
+    call: ({ kind, which, key, end }) => {
+      // It would be ignored, and the permission be for other keys than expected.
+      if (end && which !== RANGE) throw new Refused(400, { message: "Only a range has an end." });
+      return etcd("auth/role/grant", { name, perm: { permType: kind, ...RANGES[which](key, end) } });
+    },
+    button: "Grant",
+  };
+  const revoke = {
+    title: `Take a permission from ${name}`,
+    fields: [["at", "Permission", { options: own.map((one, at) => [at, permission(one)]) }]],
+    ...removal("auth/role/revoke", ({ at }) => ({ role: name, key: own[at].key, range_end: own[at].range_end }), ({ at }) => revocation(name, own[at])),
+    button: "Revoke",
+  };
+  const remove = { title: `Delete the role ${name}?`, ...removal("auth/role/delete", () => ({ role: name }), () => quorate("role delete", [name])), button: "Delete" };
+  return [name !== "root" && ["Add a permission", grant], own.length > 0 && ["Revoke a permission", revoke], ["Delete the role", remove, "danger"]];
+}
+
+// --- Permissions -----------------------------------------------------------------------------------------------------
 
 /** The byte 0 as base64. */
 const ZERO = "AA==";
@@ -164,15 +227,28 @@ const RANGES = {
   [RANGE]: (key, end) => ({ key: key ? encode(key) : ZERO, range_end: end ? encode(end) : ZERO }),
 };
 
-const VERBS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
+const VERBS = { READWRITE: "read and write", READ: "read", WRITE: "write" };
+
+/** The keys of a permission: words and names in turn, as in `["keys from ", "a", " to ", "b"]`. `before` and `after` stand around a prefix. */
+function scope({ key, range_end }, [before, after]) {
+  const [name, end] = [key, range_end].map((bound) => visible(nameOf(decodeBytes(bound))));
+  if (!range_end) return ["", name];
+  if (range_end === ZERO) return !key || key === ZERO ? ["all keys"] : ["all keys from ", name, " on"];
+  return range_end === prefixEnd(decodeBytes(key)) ? [before, name, after] : ["keys from ", name, " to ", end];
+}
+
+const verbOf = ({ permType = "READ" }) => VERBS[permType];
 
 /** `read and write all keys that begin with app/` */
-function permission({ permType = "READ", key, range_end }) {
-  const [name, end] = [key, range_end].map((bound) => visible(nameOf(decodeBytes(bound))));
-  const verb = VERBS[permType];
-  if (!range_end) return `${verb} ${name}`;
-  if (range_end === ZERO) return !key || key === ZERO ? `${verb} all keys` : `${verb} all keys from ${name} on`;
-  return range_end === prefixEnd(decodeBytes(key)) ? `${verb} all keys that begin with ${name}` : `${verb} keys from ${name} to ${end}`;
+function permission(one) {
+  return `${verbOf(one)} ${scope(one, ["all keys that begin with ", ""]).join("")}`;
+}
+
+/** A line for each kind of access, with its keys. */
+function permissions(all) {
+  const keys = (one) => h("li", { title: permission(one) }, scope(one, ["", "…"]).map((part, at) => (at % 2 ? h("code", {}, part) : part)));
+  const groups = Object.values(VERBS).map((verb) => [verb, all.filter((one) => verbOf(one) === verb)]);
+  return groups.filter(([, some]) => some.length).map(([verb, some]) => h("div", { class: "access" }, h("span", {}, verb), h("ul", {}, some.map(keys))));
 }
 
 /** The command that revokes a permission, or null if arguments cannot name its keys. */

@@ -136,8 +136,20 @@ pub async fn run(args: cli::Args, shutdown: impl Future<Output = ()> + Send) -> 
         true => node::faults::Faults::default().on(env),
         false => env,
     };
-    let wal_dir = args.wal_dir();
+    let (wal_dir, audit) = (args.wal_dir(), args.audit.options());
+    let copies = args.copies.options()?;
     let (config, own) = args.resolve()?;
     let own = Some(own);
-    running::run_as(config, running::FromFlags { own, wal_dir }, env, shutdown).await
+    running::run_as(
+        config,
+        running::FromFlags {
+            own,
+            wal_dir,
+            audit,
+            copies,
+        },
+        env,
+        shutdown,
+    )
+    .await
 }

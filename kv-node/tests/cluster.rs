@@ -136,10 +136,10 @@ impl Up {
         self.running.stop(&self.node).await;
     }
 
-    async fn put(&self, key: &str, value: &str) {
+    async fn put(&self, key: &str, value: &(impl AsRef<[u8]> + ?Sized)) {
         let put = Put {
             key: Bytes::copy_from_slice(key.as_bytes()),
-            value: Bytes::copy_from_slice(value.as_bytes()),
+            value: Bytes::copy_from_slice(value.as_ref()),
             ..Put::default()
         };
         self.ask(Command::Put(put)).await;
@@ -624,4 +624,11 @@ async fn refusal(config: Config) -> String {
         .await
         .unwrap_err();
     with_causes(&refused)
+}
+
+/// Bytes that do not compress.
+fn noise(bytes: usize) -> Bytes {
+    let next = |number: &u64| Some(number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
+    let numbers = std::iter::successors(Some(1), next);
+    numbers.take(bytes).map(|number| (number >> 56) as u8).collect()
 }

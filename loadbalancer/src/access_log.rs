@@ -1,35 +1,19 @@
 //! The access log: one line per request, written when its response has ended.
-//!
-//! A dedicated thread writes the lines, so requests never wait for the disk. If it cannot keep up, lines are
-//! dropped, and a warning reports their number.
 
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::task::{Context, Poll};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use chrono::{DateTime, Utc};
 use http::header::{HeaderName, REFERER, USER_AGENT};
 use http::{HeaderMap, Method, Request, Response};
 use http_body::{Body, Frame, SizeHint};
-
-/// Maximum number of lines waiting to be written.
-const LINES_MAX: usize = 10_000;
-/// Maximum size of these lines. They contain client headers, which can be megabytes long.
-const WAITING_BYTES_MAX: usize = 32 << 20;
-/// Waiting lines are combined into one write until it has this many bytes.
-const BATCH_BYTES_MAX: usize = 64 << 10;
-/// Interval between checks whether the file has been moved away.
-const ROTATION_INTERVAL: Duration = Duration::from_secs(1);
+use kv_process::line_log::LineLog;
 
 /// The status of a request whose client disconnected before the response began, as in nginx.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
@@ -57,18 +41,7 @@ pub(crate) struct Served {
 #[derive(Debug)]
 pub struct AccessLog {
     format: Format,
-    /// `None` once it is being dropped.
-    lines: Option<SyncSender<String>>,
-    backlog: Arc<Backlog>,
-    writer: Option<JoinHandle<()>>,
-}
-
-#[derive(Debug, Default)]
-struct Backlog {
-    /// Size of the lines that are waiting to be written.
-    bytes: AtomicUsize,
-    /// Lines dropped since the last warning.
-    dropped: AtomicU64,
+    lines: LineLog,
 }
 
 impl AccessLog {
@@ -77,19 +50,8 @@ impl AccessLog {
     /// # Errors
     /// If the file cannot be opened.
     pub fn open(path: &Path, format: Format) -> io::Result<AccessLog> {
-        let output = Output::open(path)?;
-        let (lines, waiting) = sync_channel(LINES_MAX);
-        let backlog = Arc::<Backlog>::default();
-        let shared = Arc::clone(&backlog);
-        let writer = std::thread::Builder::new()
-            .name("access-log".into())
-            .spawn(move || write(output, &waiting, &shared))?;
-        Ok(AccessLog {
-            format,
-            lines: Some(lines),
-            backlog,
-            writer: Some(writer),
-        })
+        let lines = LineLog::open(path, "access log", |_| {})?;
+        Ok(AccessLog { format, lines })
     }
 
     fn log(&self, entry: &LogLine) {
@@ -97,103 +59,14 @@ impl AccessLog {
             Format::Combined => entry.combined(),
             Format::Json => entry.json(),
         };
-        let Some(lines) = &self.lines else { return };
-        let size = line.len();
-        let has_room = self.backlog.bytes.fetch_add(size, Relaxed) < WAITING_BYTES_MAX;
-        if !has_room || lines.try_send(line).is_err() {
-            self.backlog.bytes.fetch_sub(size, Relaxed);
-            self.backlog.dropped.fetch_add(1, Relaxed);
-        }
+        self.lines.push(line.as_bytes());
     }
 }
 
+// Earlier releases implement it, and programs can depend on that.
 impl Drop for AccessLog {
-    /// Writes the waiting lines.
-    fn drop(&mut self) {
-        self.lines = None;
-        if let Some(writer) = self.writer.take() {
-            // If the writer panicked, the panic hook has reported it.
-            let _ = writer.join();
-        }
-    }
-}
-
-fn write(mut output: Output, waiting: &Receiver<String>, backlog: &Backlog) {
-    let mut is_failing = false;
-    while let Ok(mut batch) = waiting.recv() {
-        while batch.len() < BATCH_BYTES_MAX
-            && let Ok(line) = waiting.try_recv()
-        {
-            batch.push_str(&line);
-        }
-        match output.write(batch.as_bytes()) {
-            Ok(()) => is_failing = false,
-            Err(error) if !is_failing => {
-                is_failing = true;
-                tracing::warn!(%error, "cannot write the access log");
-            }
-            Err(_) => {}
-        }
-        backlog.bytes.fetch_sub(batch.len(), Relaxed);
-        let lines = backlog.dropped.swap(0, Relaxed);
-        if lines > 0 {
-            tracing::warn!(lines, "lines dropped from the access log: writing it is too slow");
-        }
-    }
-}
-
-enum Output {
-    Stdout,
-    File {
-        path: PathBuf,
-        file: File,
-        looked: Instant,
-    },
-}
-
-impl Output {
-    fn open(path: &Path) -> io::Result<Output> {
-        if path.as_os_str() == "-" {
-            return Ok(Output::Stdout);
-        }
-        Ok(Output::File {
-            path: path.to_owned(),
-            file: append_to(path)?,
-            looked: Instant::now(),
-        })
-    }
-
-    fn write(&mut self, lines: &[u8]) -> io::Result<()> {
-        match self {
-            Output::Stdout => {
-                let mut stdout = io::stdout().lock();
-                stdout.write_all(lines)?;
-                stdout.flush()
-            }
-            Output::File { path, file, looked } => {
-                if looked.elapsed() >= ROTATION_INTERVAL {
-                    *looked = Instant::now();
-                    if has_moved(path, file)? {
-                        *file = append_to(path)?;
-                    }
-                }
-                file.write_all(lines)
-            }
-        }
-    }
-}
-
-fn append_to(path: &Path) -> io::Result<File> {
-    File::options().append(true).create(true).open(path)
-}
-
-/// Whether the path now refers to another file or to none, as after a rotation.
-fn has_moved(path: &Path, file: &File) -> io::Result<bool> {
-    let own = file.metadata()?;
-    Ok(match std::fs::metadata(path) {
-        Ok(found) => (found.dev(), found.ino()) != (own.dev(), own.ino()),
-        Err(_) => true,
-    })
+    /// Dropping `lines` writes those that are waiting.
+    fn drop(&mut self) {}
 }
 
 /// A request in progress. Its line is written when this is dropped.

@@ -1,5 +1,6 @@
 """The clients of the API server: the counter with its watch, and the churn of pods."""
 
+import math
 import threading
 import time
 from collections.abc import Callable
@@ -60,6 +61,8 @@ class Counter:
         self.history = History(_state_of(self._object))
         self._processes = processes
         self._must_read = False
+        # While a restore is under way, the watch may end because its revision is compacted. It then continues from here.
+        self._restored_at: float = 0
         self._writer = plane.client()
         self._watcher = plane.client(timeout_seconds=None)
         self._writing = Loop(processes, self._step, WRITE_INTERVAL_SECONDS)
@@ -74,6 +77,19 @@ class Counter:
     def wait_for_watch(self) -> None:
         revision = _state_of(self._object).revision
         self._processes.wait_until(f"the watch has reached revision {revision}", lambda: self._watched() >= revision)
+
+    def hold(self) -> int:
+        """Stops the writer before a restore, which may lose its last writes. Returns the revision of the last one."""
+        self._writing.stop()
+        self._processes.wait_until("the counter can be read", self._read)
+        self.wait_for_watch()
+        self._restored_at = math.inf
+        return self._watched()
+
+    def resume(self, plane: ControlPlane) -> None:
+        """Lists again, as every watcher must after a restore."""
+        self._restored_at = int(plane.get(EVENTS)["metadata"]["resourceVersion"])
+        self._writing = Loop(self._processes, self._step, WRITE_INTERVAL_SECONDS)
 
     def finish(self) -> None:
         """Stops the writer, and fails if the history is not allowed."""
@@ -115,10 +131,15 @@ class Counter:
         return (events[-1].state if events else self.history.initial).revision
 
     def _watch(self) -> None:
-        path = f"{EVENTS}?watch=true&fieldSelector=metadata.name%3Dcounter&resourceVersion={self._watched()}"
+        since = max(self._watched(), self._restored_at)
+        if since == math.inf:
+            return
+        path = f"{EVENTS}?watch=true&fieldSelector=metadata.name%3Dcounter&resourceVersion={since}"
         for change in self._watcher.stream(path):
             if change["type"] == "MODIFIED":
                 self.history.events.append(Event(_state_of(change["object"]), time.monotonic()))
+            elif change["type"] == "ERROR" and change["object"]["code"] == 410 and since < self._restored_at:
+                return
             elif change["type"] != "ERROR" or change["object"]["code"] < 500:
                 raise Failure(f"the watch of the counter delivered {change}")
 
@@ -165,6 +186,10 @@ class Churn:
             self._processes.wait_until("all pods are replaced and scheduled", lambda: self.rollouts >= wanted)
         except Stuck as stuck:
             raise Stuck(f"{stuck}; in rollout {self.rollouts}, the pods are (rollout, is scheduled): {self._seen}") from None
+
+    def request_again(self) -> None:
+        """A restore may have lost the last request."""
+        self._is_requested = False
 
     def _labels(self) -> dict[str, str]:
         return {"app": "churn", "rollout": str(self.rollouts)}

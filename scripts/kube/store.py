@@ -2,7 +2,7 @@
 
 import shutil
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -45,9 +45,9 @@ class Node:
 
 
 class Store:
-    def __init__(self, kind: Kind, kubeadm: Kubeadm, processes: Processes, size: int = 3) -> None:
-        self.nodes = [Node(f"node-{number + 1}", processes) for number in range(size)]
-        self._kind = kind
+    def __init__(self, kind: Kind, kubeadm: Kubeadm, processes: Processes, size: int = 3, name: str = "node") -> None:
+        self.nodes = [Node(f"{name}-{number + 1}", processes) for number in range(size)]
+        self.kind = kind
         self._kubeadm = kubeadm
         self._processes = processes
         self._pki = pki = kubeadm.pki / "etcd"
@@ -58,8 +58,8 @@ class Store:
         for node in self.nodes:
             self._start_new(node, "new")
         self.wait_until_ready()
-        if self._kind.balancer:
-            return [self._start_balancer(self._kind.balancer)]
+        if self.kind.balancer:
+            return [self._start_balancer(self.kind.balancer)]
         return [node.client_url for node in self.nodes]
 
     def wait_until_ready(self) -> None:
@@ -102,6 +102,48 @@ class Store:
             return {"ID": member["ID"]} if member.get("isLearner") else None
 
         self._change(node, "promote", promotion)
+
+    def copies(self, node: Node) -> Any:
+        """What a node of Quorate reports about its cluster, with the archive and the standby."""
+        response = Client(node.client_port, self._tls, CALL_SECONDS_MAX).call_once("GET", "/v1/cluster")
+        return {} if response.is_outage else response.json()
+
+    def quorate(self, *arguments: str | Path) -> None:
+        """Runs a command of Quorate as a client of the nodes."""
+        pki = self._pki
+        tls: list[str | Path] = ["--cacert", pki / "ca.crt", "--cert", pki / "healthcheck-client.crt", "--key", pki / "healthcheck-client.key"]
+        output_of([self.kind.node_command[0], *arguments, "--endpoints", ",".join(node.client_url for node in self.nodes), *tls])
+
+    def restore(self, url: str) -> None:
+        """Starts the stopped nodes as a new cluster, from an archive. Watchers must then read everything again."""
+        for node in self.nodes:
+            self.quorate("snapshot", "restore", url, "--data-dir", node.data, "--bump-revision=1000000000", "--mark-compacted")
+        for node in self.nodes:
+            self._start_new(node, "new", [f"--archive={url}"])
+        self.wait_until_ready()
+
+    def start_standby(self) -> "Store":
+        """Starts another cluster, which follows this one."""
+        pki, standby = self._pki, Store(self.kind, self._kubeadm, self._processes, name=f"{self.nodes[0].name}-standby")
+        flags = {
+            "of": ",".join(node.client_url for node in self.nodes),
+            "cacert": pki / "ca.crt",
+            "cert": pki / "healthcheck-client.crt",
+            "key": pki / "healthcheck-client.key",
+        }
+        for node in standby.nodes:
+            standby._start_new(node, "new", [f"--standby-{name}={value}" for name, value in flags.items()])
+        return standby
+
+    def move_to(self, other: "Store") -> None:
+        """Gives the nodes of another cluster the client URLs of this one, as a change of DNS would."""
+        for old, new in zip(self.nodes, other.nodes, strict=True):
+            old.process.kill()
+            other.stop(new)
+            new.client_port, new.client_url = old.client_port, old.client_url
+        self.nodes = other.nodes
+        for node in self.nodes:
+            self._start_new(node, "new")
 
     def check_members(self) -> None:
         """Fails unless each node lists exactly these nodes, as voters."""
@@ -149,7 +191,7 @@ class Store:
     def _call(self, node: Node, method: str, request: object) -> Response:
         return Client(node.client_port, self._tls, CALL_SECONDS_MAX).call_once("POST", f"/v3/{method}", request)
 
-    def _start_new(self, node: Node, cluster_state: str) -> None:
+    def _start_new(self, node: Node, cluster_state: str, more: Sequence[str] = ()) -> None:
         changes: dict[str, object] = {
             "name": node.name,
             "data-dir": node.data,
@@ -161,7 +203,7 @@ class Store:
             "initial-cluster": ",".join(f"{member.name}={member.peer_url}" for member in self.nodes),
             "initial-cluster-state": cluster_state,
         }
-        node.process.command = self._kind.node_command + self._kubeadm.flags("etcd", changes)
+        node.process.command = [*self.kind.node_command, *self._kubeadm.flags("etcd", changes), *more]
         node.process.start()
 
     def _start_balancer(self, program: Path) -> str:

@@ -55,9 +55,12 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
     results = Results()
     fills = first_fills = cluster.plane.cache_fills()
     for fault in faults:
+        if fault.is_only_for_quorate and cluster.store.kind.name != "quorate":
+            results.pauses[fault.title] = []
+            continue
         say(fault.title)
         began = time.monotonic()
-        fault.inject(Target(cluster.store, counter, cluster.processes))
+        fault.inject(Target(cluster.store, counter, cluster.processes, cluster.plane, churn))
         _wait_for_recovery(cluster, counter, churn)
         pause = history.longest_pause(began)
         results.pauses.setdefault(fault.title, []).append(pause)
@@ -99,5 +102,7 @@ def table(columns: dict[str, Results]) -> str:
 
 
 def _span(seconds: list[float]) -> str:
+    if not seconds:
+        return "not run"
     shortest, longest = f"{min(seconds):.2f}", f"{max(seconds):.2f}"
     return f"{longest} s" if shortest == longest else f"{shortest} to {longest} s"

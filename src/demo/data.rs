@@ -141,7 +141,7 @@ fn is_own(name: &str) -> bool {
         name.strip_prefix('n')
             .is_some_and(|number| number.parse::<u16>().is_ok())
     };
-    name.starts_with("demo.") || name == "logs" || is_node(name)
+    name.starts_with("demo.") || name == "logs" || name == "archive" || is_node(name)
 }
 
 fn lock(path: &Path) -> anyhow::Result<File> {

@@ -201,6 +201,11 @@ pub(crate) fn join(args: &mut Vec<String>) {
     args.extend(["--join", &urls, "--reap-after", "0"].map(str::to_owned));
 }
 
+/// The archive of a demo, unless its directory has a name that no URL can have.
+pub(crate) fn archive_url(data: &Path) -> Option<String> {
+    kv_archive::Archive::url_of(&data.join("archive"))
+}
+
 fn node(ports: &Ports, index: usize, data: &Path, certs: Option<&Certs>) -> ChildSpec {
     let url = |port| store_url(port, certs);
     let name = format!("n{}", index + 1);
@@ -215,9 +220,17 @@ fn node(ports: &Ports, index: usize, data: &Path, certs: Option<&Certs>) -> Chil
         is_added: false,
     };
     let tls = certs.map(Certs::node).unwrap_or_default();
+    let archive =
+        archive_url(data).map(|url| vec![format!("--archive={url}"), "--archive-retention=1h".to_owned()]);
     ChildSpec {
         role: Role::Node,
-        args: [vec!["node".to_owned()], flags.arguments(), tls].concat(),
+        args: [
+            vec!["node".to_owned()],
+            flags.arguments(),
+            tls,
+            archive.unwrap_or_default(),
+        ]
+        .concat(),
         program: None,
         ready_url: Some(format!("{}/readyz", url(own.client))),
         ports: vec![(own.client, "its clients"), (own.peer, "its peers")],
@@ -358,7 +371,8 @@ mod tests {
             "node --name n2 --data-dir /data/n2 --listen-client-urls http://127.0.0.1:5020 \
              --advertise-client-urls http://127.0.0.1:5020 --listen-peer-urls http://127.0.0.1:5021 \
              --initial-advertise-peer-urls http://127.0.0.1:5021 \
-             --initial-cluster n1=http://127.0.0.1:5011,n2=http://127.0.0.1:5021 --initial-cluster-state new"
+             --initial-cluster n1=http://127.0.0.1:5011,n2=http://127.0.0.1:5021 --initial-cluster-state new \
+             --archive=file:///data/archive --archive-retention=1h"
         );
     }
 }

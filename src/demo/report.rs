@@ -12,7 +12,7 @@ use crate::http_get::get;
 use super::child::{Order, What};
 use super::control::Control;
 use super::data::DataDir;
-use super::plan::{Ports, Role, store_url};
+use super::plan::{Ports, Role, archive_url, store_url};
 use super::{ChildState, Demo};
 use crate::certs::Certs;
 
@@ -143,6 +143,9 @@ pub(crate) async fn ready(demo: &Demo, after: Duration) {
         }
     }
     outln!("  data              {} ({kept})", short(data.path()));
+    if let Some(url) = archive_url(data.path()) {
+        outln!("  archive           {url} (the last hour, for `revert --from`)");
+    }
     let endpoint = match ports.kv {
         2379 => String::new(),
         port => format!(" --endpoints 127.0.0.1:{port}"),

@@ -35,6 +35,11 @@ impl Process {
         Process::prepared_program(Path::new(env!("CARGO_BIN_EXE_quorate")), name, dir, args)
     }
 
+    /// Changes what the next start gets.
+    pub(crate) fn program(&mut self) -> &mut Program {
+        &mut self.process.program
+    }
+
     fn prepared_program(program: &Path, name: &str, dir: &Path, args: Vec<String>) -> Process {
         Process {
             name: name.to_owned(),

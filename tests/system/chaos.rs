@@ -1,6 +1,6 @@
 //! Short runs of `quorate chaos` on real processes. The same command with more rounds gives a longer test.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use quorate_needs::Need;
@@ -16,9 +16,13 @@ struct Run {
     report: String,
 }
 
+fn folder(dir: &Path, args: &[&str]) -> PathBuf {
+    dir.join(args.join("-").replace('/', "-"))
+}
+
 /// Runs `quorate chaos ARGS`, which must write all of its files.
 fn chaos(dir: &Path, args: &[&str]) -> Run {
-    let out = dir.join(args.join("-"));
+    let out = folder(dir, args);
     let Output {
         status,
         stdout,
@@ -69,9 +73,15 @@ fn passes(dir: &Path, args: &[&str], faults: usize) -> Run {
     run
 }
 
+/// Whether a record is the read of a restored cluster. No other one has a revision.
+fn is_of_restored(record: &Value) -> bool {
+    record["request"]["read"]["revision"].is_u64()
+}
+
 /// When the last watch ended or, if not `watches`, the last other operation.
 fn end_of(history: &[Value], watches: bool) -> Option<u64> {
-    let is_wanted = |record: &&Value| record["request"].get("watch").is_some() == watches;
+    let is_wanted =
+        |record: &&Value| record["request"].get("watch").is_some() == watches && !is_of_restored(record);
     history
         .iter()
         .filter(is_wanted)
@@ -146,4 +156,42 @@ fn a_node_whose_disk_was_full_recovers_automatically() {
         return;
     }
     passes(dir.path(), &["full-disk", "--rounds", "2"], 2);
+}
+
+#[test]
+fn a_destroyed_cluster_is_restored_to_a_prefix_of_its_history() {
+    let Some(minio) = crate::copies::minio() else {
+        return;
+    };
+    let dir = tempfile::tempdir().unwrap();
+    // How much it lacks depends on the speed of the machine.
+    let args = [
+        "lose-cluster",
+        "--rounds",
+        "2",
+        "--lack",
+        "30000",
+        &format!("--minio={minio}"),
+    ];
+    let mut history = passes(dir.path(), &args, 3).history;
+
+    let restored = history.iter_mut().find(|record| is_of_restored(record)).unwrap();
+    restored["outcome"]["ok"]["reply"]["read"]
+        .as_array_mut()
+        .unwrap()
+        .pop()
+        .unwrap();
+    let run = folder(dir.path(), &args);
+    let lines: Vec<String> = history.iter().map(|record| format!("{record}\n")).collect();
+    std::fs::write(run.join("history.jsonl"), lines.concat()).unwrap();
+    let again = Command::new(env!("CARGO_BIN_EXE_quorate"))
+        .args(["chaos", "--again"])
+        .arg(run)
+        .output()
+        .unwrap();
+    assert_eq!(
+        again.status.code(),
+        Some(1),
+        "a missing key must be noticed: {again:?}"
+    );
 }

@@ -4,15 +4,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kv_client::{Client, Config};
+use kv_client::{Client, Config, Credentials};
 use kv_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, AuthUserAddRequest, AuthUserGrantRoleRequest, CompactionRequest,
-    DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, alarm_request::AlarmAction,
+    AlarmRequest, AlarmType, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, alarm_request::AlarmAction,
     request_op::Request as Op,
 };
 use quorate_browser::Browser;
 use rustix::process::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::demo::{Demo, PORTS};
@@ -78,6 +78,24 @@ const RELEASED: &str = "
         return Promise.resolve(Response.json({ header: { revision: '1' } }));
     };";
 
+/// Counts how often the page asks who loads the store.
+const COUNT_USAGE: &str = "
+    const send = window.fetch;
+    window.askedForUsage = 0;
+    window.fetch = (path, options) => {
+        if (path === '/v1/cluster/usage') window.askedForUsage++;
+        return send(path, options);
+    };";
+
+/// The names in the tables of a page.
+const NAMES: &str =
+    "return [...document.querySelectorAll('tbody td:first-child')].map((cell) => cell.textContent)";
+/// The label or the text of the element with the focus.
+const FOCUSED: &str = "return document.activeElement.ariaLabel ?? document.activeElement.textContent";
+/// Keys, as the browser's protocol writes them.
+const UP: &str = "\u{e013}";
+const ESCAPE: &str = "\u{e00c}";
+
 /// A demo with an open console.
 struct Console {
     demo: Demo,
@@ -109,9 +127,14 @@ impl Console {
     }
 
     fn client(&self) -> Client {
+        self.client_with(None)
+    }
+
+    fn client_with(&self, credentials: Option<Credentials>) -> Client {
         let mut config = Config::new([format!("127.0.0.1:{}", self.demo.base_port)]);
         // With a million keys, some requests have to wait for the disk.
         config.request_timeout = WITHIN;
+        config.credentials = credentials;
         Client::new(config).unwrap()
     }
 
@@ -153,6 +176,31 @@ impl Console {
             after.as_f64().ok_or_else(|| "there is none".to_owned())
         })
         .await
+    }
+
+    /// Waits until a script returns this.
+    async fn shows(&self, script: &str, expected: Value) {
+        eventually("the page", WITHIN, || async {
+            match self.browser.run(script).await {
+                shown if shown == expected => Ok(()),
+                shown => Err(format!("it shows {shown}, not {expected}")),
+            }
+        })
+        .await;
+    }
+
+    async fn search(&self, text: &str) {
+        let typed = json!({ "text": text });
+        self.browser.act("//input[@type='search']", "value", typed).await;
+    }
+
+    async fn log_in(&self, name: &str, password: &str) {
+        for (field, text) in [("name", name), ("password", password)] {
+            let path = format!("//dialog//input[@name='{field}']");
+            self.browser.act(&path, "value", json!({ "text": text })).await;
+        }
+        let button = "//dialog//button[.='Log in']";
+        self.browser.act(button, "click", json!({})).await;
     }
 
     async fn end(mut self) {
@@ -506,7 +554,6 @@ async fn keys_can_be_browsed_and_changed() {
         .await;
     browser.press("Write").await;
     browser.sees("written 2 times").await;
-    browser.press("Show earlier revisions").await;
     browser.sees("old: hello").await;
     browser.sees("new: goodbye").await;
     photograph(browser, "keys").await;
@@ -592,7 +639,7 @@ async fn keys_can_be_browsed_and_changed() {
     browser.act(deleted, "click", json!({})).await;
     browser.sees("There is nothing older.").await;
     let history = "return [...document.querySelectorAll('.revisions li')].map((item) => \
-        [item.querySelector('h3 span').textContent, item.querySelector('.diff').textContent])";
+        [item.querySelector('h3 span').textContent, item.querySelector('.diff')?.textContent])";
     eventually("the whole history", WITHIN, || async {
         let expected = [
             ["deleted", "old: green\n"],
@@ -618,13 +665,223 @@ async fn keys_can_be_browsed_and_changed() {
     client.compact(request).await.unwrap();
     browser.press("all keys").await;
     browser.press("color").await;
-    browser.press("Show earlier revisions").await;
+    browser.sees("new: blue").await;
     browser.sees("have been compacted").await;
     assert_eq!(browser.run(history).await, json!([["created", "new: blue\n"]]));
     console.end().await;
 }
 
-/// Everything that a click changes can also be changed from a shell, and the page says how without a click.
+/// A folder that was deleted by mistake comes back after a preview, and so does an old value.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_folder_and_an_old_value_can_be_restored() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open(false).await;
+    let (browser, client) = (&console.browser, console.client());
+    write_folders(&client, 300).await;
+    let all = DeleteRangeRequest {
+        key: "many/".into(),
+        range_end: "many0".into(),
+        ..DeleteRangeRequest::default()
+    };
+    let deleted = client.delete_range(all).await.unwrap();
+    let before = deleted.header.unwrap().revision - 1;
+    browser.go(&console.url("keys")).await;
+    browser.press("Deleted keys").await;
+    browser.press("Restore many/").await;
+    browser.press("Allow changes").await;
+    browser.sees("This brings back 300 keys.").await;
+    browser.sees("200 more are not shown.").await;
+    let command = format!(" revert many/ --prefix --to {before}");
+    browser.sees(&command).await;
+    let confirm = "//dialog//button[.='Restore']";
+    browser.act(confirm, "click", json!({})).await;
+    browser.finds("//a[.='many/']").await;
+
+    let change = PutRequest {
+        key: "many/0000299/x".into(),
+        value: "2".into(),
+        ..PutRequest::default()
+    };
+    client.put(change).await.unwrap();
+    browser.go(&console.url("keys/many/0000299/x")).await;
+    let newest = "//ol[@class='revisions']//button[.='Restore']";
+    browser.act(newest, "click", json!({})).await;
+    browser.sees("This changes 1 key.").await;
+    browser.act(confirm, "click", json!({})).await;
+    browser.finds("//div[@class='viewer']/pre[.='1']").await;
+    console.end().await;
+}
+
+/// Enables authentication. The administrators get the role root, and all users the password `secret`.
+async fn enable_users(client: &Client, administrators: &[&str], others: &[&str]) {
+    for name in administrators.iter().chain(others) {
+        let add = AuthUserAddRequest {
+            name: (*name).to_owned(),
+            password: "secret".to_owned(),
+            ..AuthUserAddRequest::default()
+        };
+        client.user_add(add).await.unwrap();
+    }
+    for name in administrators {
+        let (user, role) = ((*name).to_owned(), "root".to_owned());
+        client
+            .user_grant_role(AuthUserGrantRoleRequest { user, role })
+            .await
+            .unwrap();
+    }
+    client.auth_enable().await.unwrap();
+}
+
+/// One user deletes a large folder. Another finds out who and when, and undoes it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_shows_its_author_and_time_and_can_be_undone() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open(false).await;
+    let browser = &console.browser;
+    write_folders(&console.client(), 10_000).await;
+    // A name is text, whatever it contains.
+    let name = "<i>ada";
+    enable_users(&console.client(), &["root", name], &[]).await;
+    let ada = console.client_with(Some(Credentials::new(name, Some("secret"))));
+    let all = DeleteRangeRequest {
+        key: "many/".into(),
+        range_end: "many0".into(),
+        ..DeleteRangeRequest::default()
+    };
+    let revision = ada.delete_range(all).await.unwrap().header.unwrap().revision;
+
+    // Another page, so that the console is loaded again.
+    browser.go("about:blank").await;
+    browser.go(&console.url("keys")).await;
+    console.log_in("root", "secret").await;
+    browser.press("Deleted keys").await;
+    browser.press("History of many/").await;
+    browser.finds("//h2[.='History of many/']").await;
+    let newest = "//ol[@class='revisions']/li[1]";
+    for text in [
+        "deleted 10,000 keys",
+        "<i>ada from 127.0.0.1",
+        "0000000/x",
+        "and 9,997 more",
+    ] {
+        browser.finds(&format!("{newest}[contains(., '{text}')]")).await;
+    }
+    let age = "return Date.now() - Date.parse(document.querySelector('.revisions time').dateTime)";
+    let age_ms = browser.run(age).await.as_f64().unwrap();
+    assert!(age_ms.abs() < 600_000.0, "deleted {age_ms} ms ago");
+
+    browser
+        .act(&format!("{newest}//button[.='Undo']"), "click", json!({}))
+        .await;
+    browser.press("Allow changes").await;
+    browser.sees("This brings back 10,000 keys.").await;
+    browser.sees(&format!(" undo {revision}")).await;
+    browser
+        .act("//dialog//button[.='Undo']", "click", json!({}))
+        .await;
+    browser.finds("//a[.='many/']").await;
+    browser
+        .finds(&format!(
+            "{newest}[contains(., 'created 10,000 keys')]//strong[.='root']"
+        ))
+        .await;
+
+    // The history of a key names them, too.
+    browser.press("0000000/x").await;
+    let authors =
+        "return [...document.querySelectorAll('.revisions .author')].map((name) => name.textContent)";
+    console.shows(authors, json!(["root", name, "anonymous"])).await;
+    console.end().await;
+}
+
+/// Administrators see who loads the store. For others the page does not ask, because each refusal is a line in the audit log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_administrators_see_who_loads_the_store() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open(false).await;
+    let browser = &console.browser;
+    write_folders(&console.client(), 300).await;
+    enable_users(&console.client(), &["root", "ada"], &["bob"]).await;
+    let ada = console.client_with(Some(Credentials::new("ada", Some("secret"))));
+    browser.prepare(COUNT_USAGE).await;
+    // Another page, so that the console is loaded again.
+    browser.go("about:blank").await;
+    browser.go(&console.url("")).await;
+    console.log_in("root", "secret").await;
+    browser
+        .finds("//ul[@aria-label='Largest prefixes']/li[a='many/'][contains(., '300 keys')]")
+        .await;
+    let is_listed = "return [['users', 'ada'], ['addresses', '127.0.0.1'], ['prefixes', 'busy/']].every(([list, name]) => \
+        document.querySelector(`[aria-label='Busiest ${list}']`).innerText.includes(name))";
+    // The lists are about the last second.
+    eventually("the writer", WITHIN, || async {
+        let request = PutRequest {
+            key: "busy/key".into(),
+            ..PutRequest::default()
+        };
+        ada.put(request).await.unwrap();
+        match browser.run(is_listed).await == json!(true) {
+            true => Ok(()),
+            false => Err("the page does not show it".to_owned()),
+        }
+    })
+    .await;
+
+    browser.press("Log out").await;
+    console.log_in("bob", "secret").await;
+    browser
+        .finds("//ul[starts-with(@data-empty, 'Only users with the role root')]")
+        .await;
+    let asked = "return [window.askedForUsage, document.querySelector('.usage').hidden]";
+    assert_eq!(browser.run(asked).await, json!([0, true]));
+    console.end().await;
+}
+
+/// Tables show a part of what there is, the search finds the rest, and menus need no pointer.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tables_have_a_search_and_menus() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open(false).await;
+    let (browser, client) = (&console.browser, console.client());
+    for number in 0..120 {
+        let name = format!("team-{number:03}");
+        client.role_add(AuthRoleAddRequest { name }).await.unwrap();
+    }
+    browser.go(&console.url("users")).await;
+    browser.sees("20 more are not shown").await;
+    console.search("M-119").await;
+    console.shows(NAMES, json!(["team-119"])).await;
+
+    browser.tab_to("Actions for role team-119").await;
+    browser.type_keys(quorate_browser::ENTER).await;
+    console.shows(FOCUSED, json!("Add a permission")).await;
+    browser.type_keys(ESCAPE).await;
+    console.shows(FOCUSED, json!("Actions for role team-119")).await;
+    browser.type_keys(quorate_browser::ENTER).await;
+    browser.type_keys(UP).await;
+    console.shows(FOCUSED, json!("Delete the role")).await;
+    browser.type_keys(quorate_browser::ENTER).await;
+    browser.press("Allow changes").await;
+    browser.sees(" role delete team-119").await;
+    browser.press("Delete").await;
+    browser.sees("Found 0 of 119 roles").await;
+
+    browser.go(&console.url("members")).await;
+    browser.sees("follower").await;
+    console.search("n2").await;
+    console.shows(NAMES, json!(["n2"])).await;
+    console.end().await;
+}
+
+/// Everything that a click changes can also be changed from a shell, and the page says how.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn buttons_and_problems_come_with_commands() {
     if !quorate_browser::exists() {
@@ -653,20 +910,33 @@ async fn buttons_and_problems_come_with_commands() {
 
     // Also on a phone, where nothing can be hovered over.
     browser.resize(390, 800).await;
-    let bare = "return [...document.querySelectorAll('main button:not(.copy)')].filter((button) => \
-        ![...button.parentNode.querySelectorAll('code')].some((code) => code.checkVisibility() && code.getBoundingClientRect().right <= innerWidth && code.textContent.startsWith('quorate '))).map((button) => button.textContent)";
-    for (page, command) in [
-        ("members", " member remove "),
-        ("users", " user delete "),
-        ("backups", " snapshot save "),
+    browser.press("Enable editing").await;
+    browser.press("Allow changes").await;
+    let outside = "return [...document.querySelectorAll('nav a, main button, code')].filter((it) => \
+        it.getBoundingClientRect().right > innerWidth).map((it) => it.textContent)";
+    for (page, entry, command) in [
+        ("members", "Remove the member", " member remove "),
+        ("users", "Delete the user", " user delete "),
     ] {
         browser.go(&console.url(page)).await;
+        browser
+            .finds(&format!("//nav/a[@aria-current][@data-path='{page}']"))
+            .await;
+        browser.act("//button[@aria-haspopup]", "click", json!({})).await;
+        browser.press(entry).await;
         browser.sees(command).await;
-        assert_eq!(browser.run(bare).await, json!([]), "{page}");
+        assert_eq!(browser.run(outside).await, json!([]), "{page}");
+        browser.press("Cancel").await;
     }
+    browser.press("Disable editing").await;
+    browser.go(&console.url("backups")).await;
+    browser.sees(" snapshot save ").await;
+    assert_eq!(browser.run(outside).await, json!([]));
     browser.go(&console.url("leases")).await;
     browser.sees("worker-7 has held it for ").await;
-    browser.sees("A program that gave no name has waited for ").await;
+    browser
+        .finds("//li[starts-with(., 'Lease ')][contains(., ' has waited for ')]")
+        .await;
     browser.sees("jobs (lock or election)").await;
     browser.run(RELEASED).await;
     // The second time, the page has drawn the result of the first one.
@@ -687,7 +957,7 @@ async fn buttons_and_problems_come_with_commands() {
     // Whether a member votes and whether it leads are two things, and there is no column for plans without a plan.
     browser.go(&console.url("members")).await;
     let rows = "return [...document.querySelectorAll('tbody tr')].map(({ children }) => \
-        [children[1].textContent, children[2].textContent, children[5]?.hidden]).sort()";
+        [children[1].textContent, children[2].textContent, children[7]?.hidden]).sort()";
     let expected = json!([
         ["voter", "follower", true],
         ["voter", "follower", true],
@@ -735,30 +1005,12 @@ async fn a_login_is_needed_where_there_are_users() {
     }
     let console = Console::open(false).await;
     let browser = &console.browser;
-    let client = console.client();
-    let (name, role) = ("root".to_owned(), "root".to_owned());
-    let add = AuthUserAddRequest {
-        name: name.clone(),
-        password: "secret".to_owned(),
-        ..AuthUserAddRequest::default()
-    };
-    client.user_add(add).await.unwrap();
-    client
-        .user_grant_role(AuthUserGrantRoleRequest { user: name, role })
-        .await
-        .unwrap();
-    client.auth_enable().await.unwrap();
+    enable_users(&console.client(), &["root"], &[]).await;
     // Another page, so that the console is loaded again.
     browser.go("about:blank").await;
     browser.go(&console.url("")).await;
     for (password, expected) in [("wrong", "authentication failed"), ("secret", "can lose 1 node")] {
-        for (field, text) in [("name", "root"), ("password", password)] {
-            let path = format!("//dialog//input[@name='{field}']");
-            browser.act(&path, "value", json!({ "text": text })).await;
-        }
-        browser
-            .act("//dialog//button[.='Log in']", "click", json!({}))
-            .await;
+        console.log_in("root", password).await;
         browser.sees(expected).await;
     }
     browser.press("Users").await;

@@ -295,14 +295,68 @@ tests:
 
 #[test]
 fn members_that_make_no_progress_raise_alerts() {
+    test_rules(STALLS);
+}
+
+/// n1 drops lines once, after five minutes. n2 has dropped some long ago.
+const DROPS: &str = r#"
+rule_files: [rules.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'quorate_audit_dropped_lines_total{job="quorate", instance="n1"}', values: 0x4 3x30}
+      - {series: 'quorate_audit_dropped_lines_total{job="quorate", instance="n2"}', values: 7x35}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuorateAuditLinesDropped", instance="n1"}', value: 1}
+      - expr: ALERTS
+        eval_time: 25m
+        exp_samples: []
+"#;
+
+#[test]
+fn dropped_audit_lines_raise_an_alert_for_a_while() {
+    test_rules(DROPS);
+}
+
+/// n1 cannot upload changes, n2 cannot upload its full backup, n3 leaves a gap, and n4 leads a standby that is cut off. n5 is well.
+const COPIES: &str = r#"
+rule_files: [rules.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'quorate_archive_lag_seconds{job="quorate", instance="n1"}', values: 0+60x10}
+      - {series: 'quorate_archive_failures_total{job="quorate", instance="n2"}', values: 0+6x10}
+      - {series: 'quorate_archive_gaps_total{job="quorate", instance="n3"}', values: 0x4 1x6}
+      - {series: 'quorate_standby_lag_seconds{job="quorate", instance="n4"}', values: 0+60x10}
+      - {series: 'quorate_archive_lag_seconds{job="quorate", instance="n5"}', values: 1x10}
+      - {series: 'quorate_archive_failures_total{job="quorate", instance="n5"}', values: 0x4 1x6}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuorateArchiveBehind", instance="n1"}', value: 1}
+          - {labels: '{alertname="QuorateArchiveBehind", instance="n2"}', value: 1}
+          - {labels: '{alertname="QuorateArchiveHasGap", instance="n3"}', value: 1}
+          - {labels: '{alertname="QuorateStandbyBehind", instance="n4"}', value: 1}
+"#;
+
+#[test]
+fn an_archive_or_a_standby_that_falls_behind_raises_an_alert() {
+    test_rules(COPIES);
+}
+
+fn test_rules(tests: &str) {
     if !is_installed() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("rules.yml"), file("rules.yml")).unwrap();
-    std::fs::write(dir.path().join("stalls.yml"), STALLS).unwrap();
+    std::fs::write(dir.path().join("tests.yml"), tests).unwrap();
     let mut promtool = Command::new("promtool");
-    let tested = promtool.args(["test", "rules", "stalls.yml"]).current_dir(&dir);
+    let tested = promtool.args(["test", "rules", "tests.yml"]).current_dir(&dir);
     let tested = tested.output().unwrap();
     assert!(tested.status.success(), "{tested:?}");
 }

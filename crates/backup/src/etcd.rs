@@ -5,19 +5,22 @@
 //!
 //! A backup is the database, followed by its SHA-256, as `etcdctl snapshot save` writes it.
 
+mod write;
+
 use std::{collections::BTreeSet, fs::File, io};
 
 use bytes::{Buf, Bytes};
 use kv_core::{
-    AuthMetadata, KeyValue, LeaseTerm, MetadataEntry, PasswordHash, Permission, PermissionKind,
+    AuthMetadata, Authorship, KeyValue, LeaseTerm, MetadataEntry, PasswordHash, Permission, PermissionKind,
     PermissionRange, Record, Revision, Secret, Settings, User,
 };
 use kv_proto::{authpb, mvccpb};
 use prost::Message;
 use sha2::{Digest, Sha256};
 
+pub use self::write::{State, write, write_with_authors};
 use crate::{
-    bolt::{BucketEntry, Layout, Outline, ReadAt, Reader},
+    bolt::{BucketEntry, ReadAt, Reader},
     digest::FileDigest,
     error::{BackupError, HASH_BYTES, Hash},
 };
@@ -35,6 +38,8 @@ const BUCKETS: [&str; 10] = [
     "members_removed",
     "meta",
 ];
+/// Our own bucket, for the authors of revisions. etcd keeps it without looking at it. Its name sorts after the others.
+const AUTHORS: &str = "quorate_authors";
 /// Later releases of etcd may have more buckets.
 const BUCKETS_MAX: usize = 64;
 /// The length of a backup is a multiple of this, plus the hash.
@@ -43,8 +48,6 @@ const BLOCK_BYTES: u64 = 512;
 const REVISION_BYTES: usize = 17;
 /// Follows the revision of a deletion.
 const DELETED: u8 = b't';
-/// Bytes that are sent at a time.
-const PIECE_BYTES: usize = 256 << 10;
 /// Entries of the bucket `meta`.
 const APPLIED: &[u8] = b"consistent_index";
 const COMPACTED: &[u8] = b"finishedCompactRev";
@@ -81,19 +84,6 @@ struct StoredRole {
     permissions: Vec<authpb::Permission>,
 }
 
-// --- Writing ---------------------------------------------------------------------------------------------------------
-
-/// What a database contains besides records.
-#[derive(Debug, Clone, Default)]
-pub struct State {
-    /// The compacted revision; -1 for none.
-    pub compacted: i64,
-    /// The last applied entry of the log, and its term.
-    pub applied: (u64, u64),
-    /// Leases, users and roles.
-    pub metadata: Vec<MetadataEntry>,
-}
-
 /// Removes the hash behind a database, so that a damaged one can be read as far as possible.
 ///
 /// # Errors
@@ -110,222 +100,6 @@ pub fn remove_hash(file: &File) -> io::Result<()> {
 fn has_hash(length: u64) -> bool {
     length % BLOCK_BYTES == HASH_BYTES as u64
 }
-
-/// Writes a backup in pieces, each with the number of bytes that follow it. Stops when `send` returns `false`.
-///
-/// `records` is called twice and must return the same records, in the order of their revisions.
-///
-/// # Errors
-/// Those of the records.
-pub fn write<I, E>(
-    state: &State,
-    records: impl Fn() -> I,
-    send: &mut impl FnMut(Vec<u8>, u64) -> bool,
-) -> Result<(), E>
-where
-    I: Iterator<Item = Result<(Revision, Record), E>>,
-{
-    let small = state.buckets();
-    let mut keys = Outline::default();
-    for record in records() {
-        let (at, record) = record?;
-        keys.add(&revision(at, &record), message(&record).encoded_len());
-    }
-    let mut keys = Some(keys);
-    let outlines = BUCKETS.map(|name| {
-        let outline = match name {
-            "key" => keys.take().unwrap_or_default(),
-            name => {
-                let entries = small.iter().find(|(bucket, _)| *bucket == name);
-                let mut outline = Outline::default();
-                for (key, value) in entries.into_iter().flat_map(|(_, entries)| entries) {
-                    outline.add(key, value.len());
-                }
-                outline
-            }
-        };
-        (name, outline)
-    });
-    let (layout, buckets) = Layout::new(outlines.into());
-    let mut out = Pieces {
-        hasher: Sha256::new(),
-        piece: layout.head(),
-        left: layout.bytes() + HASH_BYTES as u64,
-        send,
-    };
-    for (name, mut bucket) in BUCKETS.into_iter().zip(buckets) {
-        if name == "key" {
-            for record in records() {
-                let (at, record) = record?;
-                let page = bucket.add(&revision(at, &record), &message(&record).encode_to_vec());
-                if !page.is_none_or(|page| out.add(&page)) {
-                    return Ok(());
-                }
-            }
-        }
-        for (_, entries) in small.iter().filter(|(bucket, _)| *bucket == name) {
-            for (key, value) in entries {
-                if !bucket.add(key, value).is_none_or(|page| out.add(&page)) {
-                    return Ok(());
-                }
-            }
-        }
-        if !out.add(&bucket.finish()) {
-            return Ok(());
-        }
-    }
-    out.finish();
-    Ok(())
-}
-
-struct Pieces<'a, F> {
-    hasher: Sha256,
-    piece: Vec<u8>,
-    left: u64,
-    send: &'a mut F,
-}
-
-impl<F: FnMut(Vec<u8>, u64) -> bool> Pieces<'_, F> {
-    fn add(&mut self, bytes: &[u8]) -> bool {
-        // The branches of a large bucket are longer than the messages that clients accept.
-        bytes.chunks(PIECE_BYTES).all(|part| {
-            self.piece.extend_from_slice(part);
-            self.piece.len() < PIECE_BYTES || self.flush()
-        })
-    }
-
-    fn flush(&mut self) -> bool {
-        let piece = std::mem::take(&mut self.piece);
-        self.hasher.update(&piece);
-        self.left -= piece.len() as u64;
-        (self.send)(piece, self.left)
-    }
-
-    fn finish(mut self) {
-        if self.flush() {
-            let hash = self.hasher.finalize().to_vec();
-            (self.send)(hash, 0);
-        }
-    }
-}
-
-type Entries = Vec<(Vec<u8>, Vec<u8>)>;
-
-impl State {
-    /// The entries of the small buckets, in the order of their keys.
-    fn buckets(&self) -> Vec<(&'static str, Entries)> {
-        let (mut leases, mut users, mut roles) = (Entries::new(), Entries::new(), Entries::new());
-        let mut auth = Entries::new();
-        for entry in &self.metadata {
-            match entry {
-                MetadataEntry::Lease { id, term } => {
-                    let lease = Lease {
-                        id: *id,
-                        ttl_s: term.ttl_s,
-                    };
-                    leases.push((id.to_be_bytes().to_vec(), lease.encode_to_vec()));
-                }
-                MetadataEntry::Auth(AuthMetadata::Settings(settings)) => {
-                    auth.push((b"authEnabled".to_vec(), vec![u8::from(settings.secret.is_some())]));
-                    auth.push((b"authRevision".to_vec(), settings.revision.to_be_bytes().to_vec()));
-                }
-                MetadataEntry::Auth(AuthMetadata::User { name, user }) => {
-                    users.push((name.clone().into_bytes(), stored_user(name, user).encode_to_vec()));
-                }
-                MetadataEntry::Auth(AuthMetadata::Role { name, permissions }) => {
-                    roles.push((
-                        name.clone().into_bytes(),
-                        stored_role(name, permissions).encode_to_vec(),
-                    ));
-                }
-                // The clock only matters for the remaining time of leases. The others belong to a cluster.
-                MetadataEntry::Clock { .. } | MetadataEntry::Alarm(_) | MetadataEntry::Source(_) => {}
-            }
-        }
-        // The bytes of negative numbers are the larger ones.
-        leases.sort();
-        let (index, term) = self.applied;
-        let mut meta = vec![(APPLIED.to_vec(), index.to_be_bytes().to_vec())];
-        if self.compacted > 0 {
-            let at = Revision {
-                main: self.compacted,
-                sub: 0,
-            };
-            meta.extend([COMPACTED, SCHEDULED].map(|name| (name.to_vec(), revision_bytes(at).to_vec())));
-        }
-        meta.push((b"term".to_vec(), term.to_be_bytes().to_vec()));
-        vec![
-            ("auth", auth),
-            ("authRoles", roles),
-            ("authUsers", users),
-            ("lease", leases),
-            ("meta", meta),
-        ]
-    }
-}
-
-fn stored_user(name: &str, user: &User) -> StoredUser {
-    let password = user.password.clone().unwrap_or(PasswordHash(String::new()));
-    StoredUser {
-        name: name.to_owned().into(),
-        password: password.0.into(),
-        roles: user.roles.iter().cloned().collect(),
-        options: Some(authpb::UserAddOptions {
-            no_password: user.no_password,
-        }),
-    }
-}
-
-fn stored_role(name: &str, permissions: &[Permission]) -> StoredRole {
-    let permission = |Permission { kind, range }: &Permission| authpb::Permission {
-        perm_type: match kind {
-            PermissionKind::Read => authpb::permission::Type::Read,
-            PermissionKind::Write => authpb::permission::Type::Write,
-            PermissionKind::ReadWrite => authpb::permission::Type::Readwrite,
-        }
-        .into(),
-        key: range.key.clone(),
-        range_end: range.range_end.clone(),
-    };
-    StoredRole {
-        name: name.to_owned().into(),
-        permissions: permissions.iter().map(permission).collect(),
-    }
-}
-
-fn revision_bytes(at: Revision) -> [u8; REVISION_BYTES] {
-    let mut bytes = [b'_'; REVISION_BYTES];
-    bytes[..8].copy_from_slice(&at.main.to_be_bytes());
-    bytes[9..].copy_from_slice(&at.sub.to_be_bytes());
-    bytes
-}
-
-fn revision(at: Revision, record: &Record) -> Vec<u8> {
-    let mut bytes = revision_bytes(at).to_vec();
-    if let Record::Delete { .. } = record {
-        bytes.push(DELETED);
-    }
-    bytes
-}
-
-fn message(record: &Record) -> mvccpb::KeyValue {
-    match record {
-        Record::Put(kv) => mvccpb::KeyValue {
-            key: kv.key.clone(),
-            value: kv.value.clone(),
-            create_revision: kv.create_revision,
-            mod_revision: kv.mod_revision,
-            version: kv.version,
-            lease: kv.lease,
-        },
-        Record::Delete { key } => mvccpb::KeyValue {
-            key: key.clone(),
-            ..mvccpb::KeyValue::default()
-        },
-    }
-}
-
-// --- Reading ---------------------------------------------------------------------------------------------------------
 
 /// What a database contains, in numbers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -496,7 +270,10 @@ impl<F: ReadAt> Database<F> {
     }
 
     /// The last compacted revision; -1 for none.
-    fn compacted(&self) -> Result<i64, BackupError> {
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub fn compacted(&self) -> Result<i64, BackupError> {
         let mut compacted = -1;
         for entry in self.entries("meta") {
             let entry = entry?;
@@ -513,6 +290,15 @@ impl<F: ReadAt> Database<F> {
         self.entries("key")
             .map(|entry| parse(&entry?))
             .filter(|record| !matches!(record, Ok((_, record)) if record.key().is_empty()))
+    }
+
+    /// The authors of revisions, in order and in groups, see [`Authorship::group`]. A database that etcd has written to since still has
+    /// those of revisions that it has compacted.
+    pub fn authors(&self) -> impl Iterator<Item = Result<Vec<Authorship>, BackupError>> {
+        let decode = |entry: BucketEntry| {
+            Authorship::decode(&entry.value).ok_or(BackupError::Damaged("invalid authors"))
+        };
+        self.entries(AUTHORS).map(move |entry| decode(entry?))
     }
 
     /// The IDs of the leases.
@@ -672,7 +458,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::*;
+    use super::{write::PIECE_BYTES, *};
 
     /// A history in which each write has its own revision.
     fn records() -> impl Strategy<Value = Vec<(Revision, Record)>> {

@@ -17,10 +17,12 @@ use quorate_checkers::{Check, Fault as CheckedFault, Settings, Verdict};
 use crate::{
     abilities::{Abilities, Cutting},
     cluster::{Cluster, Plan, Software, ask_as, is_in_memory, this_program},
+    fault::Injected,
     kind::{Kind, Wishes},
+    minio::Minio,
     partition::{RING_NODES_MIN, Shape},
     report::{self, Conclusion, RunInfo, Summary},
-    run::{self, Injected, Length, Schedule},
+    run::{self, Length, Schedule},
     sandbox,
     steadiness::Steadiness,
     workload::{Load, Mix},
@@ -82,6 +84,12 @@ pub struct Args {
     /// For a busy machine: do the same to nodes of this etcd afterwards, and compare
     #[arg(long, value_name = "FILE")]
     etcd: Option<PathBuf>,
+    /// For lose-cluster: the program of MinIO, which becomes the S3 server of the archive
+    #[arg(long, value_name = "FILE", required_if_eq("fault", "lose-cluster"))]
+    minio: Option<PathBuf>,
+    /// For lose-cluster: milliseconds of acknowledged writes that the restored cluster may lack
+    #[arg(long, value_name = "MS", default_value_t = 2_000)]
+    lack: u64,
     /// Number of concurrent clients, besides those that watch, lock and hold leases [default: 12, or 64 on a busy machine]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(3..))]
     clients: Option<u32>,
@@ -173,6 +181,7 @@ async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -
     };
     let (clients, mix) = match fault {
         Kind::Busy => (64, Mix::Writes),
+        Kind::LoseCluster => (12, Mix::WithoutSets),
         _ => (12, Mix::Everything),
     };
     let load = Load {
@@ -206,6 +215,10 @@ async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -
     let checked = quorate_checkers::check(&history, &settings);
     let mut own_checks = run.checks;
     own_checks.push(coverage(&run.faults, &history, run.interrupted));
+    own_checks.extend(
+        run.loss
+            .map(|loss| loss.check(&history, Duration::from_millis(args.lack))),
+    );
     own_checks.extend(steadiness.first().map(steady));
     let info = RunInfo {
         title: format!("quorate chaos {name}"),
@@ -246,6 +259,7 @@ async fn beside(
         software: Software::Etcd,
         nice: args.nice,
         snapshot_count: None,
+        archive: None,
     };
     let mut cluster = Cluster::start(plan).await.context("etcd did not start")?;
     let run = run::run(&mut cluster, schedule, load, shutdown).await?;
@@ -294,7 +308,16 @@ async fn cluster(args: &Args, abilities: Abilities, dir: &Path) -> anyhow::Resul
         !is_upgrade || args.binary.is_some(),
         "an upgrade needs a build to start with: specify it with --binary"
     );
+    let archive = match args
+        .minio
+        .as_ref()
+        .filter(|_| args.fault == Some(Kind::LoseCluster))
+    {
+        Some(minio) => Some(Minio::start(minio, &dir.join("data/minio"), &dir.join("minio.log")).await?),
+        None => None,
+    };
     let plan = Plan {
+        archive,
         nodes: nodes(args)?,
         dir: dir.to_owned(),
         abilities,

@@ -110,6 +110,13 @@ pub(crate) enum What {
         /// Number of threads that write and sync large files.
         writing: usize,
     },
+    /// The server of the archive is stopped with SIGSTOP, and continued. Then the leader is killed and restarted.
+    PauseArchive {
+        /// If there is one, it is killed while its upload waits instead, which then arrives late.
+        leader: Option<Victim>,
+    },
+    /// All nodes are killed, and restored from the archive, see `loss`.
+    LoseCluster,
     /// All nodes are restarted one after the other, with SIGTERM.
     RollingRestart,
     /// All nodes are replaced by this build, one after the other.
@@ -117,6 +124,22 @@ pub(crate) enum What {
         /// The names of the nodes, in order.
         order: Vec<String>,
     },
+}
+
+/// An injected fault.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Injected {
+    /// The fault.
+    pub(crate) fault: Fault,
+    /// A description of the fault and its result.
+    pub(crate) words: String,
+    /// When the fault was injected, in nanoseconds since the run began.
+    pub(crate) start_ns: u64,
+    /// When the fault was undone and every node served requests again.
+    pub(crate) end_ns: u64,
+    /// The elections during a fault that should not cause any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) elections: Option<Elections>,
 }
 
 /// Additional results of a fault.
@@ -220,6 +243,8 @@ impl Fault {
                 course.elections = Some(elections);
                 course.note = Some(elections.to_string());
             }
+            What::PauseArchive { leader } => pause_archive(cluster, leader.as_ref(), hold).await?,
+            What::LoseCluster => unreachable!("no schedule has it, because it ends the run"),
             What::RollingRestart => {
                 for node in cluster.names() {
                     cluster.terminate(&node).await?;
@@ -233,6 +258,22 @@ impl Fault {
         cluster.is_whole().await?;
         Ok(course)
     }
+}
+
+async fn pause_archive(cluster: &mut Cluster, leader: Option<&Victim>, hold: Duration) -> anyhow::Result<()> {
+    cluster.archive()?.set_paused(true)?;
+    tokio::time::sleep(hold / 2).await;
+    let victim = match leader {
+        Some(leader) => leader.node.clone(),
+        None => {
+            cluster.archive()?.set_paused(false)?;
+            cluster.leader().await?
+        }
+    };
+    cluster.kill(&victim).await?;
+    tokio::time::sleep(hold / 2).await;
+    cluster.archive()?.set_paused(false)?;
+    cluster.start_node(&victim)
 }
 
 /// Counts the elections during `hold`, and regularly prints the number.
@@ -354,6 +395,15 @@ impl fmt::Display for Fault {
                 f,
                 "{spinning} threads per processor spin and {writing} write and sync large files for {seconds}"
             ),
+            What::PauseArchive { leader: Some(leader) } => write!(
+                f,
+                "the archive frozen for {seconds}, and {leader} killed meanwhile"
+            ),
+            What::PauseArchive { leader: None } => write!(
+                f,
+                "the archive frozen, and the leader killed as it continues, within {seconds}"
+            ),
+            What::LoseCluster => write!(f, "all nodes destroyed, and restored from the archive"),
             What::RollingRestart => write!(f, "all nodes restarted one after the other"),
             What::Upgrade { order } => write!(f, "{} upgraded in this order", order.join(", ")),
         }

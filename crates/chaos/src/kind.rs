@@ -55,7 +55,9 @@ pub(crate) enum Kind {
     Upgrade,
     /// Keep processors and disk busy with other programs, which should cost no leader
     Busy,
-    /// All of these at random, except upgrades and a busy machine
+    /// Kill leaders and freeze the archive's server; then destroy all nodes, and restore them from the archive
+    LoseCluster,
+    /// All of these at random, except upgrades, a busy machine and the loss of the cluster
     Soak,
 }
 
@@ -102,7 +104,7 @@ impl Kind {
             },
             Kind::SlowDisk | Kind::FullDisk => Abilities { disks: true, ..none },
             Kind::Clock => Abilities { clocks: true, ..none },
-            Kind::Corrupt | Kind::Busy => Abilities { files: true, ..none },
+            Kind::Corrupt | Kind::Busy | Kind::LoseCluster => Abilities { files: true, ..none },
             Kind::Upgrade => Abilities {
                 files: true,
                 members: true,
@@ -140,6 +142,10 @@ impl Kind {
         let (what, lasts_ms) = match self {
             Kind::KillLeader => (What::Kill(leader), DOWN_MS),
             Kind::KillRandom => (What::Kill(any), DOWN_MS),
+            Kind::LoseCluster => {
+                let leader = rng.random_bool(0.5).then_some(leader);
+                (What::PauseArchive { leader }, LASTS_MS)
+            }
             Kind::AddNode => (What::AddNode, DOWN_MS),
             Kind::RemoveNode => (What::RemoveNode(any), DOWN_MS),
             Kind::Pause => (What::Pause(leader), LASTS_MS),

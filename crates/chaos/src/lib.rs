@@ -14,6 +14,8 @@ mod final_state;
 mod finding;
 mod gaps;
 mod kind;
+mod loss;
+pub mod minio;
 mod observer;
 mod partition;
 pub mod proof;

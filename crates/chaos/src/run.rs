@@ -7,15 +7,15 @@ use kv_process::outln;
 use quorate_checkers::Check;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use serde::Serialize;
 
 use crate::{
     abilities::Abilities,
-    cluster::{Cluster, Elections},
-    fault::{Fault, View},
+    cluster::Cluster,
+    fault::{Fault, Injected, View},
     final_state,
     finding::finding,
     kind::{Kind, Wishes},
+    loss::{self, Loss},
     observer::{Observer, Reign},
     workload::{self, Load, Recorder, Workload},
 };
@@ -49,22 +49,6 @@ pub(crate) struct Schedule {
     pub(crate) seed: u64,
 }
 
-/// An injected fault.
-#[derive(Debug, Clone, Serialize)]
-pub(crate) struct Injected {
-    /// The fault.
-    pub(crate) fault: Fault,
-    /// A description of the fault and its result.
-    pub(crate) words: String,
-    /// When the fault was injected, in nanoseconds since the run began.
-    pub(crate) start_ns: u64,
-    /// When the fault was undone and every node served requests again.
-    pub(crate) end_ns: u64,
-    /// The elections during a fault that should not cause any.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) elections: Option<Elections>,
-}
-
 /// The results of a run.
 pub(crate) struct Run {
     /// The history.
@@ -77,6 +61,8 @@ pub(crate) struct Run {
     pub(crate) reigns: Vec<Reign>,
     /// The results of checks on the cluster itself.
     pub(crate) checks: Vec<Check>,
+    /// What was left after the loss of the cluster, if the run ended with one.
+    pub(crate) loss: Option<Loss>,
     /// Whether the user ended the run early.
     pub(crate) interrupted: bool,
 }
@@ -94,7 +80,7 @@ pub(crate) async fn run(
     let recorder = Recorder::new();
     let before = final_state::members(cluster).await?;
     let observer = Observer::start(cluster.endpoints(), &recorder);
-    let mut workload = Workload::start(load, &cluster.endpoints(), &recorder);
+    let workload = Workload::start(load, &cluster.endpoints(), &recorder);
     let mut faults = Vec::new();
     let interrupted = Cell::new(false);
     let asked_to_end = async {
@@ -113,6 +99,39 @@ pub(crate) async fn run(
         "faults",
         came_back,
     )];
+    let (load_ended_ns, loss) = if schedule.kind == Kind::LoseCluster {
+        let lost = loss::lose(cluster, workload, &recorder, &mut faults).await;
+        let loss = lost.as_ref().ok().copied();
+        checks.push(finding(
+            "the cluster can be restored from the archive",
+            1,
+            "cluster",
+            lost.map(drop),
+        ));
+        (loss.map_or(recorder.now_ns(), |loss| loss.at_ns), loss)
+    } else {
+        (heal(cluster, workload, &recorder, &mut checks).await?, None)
+    };
+    let reigns = observer.stop().await?;
+    checks.extend(final_state::check(cluster, &before).await);
+    Ok(Run {
+        recorder,
+        load_ended_ns,
+        faults,
+        reigns,
+        checks,
+        loss,
+        interrupted: interrupted.get(),
+    })
+}
+
+/// Undoes all faults, and ends the workload with a read of what must not be lost. Returns when the clients were stopped.
+async fn heal(
+    cluster: &mut Cluster,
+    mut workload: Workload,
+    recorder: &Recorder,
+    checks: &mut Vec<Check>,
+) -> anyhow::Result<u64> {
     let healed = async {
         cluster.undo_all()?;
         cluster.serves().await
@@ -127,19 +146,10 @@ pub(crate) async fn run(
         healed,
     ));
     let endpoints = cluster.endpoints().borrow().clone();
-    let read = workload::read_sets(&endpoints, &recorder).await;
+    let read = workload::read_sets(&endpoints, recorder).await;
     checks.push(finding("all sets can be read at the end", 1, "cluster", read));
-    let recorder = workload.stop().await?;
-    let reigns = observer.stop().await?;
-    checks.extend(final_state::check(cluster, &before).await);
-    Ok(Run {
-        recorder,
-        load_ended_ns,
-        faults,
-        reigns,
-        checks,
-        interrupted: interrupted.get(),
-    })
+    workload.stop().await?;
+    Ok(load_ended_ns)
 }
 
 async fn faults_in_turn(

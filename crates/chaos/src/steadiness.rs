@@ -6,8 +6,8 @@ use quorate_checkers::history::Record;
 use serde::Serialize;
 
 use crate::cluster::Elections;
+use crate::fault::Injected;
 use crate::gaps::{self, Gap};
-use crate::run::Injected;
 
 /// Measurements while the machine was busy.
 #[derive(Debug, Clone, PartialEq, Serialize)]

@@ -15,6 +15,7 @@ mod own_writes;
 mod registers;
 pub mod report;
 mod revisions;
+pub mod rewrites;
 mod session;
 mod sets;
 pub mod settings;

@@ -61,7 +61,7 @@ impl Command {
         let Command::As { caller, command } = self else {
             return (&Caller::Anonymous, self);
         };
-        // Nodes never nest these. If one did, the outer caller would apply.
+        // An inner one is no caller, see `Command::sent`.
         (caller, command.split().1)
     }
 

@@ -12,12 +12,12 @@ use crate::history::NUMBER_MAX;
 use crate::metadata::{MetadataEntry, MetadataKey};
 use crate::restore;
 use crate::{
-    Auth, AuthMetadata, Command, Copied, Effects, Error, Record, Response, Revision, Source, StandbyChange,
+    AuthMetadata, Command, Copied, Effects, Error, Record, Response, Revision, Source, StandbyChange,
     StandbyError, State,
 };
 
 /// The TTL of a lease that is only known from a key, in seconds. The last copy before the promotion corrects it.
-const UNKNOWN_TTL_S: i64 = 60;
+pub(crate) const UNKNOWN_TTL_S: i64 = 60;
 
 impl State {
     /// The cluster that this one copies, if it is a standby.
@@ -52,6 +52,9 @@ impl State {
         change: &StandbyChange,
         effects: &mut Effects,
     ) -> Result<Response, Error> {
+        if let Some(to) = change.redirection() {
+            return self.redirect(to, effects);
+        }
         let Some(source) = self.source else {
             let StandbyChange::Begin(source) = change else {
                 return Err(StandbyError::NotStandby.into());
@@ -92,11 +95,22 @@ impl State {
         Ok(Response::Standby)
     }
 
-    /// Whether nothing was ever written, neither keys nor leases nor users.
-    fn is_unused(&self) -> bool {
-        self.revision == State::FIRST_REVISION
-            && self.auth.revision() == Auth::new().revision()
-            && self.leases().len() == 0
+    /// See [`StandbyChange::redirect`].
+    fn redirect(&mut self, to: Source, effects: &mut Effects) -> Result<Response, Error> {
+        let cutover = match (self.source, to.is_fenced()) {
+            (None, true) => 0,
+            (None, false) if self.is_unused() => 0,
+            // It was meant for the standby that this cluster was until its promotion.
+            (None, false) => return Err(StandbyError::NotStandby.into()),
+            (Some(source), _) if source.has_diverged() => return Err(StandbyError::OtherCutover.into()),
+            // Only one successor gets its confirmation, and none while this cluster is taking over itself.
+            (Some(source), true) if source.cluster_id != to.cluster_id || source.cutover != 0 => {
+                return Err(StandbyError::OtherCutover.into());
+            }
+            (Some(source), _) => source.cutover,
+        };
+        self.set_source(Some(Source { cutover, ..to }), effects);
+        Ok(Response::Standby)
     }
 
     fn set_source(&mut self, source: Option<Source>, effects: &mut Effects) {

@@ -205,6 +205,19 @@ impl History {
         self.point(i).is_some_and(|point| point.revision() == revision) && i >= self.first_kept(compacted)
     }
 
+    /// The needed writes at or below the revision `main`, newest first, each with the needed put that it replaced.
+    pub(crate) fn kept_through(
+        &self,
+        main: i64,
+        compacted: i64,
+    ) -> impl Iterator<Item = (&Point, Option<&Point>)> {
+        let first = self.first_kept(compacted);
+        (first..self.len_through(main)).rev().filter_map(move |i| {
+            let before = (i > first).then(|| self.point(i - 1)?.alive()).flatten();
+            Some((self.point(i)?, before))
+        })
+    }
+
     /// The position of the first write that is needed after a compaction.
     ///
     /// All writes from the compacted revision on are needed, because a watch can start there, and so is the

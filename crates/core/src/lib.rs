@@ -46,7 +46,9 @@ mod planted;
 mod alarm;
 mod apply;
 mod auth;
+mod author;
 mod census;
+mod changes;
 mod command;
 mod copy;
 mod effects;
@@ -72,6 +74,7 @@ mod restore_error;
 mod saved_keys;
 mod standby;
 mod state;
+mod survey;
 mod sweep;
 mod txn;
 mod validate;
@@ -83,6 +86,8 @@ pub use auth::{
     Auth, AuthCommand, AuthError, AuthMetadata, AuthMetadataKey, Caller, PasswordHash, Permission,
     PermissionKind, PermissionRange, Secret, Settings, User,
 };
+pub use author::{Attribution, Author, Authorship};
+pub use changes::{Changes, MetadataStep, Parts, Position, SharedMetadata};
 pub use command::{
     Alarm, AlarmChange, AlarmKind, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange,
     LeaseExpire, LeaseGrant, LeaseRenew, LeaseRevoke, Op, Put, Range, SortOrder, SortTarget, Txn,
@@ -103,8 +108,9 @@ pub use response::{Outcome, RangeResult, Response};
 pub use restore::Restorer;
 pub use restore_error::RestoreError;
 pub use saved_keys::{SavedKeys, SavedKeysError};
-pub use standby::{Copied, Source, StandbyChange, StandbyError};
+pub use standby::{Copied, ERA_REVISIONS, Source, StandbyChange, StandbyError};
 pub use state::State;
+pub use survey::KeyWrite;
 pub use sweep::Swept;
 pub use validate::Limits;
 pub use values::Values;

@@ -1,5 +1,8 @@
 //! Checks whether a caller has permission for a request, including nested transactions.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use crate::auth::Access;
 use crate::{Auth, AuthError, Caller, Command, DeleteRange, KeyRange, Op, Put, Txn};
 
@@ -71,7 +74,12 @@ impl Auth {
             || match request {
                 Request::UserGet(asked) => asked == name,
                 Request::RoleGet(asked) => user.roles.contains(asked),
-                request => Check { access, leases }.request(request),
+                request => Check {
+                    access,
+                    leases,
+                    writable: RefCell::default(),
+                }
+                .request(request),
             };
         allowed.then_some(()).ok_or(AuthError::PermissionDenied)
     }
@@ -81,6 +89,8 @@ impl Auth {
 struct Check<'a, L> {
     access: &'a Access,
     leases: &'a L,
+    /// The leases whose keys have been checked. A transaction can attach very many keys to the same one.
+    writable: RefCell<BTreeSet<i64>>,
 }
 
 impl<L: LeaseKeys> Check<'_, L> {
@@ -146,9 +156,12 @@ impl<L: LeaseKeys> Check<'_, L> {
     }
 
     fn writes_lease(&self, lease: i64) -> bool {
-        self.leases
-            .keys_of(lease)
-            .all(|key| self.access.write.covers(KeyRange::One(key)))
+        if self.writable.borrow().contains(&lease) {
+            return true;
+        }
+        let mut keys = self.leases.keys_of(lease);
+        keys.all(|key| self.access.write.covers(KeyRange::One(key)))
+            && self.writable.borrow_mut().insert(lease)
     }
 
     fn reads_lease(&self, lease: i64) -> bool {

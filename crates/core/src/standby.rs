@@ -13,10 +13,54 @@ use crate::{AuthMetadata, Record, Revision};
 pub struct Source {
     /// Its ID.
     pub cluster_id: u64,
-    /// The revision of the backup with which the copy begins. Before it is reached, keys are missing.
+    /// The revision of the backup with which the copy begins. Before it is reached, keys are missing. Negative in a cluster that has
+    /// accepted writes until it was fenced, see [`Source::fenced`].
     pub backup_revision: i64,
     /// The cutover in progress; 0 for none. Only this one can promote the standby.
     pub cutover: u64,
+}
+
+/// A forced promotion skips to the next multiple of this revision. So clients read everything again, and of two clusters that both accept
+/// writes, the revision alone tells which has replaced the other: the one in the later era.
+pub const ERA_REVISIONS: i64 = 1_000_000_000_000;
+
+/// The `backup_revision` of a cluster that has diverged.
+const DIVERGED: i64 = -1;
+/// The `cutover` of a [`StandbyChange::Begin`] that is a redirection.
+const REDIRECTED: u64 = u64::MAX;
+
+impl Source {
+    /// The ID of a cutover that goes ahead even if the source does not stop its writes.
+    pub const FORCED: u64 = u64::MAX - 1;
+
+    /// The source of a cluster that stops its writes so that `successor` can take over, and can then follow it. `token` names the
+    /// attempt: the successor waits until the stream of changes shows this source, because then it has the last write.
+    pub fn fenced(successor: u64, token: u32) -> Source {
+        Source {
+            cluster_id: successor,
+            backup_revision: DIVERGED - 1 - i64::from(token),
+            cutover: 0,
+        }
+    }
+
+    /// The source of a cluster that `successor` has replaced by force. It may have writes that the successor lacks, so it cannot follow.
+    pub fn diverged(successor: u64) -> Source {
+        Source {
+            cluster_id: successor,
+            backup_revision: DIVERGED,
+            cutover: 0,
+        }
+    }
+
+    /// Whether it is [`Source::fenced`] or [`Source::diverged`].
+    pub fn is_fenced(&self) -> bool {
+        self.backup_revision < 0
+    }
+
+    /// Whether it is [`Source::diverged`].
+    pub fn has_diverged(&self) -> bool {
+        self.backup_revision == DIVERGED
+    }
 }
 
 /// Changes of a standby.
@@ -71,6 +115,23 @@ impl StandbyChange {
     /// The maximum size of an encoded change. Together with its caller, it must fit into an entry of the log. The deletion of
     /// half a million keys fits in.
     pub const BYTES_MAX: u64 = 31 << 20;
+
+    /// Replaces the source of a standby, or gives one to an empty cluster. With a fenced source, it makes any cluster a standby.
+    /// Earlier releases take it for a [`StandbyChange::Begin`], so all members must run this one.
+    pub fn redirect(to: Source) -> StandbyChange {
+        StandbyChange::Begin(Source {
+            cutover: REDIRECTED,
+            ..to
+        })
+    }
+
+    /// The source that [`StandbyChange::redirect`] was given.
+    pub fn redirection(&self) -> Option<Source> {
+        match self {
+            StandbyChange::Begin(to) if to.cutover == REDIRECTED => Some(Source { cutover: 0, ..*to }),
+            _ => None,
+        }
+    }
 
     /// Encodes the change for a request to a node. `None` if it exceeds [`StandbyChange::BYTES_MAX`].
     pub fn to_bytes(&self) -> Option<Vec<u8>> {

@@ -128,6 +128,11 @@ impl State {
         Some(self.index.get(key)?.before(before)?.revision())
     }
 
+    /// The revision of the latest put or deletion of a key; `None` if it has none that is not swept.
+    pub fn last_write(&self, key: &[u8]) -> Option<i64> {
+        Some(self.index.get(key)?.latest().main())
+    }
+
     /// The revision at which the key was created; `None` if it does not exist now.
     pub fn created(&self, key: &[u8]) -> Option<i64> {
         let live = self.index.get(key)?.live();

@@ -20,6 +20,10 @@ pub const EXIT_WITH_PARENT: &str = "QUORATE_EXIT_WITH_PARENT";
 /// do not fit together.
 const SHARED: &str = "QUORATE_LOG_LEVEL";
 
+/// A [`Program::prefix`] for other programs than ours, which do not exit when their standard input is closed. With it, the kernel kills
+/// them when the thread that has started them ends.
+pub const ENDS_WITH_US: [&str; 3] = ["setpriv", "--pdeathsig", "KILL"];
+
 /// The flags that give a node its place in a cluster. etcd has the same ones.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeFlags<'a> {

@@ -33,6 +33,15 @@ pub fn parse(text: &str) -> Option<Duration> {
     Some(Duration::from_nanos(nanoseconds))
 }
 
+/// Parses a TTL such as `30s`, `1h` or `30` into seconds, rounded up so that nothing expires early; `None` if it is invalid or zero.
+pub fn parse_ttl_s(text: &str) -> Option<i64> {
+    let seconds = match crate::numbers::ungrouped(text).parse() {
+        Ok(seconds) => seconds,
+        Err(_) => i64::try_from(parse(text)?.as_nanos().div_ceil(1_000_000_000)).ok()?,
+    };
+    (seconds > 0).then_some(seconds)
+}
+
 /// Multiplies a decimal number by a unit. The result is exact for whole numbers.
 fn multiply(number: &str, unit: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));

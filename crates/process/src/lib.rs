@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | [`panics`] | makes panics end the process, unless they are contained |
 //! | [`duration`] | parses durations in flags |
+//! | [`time`] | reads and prints points in time |
+//! | [`line_log`] | access and audit logs, which never delay a request |
 //! | [`settings`] | flags and variables as scripts and env files deliver them |
 //! | [`log_level`] | log levels as people write them |
 //! | [`child`] | runs servers as child processes |
@@ -22,6 +24,7 @@
 pub mod child;
 pub mod duration;
 pub mod lifeline;
+pub mod line_log;
 pub mod log_level;
 pub mod numbers;
 pub mod output;
@@ -32,6 +35,7 @@ pub mod private;
 pub mod settings;
 pub mod shell;
 pub mod stop;
+pub mod time;
 pub mod words;
 
 use std::{

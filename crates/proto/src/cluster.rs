@@ -157,7 +157,7 @@ pub struct Node {
     pub pending: u64,
     /// Watches.
     pub watches: u64,
-    /// Readiness checks that fail, with the reasons.
+    /// Readiness checks that fail, and `damage` of the store, with the reasons.
     pub failing: Vec<String>,
     /// Why the last attempt to save a scheduled backup has failed.
     #[serde(skip_serializing_if = "Option::is_none")]

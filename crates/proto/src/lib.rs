@@ -6,9 +6,13 @@
 pub mod body;
 pub mod cluster;
 pub mod codec;
+pub mod copies;
+pub mod history;
 mod methods;
 pub mod origin;
 mod refused;
+pub mod rewrite;
+pub mod usage;
 
 pub use methods::{Call, Kind, Method, Service};
 pub use refused::{was_cut_off, was_no_grpc, was_refused};

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::{Command, Effects, KeyValue, Outcome, Record, Revision, Values};
+use kv_core::{
+    Authorship, Command, Effects, KeyValue, MetadataStep, Outcome, Position, Record, Revision, Values,
+};
 
 use crate::{
     AppliedPoint,
@@ -51,8 +53,16 @@ impl Values for CurrentValues<'_> {
     }
 }
 
+/// The authors of the records that a standby copies, by the index of their entry.
+pub type CopiedAuthors = BTreeMap<u64, Vec<Authorship>>;
+
 /// Applies entries to a generation. No other thread may do so at the same time.
-pub(crate) fn apply(live: &Live, entries: &[Entry], raft: Bytes) -> Result<Applied, StoreFault> {
+pub(crate) fn apply(
+    live: &Live,
+    entries: &[Entry],
+    copied: &CopiedAuthors,
+    raft: Bytes,
+) -> Result<Applied, StoreFault> {
     let Some(&(last, _)) = entries.last() else {
         return Ok(Applied {
             outcomes: Vec::new(),
@@ -66,28 +76,34 @@ pub(crate) fn apply(live: &Live, entries: &[Entry], raft: Bytes) -> Result<Appli
 
     // `effects` has those of one command at a time, and keeps its memory.
     let (mut written, mut effects) = (Effects::default(), Effects::default());
-    let mut outcomes = Vec::with_capacity(entries.len());
+    let (mut outcomes, mut authors) = (Vec::with_capacity(entries.len()), Vec::new());
     let mut core = live.core.write();
-    for command in commands() {
+    for (index, command) in entries
+        .iter()
+        .filter_map(|(index, command)| Some((*index, command.as_ref()?)))
+    {
         let values = CurrentValues {
             live,
             fetched: &fetched,
             written: &written.records,
         };
+        let (attribution, before) = (core.state.attribute(command), core.state.revision());
         match core.state.apply(&values, command, &mut effects) {
-            Ok(outcome) => outcomes.push(outcome),
-            Err(missing) => {
-                // The state contains the effects of earlier commands, which will never reach the engine. So even if only
-                // the disk was full, the call must not be repeated: the store has to be reopened.
-                let fault = match StoreFault::from(missing) {
-                    full @ StoreFault::NoSpace { .. } => {
-                        StoreFault::Engine(EngineError::SpaceRanOut(full.to_string()))
-                    }
-                    fault => fault,
-                };
-                live.queue.fail(fault.clone());
-                return Err(fault);
+            Ok(outcome) => {
+                attribution.finish(&outcome, &mut authors);
+                let (revision, given) = (outcome.revision, copied.get(&index).into_iter().flatten());
+                authors.extend(
+                    given
+                        .filter(|one| (before + 1..=revision).contains(&one.revision))
+                        .cloned(),
+                );
+                if let Some(step) = MetadataStep::of(Position { revision, index }, command, &effects.metadata)
+                {
+                    core.journal.push(step);
+                }
+                outcomes.push(outcome);
             }
+            Err(missing) => return Err(give_up(live, missing)),
         }
         written.append(&mut effects);
     }
@@ -98,10 +114,24 @@ pub(crate) fn apply(live: &Live, entries: &[Entry], raft: Bytes) -> Result<Appli
         revision: core.state.revision(),
         compacted: core.state.compacted(),
     };
-    let item = Item::new(written, change);
+    let item = Item {
+        authors,
+        ..Item::new(written, change)
+    };
     let records = item.records.clone();
     live.queue.push(item);
     Ok(Applied { outcomes, records })
+}
+
+/// The state contains the effects of earlier commands, which will never reach the engine. So even if only the disk was full, the call must
+/// not be repeated: the store has to be reopened.
+fn give_up(live: &Live, missing: Missing) -> StoreFault {
+    let fault = match StoreFault::from(missing) {
+        full @ StoreFault::NoSpace { .. } => StoreFault::Engine(EngineError::SpaceRanOut(full.to_string())),
+        fault => fault,
+    };
+    live.queue.fail(fault.clone());
+    fault
 }
 
 fn assert_contiguous(live: &Live, entries: &[Entry]) {

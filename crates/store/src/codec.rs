@@ -30,6 +30,8 @@ pub(crate) enum Key<'a> {
     IndexPart { copy: u64, part: u32 },
     /// Revisions that were swept after the index was saved, with the first of them.
     Dropped(Revision),
+    /// The authors of a group of revisions, see `authors`.
+    Authors(u64),
     /// A metadata entry, with its key from kv-core.
     Metadata(&'a [u8]),
     /// A block of records, with the revision of the first one, see `block`.
@@ -40,10 +42,13 @@ const META_PREFIX: u8 = 0x01;
 const DICTIONARY_PREFIX: u8 = 0x02;
 const INDEX_PART_PREFIX: u8 = 0x03;
 const DROPPED_PREFIX: u8 = 0x04;
+const AUTHORS_PREFIX: u8 = 0x05;
 const METADATA_PREFIX: u8 = 0x08;
 const BLOCK_PREFIX: u8 = 0x10;
 
 impl<'a> Key<'a> {
+    /// The lowest key of authors, which follow the keys of the saved index.
+    pub(crate) const FIRST_AUTHORS: Key<'static> = Key::Authors(0);
     /// The lowest key of metadata. The keys of blocks are higher than those of all metadata.
     pub(crate) const FIRST_METADATA: Key<'static> = Key::Metadata(&[]);
     /// The lowest and highest keys of blocks.
@@ -63,6 +68,7 @@ impl<'a> Key<'a> {
                     .into()
             }
             Key::Dropped(revision) => [&[DROPPED_PREFIX][..], &revision.to_bytes()].concat().into(),
+            Key::Authors(group) => [&[AUTHORS_PREFIX][..], &group.to_be_bytes()].concat().into(),
             Key::Metadata(key) => [&[METADATA_PREFIX], key].concat().into(),
             Key::Block(revision) => Bytes::copy_from_slice(&Key::block_bytes(revision)),
         }
@@ -94,6 +100,12 @@ impl<'a> Key<'a> {
                 Ok(Key::IndexPart { copy, part })
             }
             Some((&DROPPED_PREFIX, rest)) => revision(rest).map(Key::Dropped),
+            Some((&AUTHORS_PREFIX, rest)) => {
+                let group = rest
+                    .try_into()
+                    .map_err(|_| Damage("a key that is not a number"))?;
+                Ok(Key::Authors(u64::from_be_bytes(group)))
+            }
             Some((&METADATA_PREFIX, key)) => Ok(Key::Metadata(key)),
             Some((&BLOCK_PREFIX, rest)) => revision(rest).map(Key::Block),
             _ => Err(Damage("an unknown key")),
@@ -205,6 +217,7 @@ mod tests {
             any::<u32>().prop_map(Key::Dictionary),
             (0..300_u64, any::<u32>()).prop_map(|(copy, part)| Key::IndexPart { copy, part }),
             (number.clone(), number.clone()).prop_map(|(main, sub)| Key::Dropped(Revision { main, sub })),
+            any::<u64>().prop_map(Key::Authors),
             prop::sample::select(metadata.to_vec()).prop_map(Key::Metadata),
             (number.clone(), number).prop_map(|(main, sub)| Key::Block(Revision { main, sub })),
         ]

@@ -15,7 +15,7 @@ use crate::{
     engine::{Batch, KeyRange},
     meta::{Meta, MetadataTally, Tally},
     sim::SimDir,
-    snapshot::{CHUNK_HEAD_BYTES, FORMAT, METADATA, RECORDS, TRAILER, seal_chunk},
+    snapshot::{CHUNK_HEAD_BYTES, FORMAT, METADATA, PACKED, RECORDS, SnapshotEncoding, TRAILER, seal_chunk},
 };
 
 /// Approximate size of a chunk. Small, so that there are several.
@@ -90,12 +90,15 @@ pub fn engine_seeds() -> Vec<Vec<u8>> {
 pub fn snapshot_seeds() -> Vec<Vec<u8>> {
     let parts = |(store, _): (Store, SimDir)| {
         let view = store.snapshot().expect("nothing fails in memory");
-        let chunks = view
-            .chunks(CHUNK_BYTES)
-            .map(|chunk| chunk.expect("nothing fails in memory"));
-        join([write_header(view.header()).into()].into_iter().chain(chunks))
+        [SnapshotEncoding::Plain, SnapshotEncoding::Packed].map(|encoding| {
+            let chunks = view
+                .chunks_in(encoding, None, CHUNK_BYTES)
+                .expect("nothing fails in memory");
+            let chunks = chunks.map(|chunk| chunk.expect("nothing fails in memory"));
+            join([write_header(view.header()).into()].into_iter().chain(chunks))
+        })
     };
-    histories().map(parts).into()
+    histories().map(parts).concat()
 }
 
 /// Valid contents of `CURRENT`.
@@ -295,10 +298,10 @@ fn seal_chunks(header: &SnapshotHeader, chunks: &[Bytes]) -> Vec<Bytes> {
         } else {
             0
         };
-        records += if kind == RECORDS {
-            count(payload, take_record)
-        } else {
-            0
+        records += match kind {
+            RECORDS => count(payload, take_record),
+            PACKED => crate::block::packed::items(&Bytes::copy_from_slice(payload)).count() as u64,
+            _ => 0,
         };
         let chunk = seal_chunk(kind, number, payload);
         hasher.update(&chunk);

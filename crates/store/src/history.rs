@@ -119,6 +119,15 @@ impl Store {
         let values: Result<_, _> = places.into_iter().map(value).collect();
         values.map_err(|fault| live.witness(fault))
     }
+
+    /// The put at a place that the state has named; `None` if it has been compacted since. It is not cached.
+    ///
+    /// # Errors
+    /// [`StoreFault`] if it cannot be read.
+    pub fn put_at(&self, at: Revision) -> Result<Option<KeyValue>, StoreFault> {
+        let live = self.live();
+        live.read(at, false).map_err(|fault| live.witness(fault))
+    }
 }
 
 /// The first write of a revision.

@@ -3,12 +3,16 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
-use kv_core::{MetadataEntry, Record, Revision};
+use kv_core::{Authorship, MetadataEntry, Record, Revision};
 
 use crate::{
-    AppliedPoint, SnapshotHeader, Store,
-    block::{Builder, Draft},
+    AppliedPoint, SnapshotHeader, Store, authors,
+    block::{
+        Builder, Draft, Frame,
+        packed::{self, Item},
+    },
     codec::{self, Damage, Key, Layout, take_bytes, take_i64, take_varint},
+    compression::{Coding, Dictionaries},
     engine::{Batch, Engine},
     error::{SnapshotError, StoreFault},
     home::Generation,
@@ -18,7 +22,9 @@ use crate::{
     options::Tuning,
     record,
     saved_index::{self, Saving},
-    snapshot::{FORMAT, METADATA, RECORDS, SnapshotProgress, TRAILER, unseal_chunk},
+    snapshot::{
+        AUTHORS, FORMAT, METADATA, PACKED, PACKED_FORMAT, RECORDS, SnapshotProgress, TRAILER, unseal_chunk,
+    },
 };
 
 /// Size of the batches written to the new generation. Small, because they delay requests when all processors
@@ -37,6 +43,11 @@ pub struct Install {
     cluster_id: Option<u64>,
     hasher: blake3::Hasher,
     number: u64,
+    /// Number of records or items received.
+    items: u64,
+    /// The dictionaries of a packed snapshot, and the number that each has in the new generation, if that can hold it.
+    dictionaries: Dictionaries,
+    adopted: Vec<Option<u32>>,
     last: Revision,
     tally: Tally,
     metadata: MetadataTally,
@@ -70,10 +81,10 @@ impl Store {
     /// # Errors
     /// [`SnapshotError`] if the snapshot does not fit this store.
     pub fn begin_install(&self, header: SnapshotHeader) -> Result<Install, SnapshotError> {
-        if header.format != FORMAT {
+        if ![FORMAT, PACKED_FORMAT].contains(&header.format) {
             return Err(SnapshotError::Format {
                 found: header.format,
-                known: FORMAT,
+                known: PACKED_FORMAT,
             });
         }
         if let (Some(found), Some(expected)) = (header.cluster_id, self.live().cluster_id)
@@ -90,6 +101,9 @@ impl Store {
             header,
             cluster_id,
             number: 0,
+            items: 0,
+            dictionaries: Dictionaries::default(),
+            adopted: Vec::new(),
             last: Revision::default(),
             tally: Tally::default(),
             metadata: MetadataTally::default(),
@@ -239,6 +253,14 @@ impl Install {
                 self.hasher.update(chunk);
                 self.take_records(&payload)
             }
+            PACKED => {
+                self.hasher.update(chunk);
+                self.take_packed(&payload)
+            }
+            AUTHORS => {
+                self.hasher.update(chunk);
+                self.take_authors(&payload)
+            }
             TRAILER => self.take_trailer(&payload),
             _ => Err(Damage("a chunk of an unknown kind").into()),
         }
@@ -272,6 +294,28 @@ impl Install {
         self.write_if_due()
     }
 
+    fn take_authors(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
+        while !payload.is_empty() {
+            let length = take_varint(&mut payload)?;
+            let group = Authorship::decode(take_bytes(&mut payload, length)?);
+            self.import_authors(&group.ok_or(Damage("invalid authors"))?)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the authors of a group of revisions to an import, see [`Authorship::group`].
+    ///
+    /// # Errors
+    /// [`SnapshotError::Damaged`] if they are not of one group, or of revisions that the import does not have.
+    pub fn import_authors(&mut self, group: &[Authorship]) -> Result<(), SnapshotError> {
+        let fits = |one: &Authorship| one.group() == group[0].group() && one.revision <= self.header.revision;
+        if !group.iter().all(fits) {
+            return Err(Damage("authors out of place").into());
+        }
+        authors::put_group(group, &mut self.batch);
+        self.write_if_due()
+    }
+
     /// Adds the next record of an import.
     ///
     /// # Errors
@@ -291,16 +335,78 @@ impl Install {
             };
             let length = take_varint(&mut payload)?;
             self.put_record(at, take_bytes(&mut payload, length)?)?;
+            self.items += 1;
         }
         self.write_if_due()
     }
 
-    fn put_record(&mut self, at: Revision, encoded: &[u8]) -> Result<(), SnapshotError> {
+    fn take_packed(&mut self, payload: &Bytes) -> Result<(), SnapshotError> {
+        for item in packed::items(payload) {
+            match item? {
+                Item::Record(at, encoded) => self.put_record(at, encoded)?,
+                Item::Dictionary(dictionary) => self.put_dictionary(Bytes::copy_from_slice(dictionary))?,
+                Item::Frame(frame) => self.put_frame(frame)?,
+            }
+            self.items += 1;
+            self.write_if_due()?;
+        }
+        Ok(())
+    }
+
+    fn put_dictionary(&mut self, dictionary: Bytes) -> Result<(), SnapshotError> {
+        self.dictionaries.add(dictionary.clone())?;
+        let number = match self.builder.layout() {
+            Layout::Frames => Some(self.builder.compressor.adopt(&*self.engine, dictionary)?),
+            Layout::Plain => None,
+        };
+        self.adopted.push(number);
+        Ok(())
+    }
+
+    /// Keeps a frame compressed, unless the store has format 3. Its contents are checked when everything is read again.
+    fn put_frame(&mut self, mut frame: Frame) -> Result<(), SnapshotError> {
+        let coding = match frame.coding {
+            _ if self.builder.layout() == Layout::Plain => None,
+            Coding::Dictionary(number) => self
+                .adopted
+                .get(number as usize)
+                .copied()
+                .flatten()
+                .map(Coding::Dictionary),
+            coding => Some(coding),
+        };
+        let Some(coding) = coding else {
+            for entry in frame.decompress(&self.dictionaries)?.iter() {
+                let (at, encoded) = entry?;
+                self.put_record(at, encoded)?;
+            }
+            return Ok(());
+        };
+        if frame.first <= self.last {
+            return Err(Damage("a frame out of order").into());
+        }
+        for at in frame.revisions(&self.dictionaries)? {
+            self.count(at)?;
+        }
+        frame.coding = coding;
+        self.builder
+            .push_frame(frame)
+            .for_each(|full| self.put_block(&full));
+        Ok(())
+    }
+
+    /// Notes the revision of the next record.
+    fn count(&mut self, at: Revision) -> Result<(), SnapshotError> {
         if at <= self.last || at.main > self.header.revision {
             return Err(Damage("a record out of order").into());
         }
         self.last = at;
         self.tally.add(at);
+        Ok(())
+    }
+
+    fn put_record(&mut self, at: Revision, encoded: &[u8]) -> Result<(), SnapshotError> {
+        self.count(at)?;
         if let Some(full) = self.builder.push_encoded(at, encoded) {
             self.put_block(&full);
         }
@@ -314,8 +420,8 @@ impl Install {
 
     fn take_trailer(&mut self, mut payload: &[u8]) -> Result<(), SnapshotError> {
         let (metadata, records) = (take_varint(&mut payload)?, take_varint(&mut payload)?);
-        if (metadata, records) != (self.metadata.entries, self.tally.records) {
-            let (metadata_came, records_came) = (self.metadata.entries, self.tally.records);
+        if (metadata, records) != (self.metadata.entries, self.items) {
+            let (metadata_came, records_came) = (self.metadata.entries, self.items);
             let reason = format!(
                 "received {metadata_came} of {metadata} metadata entries and {records_came} of {records} records"
             );

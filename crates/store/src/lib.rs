@@ -18,7 +18,9 @@
 mod planted;
 
 mod apply;
+mod authors;
 mod block;
+mod changes;
 mod codec;
 mod compression;
 mod current;
@@ -32,6 +34,7 @@ mod hash;
 mod history;
 mod home;
 mod install;
+mod journal;
 mod live;
 mod load;
 mod meta;
@@ -47,10 +50,11 @@ pub mod sim;
 mod snapshot;
 mod store;
 mod sweep;
+mod times;
 mod upkeep;
 mod writer;
 
-pub use apply::{Applied, Entry};
+pub use apply::{Applied, CopiedAuthors, Entry};
 pub use engine::{
     Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size, SledEngine, SledOptions, ValueLog,
 };
@@ -64,7 +68,8 @@ pub use options::{Drive, Options};
 pub use pieces::RangePieces;
 pub use queue::Records;
 pub use scrub::Scrub;
-pub use snapshot::{Chunks, SnapshotHeader, SnapshotProgress, SnapshotView, chunk_number};
+pub use snapshot::{Chunks, SnapshotEncoding, SnapshotHeader, SnapshotProgress, SnapshotView, chunk_number};
 pub use store::{RangeRead, Store};
 pub use sweep::SweepStep;
+pub use times::Around;
 pub use writer::COMMIT_DURATION;

@@ -27,6 +27,7 @@ use crate::{
     engine::{Engine, EngineError},
     error::{ReadError, StoreFault},
     home::{Generation, Home},
+    journal::Journal,
     load::Contents,
     queue::Queue,
     saved_index::Staleness,
@@ -39,6 +40,7 @@ use crate::{
 pub(crate) struct Core {
     pub(crate) state: State,
     pub(crate) applied: Option<AppliedPoint>,
+    pub(crate) journal: Journal,
 }
 
 #[derive(Debug, Clone)]
@@ -106,6 +108,7 @@ impl Live {
         let core = Core {
             state,
             applied: meta.applied.clone(),
+            journal: Journal::new(meta.applied.as_ref().map_or(0, |point| point.index)),
         };
         let sweep = Sweep::new(meta.swept);
         let cluster_id = meta.cluster_id;

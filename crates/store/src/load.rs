@@ -15,6 +15,7 @@ use std::{
 use kv_core::{MetadataEntry, Restorer, Revision, State};
 
 use crate::{
+    authors,
     block::Block,
     codec::{self, Damage, Key},
     compression::Dictionaries,
@@ -130,7 +131,7 @@ fn from_saved_index(
     Ok((restoring.finish(engine, meta)?, replay_ns))
 }
 
-/// Reads every block, and makes `meta` and the engine forget the saved index.
+/// Reads every block, and makes `meta` and the engine forget the saved index, and authors that are damaged.
 fn from_blocks(
     engine: &dyn Engine,
     meta: &mut Meta,
@@ -142,6 +143,7 @@ fn from_blocks(
     meta.blocks = tally_blocks(engine)?;
     let mut batch = Batch::default();
     saved_index::discard(engine, meta, &mut batch)?;
+    authors::drop_damaged(engine, &mut batch)?;
     if !batch.is_empty() {
         batch.put(Key::Meta.to_bytes(), meta.encode());
         match engine.batch(&batch) {

@@ -83,6 +83,7 @@ pub(crate) fn may_take_long(state: &State, command: &Command) -> bool {
         Command::Txn(txn) if deletes_range(txn) => return true,
         // These delete all keys of their leases.
         Command::LeaseRevoke(_) | Command::LeaseExpire(_) => return true,
+        Command::Standby(_) => return true,
         _ => {}
     }
     let mut wanted = Vec::new();

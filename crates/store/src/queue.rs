@@ -10,12 +10,13 @@
 
 use std::{
     collections::VecDeque,
+    ops::RangeInclusive,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use kv_core::{Effects, MetadataChange, Record, Revision};
+use kv_core::{Authorship, Effects, MetadataChange, Record, Revision};
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use crate::{AppliedPoint, error::StoreFault};
@@ -38,6 +39,8 @@ pub type Records = Arc<[(Revision, Record)]>;
 pub(crate) struct Item {
     pub(crate) records: Records,
     pub(crate) metadata: Vec<MetadataChange>,
+    /// Those of its revisions, in order.
+    pub(crate) authors: Vec<Authorship>,
     pub(crate) change: Change,
     pub(crate) bytes: u64,
 }
@@ -74,6 +77,7 @@ impl Item {
         Item {
             records: records.into(),
             metadata,
+            authors: Vec::new(),
             change,
             bytes: records_bytes + metadata_bytes + index_bytes,
         }
@@ -204,6 +208,14 @@ impl Queue {
         let overlay = self.overlay.read();
         let first = overlay.partition_point(|records| records.last().is_some_and(|(last, _)| *last < at));
         overlay.range(first..).cloned().collect()
+    }
+
+    /// Up to `limit` queued authors of these revisions. The engine has all authors before the first of them.
+    pub(crate) fn authors(&self, revisions: &RangeInclusive<i64>, limit: usize) -> Vec<Authorship> {
+        let progress = self.progress.lock();
+        let all = progress.items.iter().flat_map(|item| &item.authors);
+        let wanted = all.filter(|one| revisions.contains(&one.revision));
+        wanted.take(limit).cloned().collect()
     }
 
     /// Total number of items pushed, for [`Queue::wait_written`].

@@ -11,7 +11,9 @@
 //! chunk   = kind u8, number u64 LE, envelope(payload)      envelope: version, CRC32C over all of it
 //! metadata   = { length varint, key, length varint, value }*      these chunks come first
 //! records = { main varint, sub varint, length varint, record }*
-//! trailer = number of metadata entries varint, number of records varint, blake3 over header and all chunks before it
+//! packed  = item*                                                 instead of records, see `block::packed`
+//! authors = { length varint, group of authors }*                  after the packed ones; a plain snapshot has none
+//! trailer = number of metadata entries varint, number of records or items varint, blake3 over header and all chunks before it
 //! ```
 
 use std::{
@@ -24,31 +26,45 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_core::{MetadataEntry, Record, Revision};
+use kv_core::{Authorship, MetadataEntry, Record, Revision};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Store,
-    block::Unpacked,
+    Store, authors,
+    block::{Block, packed::Packer},
     codec::{self, Damage, Key, put_varint},
+    compression::Dictionaries,
     error::{SnapshotError, StoreFault},
     live::{Live, Pin},
     record::RecordView,
 };
 
 /// Blocks with their keys, in order.
-type Blocks<'a> = Box<dyn Iterator<Item = Result<(Bytes, Unpacked), StoreFault>> + Send + 'a>;
+type Blocks<'a> = Box<dyn Iterator<Item = Result<(Bytes, Block), StoreFault>> + Send + 'a>;
 
-/// The version of the stream.
+/// The versions of the stream, for [`SnapshotEncoding::Plain`] and [`SnapshotEncoding::Packed`].
 pub(crate) const FORMAT: u32 = 2;
+pub(crate) const PACKED_FORMAT: u32 = 3;
 pub(crate) const RECORDS: u8 = 1;
 pub(crate) const TRAILER: u8 = 2;
 pub(crate) const METADATA: u8 = 3;
+pub(crate) const PACKED: u8 = 4;
+pub(crate) const AUTHORS: u8 = 5;
 /// Bytes of the kind and number.
 pub(crate) const CHUNK_HEAD_BYTES: usize = 1 + 8;
 /// Chunks between two positions that a view remembers. Resuming a transfer reads at most this many again.
 const MARK_CHUNKS: u64 = 64;
+
+/// How a snapshot carries its records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SnapshotEncoding {
+    /// Uncompressed and without authors, which the previous release can read.
+    Plain,
+    /// Compressed as they are in the store.
+    Packed,
+}
 
 /// Describes a snapshot. The receiver gets it before the chunks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,9 +158,21 @@ impl Store {
 }
 
 impl SnapshotView {
-    /// The header of the snapshot.
+    /// The header of the plain snapshot.
     pub fn header(&self) -> &SnapshotHeader {
         &self.header
+    }
+
+    /// The header of the snapshot in an encoding.
+    pub fn header_in(&self, encoding: SnapshotEncoding) -> SnapshotHeader {
+        let format = match encoding {
+            SnapshotEncoding::Plain => FORMAT,
+            SnapshotEncoding::Packed => PACKED_FORMAT,
+        };
+        SnapshotHeader {
+            format,
+            ..self.header.clone()
+        }
     }
 
     /// The metadata, in the order of their keys.
@@ -156,17 +184,25 @@ impl SnapshotView {
     pub fn records(&self) -> impl Iterator<Item = Result<(Revision, Record), StoreFault>> {
         let newest = self.header.revision;
         let blocks = self.blocks(Bound::Included(&Key::FIRST_BLOCK.to_bytes()));
-        let records = blocks.flat_map(|pair| match records_of(pair) {
+        let records = blocks.flat_map(|pair| match records_of(pair, &self.pin.live().dictionaries) {
             Ok(records) => records.into_iter().map(Ok).collect(),
             Err(fault) => vec![Err(self.pin.live().witness(fault))],
         });
         records.filter(move |record| !matches!(record, Ok((at, _)) if at.main > newest))
     }
 
-    /// The chunks, of about `max_bytes` each. A chunk is larger only if a single metadata entry or block of
+    /// The authors of the revisions that are not compacted, in groups as [`Authorship::encode`] takes them. They are the same every
+    /// time. Ends at the first error.
+    pub fn authors(&self) -> impl Iterator<Item = Result<Vec<Authorship>, StoreFault>> {
+        let live = self.pin.live();
+        let groups = authors::groups(&*live.engine, self.header.compacted..=self.header.revision);
+        groups.map(|group| group.map_err(|fault| live.witness(fault)))
+    }
+
+    /// The chunks of the plain snapshot, of about `max_bytes` each. A chunk is larger only if a single metadata entry or block of
     /// records is. The last chunk is the trailer.
     pub fn chunks(&self, max_bytes: usize) -> Chunks<'_> {
-        self.chunks_at(self.beginning(), max_bytes)
+        self.chunks_at(self.beginning(SnapshotEncoding::Plain), max_bytes)
     }
 
     /// The chunks after those that a receiver has; `None` if it has different ones. `max_bytes` must not
@@ -179,9 +215,33 @@ impl SnapshotView {
         has: &SnapshotProgress,
         max_bytes: usize,
     ) -> Result<Option<Chunks<'_>>, StoreFault> {
-        let passed = |marks: &Vec<Cursor>| marks.iter().rfind(|mark| mark.number <= has.chunks).cloned();
-        let from = passed(&self.marks.lock()).unwrap_or_else(|| self.beginning());
-        let mut chunks = self.chunks_at(from, max_bytes);
+        self.resume(SnapshotEncoding::Plain, has, max_bytes)
+    }
+
+    /// The chunks in an encoding: those after what the receiver has, or all if it has none or different ones. `max_bytes` must
+    /// not change.
+    ///
+    /// # Errors
+    /// [`StoreFault`] if the store cannot be read.
+    pub fn chunks_in(
+        &self,
+        encoding: SnapshotEncoding,
+        has: Option<&SnapshotProgress>,
+        max_bytes: usize,
+    ) -> Result<Chunks<'_>, StoreFault> {
+        let rest = has.map_or(Ok(None), |has| self.resume(encoding, has, max_bytes))?;
+        Ok(rest.unwrap_or_else(|| self.chunks_at(self.beginning(encoding), max_bytes)))
+    }
+
+    fn resume(
+        &self,
+        encoding: SnapshotEncoding,
+        has: &SnapshotProgress,
+        max_bytes: usize,
+    ) -> Result<Option<Chunks<'_>>, StoreFault> {
+        let is_passed = |mark: &&Cursor| mark.encoding == encoding && mark.number <= has.chunks;
+        let passed = self.marks.lock().iter().rfind(is_passed).cloned();
+        let mut chunks = self.chunks_at(passed.unwrap_or_else(|| self.beginning(encoding)), max_bytes);
         while chunks.at.number < has.chunks && !chunks.ended {
             chunks.next_chunk()?;
         }
@@ -194,13 +254,16 @@ impl SnapshotView {
         self.made.load(Ordering::Relaxed)
     }
 
-    fn beginning(&self) -> Cursor {
+    fn beginning(&self, encoding: SnapshotEncoding) -> Cursor {
         Cursor {
+            encoding,
+            packer: Packer::default(),
             metadata: 0,
             from: Bound::Included(Key::FIRST_BLOCK.to_bytes()),
+            authors_from: self.header.compacted,
             number: 0,
             records: 0,
-            hasher: self.header.hasher(),
+            hasher: self.header_in(encoding).hasher(),
         }
     }
 
@@ -223,10 +286,9 @@ impl SnapshotView {
         })
         .to_bytes();
         let range = (from.map(|key| &key[..]), Bound::Included(&end[..]));
-        let live = self.pin.live();
-        Box::new(live.engine.scan(range).map(|pair| {
+        Box::new(self.pin.live().engine.scan(range).map(|pair| {
             let (key, value) = pair?;
-            let block = Unpacked::of(&key, &value, &live.dictionaries)?;
+            let block = Block::decode(&key, &value)?;
             Ok((key, block))
         }))
     }
@@ -235,11 +297,15 @@ impl SnapshotView {
 /// A position between two chunks.
 #[derive(Clone)]
 struct Cursor {
-    /// Number of metadata entries and records before it.
+    encoding: SnapshotEncoding,
+    packer: Packer,
+    /// Number of metadata entries, and of records or items before it.
     metadata: usize,
     records: u64,
     /// Where to look for the next block.
     from: Bound<Bytes>,
+    /// The first revision whose author has not been sent.
+    authors_from: i64,
     /// Number of the next chunk.
     number: u64,
     /// Has processed the header and the chunks before it.
@@ -277,12 +343,12 @@ impl Chunks<'_> {
         let mut payload = Vec::new();
         loop {
             let is_full = |bytes: usize| !payload.is_empty() && payload.len() + bytes > max_bytes;
-            let fits = |pair: &Result<(Bytes, Unpacked), _>| !matches!(pair, Ok((_, block)) if is_full(block.bytes()));
+            let fits = |pair: &Result<(Bytes, Block), _>| !matches!(pair, Ok((_, block)) if is_full(block.plain_bytes()));
             let Some(pair) = self.blocks.next_if(fits) else {
                 break;
             };
             let (key, block) = pair?;
-            for entry in block.records() {
+            for entry in block.unpack(&self.view.pin.live().dictionaries)?.records() {
                 let (at, encoded) = entry?;
                 if at.main <= revision {
                     put_record(at, encoded, &mut payload);
@@ -294,13 +360,49 @@ impl Chunks<'_> {
         Ok(payload)
     }
 
+    /// The next items, until there are enough; empty at the end.
+    fn packed_payload(&mut self) -> Result<Vec<u8>, StoreFault> {
+        let live = self.view.pin.live();
+        let mut payload = Vec::new();
+        while payload.len() < self.max_bytes
+            && let Some(pair) = self.blocks.next()
+        {
+            let (key, block) = pair?;
+            // Only the last block can have records that were written after the view was created.
+            let through = self.blocks.peek().is_none().then_some(self.view.header.revision);
+            let source = (&*live.engine, &*live.dictionaries);
+            self.at.records += self.at.packer.put_block(&block, through, source, &mut payload)?;
+            self.at.from = Bound::Excluded(key);
+        }
+        Ok(payload)
+    }
+
+    /// The next groups of authors, until there are enough; empty at the end.
+    fn authors_payload(&mut self) -> Result<Vec<u8>, StoreFault> {
+        let left = self.at.authors_from..=self.view.header.revision;
+        let mut groups = authors::groups(&*self.view.pin.live().engine, left);
+        let mut payload = Vec::new();
+        while payload.len() < self.max_bytes
+            && let Some(group) = groups.next().transpose()?
+        {
+            let encoded = Authorship::encode(&group);
+            put_varint(&mut payload, encoded.len() as u64);
+            payload.extend_from_slice(&encoded);
+            self.at.authors_from = group.last().map_or(i64::MAX, |last| last.revision + 1);
+        }
+        Ok(payload)
+    }
+
     fn next_chunk(&mut self) -> Result<Bytes, StoreFault> {
         self.mark();
         let metadata = self.metadata_payload();
-        let (kind, payload) = if metadata.is_empty() {
-            (RECORDS, self.records_payload()?)
-        } else {
-            (METADATA, metadata)
+        let (kind, payload) = match self.at.encoding {
+            _ if !metadata.is_empty() => (METADATA, metadata),
+            SnapshotEncoding::Plain => (RECORDS, self.records_payload()?),
+            SnapshotEncoding::Packed => match self.packed_payload()? {
+                none if none.is_empty() => (AUTHORS, self.authors_payload()?),
+                packed => (PACKED, packed),
+            },
         };
         if !payload.is_empty() {
             let chunk = seal_chunk(kind, self.at.number, &payload);
@@ -321,7 +423,8 @@ impl Chunks<'_> {
     fn mark(&self) {
         let mut marks = self.view.marks.lock();
         if marks
-            .last()
+            .iter()
+            .rfind(|mark| mark.encoding == self.at.encoding)
             .is_none_or(|last| last.number + MARK_CHUNKS <= self.at.number)
         {
             marks.push(self.at.clone());
@@ -344,13 +447,17 @@ impl Iterator for Chunks<'_> {
     }
 }
 
-fn records_of(pair: Result<(Bytes, Unpacked), StoreFault>) -> Result<Vec<(Revision, Record)>, StoreFault> {
+fn records_of(
+    pair: Result<(Bytes, Block), StoreFault>,
+    dictionaries: &Dictionaries,
+) -> Result<Vec<(Revision, Record)>, StoreFault> {
     let (_, block) = pair?;
     let decode = |entry: Result<(Revision, &[u8]), Damage>| {
         let (at, encoded) = entry?;
         Ok((at, RecordView::decode(encoded)?.to_record(at)))
     };
-    block.records().map(decode).collect()
+    let unpacked = block.unpack(dictionaries)?;
+    unpacked.records().map(decode).collect()
 }
 
 fn put_record(at: Revision, encoded: &[u8], payload: &mut Vec<u8>) {

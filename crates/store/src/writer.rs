@@ -12,6 +12,7 @@ use bytes::Bytes;
 use kv_core::Revision;
 
 use crate::{
+    authors,
     block::Builder,
     codec::{self, Key},
     engine::{Batch, Engine, EngineError},
@@ -167,6 +168,8 @@ impl Writer {
             self.change(&item.change, &mut prepared)?;
         }
         let Prepared { batch, meta, .. } = &mut prepared;
+        let new = items.iter().flat_map(|item| &item.authors).cloned();
+        authors::append(&*self.engine, new.collect(), batch)?;
         let changes = items.iter().flat_map(|item| &item.metadata);
         let mut metadata = BTreeMap::new();
         metadata.extend(changes.map(|change| (&change.key, &change.value)));
@@ -214,6 +217,7 @@ impl Writer {
             }
             Change::Swept { dropped, through } => {
                 meta.swept = through.unwrap_or(meta.swept);
+                authors::sweep(&*self.engine, meta.compacted, batch)?;
                 self.remove(dropped, prepared)?;
             }
         }

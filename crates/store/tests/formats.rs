@@ -4,10 +4,19 @@ mod common;
 
 use std::{fs, path::Path};
 
-use common::{all, apply_log, options, sweep, transfer};
-use kv_store::Store;
+use common::{all, apply_log, sweep, transfer, transfer_in};
+use kv_core::{Command, Put};
+use kv_store::{Drive, Options, SnapshotEncoding, Store};
 
 const ENTRIES: u64 = 1_000;
+
+/// Without a thread, whose timing would decide where batches end, and with that what a dictionary is learned from.
+fn options() -> Options {
+    Options {
+        drive: Drive::Caller,
+        ..common::options()
+    }
+}
 
 fn format_of(dir: &Path) -> String {
     let text = fs::read_to_string(dir.join("CURRENT")).expect("reads");
@@ -64,4 +73,76 @@ fn nothing_is_compressed_or_saved_before_the_upgrade() {
     assert!(store.format_is_current());
     assert_equal(&store, &twin);
     assert_eq!(store.live_bytes(), twin.live_bytes(), "quotas count the same");
+}
+
+/// Writes objects that only a dictionary can compress: those of a kind share most of their bytes.
+fn write_objects(store: &Store, kind: u8, count: u64) {
+    let noise = |seed: &[u8], bytes: usize| {
+        let mut noise = vec![0; bytes];
+        blake3::Hasher::new().update(seed).finalize_xof().fill(&mut noise);
+        noise
+    };
+    let first = store.applied().map_or(1, |point| point.index + 1);
+    for index in first..first + count {
+        // Two of the small ones share a frame.
+        let shared = noise(&[kind], if index % 5 < 2 { 1_500 } else { 3_000 });
+        let put = Put {
+            key: format!("object-{index}").into(),
+            value: [noise(&index.to_le_bytes(), 50), shared].concat().into(),
+            ..Put::default()
+        };
+        store
+            .apply(&[(index, Some(Command::Put(put)))], "".into())
+            .expect("applies");
+        if index % 100 == 0 {
+            store.sync().expect("syncs");
+        }
+    }
+}
+
+/// These take 1.2 MB without a dictionary, and 50 kB with one. They are too few for the store to learn one from them.
+const PROBES: u64 = 500;
+
+/// The size includes sled's file, which grows by up to 300 kB whenever sled decides.
+fn compresses_the_last_kind(store: &Store) -> bool {
+    let before = used_bytes(store);
+    write_objects(store, 3, PROBES);
+    used_bytes(store) < before + 600_000
+}
+
+#[test]
+fn a_packed_snapshot_is_as_small_as_the_store_and_fits_either_format() {
+    let dirs = [(); 3].map(|()| tempfile::tempdir().expect("a directory"));
+    // Values of format 3, and two dictionaries. The receiver learns one of its own from the former, so the numbers differ.
+    let source = empty_store_of_format_3(dirs[0].path());
+    write_objects(&source, 1, 600);
+    source.upgrade_format().expect("upgrades");
+    write_objects(&source, 2, 3_000);
+    write_objects(&source, 3, 3_050);
+    let twin = Store::in_memory(options()).expect("opens");
+    let view = source.snapshot().expect("a view");
+    let plain = transfer_in(SnapshotEncoding::Plain, &view, &twin, 10_000);
+    let stored = used_bytes(&source);
+    assert!(compresses_the_last_kind(&source));
+
+    let current = Store::open(dirs[1].path(), options()).expect("opens");
+    let old = empty_store_of_format_3(dirs[2].path());
+    for target in [&current, &old] {
+        let packed = transfer_in(SnapshotEncoding::Packed, &view, target, 10_000);
+        assert!(
+            packed < plain / 2 && (packed as u64) < stored + stored / 10,
+            "{packed} of {plain}, {stored} stored"
+        );
+        assert_equal(target, &twin);
+    }
+    assert!(used_bytes(&current) < stored + stored / 10);
+    assert!(used_bytes(&old) > old.live_bytes());
+
+    assert!(
+        compresses_the_last_kind(&current),
+        "it uses the newest dictionary"
+    );
+    write_objects(&twin, 3, PROBES);
+    drop(current);
+    assert_equal(&Store::open(dirs[1].path(), options()).expect("opens"), &twin);
 }

@@ -3,9 +3,9 @@
 mod common;
 
 use bytes::Bytes;
-use common::{all, command, metadata, options, range, sweep, transfer};
+use common::{all, command, metadata, options, range, sweep, transfer_in};
 use kv_core::{Command, MetadataEntry, Range};
-use kv_store::{ReadError, Store};
+use kv_store::{ReadError, SnapshotEncoding, Store};
 use proptest::{prelude::*, sample::Index};
 
 /// An operation on the stores.
@@ -18,7 +18,7 @@ enum Step {
     SaveIndex,
     Sync,
     Reopen,
-    Snapshot,
+    Snapshot(SnapshotEncoding),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -29,8 +29,12 @@ fn step() -> impl Strategy<Value = Step> {
         2 => Just(Step::SaveIndex),
         1 => Just(Step::Sync),
         1 => Just(Step::Reopen),
-        1 => Just(Step::Snapshot),
+        1 => encoding().prop_map(Step::Snapshot),
     ]
+}
+
+fn encoding() -> impl Strategy<Value = SnapshotEncoding> {
+    prop_oneof![Just(SnapshotEncoding::Plain), Just(SnapshotEncoding::Packed)]
 }
 
 /// The result of a read, for comparison. Stores must also return the same errors.
@@ -95,9 +99,9 @@ proptest! {
                     drop(disk);
                     disk = Store::open(dir.path(), options()).expect("opens");
                 }
-                Step::Snapshot => {
+                Step::Snapshot(encoding) => {
                     let copy = Store::in_memory(options()).expect("opens");
-                    transfer(&disk, &copy, chunk);
+                    transfer_in(encoding, &disk.snapshot().expect("a view"), &copy, chunk);
                     if index > 0 {
                         assert_equal(&disk, &copy);
                     }
@@ -140,18 +144,26 @@ proptest! {
         commands in prop::collection::vec(command(), 20..60),
         lasts in prop::collection::vec(0..40_usize, 1..6),
         chunk_bytes in 1..400_usize,
+        encoding in encoding(),
     ) {
         let store = Store::in_memory(options()).expect("opens");
         let entries: Vec<_> = (1..).zip(commands.into_iter().map(Some)).collect();
         store.apply(&entries, Bytes::new()).expect("applies");
         let view = store.snapshot().expect("a view");
         let target = Store::in_memory(options()).expect("opens");
-        let mut install = target.begin_install(view.header().clone()).expect("begins");
+        let mut install = target.begin_install(view.header_in(encoding)).expect("begins");
+        // The positions that the view remembers from another receiver must not confuse it.
+        for other in [SnapshotEncoding::Plain, SnapshotEncoding::Packed].into_iter().filter(|other| *other != encoding) {
+            view.chunks_in(other, None, chunk_bytes).expect("reads").for_each(drop);
+        }
+        let all = view.chunks_in(encoding, None, chunk_bytes).expect("reads").count() as u64;
         for lasts in lasts.into_iter().chain([usize::MAX]) {
             let has = install.progress();
             // After the trailer there is nothing to resume.
-            let Some(rest) = view.chunks_after(&has, chunk_bytes).expect("reads") else { break };
-            for chunk in rest.take(lasts) {
+            if has.chunks == all {
+                break;
+            }
+            for chunk in view.chunks_in(encoding, Some(&has), chunk_bytes).expect("reads").take(lasts) {
                 install.push(&chunk.expect("a chunk")).expect("is accepted");
             }
         }
@@ -163,12 +175,13 @@ proptest! {
     fn a_snapshot_that_was_tampered_with_is_rejected(
         commands in prop::collection::vec(command(), 20..60),
         tamper in 0..5, at in any::<Index>(), other in any::<Index>(), bit in 0..8_u8,
+        encoding in encoding(),
     ) {
         let store = Store::in_memory(options()).expect("opens");
         let entries: Vec<_> = (1..).zip(commands.into_iter().map(Some)).collect();
         store.apply(&entries, Bytes::new()).expect("applies");
         let view = store.snapshot().expect("a view");
-        let sent: Vec<Bytes> = view.chunks(200).map(|chunk| chunk.expect("a chunk")).collect();
+        let sent: Vec<Bytes> = view.chunks_in(encoding, None, 200).expect("reads").map(|chunk| chunk.expect("a chunk")).collect();
         let mut chunks = sent.clone();
         let (at, other) = (at.index(chunks.len()), other.index(chunks.len()));
         match tamper {
@@ -185,7 +198,7 @@ proptest! {
         }
         let target = Store::in_memory(options()).expect("opens");
         let taken = || {
-            let mut install = target.begin_install(view.header().clone())?;
+            let mut install = target.begin_install(view.header_in(encoding))?;
             chunks.iter().try_for_each(|chunk| install.push(chunk))?;
             install.finish()
         };

@@ -129,7 +129,7 @@ With etcd, prints the status of each endpoint, as `endpoint status` does.";
 
 const TOP_HELP: &str = "\
 Keys: up and down select a member, L makes it the leader, P makes a learner a voter, D removes it, A adds a member, \
-F defragments all members, B saves a backup, C disarms alarms, Q quits.";
+U shows who loads the store, F defragments all members, B saves a backup, C disarms alarms, Q quits.";
 
 const REPL_HELP: &str = "\
 Each line is a command without the program's name, quoted as in a shell; JSON needs no quotes around it. Flags of \

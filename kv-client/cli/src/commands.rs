@@ -3,6 +3,7 @@
 use std::io::{IsTerminal, Write};
 
 use bytes::Bytes;
+use kv_process::errln;
 use kv_proto::etcdserverpb::CompactionRequest;
 
 use super::{
@@ -14,6 +15,7 @@ use super::{
     key_args::{CompactArgs, DelArgs, GetArgs, PutArgs, TxnArgs},
     lines::{self, INPUT_BYTES_MAX, SharedStdin},
     output::{self, RangeView, print},
+    program::NODE_PROGRAM,
     script, text,
 };
 use kv_client::{Client, Config, Error};
@@ -89,13 +91,20 @@ impl Session {
         Ok(Exit::Ok)
     }
 
-    pub(super) async fn put(&self, args: &PutArgs) -> Outcome {
+    pub(super) async fn put(&self, args: &PutArgs, ttl_s: Option<i64>) -> Outcome {
         let value = match &args.value {
             Some(value) => value.clone(),
             None if args.ignore_value => Bytes::new(),
             None => read_stdin()?,
         };
-        let answer = self.client.put(args.request(value)).await;
+        let answer = match ttl_s {
+            Some(ttl_s) => self
+                .client
+                .put_with_ttl(args.request(value), ttl_s)
+                .await
+                .map(|(answer, _)| answer),
+            None => self.client.put(args.request(value)).await,
+        };
         let answer = self
             .with_lease_hint(args.lease, answer.map_err(Failure::from))
             .await?;
@@ -114,11 +123,21 @@ impl Session {
         let forms = Forms::new(|| json::del(&answer), || output::del(&answer))
             .fields(|| fields::del(&answer))
             .protobuf(&answer);
-        self.show(if args.prev_kv {
+        let shown = self.show(if args.prev_kv {
             forms.table(|| output::kv_table(&answer.prev_kvs))
         } else {
             forms
-        })
+        });
+        if let Some(header) = &answer.header
+            && answer.deleted > 0
+            && std::io::stderr().is_terminal()
+        {
+            errln!(
+                "if the store is Quorate, this takes it back (same endpoints and user): {NODE_PROGRAM} undo {}",
+                header.revision
+            );
+        }
+        shown
     }
 
     pub(super) async fn txn(&self, args: TxnArgs) -> Outcome {

@@ -134,7 +134,27 @@ impl From<Error> for Failure {
 
 /// What to do about a rejected request, depending on etcd's message.
 fn rejection_hint(code: Code, message: &str) -> &'static str {
-    const HINTS: [(&str, &str); 20] = [
+    const HINTS: [(&str, &str); 28] = [
+        (
+            "it runs etcd or an older release",
+            "this command needs a server that runs this release of Quorate",
+        ),
+        (
+            "since the revision to undo",
+            "nothing was changed; --force overwrites the later changes",
+        ),
+        (
+            "has changed since the preview",
+            "nothing was changed; run the command again for a new preview",
+        ),
+        (
+            "too much for one revision",
+            "nothing was changed; revert or import a part at a time, by longer prefixes",
+        ),
+        (
+            "a member runs an older release",
+            "nothing was changed; finish the upgrade of all members first",
+        ),
         ("key is not provided", "use a key that is not empty"),
         (
             "request is too large",
@@ -146,6 +166,14 @@ fn rejection_hint(code: Code, message: &str) -> &'static str {
         ),
         ("too many operations", "split it into several transactions"),
         ("duplicate key", "write each key only once in a transaction"),
+        (
+            "the history that this needs",
+            "an undo needs the revision before its own; if the cluster has an archive, `revert --from URL` goes back further",
+        ),
+        (
+            "is in the future",
+            "check the time zone: without one, a time is local to this machine",
+        ),
         (
             "has been compacted",
             "the history up to that revision has been discarded; use a newer revision",
@@ -188,8 +216,12 @@ fn rejection_hint(code: Code, message: &str) -> &'static str {
             "this is a balancer's port for browsers; use its port for key-value clients, 2379 by default",
         ),
         (
+            "the revision of that time is",
+            "use a later time, or a revision: `history` lists them",
+        ),
+        (
             "is a standby",
-            "it copies another cluster; --consistency s reads what it has, and `migrate --cutover` promotes it",
+            "it copies another cluster, or has handed over to one: see `status`; --consistency s reads what it has, and `standby promote` or `migrate --cutover` promotes it",
         ),
         (
             "corrupt cluster",

@@ -2,7 +2,6 @@
 
 use super::{
     args::Args,
-    help,
     lines::InMemory,
     program::OWN_NAME,
     repl::{Commands, Line, Words},
@@ -23,7 +22,7 @@ pub fn line(input: &[u8]) {
         Line::Wrong(why) => assert!(!why.is_empty()),
         Line::Command(_) | Line::Empty | Line::Leave => {}
     }
-    for candidate in Words(help::command(OWN_NAME)).candidates(&text) {
+    for candidate in Words(crate::CommandLine::command(OWN_NAME)).candidates(&text) {
         let last = text.rsplit(char::is_whitespace).next().unwrap_or_default();
         assert!(candidate.starts_with(last), "{candidate} for {last}");
     }

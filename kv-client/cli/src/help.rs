@@ -2,8 +2,9 @@
 //!
 //! The texts contain the name of the running program, because the `quorate` binary has the same commands.
 
-use clap::{Arg, Command};
+use clap::{Arg, Command, CommandFactory};
 
+use super::args::Args;
 use super::command_line::CommandLine;
 use super::program::OWN_NAME;
 
@@ -68,11 +69,25 @@ fn of_program(text: &str, program: &str) -> String {
     text.replace(OWN_NAME, program)
 }
 
-/// The parser of a [`CommandLine`] under a program's name, with the full help for every command. As with etcdctl,
+/// The parser of [`Args`] under a program's name, with the full help for every command. As with etcdctl,
 /// empty environment variables are ignored.
+///
+/// It has no flags that `Args` would drop, or `del --dry-run` would delete.
 #[must_use]
 pub fn command(program: &str) -> Command {
-    without_empty_variables(CommandLine::parser())
+    named(Args::command(), program)
+}
+
+impl CommandLine {
+    /// The same as [`command`], with all commands and flags.
+    #[must_use]
+    pub fn command(program: &str) -> Command {
+        named(CommandLine::parser(), program)
+    }
+}
+
+fn named(parser: Command, program: &str) -> Command {
+    without_empty_variables(parser)
         .name(program.to_owned())
         .bin_name(program.to_owned())
         .after_help(after_help())
@@ -118,7 +133,7 @@ fn with_help(command: Command, program: &str) -> Command {
 mod tests {
     use clap::Command;
 
-    use super::command;
+    use super::CommandLine;
 
     fn check(command: &mut Command) {
         let name = command.get_name().to_owned();
@@ -147,7 +162,7 @@ mod tests {
 
     #[test]
     fn every_help_has_the_exit_codes_and_the_programs_own_name() {
-        let mut whole = command("quorate");
+        let mut whole = CommandLine::command("quorate");
         whole.build();
         whole.clone().debug_assert();
         check(&mut whole);

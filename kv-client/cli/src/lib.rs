@@ -1,6 +1,6 @@
 //! The command line, with etcdctl's commands and additional ones.
 //!
-//! [`CommandLine`], [`Args`], their parser [`command`] and [`run()`] are public so that the `quorate` binary can provide the same commands.
+//! [`CommandLine`], [`Args`], their parsers and [`run()`] are public so that the `quorate` binary can provide the same commands.
 //! Flags and environment variables have etcdctl's names. The default output is for people; scripts can rely on exit
 //! codes ([`Exit`]).
 
@@ -8,6 +8,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod accounts;
+mod archive;
 mod args;
 mod autopilot;
 pub mod bench;
@@ -23,6 +24,7 @@ mod forms;
 pub mod fuzz;
 mod global;
 mod help;
+mod history;
 mod interrupts;
 mod json;
 mod key_args;
@@ -39,21 +41,25 @@ mod program;
 mod ranges;
 mod recover;
 mod repl;
+mod rewrite;
 mod run;
 mod script;
 mod snapshot;
+mod standby;
 mod text;
 mod tls;
 mod top;
 mod values;
 mod watch;
+mod when;
+mod when_text;
 mod words;
 
 pub use accounts::{Access, AuthCommand, KeysArgs, RoleCommand, UserCommand};
 pub use args::{Args, Command};
 pub use autopilot::ClusterCommand;
 pub use check::{CheckCommand, LoadSize, PerfArgs};
-pub use command_line::CommandLine;
+pub use command_line::{CommandLine, OtherCommand};
 pub use endpoints::{EndpointArgs, EndpointCommand};
 pub use exit::Exit;
 pub(crate) use exit::Failure;

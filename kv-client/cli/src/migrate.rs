@@ -6,7 +6,7 @@
 
 mod source;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
@@ -16,8 +16,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use kv_backup::BackupError;
 use kv_backup::etcd::{Database, Summary};
 use kv_client::{Client, Code, Config, Error, WatchItem};
-use kv_core::{AuthMetadata, Copied, MetadataEntry, Record, Revision, StandbyChange};
-use kv_process::{errln, plain::Plain, private};
+use kv_core::{AuthMetadata, Copied, MetadataEntry, Parts, Record, Revision, StandbyChange};
+use kv_process::{errln, plain::Plain};
 use kv_proto::{cluster::Standby, etcdserverpb::CompactionRequest};
 
 use self::source::{Source, record};
@@ -55,8 +55,6 @@ copied.
 Without --cutover, copies etcd and follows it. Let it run, and run the command with --cutover in another terminal to \
 move. Then stop etcd at once: it rejects all writes, but still answers reads, from data that no longer changes.";
 
-/// Records are copied in parts of about this size.
-const PART_BYTES: usize = 1 << 20;
 /// Pause before a change is sent again, or a comparison repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Timeout for copying the last writes, while no cluster accepts new ones.
@@ -210,7 +208,7 @@ impl Migration {
             }
         }
         self.copy(Copied {
-            records: parts.records,
+            records: parts.finish(),
             revision,
             compacted,
             ..Copied::default()
@@ -321,9 +319,9 @@ impl Migration {
                 _ => {}
             }
         }
-        match parts.records.is_empty() {
-            true => Ok(()),
-            false => self.copy_records(parts.records).await,
+        match parts.finish() {
+            none if none.is_empty() => Ok(()),
+            records => self.copy_records(records).await,
         }
     }
 
@@ -565,9 +563,8 @@ struct Backup {
 
 impl Backup {
     async fn take(source: &Source) -> Result<Backup, Failure> {
-        let path = std::env::temp_dir().join(format!("quorate-{:x}", rand::random::<u64>()));
-        let created = private::create_new(&path).and_then(|file| fs::remove_file(&path).map(|()| file));
-        let file = created.map_err(|error| snapshot::unwritable(&path, &error))?;
+        let path = std::env::temp_dir();
+        let file = kv_archive::scratch_file(&path).map_err(|error| snapshot::unwritable(&path, &error))?;
         source.save_backup(&file, &path).await?;
         let opened = Database::open(file).and_then(|database| {
             let summary = database.check()?;
@@ -594,27 +591,6 @@ fn unreadable(error: BackupError) -> Failure {
         what,
         "try again, or list another member first in --from",
     )
-}
-
-/// Collects records into parts of about [`PART_BYTES`], each with complete revisions.
-#[derive(Default)]
-struct Parts {
-    records: Vec<(Revision, Record)>,
-    bytes: usize,
-}
-
-impl Parts {
-    /// Adds a record. Returns the part before it, if that is complete.
-    fn add(&mut self, at: Revision, record: Record) -> Option<Vec<(Revision, Record)>> {
-        let is_new = self.records.last().is_some_and(|(last, _)| last.main < at.main);
-        let part = (is_new && self.bytes >= PART_BYTES).then(|| std::mem::take(self).records);
-        self.bytes += match &record {
-            Record::Put(kv) => kv.key.len() + kv.value.len(),
-            Record::Delete { key } => key.len(),
-        };
-        self.records.push((at, record));
-        part
-    }
 }
 
 /// Shows how far the copy is.
@@ -646,26 +622,5 @@ impl Progress {
         }
         self.bar.set_message(text);
         self.bar.tick();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parts_end_between_revisions() {
-        let mut parts = Parts::default();
-        let key = Bytes::from(vec![b'k'; PART_BYTES / 2]);
-        let mut complete = Vec::new();
-        for (main, sub) in [(2, 0), (3, 0), (3, 1), (3, 2), (4, 0), (5, 0)] {
-            let record = Record::Delete { key: key.clone() };
-            complete.extend(parts.add(Revision { main, sub }, record));
-        }
-        complete.push(parts.records);
-        let revisions =
-            |part: &Vec<(Revision, Record)>| part.iter().map(|(at, _)| at.main).collect::<Vec<_>>();
-        let found: Vec<Vec<i64>> = complete.iter().map(revisions).collect();
-        assert_eq!(found, [vec![2, 3, 3, 3], vec![4, 5]]);
     }
 }

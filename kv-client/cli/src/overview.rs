@@ -3,6 +3,8 @@
 use kv_client::Error;
 use kv_process::plain;
 use kv_proto::cluster::{Cluster, Member, Node, duration, health};
+use kv_proto::copies::{Archive, Copies, Standby};
+use serde_json::json;
 use tonic::Code;
 
 use super::{
@@ -26,8 +28,8 @@ impl Session {
         if matches!(form, WriteOut::Fields | WriteOut::Protobuf) {
             return self.status(args, WriteOut::Table).await;
         }
-        let cluster = match self.client.cluster().await {
-            Ok(cluster) => cluster,
+        let (cluster, copies) = match self.client.cluster_with_copies().await {
+            Ok(report) => report,
             Err(Error::Rejected {
                 code: Code::Unimplemented,
                 ..
@@ -42,9 +44,11 @@ impl Session {
             }
         };
         match form {
-            WriteOut::Json => print(plain::json(&format!("{}\n", serde_json::json!(cluster))))?,
+            WriteOut::Json => print(plain::json(&as_json(&cluster, &copies)))?,
             WriteOut::Simple => print(lines(&plain_report(&cluster)))?,
-            WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => print(whole(&plain_report(&cluster)))?,
+            WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => {
+                print(whole(&plain_report(&cluster)) + &of_copies(&copies))?
+            }
         }
         match cluster.leader {
             Some(_) => Ok(Exit::Ok),
@@ -54,6 +58,27 @@ impl Session {
                 "a majority of the voters must run and reach each other",
             )),
         }
+    }
+}
+
+fn as_json(cluster: &Cluster, copies: &Copies) -> String {
+    let (mut all, mut more) = (json!(cluster), json!(copies));
+    if let (Some(all), Some(more)) = (all.as_object_mut(), more.as_object_mut()) {
+        all.append(more);
+    }
+    format!("{all}\n")
+}
+
+/// A line each for the archive and the standby, if there are any.
+fn of_copies(copies: &Copies) -> String {
+    let lines = [
+        ("Archive", copies.archive.as_ref().map(Archive::in_words)),
+        ("Standby", copies.standby.as_ref().map(Standby::in_words)),
+    ];
+    let line = |(title, text): (&str, Option<String>)| Some(format!("{title}: {}\n", plain::Plain(text?)));
+    match lines.into_iter().filter_map(line).collect::<String>() {
+        none if none.is_empty() => none,
+        lines => format!("\n{lines}"),
     }
 }
 

@@ -14,7 +14,7 @@ use super::{args::Args, command_line::CommandLine, help::command};
 /// # Errors
 /// If the command line is invalid, or asks for help.
 pub fn parse(program: &str, arguments: &[OsString]) -> Result<Args, clap::Error> {
-    Args::from_arg_matches(&matches(program, arguments)?)
+    Args::from_arg_matches(&matches(&command(program), arguments)?)
 }
 
 impl CommandLine {
@@ -23,14 +23,14 @@ impl CommandLine {
     /// # Errors
     /// If the command line is invalid, or asks for help.
     pub fn parse(program: &str, arguments: &[OsString]) -> Result<CommandLine, clap::Error> {
-        CommandLine::of(&matches(program, arguments)?)
+        CommandLine::of(&matches(&CommandLine::command(program), arguments)?)
     }
 }
 
-fn matches(program: &str, arguments: &[OsString]) -> Result<ArgMatches, clap::Error> {
+fn matches(parser: &clap::Command, arguments: &[OsString]) -> Result<ArgMatches, clap::Error> {
     let mut warnings = misspelled_variables();
     let mut matches = |arguments: &[OsString]| {
-        settings::matches(command(program), arguments, is_setting, &mut |warning| {
+        settings::matches(parser.clone(), arguments, is_setting, &mut |warning| {
             warnings.push(warning)
         })
     };
@@ -90,6 +90,16 @@ mod tests {
         assert!(parsed("q -w json put snapshot restore").unwrap().contains("Put"));
         for wrong in ["q --data-dir d defrag", "q --unknown snapshot restore file"] {
             assert_eq!(parsed(wrong), Err(ErrorKind::UnknownArgument), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn args_never_drop_a_flag_that_they_cannot_hold() {
+        for line in ["kv-client del a --dry-run", "kv-client put a b --ttl 5s"] {
+            let words: Vec<_> = line.split(' ').map(std::ffi::OsString::from).collect();
+            assert!(super::parse("kv-client", &words).is_err(), "{line}");
+            let parsed = crate::CommandLine::parse("kv-client", &words).unwrap();
+            assert!(matches!(parsed, crate::CommandLine::Other(..)), "{line}");
         }
     }
 }

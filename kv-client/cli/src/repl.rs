@@ -18,12 +18,11 @@ use rustyline::validate::Validator;
 use rustyline::{Config, Context, Editor, Helper};
 
 use super::{
-    args::{Args, Command},
-    command_line::CommandLine,
+    args::Command,
+    command_line::{CommandLine, Other, OtherCommand},
     commands::Outcome,
     exit::{Exit, Failure},
     global::GlobalArgs,
-    help,
     lines::{Lines, SharedStdin},
     words::{self, shell},
 };
@@ -34,7 +33,7 @@ const PROMPT: &str = "kv>";
 const DOUBTFUL: &str = "the value would lose quotes or backslashes: put all of it in single quotes to keep them, or leave them out";
 
 /// Runs a command, and prints its error, if any.
-pub(super) type Execute = fn(Args) -> LocalBoxFuture<'static, Exit>;
+pub(super) type Execute = fn(CommandLine) -> LocalBoxFuture<'static, Exit>;
 
 /// Reads and runs commands until the end of the input.
 pub(super) async fn run(global: &GlobalArgs, execute: Execute) -> Outcome {
@@ -107,7 +106,7 @@ async fn script(commands: &Commands, global: &GlobalArgs, execute: Execute) -> O
 /// Whether a line is the command `txn`, or an invalid attempt at it.
 fn is_transaction(commands: &Commands, line: &str) -> bool {
     match commands.read(line) {
-        Line::Command(args) => matches!(args.command, Some(Command::Txn(_))),
+        Line::Command(line) => matches!(line.as_command(), Some(Command::Txn(_))),
         _ => line.split_whitespace().next() == Some("txn"),
     }
 }
@@ -132,7 +131,7 @@ pub(crate) enum Line {
     /// `exit` or `quit`.
     Leave,
     /// A command.
-    Command(Box<Args>),
+    Command(Box<CommandLine>),
     /// Not a command, and why.
     Wrong(String),
     /// Output of clap: an error, or the requested help.
@@ -143,7 +142,7 @@ impl Commands {
     /// Creates the commands. These flags are added to each of them.
     pub(crate) fn new(flags: Vec<OsString>) -> Commands {
         Commands {
-            parser: help::command(PROMPT).no_binary_name(true),
+            parser: CommandLine::command(PROMPT).no_binary_name(true),
             flags,
         }
     }
@@ -166,11 +165,9 @@ impl Commands {
             .try_get_matches_from(self.flags.iter().cloned().chain(texts))
             .and_then(|matches: ArgMatches| CommandLine::of(&matches));
         match parsed {
-            Ok(CommandLine::Args(args)) if has_doubtful_value(&args, &words) => {
-                Line::Wrong(DOUBTFUL.to_owned())
-            }
-            Ok(CommandLine::Args(args)) => Line::Command(Box::new(args)),
+            Ok(line) if has_doubtful_value(&line, &words) => Line::Wrong(DOUBTFUL.to_owned()),
             Ok(CommandLine::BenchKube(..)) => Line::Wrong("bench kube does not run at the prompt".to_owned()),
+            Ok(line) => Line::Command(Box::new(line)),
             Err(error) => Line::Usage(error),
         }
     }
@@ -179,7 +176,7 @@ impl Commands {
         match self.read(line) {
             Line::Empty => LineResult::Ran(Exit::Ok),
             Line::Leave => LineResult::Left,
-            Line::Command(args) => LineResult::Ran(one(*args, global, execute).await),
+            Line::Command(line) => LineResult::Ran(one(*line, global, execute).await),
             Line::Wrong(why) => {
                 errln!("error: {why}{}", words::note_on(line));
                 LineResult::Ran(Exit::Usage)
@@ -197,10 +194,11 @@ impl Commands {
 }
 
 /// Whether a command would store a value such as `name="x"`, which is one text for a shell and another for `txn`.
-fn has_doubtful_value(args: &Args, words: &[shell::Word]) -> bool {
-    let value = match &args.command {
-        Some(Command::Put(put)) => &put.value,
-        Some(Command::Elect(elect)) => &elect.proposal,
+fn has_doubtful_value(line: &CommandLine, words: &[shell::Word]) -> bool {
+    let value = match (line, line.as_command()) {
+        (CommandLine::Other(_, OtherCommand(Other::PutWithTtl(put, _))), _)
+        | (_, Some(Command::Put(put))) => &put.value,
+        (_, Some(Command::Elect(elect))) => &elect.proposal,
         _ => &None,
     };
     let mut doubtful = words.iter().filter(|word| word.is_doubtful);
@@ -208,16 +206,17 @@ fn has_doubtful_value(args: &Args, words: &[shell::Word]) -> bool {
 }
 
 /// Runs one command. An interrupt ends it, unless the command has to clean up and handles interrupts itself.
-async fn one(mut args: Args, global: &GlobalArgs, execute: Execute) -> Exit {
-    if args.global.password.is_none() && args.global.user == global.user {
-        args.global.password.clone_from(&global.password);
+async fn one(mut line: CommandLine, global: &GlobalArgs, execute: Execute) -> Exit {
+    let own = line.global();
+    if own.password.is_none() && own.user == global.user {
+        own.password.clone_from(&global.password);
     }
     // Clients of etcd could not write until the next attempt if a move ended halfway.
     let listens_itself = matches!(
-        args.command,
+        line.as_command(),
         Some(Command::Lock(_) | Command::Elect(_) | Command::Migrate(_))
     );
-    let command = execute(args);
+    let command = execute(line);
     if listens_itself {
         return command.await;
     }
@@ -309,11 +308,11 @@ impl Helper for Words {}
 #[cfg(test)]
 mod tests {
     use super::{Words, own_flags};
-    use crate::help;
+    use crate::CommandLine;
 
     #[test]
     fn completes_commands_and_flags() {
-        let words = Words(help::command("kv-client"));
+        let words = Words(CommandLine::command("kv-client"));
         assert_eq!(words.candidates("ge"), ["get"]);
         assert_eq!(words.candidates("lease gr"), ["grant"]);
         assert_eq!(words.candidates("get k --pre"), ["--prefix"]);

@@ -10,11 +10,10 @@ use super::{
     accounts::{AuthCommand, UserCommand},
     args::{Args, Command},
     check,
-    command_line::CommandLine,
+    command_line::{CommandLine, Other},
     commands::{Outcome, Session},
     exit::{Exit, Failure},
     global::{GlobalArgs, WriteOut},
-    help,
     lease::LeaseCommand,
     members::MemberCommand,
     migrate, output,
@@ -28,22 +27,13 @@ use crate::bench;
 ///
 /// Requires a multi-threaded tokio runtime with I/O and time; `bench` uses all of its threads.
 pub fn run(args: Args) -> LocalBoxFuture<'static, ExitCode> {
-    Box::pin(async { report(args).await.into() })
+    CommandLine::Args(args).run()
 }
 
 impl CommandLine {
     /// The same as [`run()`], for all commands.
     pub fn run(self) -> LocalBoxFuture<'static, ExitCode> {
-        match self {
-            CommandLine::Args(args) => run(args),
-            CommandLine::BenchKube(mut global, args) => Box::pin(async move {
-                let outcome = match global.ask_password() {
-                    Ok(()) => bench::run_kube(&global, &args).await,
-                    Err(failure) => Err(failure),
-                };
-                outcome.unwrap_or_else(|failure| explain(&global, failure)).into()
-            }),
-        }
+        Box::pin(async { report(self).await.into() })
     }
 }
 
@@ -57,14 +47,33 @@ pub fn print_completion(shell: clap_complete::Shell, mut command: clap::Command)
 }
 
 /// Runs a command and prints its error, if any.
-fn report(mut args: Args) -> LocalBoxFuture<'static, Exit> {
+fn report(mut line: CommandLine) -> LocalBoxFuture<'static, Exit> {
     Box::pin(async move {
-        let outcome = match args.global.ask_password() {
-            Ok(()) => dispatch(&args.global, args.command.as_ref()).await,
-            Err(failure) => Err(failure),
+        let outcome = match (line.global().ask_password(), &line) {
+            (Err(failure), _) => Err(failure),
+            (Ok(()), CommandLine::Args(args)) => dispatch(&args.global, args.command.as_ref()).await,
+            (Ok(()), CommandLine::BenchKube(global, args)) => bench::run_kube(global, args).await,
+            (Ok(()), CommandLine::Other(global, command)) => dispatch_other(global, &command.0).await,
         };
-        outcome.unwrap_or_else(|failure| explain(&args.global, failure))
+        outcome.unwrap_or_else(|failure| explain(line.global(), failure))
     })
+}
+
+async fn dispatch_other(global: &GlobalArgs, command: &Other) -> Outcome {
+    let session = Session::new(global)?;
+    match command {
+        Other::PutWithTtl(args, ttl_s) => session.put(args, Some(*ttl_s)).await,
+        Other::PreviewDel(args) => session.preview_del(args).await,
+        Other::Rewrite(command) => Box::pin(session.rewrite_command(command)).await,
+        Other::Archive(command) => Box::pin(crate::archive::run(global, command)).await,
+        Other::Standby(command) => Box::pin(session.standby_command(command)).await,
+        Other::History(args) => Box::pin(session.history(args)).await,
+        Other::At(command, time) => {
+            let command = session.at((**command).clone(), *time).await?;
+            check_form(global.write_out, &command)?;
+            Box::pin(in_session(&session, &command)).await
+        }
+    }
 }
 
 /// Prints a failure, and returns its exit code.
@@ -90,7 +99,7 @@ async fn dispatch(global: &GlobalArgs, command: Option<&Command>) -> Outcome {
         )),
         Some(Command::Repl) => Box::pin(repl::run(global, report)).await,
         Some(Command::Completion { shell }) => {
-            print_completion(*shell, help::command(OWN_NAME));
+            print_completion(*shell, CommandLine::command(OWN_NAME));
             Ok(Exit::Ok)
         }
         Some(Command::Version) => {
@@ -103,7 +112,7 @@ async fn dispatch(global: &GlobalArgs, command: Option<&Command>) -> Outcome {
         Some(Command::Recover(args)) => recover::run(args).await,
         Some(Command::Bench(command)) => bench::run(global, command).await,
         Some(Command::Check(command)) => check::run(global, command).await,
-        Some(Command::Snapshot(command)) => snapshot::run(global, command).await,
+        Some(Command::Snapshot(command)) => Box::pin(snapshot::run(global, command)).await,
         Some(Command::Migrate(args)) => Box::pin(migrate::run(global, args)).await,
         Some(command) => in_session(&Session::new(global)?, command).await,
     }
@@ -113,7 +122,7 @@ async fn dispatch(global: &GlobalArgs, command: Option<&Command>) -> Outcome {
 async fn in_session(session: &Session, command: &Command) -> Outcome {
     match command {
         Command::Get(args) => session.get(args).await,
-        Command::Put(args) => session.put(args).await,
+        Command::Put(args) => session.put(args, None).await,
         Command::Ls(args) => session.get(&args.get()).await,
         Command::Del(args) => session.del(args).await,
         Command::Txn(args) => session.txn(*args).await,

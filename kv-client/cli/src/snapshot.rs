@@ -2,6 +2,7 @@
 //! etcd, so `etcdutl` can read them, and etcd's own can be restored here.
 
 mod member;
+mod remote;
 mod restore;
 mod save;
 mod source;
@@ -25,15 +26,19 @@ pub(super) use save::{download, save_silently};
 
 /// Commands about backups.
 #[derive(Clone, Debug, Subcommand)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "programs construct it, and there is only one"
+)]
 pub enum SnapshotCommand {
     /// Save a complete backup from the first endpoint, and check it
     Save {
-        /// File to save to; an existing file is replaced once the backup is complete
+        /// File to save to, or a URL such as s3://BUCKET/backup.db; what is there is replaced once the backup is complete
         file: PathBuf,
     },
     /// Check a backup and print what it contains
     Status {
-        /// The backup, which may be packed with gzip or zip
+        /// The backup, as a file or a URL; it may be packed with gzip or zip, or encrypted for the key in $QUORATE_IDENTITY
         file: PathBuf,
     },
     /// Create a data directory from which a new cluster starts
@@ -45,8 +50,8 @@ pub enum SnapshotCommand {
 pub(super) async fn run(global: &GlobalArgs, command: &SnapshotCommand) -> Outcome {
     match command {
         SnapshotCommand::Save { file } => save::run(global, file).await,
-        SnapshotCommand::Status { file } => status::run(global, file),
-        SnapshotCommand::Restore(args) => restore::run(args),
+        SnapshotCommand::Status { file } => status::run(global, file).await,
+        SnapshotCommand::Restore(args) => restore::run(args).await,
     }
 }
 

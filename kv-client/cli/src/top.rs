@@ -1,5 +1,7 @@
 //! `top`: the cluster in a terminal, updated every second.
 
+mod usage;
+
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,9 +11,10 @@ use kv_client::Error;
 use kv_process::{errln, plain::plain};
 use kv_proto::cluster::{Cluster, Member, duration, health};
 use kv_proto::etcdserverpb::{AlarmRequest, MemberAddRequest, alarm_request::AlarmAction};
+use kv_proto::usage::Usage;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
-use ratatui::layout::{Constraint, Layout};
+use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style, Stylize};
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Block, Paragraph, Row, Table, TableState, Wrap};
@@ -63,6 +66,10 @@ struct Screen {
     message: String,
     /// Why there is no new report.
     lost: Option<String>,
+    /// Who loads the store, or why that is not known.
+    usage: Option<Result<Usage, String>>,
+    /// Whether that is shown in place of what has happened. A tall terminal shows both.
+    is_usage_chosen: bool,
 }
 
 /// A change that a key starts.
@@ -97,6 +104,8 @@ impl Session {
 
     async fn top_once(&self) -> Outcome {
         let mut cluster = self.client.cluster().await?;
+        // Only administrators get it.
+        let usage = self.client.usage().await.ok();
         // A node knows the load from its second report on. Behind a balancer, the next request may reach another one.
         for _ in 0..LOAD_TRIES {
             if cluster.members.iter().any(|member| member.load.is_some()) {
@@ -113,13 +122,19 @@ impl Session {
         // The last lines say what the keys do.
         let lines: Vec<&str> = picture.lines().take(usize::from(ONCE.1) - KEYS.len()).collect();
         print(format!("{}\n", lines.join("\n").trim_end()))?;
+        if let Some(usage) = usage.map(Ok) {
+            let lists = rendered((ONCE.0, usage::HEIGHT), |frame| {
+                usage::draw(frame, Some(&usage), frame.area())
+            });
+            print(format!("\n{}\n", lists.trim_end()))?;
+        }
         Ok(Exit::Ok)
     }
 
     async fn follow(&self, terminal: &mut ratatui::DefaultTerminal) -> Outcome {
         let mut screen = Screen::default();
         let mut keys = keys();
-        let mut reports = self.reports();
+        let (mut reports, mut usages) = (self.reports(), self.usages());
         // A backup can take minutes. Meanwhile, the screen is updated, and keys work.
         let mut actions: FuturesUnordered<LocalBoxFuture<'_, Result<String, Failure>>> =
             FuturesUnordered::new();
@@ -138,6 +153,7 @@ impl Session {
                     Err(error @ Error::Rejected { .. }) if screen.is_empty() => return Err(error.into()),
                     Err(error) => screen.lost = Some(plain(error)),
                 },
+                Some(usage) = usages.recv() => screen.usage = Some(usage.map_err(plain)),
                 key = keys.recv() => match key.map(|key| screen.press(key)) {
                     None | Some(Pressed::Quit) => return Ok(Exit::Ok),
                     Some(Pressed::Nothing) => {}
@@ -158,6 +174,23 @@ impl Session {
             }
         });
         reports
+    }
+
+    /// The same for who loads the store. A user who may not know is not asked for again, which would fill the audit log.
+    fn usages(&self) -> mpsc::Receiver<Result<Usage, Error>> {
+        let (sender, usages) = mpsc::channel(1);
+        let client = self.client.clone();
+        tokio::spawn(async move {
+            loop {
+                let usage = client.usage().await;
+                let is_denied = matches!(&usage, Err(Error::Rejected { message, .. }) if message.contains("permission denied"));
+                if sender.send(usage).await.is_err() || is_denied {
+                    return;
+                }
+                tokio::time::sleep(INTERVAL).await;
+            }
+        });
+        usages
     }
 
     /// Makes a change, and says what has happened.
@@ -274,6 +307,10 @@ impl Screen {
                 format!("Remove {} permanently?", name(member)),
                 Action::Remove(member.id.clone()),
             ),
+            (KeyCode::Char('u' | 'U'), _) => {
+                self.is_usage_chosen = !self.is_usage_chosen;
+                return Pressed::Nothing;
+            }
             (KeyCode::Char('a' | 'A'), _) => {
                 self.url = Some(String::new());
                 return Pressed::Nothing;
@@ -350,8 +387,8 @@ const COLUMNS: [(&str, u16); 9] = [
 
 /// What the keys do.
 const KEYS: [&str; 2] = [
-    "↑↓ select   L make leader   P promote   D remove   A add a member",
-    "F defragment   B save a backup   C disarm alarms   Q quit",
+    "↑↓ select   L make leader   P promote   D remove   A add",
+    "U usage  F defragment  B backup  C disarm alarms  Q quit",
 ];
 const BUSIEST: &str = "Busiest keys, writes/s";
 /// Number of problems that are shown.
@@ -388,10 +425,11 @@ fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) {
         top,
     );
     frame.render_widget(Paragraph::new(problems), wrong);
-    let rows = cluster.members.iter().map(row);
-    let widths = COLUMNS.map(|(_, width)| Constraint::Length(width));
+    let columns = fitting_columns(table.width);
+    let rows = cluster.members.iter().map(|member| row(member, columns.len()));
+    let widths = columns.iter().map(|(_, width)| Constraint::Length(*width));
     let list = Table::new(rows, widths)
-        .header(Row::new(COLUMNS.map(|(title, _)| title)).dim())
+        .header(Row::new(columns.iter().map(|(title, _)| *title)).dim())
         .column_spacing(0)
         .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
     frame.render_stateful_widget(list, table, &mut screen.selected);
@@ -399,6 +437,21 @@ fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) {
         Paragraph::new(details_of(screen)).wrap(Wrap { trim: true }),
         details,
     );
+    if screen.is_usage_chosen {
+        usage::draw(frame, screen.usage.as_ref(), rest);
+    } else if rest.height >= 2 * usage::HEIGHT {
+        let parts = [Constraint::Min(0), Constraint::Length(usage::HEIGHT + 1)];
+        let [events, lists] = Layout::vertical(parts).spacing(1).areas(rest);
+        draw_events(frame, cluster, now, events);
+        usage::draw(frame, screen.usage.as_ref(), lists);
+    } else {
+        draw_events(frame, cluster, now, rest);
+    }
+    frame.render_widget(Paragraph::new(footer(screen)).wrap(Wrap { trim: true }), keys);
+}
+
+/// What has happened, and the busiest keys beside it.
+fn draw_events(frame: &mut Frame<'_>, cluster: &Cluster, now: SystemTime, rest: Rect) {
     let busiest = busiest(cluster);
     let widths = busiest.iter().map(Line::width);
     let needed = widths.fold(BUSIEST.len(), usize::max) as u16;
@@ -417,7 +470,6 @@ fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) {
         Paragraph::new(busiest).block(Block::new().title(BUSIEST.bold())),
         prefixes,
     );
-    frame.render_widget(Paragraph::new(footer(screen)).wrap(Wrap { trim: true }), keys);
 }
 
 /// The first problems, and what to do about the most urgent one.
@@ -440,10 +492,19 @@ fn problems(cluster: &Cluster, width: usize) -> Vec<Line<'static>> {
     lines
 }
 
-fn row(member: &Member) -> Row<'_> {
+/// The first columns, as many as fit. If all were squeezed in, their words would run together.
+fn fitting_columns(width: u16) -> Vec<(&'static str, u16)> {
+    let mut columns = COLUMNS.to_vec();
+    while columns.iter().map(|column| column.1).sum::<u16>() > width {
+        columns.pop();
+    }
+    columns
+}
+
+fn row(member: &Member, columns: usize) -> Row<'_> {
     let (node, load) = (current(member), member.load.as_ref());
     let or_nothing = |text: Option<String>| text.unwrap_or_default();
-    let row = Row::new([
+    let cells = [
         name(member).to_owned(),
         member.role.clone(),
         health(&member.health),
@@ -464,7 +525,8 @@ fn row(member: &Member) -> Row<'_> {
         or_nothing(load.map(|load| format!("{:.0}", load.reads_per_s))),
         or_nothing(node.map(|node| binary_size(node.db_bytes))),
         or_nothing(node.and_then(|node| node.memory_bytes).map(binary_size)),
-    ]);
+    ];
+    let row = Row::new(cells.into_iter().take(columns));
     match (member.health.as_str(), member.role.as_str()) {
         ("healthy", "leader") => row.bold(),
         ("healthy", _) => row,
@@ -555,11 +617,13 @@ fn footer(screen: &Screen) -> Text<'_> {
 }
 
 /// The screen as text.
-fn picture(screen: &mut Screen, (width, height): (u16, u16), now: SystemTime) -> String {
+fn picture(screen: &mut Screen, size: (u16, u16), now: SystemTime) -> String {
+    rendered(size, |frame| draw(frame, screen, now))
+}
+
+fn rendered((width, height): (u16, u16), draw: impl FnOnce(&mut Frame<'_>)) -> String {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("a buffer never fails");
-    terminal
-        .draw(|frame| draw(frame, screen, now))
-        .expect("a buffer never fails");
+    terminal.draw(draw).expect("a buffer never fails");
     let buffer = terminal.backend().buffer();
     let line = |cells: &[ratatui::buffer::Cell]| {
         let (mut text, mut column) = (String::new(), 0);
@@ -610,9 +674,21 @@ mod tests {
 
 
 
-        ↑↓ select   L make leader   P promote   D remove   A add a member
-        F defragment   B save a backup   C disarm alarms   Q quit
+        ↑↓ select   L make leader   P promote   D remove   A add
+        U usage  F defragment  B backup  C disarm alarms  Q quit
         ");
+    }
+
+    #[test]
+    fn a_narrow_terminal_has_fewer_columns() {
+        let picture = picture(&mut screen(), (60, 24), UNIX_EPOCH);
+        for line in [
+            "\nNAME     ROLE    HEALTH          BEHIND RTT    WRITES/S\n",
+            "\nn1       voter   healthy         3      0.2 ms 1234\n",
+            "  Q quit\n",
+        ] {
+            assert!(picture.contains(line), "{line:?} in\n{picture}");
+        }
     }
 
     #[test]

@@ -54,6 +54,12 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     positive(duration.ok_or("expected a duration such as 500ms, 5s or 1m30s")?)
 }
 
+/// Reads a TTL, in seconds.
+pub(crate) fn parse_ttl(text: &str) -> Result<i64, String> {
+    kv_process::duration::parse_ttl_s(text)
+        .ok_or_else(|| "expected a duration above 0, such as 30s, 10m or 24h".to_owned())
+}
+
 /// The longest duration that is accepted: a day. Anything longer is most likely a mistake.
 const DURATION_MAX: Duration = Duration::from_secs(24 * 3600);
 

@@ -62,6 +62,18 @@ impl Need {
             Some(Method::MemberList) => Need::Members,
             Some(_) => Need::Data,
             None if path == "/v1/kv" || path.starts_with("/v1/kv/") => Need::Data,
+            None if matches!(
+                path,
+                "/v1/undo"
+                    | "/v1/revert"
+                    | "/v1/import"
+                    | "/v1/history"
+                    | "/v1/revision"
+                    | "/v1/cluster/changes"
+            ) =>
+            {
+                Need::Data
+            }
             None => Need::Node,
         }
     }
@@ -163,6 +175,7 @@ mod tests {
             ("/v3lockpb.Lock/Lock", Need::Data),
             ("/v3beta/kv/lease/revoke", Need::Data),
             ("/v1/kv/a", Need::Data),
+            ("/v1/undo", Need::Data),
             ("/etcdserverpb.Cluster/MemberList", Need::Members),
             ("/v3/cluster/member/list", Need::Members),
             ("/etcdserverpb.Maintenance/Snapshot", Need::Node),

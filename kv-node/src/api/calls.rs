@@ -10,7 +10,10 @@ use std::{sync::Arc, time::Duration};
 use kv_core::{Caller, Command, Range, RangeResult, Response, StandbyError, Txn};
 use kv_proto::etcdserverpb::ResponseHeader;
 use kv_store::{RangePieces, SweepStep};
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::Instant,
+};
 
 use super::{
     errors::{ApiError, UpkeepError},
@@ -22,6 +25,7 @@ use super::{
 };
 use crate::{
     api::{metrics::Metrics, server::memory},
+    format::types::ProposeError,
     node::Node,
     runtime::blocking::{block_in_place, spawn_blocking},
     telemetry::operations::Operations,
@@ -38,6 +42,7 @@ struct ApiInner {
     member_id: u64,
     core_limits: kv_core::Limits,
     scans: Semaphore,
+    rewrites: Semaphore,
     turns: Turns,
     admission: Admission,
 }
@@ -47,6 +52,9 @@ type Admit<'a> = &'a mut dyn FnMut(usize) -> Result<(), ApiError>;
 
 /// Ranges of keys that are read at the same time. Each can block a thread, and the number of threads is limited.
 const SCANS_MAX: usize = 16;
+
+/// Undos, reverts and imports that run at the same time. Each can take a few hundred MB of memory.
+const REWRITES_MAX: usize = 2;
 
 /// How long a sweep waits for open snapshots: less than the 5 s after which clients usually time out.
 const READER_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -91,6 +99,7 @@ impl Api {
                 max_txn_ops: node.limits().max_txn_ops,
             },
             scans: Semaphore::new(SCANS_MAX),
+            rewrites: Semaphore::new(REWRITES_MAX),
             turns: Turns::new(),
             node,
         }))
@@ -124,15 +133,6 @@ impl Api {
         self.node().limits().max_request_bytes + OVERHEAD_BYTES
     }
 
-    /// Returns an error if a write exceeds the size limit for requests.
-    pub(super) fn check_size(&self, bytes: usize) -> Result<(), ApiError> {
-        if bytes > self.0.node.limits().max_request_bytes {
-            Err(ApiError::RequestTooLarge)
-        } else {
-            Ok(())
-        }
-    }
-
     /// Waits until this node has applied everything acknowledged before the call.
     pub(super) async fn barrier(&self) -> Result<(), ApiError> {
         Ok(self.0.node.read_barrier(self.deadline()).await?)
@@ -144,7 +144,7 @@ impl Api {
             Consistency::Linearizable => {
                 self.barrier().await?;
                 // Its source may have newer data.
-                match self.0.node.is_standby() {
+                match self.0.node.is_standby() || self.0.node.awaits_source() {
                     true => Err(kv_core::Error::from(StandbyError::NotPromoted).into()),
                     false => Ok(()),
                 }
@@ -168,6 +168,14 @@ impl Api {
         // The semaphore is never closed.
         let _permit = self.0.scans.acquire().await;
         block_in_place(read)
+    }
+
+    /// Waits until another undo, revert or import may run.
+    pub(super) async fn turn_to_rewrite(&self) -> Result<SemaphorePermit<'_>, ApiError> {
+        match tokio::time::timeout_at(self.deadline(), self.0.rewrites.acquire()).await {
+            Ok(Ok(turn)) => Ok(turn),
+            _ => Err(ProposeError::TooManyRequests.into()),
+        }
     }
 
     /// Runs a read once there is memory for it. A read that has to wait keeps nothing meanwhile, and is planned again, so
@@ -263,14 +271,10 @@ impl Api {
         .await
     }
 
-    /// Proposes a validated command on behalf of the caller. Returns the revision after it, and the response.
-    pub(super) async fn propose_by(
-        &self,
-        caller: Caller,
-        command: Command,
-    ) -> Result<(i64, Response), ApiError> {
+    /// Proposes a validated command with its caller, see [`Node::sent`]. Returns the revision after it, and the response.
+    pub(super) async fn propose_sent(&self, command: &Command) -> Result<(i64, Response), ApiError> {
         self.0.node.hub().priority().yield_to_watches().await;
-        let proposed = self.0.node.propose_by(caller, command, self.deadline()).await;
+        let proposed = self.0.node.propose_sent(command, self.deadline()).await;
         let outcome = proposed.inspect_err(|_| self.0.metrics.proposals_failed.increment(1))?;
         Ok((outcome.revision, outcome.result?))
     }

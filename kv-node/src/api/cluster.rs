@@ -5,6 +5,7 @@
 //! | `GET /v1/cluster` | the state as JSON, see [`kv_proto::cluster::Cluster`] |
 //! | `GET /v1/cluster/events` | the same as server-sent events, once a second and whenever the leader or the members change |
 //! | `GET /v1/cluster/revisions` | how old revisions are, as far as this node knows since its start, see [`kv_proto::cluster::Age`] |
+//! | `GET /v1/cluster/usage` | who loads the store, see [`kv_proto::usage::Usage`]; requires the role root |
 //! | `POST /v1/cluster/leader/{id}` | makes a member the leader, through any member; requires the role root |
 //! | `POST /v1/cluster/trace` | writes a new key below `quorate/trace/`, deletes it again, and returns when the write reached each stage on each member |
 
@@ -63,6 +64,7 @@ pub(super) fn router(api: Api, overview: Overview) -> Router {
         .route("/v1/cluster", get(report))
         .route("/v1/cluster/events", get(events))
         .route("/v1/cluster/revisions", get(revisions))
+        .route("/v1/cluster/usage", get(usage))
         .route("/v1/cluster/trace", post(trace))
         .route("/v1/cluster/leader/{id}", post(lead))
         .with_state(Cluster { api, overview })
@@ -78,7 +80,7 @@ async fn allowed(session: Session) -> Result<Session, Response> {
 
 /// The part of a report that the caller may see: names of keys are for administrators.
 async fn shown(session: &Session) -> fn(ReportJson) -> Bytes {
-    match session.allow(Asked::Admin).await {
+    match session.check(Asked::Admin).await {
         Ok(()) => |report| report.whole,
         Err(_) => |report| report.public,
     }
@@ -117,17 +119,43 @@ async fn report(State(cluster): State<Cluster>, request: Request<Body>) -> Respo
     let first = reports.wait_for(Option::is_some);
     let report = match tokio::time::timeout(REPORT_WITHIN, first).await {
         Ok(Ok(report)) => shown(report.clone().unwrap_or_default()),
-        _ => {
-            return Problem::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "no_report",
-                "the node is stopping",
-            )
-            .into_response();
-        }
+        _ => return no_report(),
     };
     let json = HeaderValue::from_static("application/json");
     ([(header::CONTENT_TYPE, json)], report).into_response()
+}
+
+fn no_report() -> Response {
+    Problem::new(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "no_report",
+        "the node is stopping, or too busy to make a report",
+    )
+    .into_response()
+}
+
+async fn usage(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
+    let session = cluster.api.session_of(request.headers(), request.extensions());
+    if let Err(refused) = session.allow_as("usage", Asked::Admin).await {
+        return Problem::from(refused).into_response();
+    }
+    let mut reports = cluster.overview.watch();
+    let counted = async {
+        loop {
+            let latest = reports.borrow_and_update().clone();
+            match latest.and_then(|report| report.usage) {
+                Some(usage) => return Some(usage),
+                None => reports.changed().await.ok()?,
+            }
+        }
+    };
+    let counted = tokio::time::timeout(2 * REPORT_WITHIN, counted);
+    let (Ok(Some(counted)), largest) = tokio::join!(counted, cluster.overview.largest()) else {
+        return no_report();
+    };
+    let mut usage = (*counted).clone();
+    usage.largest = largest;
+    Json(usage).into_response()
 }
 
 async fn events(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
@@ -144,7 +172,7 @@ async fn events(State(cluster): State<Cluster>, request: Request<Body>) -> Respo
             let report = reports.borrow_and_update().clone();
             if let Some(report) = report {
                 // The user may have lost a role since the last event.
-                session.allow(Asked::User).await.ok()?;
+                session.check(Asked::User).await.ok()?;
                 let text = String::from_utf8_lossy(&shown(&session).await(report)).into_owned();
                 let event = Event::default().retry(RETRY).data(text);
                 return Some((Ok::<_, Infallible>(event), (session, reports)));

@@ -25,6 +25,7 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
         return next.run(request).await;
     };
     let session = api.session_of(request.headers(), request.extensions());
+    let action = Method::of_path(request.uri().path()).map_or("request", Method::name);
     let (allowed, request) = if matches!(asked, Asked::Admin) {
         // The message must be there: otherwise a client could begin a call, and complete it after it has lost the role or, on a member
         // that is still joining, after the member has learned that authentication is enabled.
@@ -37,15 +38,20 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
         // This node may be far behind, for example because its disk is full, and not know yet that authentication is enabled.
         let allowed = match Service::of_path(head.uri.path()) == Some(Service::Cluster) {
             true => match api.barrier().await {
-                Ok(()) => session.allow(asked).await,
+                Ok(()) => session.allow_as(action, asked).await,
                 // Unlike a timeout, this says that nothing was changed.
                 Err(_) => Err(ReadBarrierError::NoLeader.into()),
             },
-            false => session.allow(asked).await,
+            // Such as a backup. Changes of members are logged with their outcome, by their service.
+            false => (session.allow_as(action, asked).await).inspect(|()| {
+                session
+                    .account()
+                    .log(action, None, |line| line.outcome = "allowed")
+            }),
         };
         (allowed, Request::from_parts(head, Body::from(message)))
     } else {
-        (session.allow(asked).await, request)
+        (session.allow_as(action, asked).await, request)
     };
     match allowed {
         Ok(()) => next.run(request).await,

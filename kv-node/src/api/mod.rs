@@ -12,7 +12,10 @@
 //! | `etcd` | etcd's gRPC services |
 //! | `gateway` | the same services as JSON under `/v3/…` |
 //! | `rest` | `/v1/kv/…` for curl and browsers |
+//! | `history` | who changed which keys, and the revision of a time |
+//! | `rewrite` | undo, revert and import |
 //! | `session`, `calls` | the only path from a service to the data: authenticates the caller, checks the request, makes reads linearizable |
+//! | `accounting` | tells the audit log and the counts of busy clients about requests |
 //! | `guard`, `browsers` | who may call which method, and from which web pages |
 //! | `large_responses` | fairness between clients that request large responses |
 //! | `cluster`, `console` | the state of the whole cluster, and the web page that shows it |
@@ -24,6 +27,7 @@
 
 use crate::{node::Node, overview::Overview};
 
+mod accounting;
 mod admission;
 mod autopilot;
 mod body;
@@ -38,6 +42,7 @@ pub mod fuzz;
 mod gateway;
 mod guard;
 mod health;
+mod history;
 mod large_responses;
 mod metrics;
 mod openapi;
@@ -46,6 +51,7 @@ mod planted;
 mod probes;
 mod problem;
 mod rest;
+mod rewrite;
 pub(crate) mod server;
 mod session;
 mod standby;

@@ -36,11 +36,16 @@ use crate::cluster::status::Check;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The paths that the response to an unknown path lists.
-const PATHS: [&str; 14] = [
+const PATHS: [&str; 19] = [
     "/console",
     "/openapi.json",
     "/v1/kv/{key}",
     "/v1/kv/?prefix=",
+    "/v1/history?key=",
+    "/v1/revision",
+    "/v1/undo",
+    "/v1/revert",
+    "/v1/import",
     "/v1/cluster",
     "/v1/cluster/events",
     "/v1/cluster/autopilot",

@@ -51,6 +51,16 @@ impl Problem {
             .header(header::ALLOW, HeaderValue::from_static(allowed))
     }
 
+    /// The name that programs can test for.
+    pub(super) fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Whether the request has certainly changed nothing.
+    pub(super) fn is_not_executed(&self) -> bool {
+        matches!(self.executed, Executed::No)
+    }
+
     /// Adds a header.
     pub(super) fn header(mut self, name: HeaderName, value: HeaderValue) -> Problem {
         self.headers.push((name, value));

@@ -15,13 +15,15 @@ use std::{
 
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use kv_core::{
-    AuthError, Caller, Command, Error, Level, LevelRequest, Range, RangeResult, Request, Response, Txn,
+    AuthError, Caller, Command, Error, KeyRange, Level, LevelRequest, Range, RangeResult, Request, Response,
+    Txn,
 };
 use kv_store::RangePieces;
 use kv_tls::PeerCertificate;
 use tokio::time::Instant;
 
 use super::{
+    accounting::{Account, user_of},
     calls::{Api, Consistency},
     errors::ApiError,
     large_responses::{admission::Claim, returned},
@@ -128,7 +130,7 @@ impl Session {
     /// Identifies the caller. An unknown token can be the result of a change that this node has not applied yet, so
     /// the node catches up before it rejects one. Without a quorum, the local state decides. Tokens are ignored while
     /// authentication is disabled.
-    async fn caller(&self) -> Result<Caller, ApiError> {
+    pub(super) async fn caller(&self) -> Result<Caller, ApiError> {
         let token = match &self.credentials {
             Credentials::Nothing => return Ok(Caller::Anonymous),
             Credentials::Certificate(name) => return Ok(self.node().authenticator().certified(name)),
@@ -165,10 +167,67 @@ impl Session {
         }
     }
 
-    /// Returns an error if the caller lacks permission, according to the locally applied state.
-    pub(super) async fn allow(&self, request: Request<'_>) -> Result<(), ApiError> {
+    /// Who has sent the request, as far as that has been verified.
+    pub(super) fn account(&self) -> Account<'_> {
+        let user = match &self.credentials {
+            Credentials::Nothing => None,
+            Credentials::Token(token) => token.caller.get().and_then(user_of),
+            Credentials::Certificate(name) => Some(&**name),
+        };
+        Account {
+            node: self.node(),
+            user,
+            from: self.from,
+        }
+    }
+
+    /// Returns an error if the caller lacks permission, according to the locally applied state. The audit log does not learn of it,
+    /// so this is for checks that are repeated, or that only decide how much is shown.
+    pub(super) async fn check(&self, request: Request<'_>) -> Result<(), ApiError> {
         let caller = self.caller().await?;
         Ok(self.node().store().authorize(&caller, request)?)
+    }
+
+    /// Like [`Session::check`], and logs a refusal of this action. Reading keys counts as a read.
+    pub(super) async fn allow_as(&self, action: &str, request: Request<'_>) -> Result<(), ApiError> {
+        let allowed = self.check(request).await;
+        match (request, &allowed) {
+            (Request::Read(keys), _) => self.account().read(action, keys, allowed.as_ref().err()),
+            (_, Err(refused)) => self.account().log(action, Some(refused), |_| {}),
+            (_, Ok(())) => {}
+        }
+        allowed
+    }
+
+    /// Like [`Session::allow_as`], with the kind of the request as the action.
+    pub(super) async fn allow(&self, request: Request<'_>) -> Result<(), ApiError> {
+        let action = match request {
+            Request::Read(_) => "watch",
+            Request::LeaseRenew(_) => "lease_renew",
+            Request::LeaseKeys(_) => "lease_keys",
+            Request::Admin | Request::UserGet(_) | Request::RoleGet(_) => "admin",
+            Request::Command(_) | Request::Txn(_) | Request::User => "request",
+        };
+        self.allow_as(action, request).await
+    }
+
+    /// Returns an error if a write exceeds the size limit for requests.
+    pub(super) async fn check_size(&self, bytes: usize) -> Result<(), ApiError> {
+        if bytes <= self.node().limits().max_request_bytes {
+            return Ok(());
+        }
+        // For the name in the audit log. The error is the same without one.
+        let _ = Box::pin(self.caller()).await;
+        self.account()
+            .log("write", Some(&ApiError::RequestTooLarge), |_| {});
+        Err(ApiError::RequestTooLarge)
+    }
+
+    /// Waits until keys can be read, and identifies the caller.
+    async fn reader(&self, keys: KeyRange<'_>, consistency: Consistency) -> Result<Caller, ApiError> {
+        self.wait_until_readable(consistency).await?;
+        let caller = self.caller().await;
+        caller.inspect_err(|refused| self.account().read("get", keys, Some(refused)))
     }
 
     /// Like [`Session::allow`], for changes that require the role root and are not checked again when they are made. A member that
@@ -199,10 +258,11 @@ impl Session {
     ) -> Result<(i64, RangeResult), ApiError> {
         range.validate()?;
         let measured = Measured::read(self);
-        self.wait_until_readable(consistency).await?;
-        let caller = self.caller().await?;
+        let keys = KeyRange::new(&range.key, &range.range_end);
+        let caller = self.reader(keys, consistency).await?;
         planted!("range-torn" => return super::planted::torn(&self.api, &caller, range).await);
         let read = self.api.range_for(claim, &caller, range).await;
+        self.account().read("get", keys, read.as_ref().err());
         measured.end(&read);
         read
     }
@@ -215,9 +275,10 @@ impl Session {
         consistency: Consistency,
     ) -> Result<RangePieces, ApiError> {
         let measured = Measured::read(self);
-        self.wait_until_readable(consistency).await?;
-        let caller = self.caller().await?;
+        let keys = KeyRange::new(&range.key, &range.range_end);
+        let caller = self.reader(keys, consistency).await?;
         let decided = self.api.range_pieces_for(claim, &caller, range).await;
+        self.account().read("get", keys, decided.as_ref().err());
         measured.end(&decided);
         decided
     }
@@ -227,13 +288,17 @@ impl Session {
     pub(super) async fn leases(&self) -> Result<(i64, Vec<i64>), ApiError> {
         self.wait_until_readable(Consistency::Linearizable).await?;
         let caller = self.caller().await?;
-        let (revision, ids) = self.node().store().with_state(|state| {
-            let ids: Vec<i64> = state.leases().collect();
-            for &id in &ids {
-                state.authorize(&caller, Request::LeaseKeys(id))?;
-            }
-            Ok::<_, ApiError>((state.revision(), ids))
-        })?;
+        let (revision, ids) = self
+            .node()
+            .store()
+            .with_state(|state| {
+                let ids: Vec<i64> = state.leases().collect();
+                for &id in &ids {
+                    state.authorize(&caller, Request::LeaseKeys(id))?;
+                }
+                Ok::<_, ApiError>((state.revision(), ids))
+            })
+            .inspect_err(|refused| self.account().log("lease_keys", Some(refused), |_| {}))?;
         let left_ms = self.node().leases_left_ms(&ids).await?;
         let mut by_end: Vec<_> = left_ms.into_iter().zip(ids).collect();
         by_end.sort_unstable();
@@ -247,14 +312,17 @@ impl Session {
         consistency: Consistency,
     ) -> Result<(i64, Level), ApiError> {
         let measured = Measured::read(self);
-        self.wait_until_readable(consistency).await?;
-        let caller = self.caller().await?;
+        let end = kv_core::prefix_end(request.prefix);
+        let keys = KeyRange::new(request.prefix, &end);
+        let caller = self.reader(keys, consistency).await?;
         let listed = self
             .api
             .scan(|| self.node().store().level_by(&caller, request))
-            .await;
+            .await
+            .map_err(ApiError::from);
+        self.account().read("get", keys, listed.as_ref().err());
         measured.end(&listed);
-        Ok(listed?)
+        listed
     }
 
     /// Runs a read-only transaction. It does not go through the log.
@@ -266,9 +334,9 @@ impl Session {
     ) -> Result<(i64, Response), ApiError> {
         txn.validate(self.core_limits())?;
         let measured = Measured::read(self);
-        self.wait_until_readable(consistency).await?;
-        let caller = self.caller().await?;
+        let caller = self.reader(KeyRange::Nothing, consistency).await?;
         let read = self.api.read_txn_for(claim, &caller, &txn).await;
+        self.account().read_txn(&txn, read.as_ref().err());
         measured.end(&read);
         read
     }
@@ -278,26 +346,50 @@ impl Session {
         if !returned::may_be_many(command) {
             return Ok(());
         }
-        command.validate(self.core_limits())?;
-        let caller = self.caller().await?;
+        let caller = self.writer(command).await?;
         self.api.reserve_for(claim, &caller, command).await
+    }
+
+    /// Validates a command, and identifies the caller.
+    async fn writer(&self, command: &Command) -> Result<Caller, ApiError> {
+        let caller = self.caller().await;
+        let valid = command.validate(self.core_limits()).map_err(ApiError::from);
+        valid
+            .and(caller)
+            .inspect_err(|refused| self.account().write(None, command).end(Err(refused)))
+    }
+
+    /// Proposes a valid command as it is. `action` is its name in the audit log, if not that of the command.
+    pub(super) async fn propose_by(
+        &self,
+        caller: Caller,
+        action: Option<&'static str>,
+        command: Command,
+    ) -> Result<(i64, Response), ApiError> {
+        let command = self.node().sent(command, caller, self.from.to_address());
+        let pending = self.account().write(action, &command);
+        let written = match self.node().awaits_source() && !matches!(command.bare(), Command::Standby(_)) {
+            true => Err(Error::from(kv_core::StandbyError::NotPromoted).into()),
+            false => self.api.propose_sent(&command).await,
+        };
+        pending.end(written.as_ref());
+        written
     }
 
     /// Proposes a command. Returns the revision after it, and the response.
     pub(super) async fn propose(&self, command: Command) -> Result<(i64, Response), ApiError> {
-        command.validate(self.core_limits())?;
         let measured = Measured::write(self);
-        let caller = self.caller().await?;
+        let caller = self.writer(&command).await?;
         // Authentication is disabled here, but this node may not have applied yet that it was enabled. The command is then rejected, although
         // its token is valid.
         let is_unsure = matches!(self.credentials, Credentials::Token(_)) && caller == Caller::Anonymous;
         let again = is_unsure.then(|| command.clone());
-        let mut written = self.api.propose_by(caller, command).await;
+        let mut written = self.propose_by(caller, None, command).await;
         if let Some(command) = again
             && matches!(written, Err(ApiError::Refused(Error::Auth(AuthError::UserEmpty))))
         {
             self.barrier().await?;
-            written = self.api.propose_by(self.caller().await?, command).await;
+            written = Box::pin(self.propose_by(self.caller().await?, None, command)).await;
         }
         measured.end(&written);
         written

@@ -1,27 +1,66 @@
-//! Standbys: clusters that copy another one until they are promoted. `quorate migrate` uses these calls, which require the
-//! role root.
+//! Standbys: clusters that copy another one until they are promoted. `quorate migrate`, `quorate standby` and the standbys
+//! themselves use these calls, which require the role root.
 //!
 //! | request | response |
 //! | --- | --- |
 //! | `GET /v1/cluster/standby` | how far the copy is, see [`kv_proto::cluster::Standby`] |
 //! | `POST /v1/cluster/standby` | the same after a change: an encoded [`kv_core::StandbyChange`] |
+//! | `GET /v1/cluster/changes?revision=&index=` | the encoded [`kv_core::Changes`] after a position; nothing if some are compacted |
+
+use std::time::Duration;
 
 use axum::{
     Json, Router,
     body::Body,
-    extract::State,
+    extract::{Query, State, rejection::QueryRejection},
     response::{IntoResponse, Response},
     routing::get,
 };
-use http::Request;
-use kv_core::{Command, Request as Asked, StandbyChange};
+use http::{Request, StatusCode};
+use kv_core::{Command, Position, Request as Asked, StandbyChange};
 use kv_proto::cluster::Standby;
+use tokio::time::Instant;
 
 use super::{body::whole, calls::Api, errors::ApiError, problem::Problem, session::Session};
 
+/// How long a request for changes waits for a new revision, and how often it looks. Changes of leases and users go with the next answer.
+const CHANGES_WAIT: Duration = Duration::from_millis(250);
+const CHANGES_PAUSE: Duration = Duration::from_millis(25);
+
 /// The routes.
 pub(super) fn router() -> Router<Api> {
-    Router::new().route("/v1/cluster/standby", get(serve).post(change))
+    Router::new()
+        .route("/v1/cluster/standby", get(serve).post(change))
+        .route("/v1/cluster/changes", get(changes))
+}
+
+async fn changes(
+    State(api): State<Api>,
+    from: Result<Query<Position>, QueryRejection>,
+    request: Request<Body>,
+) -> Response {
+    let session = api.session_of(request.headers(), request.extensions());
+    let read = async {
+        // This node may not know yet that authentication is enabled.
+        session.barrier().await?;
+        session.allow_as("changes", Asked::Admin).await?;
+        let Query(from) = from.map_err(|_| {
+            Problem::bad_request("bad_query", "the query needs the numbers revision and index")
+        })?;
+        let (node, deadline) = (session.node(), Instant::now() + CHANGES_WAIT);
+        while node.store().revision() == from.revision && from.index > 0 && Instant::now() < deadline {
+            tokio::time::sleep(CHANGES_PAUSE).await;
+        }
+        let changes = node.changes(from).await;
+        let changes = changes.map_err(|why| Problem::new(StatusCode::CONFLICT, "no_changes", why))?;
+        Ok::<_, Problem>(
+            session
+                .scan(|| changes.map(|changes| changes.to_bytes()))
+                .await
+                .unwrap_or_default(),
+        )
+    };
+    read.await.into_response()
 }
 
 async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
@@ -63,6 +102,14 @@ async fn change(State(api): State<Api>, request: Request<Body>) -> Response {
         let why = "the body cannot be decoded: use `quorate migrate` of the same release as the node";
         return Problem::bad_request("not_understood", why).into_response();
     };
+    if change.redirection().is_some() && !session.node().can_be_standby() {
+        return Problem::new(
+            StatusCode::CONFLICT,
+            "not_upgraded",
+            "a member runs an older release",
+        )
+        .into_response();
+    }
     let changed = match session.propose(Command::Standby(change)).await {
         Ok(_) => status(&session).await,
         Err(refused) => Err(refused),

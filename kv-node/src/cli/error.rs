@@ -27,6 +27,9 @@ pub enum ConfigError {
         /// The reason, or what to do instead.
         why: &'static str,
     },
+    /// A flag, and why its value cannot be used.
+    #[error("{0}: {1}")]
+    Invalid(&'static str, String),
     /// The election timeout, followed by the heartbeat interval, in milliseconds.
     #[error(
         "--election-timeout {0} is too short for --heartbeat-interval {1}: make it at least {ELECTION_HEARTBEATS_MIN} times as long"

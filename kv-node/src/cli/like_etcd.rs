@@ -12,13 +12,18 @@ use clap::{Arg, ArgAction, Command};
 use kv_process::settings;
 
 /// Flags that etcd does not have. A configuration file does not replace them, and `--join` can be repeated.
-const OWN: [&str; 16] = [
+const OWN: [&str; 27] = [
+    "archive",
+    "archive-retention",
+    "audit-log",
+    "audit-reads",
     "backup-command",
     "backup-dir",
     "backup-interval",
     "backup-keep",
     "bootstrap-expect",
     "demo",
+    "encrypt-to",
     "join",
     "leave-on-terminate",
     "max-voters",
@@ -27,6 +32,12 @@ const OWN: [&str; 16] = [
     "reap-after",
     "request-timeout",
     "shared-data-dir",
+    "standby-cacert",
+    "standby-cert",
+    "standby-identity",
+    "standby-key",
+    "standby-of",
+    "standby-user",
     "zone",
     "help",
 ];

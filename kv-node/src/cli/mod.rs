@@ -3,7 +3,9 @@
 //!
 //! Its result is a [`Config`]. May import `api` and the layers below it, whose options it collects.
 
+mod audit_flags;
 pub(crate) mod config;
+mod copy_flags;
 mod error;
 mod etcd_flags;
 pub mod like_etcd;
@@ -44,7 +46,9 @@ use crate::{
         tls::TlsArgs,
     },
 };
+use audit_flags::AuditFlags;
 use config::Config;
+use copy_flags::CopyFlags;
 pub use error::ConfigError;
 use error::ELECTION_HEARTBEATS_MIN;
 use etcd_flags::EtcdFlags;
@@ -249,6 +253,8 @@ pub struct Args {
         requires = "backup_dir"
     )]
     pub backup_command: Option<String>,
+    #[command(flatten)]
+    pub(crate) copies: CopyFlags,
     /// At startup, compare this member's data with that of the other members
     #[arg(
         long,
@@ -327,6 +333,8 @@ pub struct Args {
     /// The form of the log, and where it goes.
     #[command(flatten)]
     pub log: LogArgs,
+    #[command(flatten)]
+    pub(crate) audit: AuditFlags,
     /// Let `quorate demo` inject faults; only with loopback addresses
     #[cfg_attr(feature = "faults", arg(long, hide = true))]
     #[cfg_attr(not(feature = "faults"), arg(skip))]
@@ -365,9 +373,17 @@ impl Args {
     /// # Errors
     /// When they contradict each other or a URL is malformed; the message names the flag.
     pub fn config(self) -> Result<Config, ConfigError> {
+        let why = "a `Config` does not contain it, so start the node with `kv_node::run`";
         if let Some(dir) = self.wal_dir() {
-            let why = "a `Config` does not contain it, so start the node with `kv_node::run`";
             return Err(unsupported_wal_dir(&dir, why));
+        }
+        if let Some(flag) = self
+            .audit
+            .options()
+            .map(|_| "--audit-log")
+            .or(self.copies.first_given())
+        {
+            return Err(ConfigError::Invalid(flag, why.to_owned()));
         }
         Ok(self.resolve()?.0)
     }

@@ -4,7 +4,14 @@
 //! round, and one that does not respond counts as old. From then on the stores change their format and there is no way back,
 //! so a member that stops responding still counts as upgraded. A new member has to answer first.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use openraft::{alias::WatchReceiverOf, async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics};
 use parking_lot::Mutex;
@@ -26,6 +33,8 @@ pub(crate) struct Releases {
     client: ControlClient,
     /// The members that answered in the last round in which all were upgraded.
     upgraded: Arc<Mutex<BTreeSet<u64>>>,
+    /// Whether a member answered with an older protocol in the last round.
+    met_older: Arc<AtomicBool>,
 }
 
 impl Releases {
@@ -36,6 +45,7 @@ impl Releases {
             metrics: raft.server_metrics(),
             client,
             upgraded: Arc::default(),
+            met_older: Arc::default(),
         }
     }
 
@@ -44,6 +54,11 @@ impl Releases {
         let (metrics, upgraded) = (self.metrics.borrow_watched(), self.upgraded.lock());
         let mut members = metrics.membership_config.membership().nodes();
         members.all(|(id, _)| *id == metrics.id || upgraded.contains(id))
+    }
+
+    /// Whether a member is known to run an older release. One that does not respond is neither that nor upgraded.
+    pub(crate) fn are_mixed(&self) -> bool {
+        self.met_older.load(Ordering::Relaxed) && !self.are_current()
     }
 
     /// Asks the members until all are upgraded, and once more under each new leader: a member may have gone back in the
@@ -79,7 +94,9 @@ impl Releases {
             .map(|(id, member)| self.is_upgraded(**id, member))
             .collect();
         let answers = futures::future::join_all(asked).await;
-        if answers.contains(&Some(false)) {
+        let met_older = answers.contains(&Some(false));
+        self.met_older.store(met_older, Ordering::Relaxed);
+        if met_older {
             self.upgraded.lock().clear();
         } else if !answers.contains(&None) {
             *self.upgraded.lock() = others.iter().map(|(id, _)| **id).collect();

@@ -11,7 +11,10 @@ use tokio::{sync::watch, task::JoinError};
 
 use super::{
     peer::network::Network,
-    raft::{log_store::durable, snapshot_transfer::receive},
+    raft::{
+        log_store::durable,
+        snapshot_transfer::{receive, send},
+    },
 };
 use crate::{
     data_dir::{identity::Identity, storage::StorageError},
@@ -108,7 +111,10 @@ async fn fetch(
     purged: Option<u64>,
 ) -> Result<(), FetchError> {
     let mut client = network.connect(id, member)?;
-    let mut frames = client.fetch_snapshot(FetchSnapshotRequest {}).await?.into_inner();
+    let mut request = tonic::Request::new(FetchSnapshotRequest {});
+    let yes = tonic::metadata::MetadataValue::from_static("1");
+    request.metadata_mut().insert(send::PACKED_HEADER, yes);
+    let mut frames = client.fetch_snapshot(request).await?.into_inner();
     let first = frames.next().await.ok_or(FetchError::Empty)??;
     let header: SnapshotHeader = format::decode(&first.payload)?;
     if Some(header.index) < purged {

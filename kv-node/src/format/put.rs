@@ -1,14 +1,33 @@
 //! Reads commands from the log, without copying the values of puts.
 
 use bytes::Bytes;
-use kv_core::{Command, Compare, DeleteRange, Op, Put, Range, Txn};
+use kv_core::{Authorship, Caller, Command, Compare, DeleteRange, Op, Put, Range, Txn};
 use serde::Deserialize;
 
 use super::{FormatError, Record, frame};
 
-/// The numbers of [`Command::Put`] and [`Command::Txn`], with which their encodings begin.
-const PUT: u8 = 0;
-const TXN: u8 = 2;
+/// The number of [`Command::As`], with which its encoding begins.
+const AS: u8 = 5;
+/// The version of a frame with authors before its command. Only a cluster whose members all run this release writes it.
+const WITH_AUTHORS: u8 = 2;
+
+/// The first variants of [`Command`].
+#[derive(Deserialize)]
+enum WriteView<'a> {
+    Put(#[serde(borrow)] PutView<'a>),
+    DeleteRange(DeleteRange),
+    Txn(#[serde(borrow)] TxnView<'a>),
+}
+
+impl WriteView<'_> {
+    fn into_command(self, frame: &Bytes) -> Command {
+        match self {
+            WriteView::Put(put) => Command::Put(put.to_put(|part| frame.slice_ref(part))),
+            WriteView::DeleteRange(delete) => Command::DeleteRange(delete),
+            WriteView::Txn(txn) => Command::Txn(txn.into_txn(frame)),
+        }
+    }
+}
 
 /// A [`Put`] that borrows from its encoding.
 #[derive(Deserialize)]
@@ -76,18 +95,45 @@ impl TxnView<'_> {
 /// See [`FormatError`].
 pub(crate) fn decode_command(frame: &Bytes) -> Result<Command, FormatError> {
     let (version, body) = frame::open(frame)?;
-    match (version, body) {
-        (1, [PUT, put @ ..]) => {
-            let put: PutView<'_> = frame::read(put)?;
-            Ok(Command::Put(put.to_put(|part| frame.slice_ref(part))))
-        }
-        (1, [TXN, txn @ ..]) => match frame::read::<TxnView<'_>>(txn) {
-            Ok(txn) => Ok(Command::Txn(txn.into_txn(frame))),
-            // It contains another transaction, or the general way fails as well.
-            Err(_) => Command::from_body(version, body),
+    let by = |caller, command| Command::As {
+        caller,
+        command: Box::new(command),
+    };
+    let shared = match (version, body) {
+        // With its origin, see `Command::sent`.
+        (1, [AS, sent @ ..]) => match frame::read::<(Caller, u8, Caller, WriteView<'_>)>(sent) {
+            Ok((caller, AS, origin, write)) => Some(by(caller, by(origin, write.into_command(frame)))),
+            _ => None,
         },
-        _ => Command::from_body(version, body),
+        (1, _) => frame::read::<WriteView<'_>>(body)
+            .ok()
+            .map(|write| write.into_command(frame)),
+        _ => None,
+    };
+    match (shared, version) {
+        (Some(command), _) => Ok(command),
+        (None, WITH_AUTHORS) => frame::read::<(Vec<Authorship>, Command)>(body).map(|(_, command)| command),
+        (None, _) => Command::from_body(version, body),
     }
+}
+
+/// Encodes a command of a standby together with the authors of the records that it copies.
+///
+/// # Errors
+/// If it is larger than a frame.
+pub(crate) fn encode_copy(command: &Command, authors: &[Authorship]) -> Result<Bytes, FormatError> {
+    frame::seal(WITH_AUTHORS, &(authors, command))
+}
+
+/// The authors that [`encode_copy`] has added to a command.
+///
+/// # Errors
+/// See [`FormatError`].
+pub(crate) fn decode_authors(frame: &Bytes) -> Result<Vec<Authorship>, FormatError> {
+    if frame.first() != Some(&WITH_AUTHORS) {
+        return Ok(Vec::new());
+    }
+    frame::read::<(Vec<Authorship>, Command)>(frame::open(frame)?.1).map(|(authors, _)| authors)
 }
 
 #[cfg(test)]
@@ -100,7 +146,26 @@ mod tests {
         for (name, command) in samples::commands() {
             let frame = encode(&command).unwrap();
             assert_eq!(decode_command(&frame).unwrap(), command, "{name}");
+            let sent = command.sent(Caller::Anonymous, 1 << 40, "10.0.0.1".into());
+            assert_eq!(decode_command(&encode(&sent).unwrap()).unwrap(), sent, "{name}");
         }
+    }
+
+    #[test]
+    fn a_copy_with_authors_keeps_its_encoding() {
+        let command = Command::Standby(kv_core::StandbyChange::Cutover { id: 7 });
+        let author = |revision, author| Authorship {
+            revision,
+            unix_ms: 1 << 40,
+            author,
+        };
+        let (user, address) = ("ada".to_owned(), "10.0.0.1".to_owned());
+        let authors = [author(2, kv_core::Author::Client { user, address })];
+        let frame = encode_copy(&command, &authors).unwrap();
+        let kept = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/src/format/golden/copy.txt")).unwrap();
+        assert_eq!(format!("{frame:x}"), String::from_utf8_lossy(&kept).trim());
+        assert_eq!(decode_command(&frame).unwrap(), command);
+        assert_eq!(decode_authors(&frame).unwrap(), authors);
     }
 
     #[test]
@@ -122,12 +187,13 @@ mod tests {
                 Op::DeleteRange(DeleteRange::default()),
             ],
         });
+        let command = command.sent(Caller::Anonymous, 1, "10.0.0.1".into());
         let frame = encode(&command).unwrap();
         let decoded = decode_command(&frame).unwrap();
         assert_eq!(decoded, command);
         let is_shared =
             |op: &Op| matches!(op, Op::Put(put) if frame.as_ptr_range().contains(&put.value.as_ptr()));
-        let Command::Txn(txn) = decoded else {
+        let Command::Txn(txn) = decoded.bare() else {
             unreachable!()
         };
         assert_eq!(

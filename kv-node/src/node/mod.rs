@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | this one | [`Node`] |
 //! | `maintenance` | compaction, backups, alarms, comparing members |
+//! | `copies` | the archive, and following another cluster as a standby |
 //! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
 
 use std::{sync::Arc, time::Duration};
@@ -17,6 +18,7 @@ use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub(crate) mod copies;
 pub(crate) mod env;
 #[cfg(feature = "faults")]
 pub(crate) mod faults;
@@ -40,7 +42,7 @@ use crate::{
     },
     data_dir::quota::Space,
     security::auth::Authenticator,
-    telemetry::instruments::Instruments,
+    telemetry::{audit::Audit, instruments::Instruments},
     watch::Hub,
 };
 
@@ -99,6 +101,10 @@ pub(crate) struct NodeInner {
     pub(crate) space: Space,
     pub(crate) membership: Membership,
     pub(crate) instruments: Instruments,
+    pub(crate) audit: Option<Audit>,
+    pub(crate) copies: copies::Reports,
+    /// Whether it has `--standby-of`.
+    pub(crate) is_to_follow: bool,
     pub(crate) started: Instant,
     pub(crate) applying: Applying,
     pub(crate) background: TaskTracker,
@@ -123,20 +129,25 @@ impl Node {
     /// # Errors
     /// See [`ProposeError`], which says whether the command may have been executed.
     pub async fn propose(&self, command: Command, deadline: Instant) -> Result<Outcome, ProposeError> {
-        self.propose_by(Caller::Node, command, deadline).await
+        let command = self.sent(command, Caller::Node, String::new());
+        self.propose_sent(&command, deadline).await
     }
 
-    /// Like [`Node::propose`], but on behalf of a caller, whose permissions are checked when the command is applied.
+    /// The command as a caller sends it now, from an address.
+    pub(crate) fn sent(&self, command: Command, caller: Caller, address: String) -> Command {
+        self.inner.proposer.sent(command, caller, address)
+    }
+
+    /// Like [`Node::propose`], for the result of [`Node::sent`]. The caller's permissions are checked when it is applied.
     ///
     /// # Errors
     /// As [`Node::propose`].
-    pub(crate) async fn propose_by(
+    pub(crate) async fn propose_sent(
         &self,
-        caller: Caller,
-        command: Command,
+        command: &Command,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        self.inner.proposer.propose(&command.by(caller), deadline).await
+        self.inner.proposer.propose(command, deadline).await
     }
 
     /// The caller that a token belongs to; `None` if authentication is disabled, according to the locally applied
@@ -219,6 +230,11 @@ impl Node {
         self.inner.releases.are_current()
     }
 
+    /// Whether a member is known to run an older release.
+    pub(crate) fn releases_are_mixed(&self) -> bool {
+        self.inner.releases.are_mixed()
+    }
+
     /// The applied state.
     pub fn store(&self) -> &Store {
         &self.inner.store
@@ -293,6 +309,16 @@ impl Node {
         &self.inner.instruments
     }
 
+    /// The audit log, if there is one.
+    pub(crate) fn audit(&self) -> Option<&Audit> {
+        self.inner.audit.as_ref()
+    }
+
+    /// The time of day, in milliseconds since 1970.
+    pub(crate) fn unix_ms(&self) -> u64 {
+        self.inner.instruments.timeline().now_ms()
+    }
+
     /// Time since this node was started.
     pub(crate) fn uptime(&self) -> Duration {
         self.inner.started.elapsed()
@@ -359,6 +385,20 @@ impl Node {
     /// Whether the cluster copies another one and waits to be promoted, according to the locally applied state.
     pub(crate) fn is_standby(&self) -> bool {
         self.inner.store.with_state(|state| state.source().is_some())
+    }
+
+    /// Whether the cluster is new, and is about to become a standby. A write would make it a second primary instead.
+    pub(crate) fn awaits_source(&self) -> bool {
+        self.inner.is_to_follow
+            && self
+                .inner
+                .store
+                .with_state(|state| state.source().is_none() && state.is_unused())
+    }
+
+    /// Whether no member is known to be unable to apply what a standby of this release logs. One that is down must not hold up a failover.
+    pub(crate) fn can_be_standby(&self) -> bool {
+        self.inner.store.format_is_current() && !self.releases_are_mixed()
     }
 
     /// Whether this node rejects writes that grow the store, for lack of space.

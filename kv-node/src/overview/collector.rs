@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     panic::AssertUnwindSafe,
+    sync::Arc,
     time::Duration,
 };
 
@@ -10,16 +11,20 @@ use bytes::Bytes;
 use futures::{FutureExt, future::join_all};
 use kv_core::AlarmKind;
 use kv_process::panics::contained;
-use kv_proto::cluster::{Alarm, Busy, Cluster};
+use kv_proto::{
+    cluster::{Alarm, Busy, Cluster},
+    usage::Usage,
+};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
 use super::{
-    Overview, STATE,
+    Overview, STATE, copies,
     merge::{Gathered, Known, merge},
     messages::StateResponse,
     recorder::await_quorum,
+    usage,
 };
 use crate::{cluster::control::ControlError, format::types::Member};
 
@@ -45,6 +50,8 @@ pub(crate) struct Json {
     pub(crate) public: Bytes,
     /// Everything, for administrators.
     pub(crate) whole: Bytes,
+    /// The busiest clients, for administrators; `None` in the first report, when the members have only begun to count.
+    pub(crate) usage: Option<Arc<Usage>>,
 }
 
 /// The latest report, for all watchers.
@@ -98,6 +105,13 @@ struct Memory {
     silent: BTreeSet<u64>,
 }
 
+impl Memory {
+    fn usage(&self) -> Usage {
+        let responding = self.heard.iter().filter(|(id, _)| !self.silent.contains(id));
+        usage::combined(responding.map(|(_, heard)| &heard.latest.usage))
+    }
+}
+
 impl Overview {
     /// Reports about the cluster, about once a second, as long as the receiver exists. The first value may be `None`.
     pub(crate) fn watch(&self) -> watch::Receiver<Option<Json>> {
@@ -142,7 +156,7 @@ impl Overview {
     async fn collect(&self) {
         let mut metrics = self.0.node.inner.raft.server_metrics();
         let mut memory = Memory::default();
-        let mut counted_since = Instant::now();
+        let (began, mut counted_since) = (Instant::now(), Instant::now());
         let mut busiest = Vec::new();
         let mut leader = None;
         // A leader that has lost its quorum must not delay the first report.
@@ -173,12 +187,20 @@ impl Overview {
                 let report = tokio::time::timeout_at(deadline, asked).await;
                 gathered.report = report.ok().and_then(Result::ok);
             }
-            let public = Cluster {
+            let mut public = Cluster {
                 hides_busiest: true,
                 ..merge(&gathered)
             };
-            let json =
-                |report: &Cluster| Bytes::from(serde_json::to_vec(report).expect("a report is valid JSON"));
+            let of_leader = leader.and_then(|leader| memory.heard.get(&leader));
+            let copies = &of_leader
+                .map(|heard| heard.latest.copies.clone())
+                .unwrap_or_default();
+            copies::add_problems(&mut public, copies);
+            let json = |cluster: &Cluster| {
+                Bytes::from(
+                    serde_json::to_vec(&copies::Report { cluster, copies }).expect("a report is valid JSON"),
+                )
+            };
             let whole = Cluster {
                 busiest: busiest.clone(),
                 hides_busiest: false,
@@ -187,6 +209,7 @@ impl Overview {
             let both = Json {
                 public: json(&public),
                 whole: json(&whole),
+                usage: (began.elapsed() >= INTERVAL).then(|| Arc::new(memory.usage())),
             };
             self.0.collector.latest.send_replace(Some(both));
             let changed = async {

@@ -378,6 +378,20 @@ fn urgent_problems_come_with_a_command_if_one_helps() {
 }
 
 #[test]
+fn a_damaged_store_is_a_problem() {
+    let mut gathered = cluster();
+    gathered.members[1].latest.as_mut().unwrap().node.failing = vec!["damage: a wrong checksum".to_owned()];
+    let problem = &merge(&gathered).problems[0];
+    assert_eq!(problem.severity, "error");
+    assert!(
+        problem
+            .text
+            .starts_with("The store of n2 is damaged: a wrong checksum."),
+        "{problem:?}"
+    );
+}
+
+#[test]
 fn failing_backups_are_a_problem() {
     let mut gathered = cluster();
     gathered.members[1].latest.as_mut().unwrap().node.backup_failure = Some("no space left".to_owned());

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use kv_proto::cluster::{Event, Node as NodeReport};
+use kv_proto::{
+    cluster::{Event, Node as NodeReport},
+    usage::Usage,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -19,6 +22,10 @@ pub(super) struct StateResponse {
     /// Durations of requests from clients since the node began to measure.
     pub(super) writes: Durations,
     pub(super) reads: Durations,
+    /// Who has sent them lately.
+    pub(super) usage: Usage,
+    /// Only from the leader.
+    pub(super) copies: kv_proto::copies::Copies,
     pub(super) ballot: Option<LastVote>,
     /// Only from the leader: the members as it sees them, and how long they take to answer a heartbeat.
     pub(super) report: Option<Report>,

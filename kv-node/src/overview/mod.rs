@@ -11,12 +11,15 @@
 //! | `collector` | asks the members, and passes the result to all watchers |
 //! | `messages` | the messages between members |
 //! | `merge`, `problems` | combine the responses (no I/O) |
+//! | `copies` | adds the archive and the standby |
 //! | `recorder` | notes elections, changes of members and alarms in the timeline |
 //! | `sharing` | passes on the events that only one member notices |
 //! | `trace`, `order` | follow one write through the cluster |
+//! | `usage` | the busiest clients and the largest prefixes |
 //! | `lead` | transfers leadership, from any member |
 
 mod collector;
+mod copies;
 mod lead;
 mod merge;
 mod messages;
@@ -27,10 +30,11 @@ mod recorder;
 mod sharing;
 mod trace;
 mod units;
+mod usage;
 
 use std::{path::PathBuf, sync::Arc};
 
-use kv_proto::cluster::Event;
+use kv_proto::{cluster::Event, usage::Size};
 use serde::de::IgnoredAny;
 use tonic::Status;
 
@@ -68,6 +72,7 @@ struct OverviewInner {
     data_dir: PathBuf,
     free_bytes: FreeBytes,
     collector: Collector,
+    largest: usage::Largest,
 }
 
 impl Overview {
@@ -86,7 +91,13 @@ impl Overview {
             data_dir,
             free_bytes,
             collector: Collector::default(),
+            largest: usage::Largest::default(),
         }))
+    }
+
+    /// The prefixes with the most data.
+    pub(crate) async fn largest(&self) -> Vec<Size> {
+        self.0.largest.of(self.0.node.store()).await
     }
 
     /// Adds the calls that other members send.

@@ -7,6 +7,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::{
     Overview,
     messages::StateResponse,
+    problems::DAMAGE_CHECK,
     units::{micros, millis},
 };
 use crate::cluster::control::Members;
@@ -27,6 +28,11 @@ impl Overview {
             let why = check.failure?;
             Some(format!("{}: {why}", check.name))
         });
+        // Not a check of readiness, because the node still serves all other values.
+        let damage = node
+            .store()
+            .damage()
+            .map(|what| format!("{DAMAGE_CHECK}: {what}"));
         StateResponse {
             cluster_id: node.identity().cluster_id,
             node: NodeReport {
@@ -54,11 +60,13 @@ impl Overview {
                 memory_bytes: resident_bytes(),
                 pending: node.pending_proposals() as u64,
                 watches: node.hub().stats().watches as u64,
-                failing: failing.collect(),
+                failing: failing.chain(damage).collect(),
                 backup_failure: instruments.backup_failure(),
             },
             writes: instruments.writes().durations(),
             reads: instruments.reads().durations(),
+            usage: instruments.clients().usage(tokio::time::Instant::now()),
+            copies: node.copies(),
             ballot: instruments.ballot(),
             report: node.membership().autopilot(),
             round_trips_us: match status.leader == Some(node.identity().member_id) {

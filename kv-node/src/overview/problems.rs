@@ -8,6 +8,12 @@ use crate::{cluster::membership::report::MemberReport, data_dir::quota::FREE_BYT
 /// A member that is silent for less time may just be starting.
 const SILENT_MS_MIN: u64 = 5_000;
 
+/// The name under which a member reports a damaged store among its failing checks.
+pub(super) const DAMAGE_CHECK: &str = "damage";
+
+pub(super) const STANDBY: &str =
+    "This cluster is a standby: it copies another one, and rejects all other writes.";
+
 /// The state of a cluster in a sentence.
 pub(super) fn summary(cluster: &Cluster) -> String {
     let voters = count(cluster.voters, "voter");
@@ -106,7 +112,7 @@ pub(super) fn find(cluster: &Cluster, seen: &[MemberReport]) -> Vec<Problem> {
     {
         problems.push(problem(
             "warning",
-            "This cluster is a standby: it copies another one, and rejects all other writes.".to_owned(),
+            STANDBY.to_owned(),
             "When its clients can move, promote it:",
             Some("quorate migrate --from ETCD --endpoints THIS --cutover".to_owned()),
         ));
@@ -129,7 +135,7 @@ fn is_of_cluster(failing: &str, name: &str) -> bool {
     failing.split_once(": ").is_some_and(|(check, _)| check == name)
 }
 
-fn problem(severity: &str, text: String, fix: &str, command: Option<String>) -> Problem {
+pub(super) fn problem(severity: &str, text: String, fix: &str, command: Option<String>) -> Problem {
     Problem {
         severity: severity.to_owned(),
         text,
@@ -200,13 +206,7 @@ fn of_member(cluster: &Cluster, member: &Member) -> Vec<Problem> {
         .filter(|failing| !is_of_cluster(failing, "leader") && !is_of_cluster(failing, "standby"))
     {
         let (check, why) = failing.split_once(": ").unwrap_or(("", failing.as_str()));
-        let (fix, command) = unready(check, why);
-        problems.push(problem(
-            "error",
-            format!("{name} is not ready: {why}"),
-            fix,
-            command.map(str::to_owned),
-        ));
+        problems.push(of_check(name, check, why));
     }
     if let Some(why) = &node.backup_failure {
         problems.push(problem(
@@ -217,6 +217,22 @@ fn of_member(cluster: &Cluster, member: &Member) -> Vec<Problem> {
         ));
     }
     problems
+}
+
+fn of_check(name: &str, check: &str, why: &str) -> Problem {
+    if check == DAMAGE_CHECK {
+        return problem(
+            "error",
+            format!(
+                "The store of {name} is damaged: {why}. Requests that need the damaged values fail there."
+            ),
+            "Check its disk. It rebuilds its store once another voter leads. If it is the only one, do not restart it: save the keys that can be read, then restore a backup:",
+            Some("quorate snapshot restore --help".to_owned()),
+        );
+    }
+    let (fix, command) = unready(check, why);
+    let text = format!("{name} is not ready: {why}");
+    problem("error", text, fix, command.map(str::to_owned))
 }
 
 /// `; it will be replaced by n4 in 9 min`, or nothing.
@@ -308,7 +324,10 @@ fn of_alarm(cluster: &Cluster, alarm: &Alarm) -> Problem {
         ),
         _ => problem(
             "error",
-            format!("{name} has used up its quota. Writes are rejected."),
+            format!(
+                "{name} has used up its quota{}, which counts keys and values before compression. Writes are rejected.",
+                node.map_or(String::new(), |node| format!(" of {}", mib(node.quota_bytes)))
+            ),
             "The alarm ends automatically once there is space. Delete keys, raise --quota-backend-bytes, or discard old revisions and free their space:",
             node.map(free_space),
         ),

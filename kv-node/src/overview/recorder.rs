@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::{
     consensus::raft::leader::Leader,
     node::Node,
+    telemetry::audit::Line,
     telemetry::instruments::{Kind, outage_since},
 };
 
@@ -83,6 +84,16 @@ pub(crate) async fn record(node: Node, name: String) {
         let is_current =
             after.responds.is_some() || led_since.is_some_and(|since| since.elapsed() >= CATCHING_UP);
         for (kind, text) in changes(&name, &before, &after) {
+            if let Some(audit) = node.audit().filter(|_| is_current && kind == Kind::Member) {
+                // Also those that no client has asked for, such as a node that joins or is replaced.
+                let line = Line {
+                    action: "membership",
+                    detail: Some(text.clone()),
+                    outcome: "ok",
+                    ..Line::default()
+                };
+                audit.log(node.unix_ms(), line);
+            }
             if is_current || kind != Kind::Member {
                 timeline.note(kind, text);
             }

@@ -147,6 +147,8 @@ fn describe_process() {
         SLOW_READ_INDEXES,
         "Linearizable reads that waited for more than 500 ms before they could begin."
     );
+    super::audit::describe();
+    super::copies::describe();
     leases::describe();
     operations::describe();
     scrub::describe();

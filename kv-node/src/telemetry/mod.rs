@@ -6,12 +6,16 @@
 //! | --- | --- |
 //! | `metrics` | the Prometheus recorder of the process, and the metrics of disk, network and Raft |
 //! | `operations`, `leases` | counts of what the applied commands did |
+//! | `audit` | the audit log |
+//! | `copies` | how far the archive and a standby are |
 //! | `scrub` | the progress of verifying the store |
-//! | `instruments` | what the console shows: durations of requests, stages of log entries, busy keys, the timeline |
+//! | `instruments` | what the console shows: durations of requests, stages of log entries, busy keys and clients, the timeline |
 //!
 //! Metrics that need the types of the API are in `api::metrics`: calls by gRPC code, and gauges that are read from the
 //! node when the page is requested.
 
+pub(crate) mod audit;
+pub(crate) mod copies;
 pub(crate) mod instruments;
 pub(crate) mod leases;
 pub(crate) mod metrics;

@@ -18,6 +18,8 @@ mod pages;
 mod patroni;
 mod range_stream;
 mod rest;
+mod rest_watch;
+mod rewrite;
 mod standby;
 mod watch;
 mod watch_cluster;

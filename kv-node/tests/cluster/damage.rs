@@ -12,9 +12,7 @@ use super::*;
 
 /// A value that is too large for the engine's index, and does not compress.
 fn large_value() -> Bytes {
-    let next = |number: &u64| Some(number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
-    let numbers = std::iter::successors(Some(1), next);
-    numbers.take(10_000).map(|number| (number >> 56) as u8).collect()
+    noise(10_000)
 }
 
 /// Flips a byte of the large value in the value files below a directory, and returns how many copies it has found.

@@ -179,7 +179,7 @@ async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_write() {
     let cluster = Cluster::start(300).await;
     let write = put(cluster.client(cluster.leader));
     assert_eq!(
-        cluster.error_from_a_replaced_leader(write).await,
+        Box::pin(cluster.error_from_a_replaced_leader(write)).await,
         unavailable("etcdserver: request timed out, possibly due to previous leader failure")
     );
 }
@@ -196,7 +196,7 @@ async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_change_of_mem
         members.member_add(add).await.map(drop)
     };
     assert_eq!(
-        cluster.error_from_a_replaced_leader(add).await,
+        Box::pin(cluster.error_from_a_replaced_leader(add)).await,
         unavailable("etcdserver: request timed out")
     );
 }

@@ -238,11 +238,17 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
         Router::new().route("/quorate/hello", get(answer)),
     )
     .await;
+    // Both members ask once a second.
     until("the learner was asked repeatedly", || {
-        asked.load(Ordering::SeqCst) >= 3
+        asked.load(Ordering::SeqCst) >= 6
     })
     .await;
     assert!(!second.node.members_are_upgraded() && !second.node.store().format_is_current());
+
+    let undo = format!("http://{}/v1/undo?revision=2&dry_run", machines[1].client);
+    let undo = async || reqwest::Client::new().post(&undo).send().await.unwrap();
+    let refusal: Value = undo().await.json().await.unwrap();
+    assert_eq!(refusal["message"], "a member runs an older release", "{refusal}");
 
     hello.lock().unwrap()["protocol"] = json!(2);
     until("the store is upgraded", || {
@@ -250,6 +256,7 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
     })
     .await;
     assert_eq!(second.get("a").await.unwrap(), "1");
+    assert_eq!(undo().await.status(), 200);
     server.abort();
     first.stop().await;
     second.stop().await;

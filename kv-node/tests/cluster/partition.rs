@@ -127,7 +127,7 @@ async fn a_snapshot_that_is_cut_off_goes_on_where_it_was() {
         start_switched(config, &switches, port(&machines[i]))
     };
     let mut nodes = futures::future::join_all((0..3).map(start)).await;
-    let value = "v".repeat(1 << 20);
+    let value = noise(1 << 20);
     for i in 0..VALUES {
         nodes[0].put(&format!("k{i}"), &value).await;
     }

@@ -8,10 +8,11 @@ use crate::run::Outcome;
 const ACKNOWLEDGED_MIN: u64 = 20;
 
 /// Adds the violations that the checkers find to those found during the run. An undecided verdict counts as a
-/// violation.
-pub(crate) fn check(outcome: &mut Outcome, history: &[Record]) {
+/// violation. The writes of operators are not in the history, because `operators` checks them.
+pub(crate) fn check(outcome: &mut Outcome, history: &[Record], has_operators: bool) {
     let settings = Settings {
         operations_min: ACKNOWLEDGED_MIN,
+        strangers: has_operators,
         ..Settings::default()
     };
     let report = quorate_checkers::check(history, &settings);

@@ -121,6 +121,9 @@ struct Choice {
     /// Simulate a busy machine, on which no leader may be replaced
     #[arg(long, conflicts_with = "plan")]
     busy: bool,
+    /// Add clients that import, undo and revert
+    #[arg(long, conflicts_with_all = ["plan", "busy"])]
+    operators: bool,
 }
 
 impl Choice {
@@ -128,6 +131,7 @@ impl Choice {
         Ok(match &self.plan {
             Some(path) => serde_json::from_slice(&fs::read(path)?)?,
             None if self.busy => Plan::busy(self.seed, self.seconds),
+            None if self.operators => Plan::of(self.seed, self.seconds).with_operators(),
             None => Plan::of(self.seed, self.seconds),
         })
     }
@@ -222,6 +226,7 @@ fn one(plan: Plan, verbose: bool, history_path: Option<&Path>, json: bool) -> an
         .enable_time()
         .start_paused(true)
         .build()?;
+    let has_operators = plan.load.operators > 0;
     let played = catch_unwind(AssertUnwindSafe(|| {
         runtime.block_on(async { Box::pin(Run::new(plan, verbose).play()).await })
     }));
@@ -230,7 +235,7 @@ fn one(plan: Plan, verbose: bool, history_path: Option<&Path>, json: bool) -> an
         outcome.violations.insert(0, panic.replace('\n', " "));
     }
     if !history.is_empty() {
-        check(&mut outcome, &history);
+        check(&mut outcome, &history, has_operators);
     }
     if let Some(path) = history_path {
         let mut file = BufWriter::new(File::create(path)?);

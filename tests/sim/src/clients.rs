@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The timeout of a request. Longer than that of a node.
-const PATIENCE: Duration = Duration::from_secs(7);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(7);
 /// What clients have done so far.
 pub(crate) type History = Arc<Mutex<Vec<Record>>>;
 

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use kv_core::Authorship;
 use kv_node::Node;
 use parking_lot::Mutex;
 use tokio::{sync::Mutex as AsyncMutex, time::sleep};
@@ -138,10 +139,12 @@ impl Seen {
                 crc32c::crc32c_append(crc, &entry.to_bytes())
             })
         });
+        let authors = authors_of(node).map_err(|why| format!("the authors of {id:x}: {why}"))?;
         let raft = crc32c::crc32c(&point.raft);
         let ours = hashed.hash
             ^ raft.rotate_left(3)
             ^ metadata.rotate_left(7)
+            ^ authors.rotate_left(11)
             ^ (hashed.revision as u32).rotate_left(13);
         let first = *self.states.entry(point.index).or_insert(ours);
         if first == ours {
@@ -153,4 +156,15 @@ impl Seen {
             ))
         }
     }
+}
+
+/// A checksum of the authors of all revisions that are not compacted. Each of them must have one.
+fn authors_of(node: &Node) -> Result<u32, String> {
+    let revisions = node.store().compacted().max(2)..=node.store().revision();
+    let authors = node.store().authors(revisions.clone(), usize::MAX);
+    let authors = authors.map_err(|fault| fault.to_string())?;
+    if !authors.iter().map(|one| one.revision).eq(revisions) {
+        return Err("some are missing".to_owned());
+    }
+    Ok(crc32c::crc32c(&Authorship::encode(&authors)))
 }

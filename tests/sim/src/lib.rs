@@ -24,6 +24,7 @@ mod hand;
 mod host;
 mod invariants;
 mod net;
+mod operators;
 mod plan;
 mod planted;
 mod process;

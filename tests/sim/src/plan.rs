@@ -60,6 +60,9 @@ pub(crate) struct Load {
     /// Maximum time between two compactions, in milliseconds; 0 for none.
     #[serde(default)]
     pub compaction_ms_max: u64,
+    /// Number of clients that import, undo and revert.
+    #[serde(default)]
+    pub operators: u32,
 }
 
 /// A fault, and the time at which it begins.
@@ -190,6 +193,16 @@ pub(crate) struct Blow {
 }
 
 impl Plan {
+    /// The same faults, with operators. They need the whole history, and write keys that a watcher of all keys would not expect.
+    pub(crate) fn with_operators(mut self) -> Plan {
+        (
+            self.load.operators,
+            self.load.compaction_ms_max,
+            self.load.watchers,
+        ) = (3, 0, 0);
+        self
+    }
+
     /// Shortens the run so that it ends soon after the last fault.
     pub(crate) fn end_after_the_last(&mut self) {
         let end_ms = |scheduled: &Scheduled| scheduled.at_ms + scheduled.fault.duration().as_millis() as u64;
@@ -210,6 +223,7 @@ impl Plan {
             keys: random.among(1..6),
             pause_ms_max: *random.pick(&[100, 300, 1000, 3000, 8000]),
             compaction_ms_max: *random.pick(&[0, 2_000, 20_000]),
+            operators: 0,
         };
         let faults = faults(&mut random, &cluster, duration_s * 1000);
         Plan {
@@ -261,6 +275,7 @@ impl Plan {
                 keys: 5,
                 pause_ms_max: 100,
                 compaction_ms_max: 0,
+                operators: 0,
             },
             faults,
             keeps_leader: true,

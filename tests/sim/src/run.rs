@@ -17,6 +17,7 @@ use crate::{
     host::{Machine, Machines},
     invariants::Invariants,
     net::{Host, Net},
+    operators::{self, Requests},
     plan::{Fault, JOINERS_MAX, Plan},
     random::Random,
     tenants,
@@ -30,6 +31,7 @@ const SETTLE: Duration = Duration::from_secs(60);
 /// First client number of each kind.
 const TENANTS: u32 = 100;
 const WATCHERS: u32 = 200;
+const OPERATORS: u32 = 300;
 const COMPACTOR: u32 = 800;
 const READER: u32 = 900;
 /// Each watch must receive the last write within this time.
@@ -76,6 +78,7 @@ pub(crate) struct Run {
     net: Arc<Net>,
     cluster: Machines,
     history: History,
+    rewrites: Requests,
     /// The nodes to which clients send requests.
     serving: Arc<Mutex<Vec<Host>>>,
 }
@@ -96,6 +99,7 @@ impl Run {
             cluster: Arc::new(AsyncMutex::new(machines)),
             serving: Arc::new(Mutex::new((0..plan.cluster.nodes).collect())),
             history: History::default(),
+            rewrites: Requests::default(),
             trace,
             verdict,
             net,
@@ -124,6 +128,7 @@ impl Run {
             }
             if self.come_back().await {
                 self.last_event(&seen).await;
+                self.check_rewrites().await;
             }
             enough.cancel();
             while watchers.join_next().await.is_some() {}
@@ -132,6 +137,17 @@ impl Run {
         }
         let history = std::mem::take(&mut *self.history.lock());
         (self.outcome(&history), history)
+    }
+
+    async fn check_rewrites(&self) {
+        let cluster = self.cluster.lock().await;
+        let nodes = cluster.iter().filter_map(Machine::node);
+        if let Some(node) = nodes.max_by_key(|node| node.store().revision())
+            && self.plan.load.operators > 0
+            && let Err(what) = operators::check(&self.rewrites, &node)
+        {
+            self.verdict.violated(format!("rewrites: {what}"));
+        }
     }
 
     /// The latest term with a leader.
@@ -153,6 +169,10 @@ impl Run {
         }
         for number in 0..self.plan.load.tenants {
             clients.spawn(tenants::live(self.client(TENANTS + number as u32).until(&enough)));
+        }
+        for number in 0..self.plan.load.operators {
+            let client = self.client(OPERATORS + number).until(&enough);
+            clients.spawn(operators::run(client, self.rewrites.clone()));
         }
         if self.plan.load.compaction_ms_max > 0 {
             clients.spawn(self.client(COMPACTOR).until(&enough).compact());

@@ -53,6 +53,14 @@ fn seeds_hold() {
     }
 }
 
+#[test]
+fn undo_revert_and_import_hold() {
+    for seed in 30..34 {
+        let outcome = run_with(seed, 20, &["--operators"]);
+        assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
+    }
+}
+
 /// Delayed threads and slow disks must not cause an election.
 #[test]
 fn a_busy_machine_keeps_its_leader() {

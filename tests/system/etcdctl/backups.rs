@@ -74,7 +74,7 @@ fn role(number: usize) -> String {
     format!("{number:0>1024}")
 }
 
-/// Saves a backup, and checks it. Returns the number of its leaves.
+/// Saves a backup, and checks it. Returns the number of leaves in its bucket of keys.
 fn save(target: &Target, backup: &Path) -> usize {
     let mut command = Command::new(oracle::dir().join("etcdctl"));
     command.args([
@@ -88,9 +88,13 @@ fn save(target: &Target, backup: &Path) -> usize {
     assert!(output.status.success(), "{output:?}");
     let file = fs::read(backup).unwrap();
     assert_eq!(invariants::check(&file).err(), None, "{}", backup.display());
-    file.chunks_exact(4096)
-        .filter(|page| page[8..10] == [2, 0])
-        .count()
+    // Only in that bucket does the first key of a leaf have 17 bytes with an underscore in the middle.
+    let starts_with_revision = |leaf: &&[u8]| {
+        let field = |at: usize| u32::from_le_bytes(leaf[at..at + 4].try_into().unwrap()) as usize;
+        field(24) == 17 && leaf.get(16 + field(20) + 8) == Some(&b'_')
+    };
+    let leaves = file.chunks_exact(4096).filter(|page| page[8..10] == [2, 0]);
+    leaves.filter(starts_with_revision).count()
 }
 
 /// Lets etcd rewrite every page of the keys.
@@ -138,8 +142,6 @@ async fn etcd_works_with_backups_around_the_size_of_a_branch() {
         )
         .await;
     }
-    // The bucket of keys has an empty leaf now.
-    let other_leaves = save(&node, &work.path().join("empty")) - 1;
     let mut written = 0;
     // A branch holds 123 leaves.
     for leaves in [1, 123, 124, 125, 247] {
@@ -152,7 +154,7 @@ async fn etcd_works_with_backups_around_the_size_of_a_branch() {
         put(&client, "k", 1).await;
         written = leaves;
         let backup = work.path().join(format!("{leaves}-leaves"));
-        assert_eq!(save(&node, &backup) - other_leaves, leaves);
+        assert_eq!(save(&node, &backup), leaves);
         let etcd = Target::etcd_from(&backup).await;
         for number in (0..ROLES).rev().step_by(3) {
             call(

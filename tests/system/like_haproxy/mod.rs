@@ -76,5 +76,10 @@ async fn grpc() {
     let Some(stage) = Stage::new() else { return };
     let servers = [(); 2].map(|()| server(&stage, "rpc_server PORT"));
     let proxies = Proxies::start(&stage, Service::Grpc(servers.each_ref().map(|(_, port)| *port))).await;
-    proxies.compare("ask_rpc", &[]).await;
+    // HAProxy now and then loses a cancellation, so its outcome is no measure.
+    let cancellation = Difference {
+        case: "a cancellation reaches the server",
+        is_right: |ours| ours == true,
+    };
+    proxies.compare("ask_rpc", &[cancellation]).await;
 }

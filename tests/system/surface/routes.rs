@@ -33,6 +33,20 @@ pub(super) const REST: Requests = &[
     "PUT /v1/kv/a?prev 2",
     "PUT /v1/kv/%FF?prev 2",
     "DELETE /v1/kv/a?prev",
+    "PUT /v1/kv/b/c?ttl=1h 2",
+    "GET /v1/kv/a?watch",
+    "GET /v1/kv/?prefix=b&watch&prev\nLast-Event-ID: 2",
+    "POST /v1/undo?revision=2&force&dry_run",
+    "POST /v1/revert?prefix=&to=3&dry_run",
+    r#"POST /v1/import?prune {"prefix": "c/", "keys": [{"key": "c/d", "value": {"base64": "/w=="}}]}"#,
+    "GET /v1/history?key=a&values&keys=1&consistency=serializable",
+    // With a proxy, an author has both addresses.
+    "PUT /v1/kv/b/c 3\nX-Forwarded-For: 192.0.2.1",
+    "GET /v1/history?prefix=&since=1h&until=0s&limit=1",
+    "GET /v1/revision",
+    "GET /v1/revision?at=0s",
+    "GET /v1/kv/b/c?rev=0s",
+    "GET /v1/kv/b/c?rev=2999-01-01T00:00:00Z",
 ];
 /// Whether a path of the gateway exists is seen in `rpc`. These are for the fields of some responses.
 pub(super) const GATEWAY: Requests = &[
@@ -78,7 +92,9 @@ pub(super) const CONSOLE: Requests = &[
     "GET /v1/cluster",
     "GET /v1/cluster/events",
     "GET /v1/cluster/revisions",
+    "GET /v1/cluster/usage",
     "GET /v1/cluster/standby",
+    "GET /v1/cluster/changes?revision=1&index=0",
     "POST /v1/cluster/standby invalid",
     "POST /v1/cluster/trace",
     "GET /v1/cluster/autopilot",
@@ -205,6 +221,16 @@ async fn routes_and_their_fields_remain() {
     observer
         .get_once_there(&node.server, "/v1/cluster/revisions", &["[].revision"])
         .await;
+    // A node counts requests only while someone looks, so each look needs a new one.
+    let usage = async || {
+        send(&node.server, "GET", "/v1/kv/b/c", "", "").await;
+        node.server.json("/v1/cluster/usage").await
+    };
+    let route = format!("{} GET /v1/cluster/usage -> 200", node.server.process.name);
+    let awaited = [".users[].name", ".addresses[].name", ".prefixes[].name"];
+    observer
+        .fields
+        .extend(fields::once_there(&route, &awaited, usage).await);
     observer.routes.extend(rpc::methods(&node.server).await);
     observer.routes.extend(rpc::gateway_paths(&node.server).await);
 

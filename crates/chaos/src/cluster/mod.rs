@@ -3,6 +3,7 @@
 //! No process, namespace or mount outlives this process. If a node exits unexpectedly, the error contains its name
 //! and log file.
 
+mod archive;
 mod clock;
 mod command;
 mod compose;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use kv_process::child::{NodeFlags, Program, Restartable};
+use kv_process::child::{ENDS_WITH_US, NodeFlags, Program, Restartable};
 
 use super::{
     clock::Clock,
@@ -13,7 +13,10 @@ use super::{
     network::Silence,
     node::{Body, Node, Own, State, asker},
 };
-use crate::abilities::{Abilities, Cutting};
+use crate::{
+    abilities::{Abilities, Cutting},
+    minio::Minio,
+};
 
 /// The software of the nodes. Both accept the same flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,9 +27,8 @@ pub(crate) enum Software {
     Etcd,
 }
 
-/// Our nodes exit when their standard input is closed, but etcd does not. So the kernel kills etcd when this
-/// process ends.
-const ENDS_WITH_US: [&str; 3] = ["setpriv", "--pdeathsig", "KILL"];
+/// The name of the archive in its bucket.
+pub(super) const ARCHIVE: &str = "archive";
 
 /// The settings of a new cluster.
 pub(crate) struct Plan {
@@ -44,6 +46,8 @@ pub(crate) struct Plan {
     pub(crate) snapshot_count: Option<u64>,
     /// The faults that the cluster must support.
     pub(crate) abilities: Abilities,
+    /// The server of its archive, if it has one.
+    pub(crate) archive: Option<Minio>,
 }
 
 /// The program that a node runs.
@@ -82,6 +86,11 @@ impl Site {
     /// The parent directory of the nodes' data directories.
     pub(crate) fn data_dir(&self) -> PathBuf {
         self.plan.dir.join("data")
+    }
+
+    /// The server of the archive.
+    pub(crate) fn archive(&self) -> Option<&Minio> {
+        self.plan.archive.as_ref()
     }
 
     /// The path of a build's program.
@@ -142,6 +151,10 @@ impl Site {
         arguments.extend(flags.arguments());
         let snapshot_count = self.plan.snapshot_count;
         arguments.extend(snapshot_count.map(|count| format!("--snapshot-count={count}")));
+        if let Some(server) = self.archive() {
+            arguments.push(format!("--archive={}", server.url(ARCHIVE)));
+            own.process.program.environment.extend(server.variables());
+        }
         own.process.program.arguments = arguments;
         Ok(own.process.start()?)
     }

@@ -13,9 +13,9 @@ use quorate_checkers::history::{self, Record};
 use quorate_checkers::{Check, Report, Settings, Verdict};
 use serde::Serialize;
 
+use crate::fault::Injected;
 use crate::gaps::{self, Gap};
 use crate::observer::Reign;
-use crate::run::Injected;
 use crate::steadiness::Steadiness;
 use crate::workload::Counts;
 

@@ -48,7 +48,7 @@ pub(super) async fn run(
             (epoch, seen) = (now, HashMap::new());
         }
         match mix {
-            Mix::Everything => one(&mut session, &mut rng, epoch, &mut seen).await?,
+            Mix::Everything | Mix::WithoutSets => one(&mut session, &mut rng, mix, epoch, &mut seen).await?,
             Mix::Writes => drop(session.ask(addition(&session.recorder, epoch)).await?),
         }
     }
@@ -60,13 +60,14 @@ pub(super) async fn run(
 async fn one(
     session: &mut Session,
     rng: &mut StdRng,
+    mix: Mix,
     epoch: u64,
     seen: &mut HashMap<String, Option<String>>,
 ) -> anyhow::Result<()> {
     let prefix = session.recorder.prefix();
     let register = format!("{prefix}register/{epoch}/{}", rng.random_range(0..REGISTERS));
     let value = format!("v{}", session.recorder.unique());
-    let request = match rng.random_range(0..100) {
+    let request = match rng.random_range(0..if mix == Mix::WithoutSets { 81 } else { 100 }) {
         0..34 => Request::Read {
             keys: Keys::Key(register.clone()),
             serializable: rng.random_range(0..5) == 0,

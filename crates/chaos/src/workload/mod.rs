@@ -13,7 +13,7 @@ mod watcher;
 use std::time::Duration;
 
 use kv_client::Client;
-use quorate_checkers::history::{ANY, Outcome, Request};
+use quorate_checkers::history::{ANY, Keys, Outcome, Request};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
@@ -36,6 +36,8 @@ const READ_SETS_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) enum Mix {
     /// All kinds of operations on keys.
     Everything,
+    /// The same without sets, whose check needs a cluster that has lost nothing.
+    WithoutSets,
     /// Only writes, for a steady rate.
     Writes,
 }
@@ -279,5 +281,34 @@ pub(crate) async fn read_sets(endpoints: &[Endpoint], recorder: &Recorder) -> an
             }
         }
     }
+    Ok(())
+}
+
+/// Reads all keys of the run at a revision.
+///
+/// # Errors
+/// If the cluster does not answer.
+pub(crate) async fn read_all_at(
+    endpoints: &[Endpoint],
+    recorder: &Recorder,
+    revision: u64,
+) -> anyhow::Result<()> {
+    let request = Request::Read {
+        keys: Keys::Prefix(recorder.prefix().to_owned()),
+        serializable: true,
+        revision: Some(revision),
+    };
+    let mut config = config(endpoints.iter().map(|endpoint| &endpoint.url));
+    config.request_timeout = READ_SETS_WITHIN;
+    let start_ns = recorder.now_ns();
+    let mut outcome = execute::execute(&Client::new(config)?, &request).await;
+    match &mut outcome {
+        // Leases may have expired since, in revisions that the history has for other writes.
+        Outcome::Ok(answer) => answer.revision = revision,
+        Outcome::Failed(error) | Outcome::Unknown(error) => {
+            anyhow::bail!("cannot read revision {revision}: {error}")
+        }
+    }
+    recorder.take(recorder.client_number(), ANY, start_ns, request, outcome);
     Ok(())
 }

@@ -69,22 +69,34 @@ impl Builder {
         full
     }
 
+    /// Adds a frame that is already compressed, which needs [`Layout::Frames`]. Returns the blocks that are full.
+    pub(crate) fn push_frame(&mut self, frame: Frame) -> impl Iterator<Item = Draft> + use<> {
+        [self.end_frame(), self.add(frame, Layout::Frames)]
+            .into_iter()
+            .flatten()
+    }
+
     /// Ends the open blocks.
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = Draft> + use<> {
         [self.end_frame(), self.draft.take()].into_iter().flatten()
     }
 
-    /// Adds the open frame to the open block, or returns that block if the frame has to begin a new one.
     fn end_frame(&mut self) -> Option<Draft> {
         let first = self.first.take()?;
         let layout = self.layout();
         let compressor = (layout == Layout::Frames).then_some(&mut self.compressor);
-        let next = Draft {
-            first,
-            layout,
-            frames: vec![Frame::new(first, &self.entries, compressor)],
-        };
+        let frame = Frame::new(first, &self.entries, compressor);
         self.entries.clear();
+        self.add(frame, layout)
+    }
+
+    /// Adds a frame to the open block, or returns that block if the frame has to begin a new one.
+    fn add(&mut self, frame: Frame, layout: Layout) -> Option<Draft> {
+        let next = Draft {
+            first: frame.first,
+            layout,
+            frames: vec![frame],
+        };
         match &mut self.draft {
             Some(draft) if draft.has_room_for(&next) => {
                 draft.append(next);

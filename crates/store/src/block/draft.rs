@@ -59,11 +59,7 @@ impl Draft {
     pub(crate) fn last(&self, dictionaries: &Dictionaries) -> Result<Option<Revision>, Damage> {
         match self.frames.last() {
             None => Ok(None),
-            Some(frame) if frame.is_single => Ok(Some(frame.first)),
-            Some(frame) => {
-                let entries = frame.decompress(dictionaries)?;
-                entries.iter().try_fold(None, |_, entry| Ok(Some(entry?.0)))
-            }
+            Some(frame) => Ok(frame.revisions(dictionaries)?.pop()),
         }
     }
 

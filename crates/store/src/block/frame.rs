@@ -17,12 +17,12 @@ use crate::{
 
 /// A frame as it is stored.
 #[derive(Debug, Clone)]
-pub(super) struct Frame {
+pub(crate) struct Frame {
     /// No record is before it, and no record of the previous frame is at or after it.
-    pub(super) first: Revision,
+    pub(crate) first: Revision,
     /// Set only if the one record is that at `first`. A sweep then need not decompress the frame to remove it.
     pub(super) is_single: bool,
-    pub(super) coding: Coding,
+    pub(crate) coding: Coding,
     pub(super) plain_bytes: usize,
     pub(super) stored: Bytes,
 }
@@ -33,7 +33,7 @@ pub(super) struct FrameView<'a> {
     pub(super) first: Revision,
     is_single: bool,
     coding: Coding,
-    plain_bytes: usize,
+    pub(super) plain_bytes: usize,
     stored: &'a [u8],
 }
 
@@ -101,7 +101,19 @@ impl Frame {
         payload.extend_from_slice(&self.stored);
     }
 
-    pub(super) fn decompress(&self, dictionaries: &Dictionaries) -> Result<Entries, Damage> {
+    /// The revisions of its records, at least one.
+    pub(crate) fn revisions(&self, dictionaries: &Dictionaries) -> Result<Vec<Revision>, Damage> {
+        if self.is_single {
+            return Ok(vec![self.first]);
+        }
+        let entries = self.decompress(dictionaries)?;
+        if entries.bytes.is_empty() {
+            return Err(Damage("a frame without records"));
+        }
+        entries.iter().map(|entry| Ok(entry?.0)).collect()
+    }
+
+    pub(crate) fn decompress(&self, dictionaries: &Dictionaries) -> Result<Entries, Damage> {
         Ok(Entries {
             first: self.first,
             bytes: dictionaries.decompress(self.coding, &self.stored, self.plain_bytes)?,
@@ -111,14 +123,14 @@ impl Frame {
 
 /// The decompressed entries of a frame.
 #[derive(Debug, Clone)]
-pub(super) struct Entries {
+pub(crate) struct Entries {
     pub(super) first: Revision,
     pub(super) bytes: Bytes,
 }
 
 impl Entries {
     /// The revisions and encoded records, in order. Ends at the first error.
-    pub(super) fn iter(&self) -> impl Iterator<Item = Result<(Revision, &[u8]), Damage>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Result<(Revision, &[u8]), Damage>> {
         take_all(&self.bytes, |rest| take_entry(self.first, rest))
     }
 }
@@ -143,7 +155,7 @@ pub(super) fn put_entry(first: Revision, at: Revision, encoded: &[u8], entries: 
     entries.extend_from_slice(encoded);
 }
 
-fn take_entry<'a>(first: Revision, input: &mut &'a [u8]) -> Result<(Revision, &'a [u8]), Damage> {
+pub(super) fn take_entry<'a>(first: Revision, input: &mut &'a [u8]) -> Result<(Revision, &'a [u8]), Damage> {
     let at = take_revision(first, input)?;
     let length = take_varint(input)?;
     Ok((at, take_bytes(input, length)?))

@@ -10,6 +10,7 @@
 mod builder;
 mod draft;
 mod frame;
+pub(crate) mod packed;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +23,7 @@ use self::frame::{Entries, FrameView, take_all};
 pub(crate) use self::{
     builder::Builder,
     draft::Draft,
-    frame::{put_revision, take_revision},
+    frame::{Frame, put_revision, take_revision},
 };
 use crate::{
     codec::{self, Damage, Key, Layout},
@@ -76,6 +77,11 @@ impl Block {
     /// The length of its value in the engine.
     pub(crate) fn stored_bytes(&self) -> u64 {
         (codec::ENVELOPE_BYTES + self.payload.len()) as u64
+    }
+
+    /// The size of its records. Damage is left for [`Block::unpack`] to report.
+    pub(crate) fn plain_bytes(&self) -> usize {
+        self.frames().flatten().map(|frame| frame.plain_bytes).sum()
     }
 
     fn frames<'a>(&'a self) -> impl Iterator<Item = Result<FrameView<'a>, Damage>> {

@@ -96,8 +96,7 @@ impl Compressor {
         is_worth_it.then(|| (coding, Bytes::copy_from_slice(&self.output)))
     }
 
-    /// Now and then learns a dictionary, which takes about a tenth of a second, and uses it if it is better than the last one. It is
-    /// written to the engine first, so no crash keeps a block without its dictionary.
+    /// Now and then learns a dictionary, which takes about a tenth of a second, and uses it if it is better than the last one.
     pub(crate) fn learn(&mut self, engine: &dyn Engine) -> Result<(), StoreFault> {
         let number = self.dictionaries.count();
         let Some((dictionary, prepared)) =
@@ -106,14 +105,33 @@ impl Compressor {
         else {
             return Ok(());
         };
+        self.add(engine, dictionary.into(), Some(prepared))?;
+        tracing::debug!(number, "learned a dictionary");
+        Ok(())
+    }
+
+    /// Makes the dictionary of another store the newest of this one, and returns its number here.
+    pub(crate) fn adopt(&mut self, engine: &dyn Engine, dictionary: Bytes) -> Result<u32, StoreFault> {
+        let prepared = CDict::try_create(&dictionary, LEVEL);
+        self.training.start_over(self.dictionaries.count() + 1);
+        self.add(engine, dictionary, prepared)
+    }
+
+    /// The dictionary is written to the engine first, so no crash keeps a block without it.
+    fn add(
+        &mut self,
+        engine: &dyn Engine,
+        dictionary: Bytes,
+        prepared: Option<CDict<'static>>,
+    ) -> Result<u32, StoreFault> {
+        let number = self.dictionaries.count();
         let key = Key::Dictionary(number).to_bytes();
         let mut batch = Batch::default();
         batch.put(key.clone(), codec::seal(&key, &dictionary));
         engine.batch(&batch)?;
-        self.dictionaries.add(dictionary.into())?;
-        (self.newest, self.failures, self.skipping) = (Some(prepared), 0, 0);
-        tracing::debug!(number, "learned a dictionary");
-        Ok(())
+        self.dictionaries.add(dictionary)?;
+        (self.newest, self.failures, self.skipping) = (prepared, 0, 0);
+        Ok(number)
     }
 }
 
@@ -182,6 +200,18 @@ mod tests {
                 .decompress(stored[0].0, bytes, plain.len() + 1)
                 .is_err()
         );
+    }
+
+    #[test]
+    fn a_sample_of_earlier_data_does_not_displace_an_adopted_dictionary() {
+        let (theirs, engine) = (MemEngine::default(), MemEngine::default());
+        let mut source = Compressor::new(Arc::default(), SAMPLE_BYTES);
+        feed(&mut source, &theirs, (0..100).map(|number| object(2, number)));
+        let mut compressor = Compressor::new(Arc::default(), SAMPLE_BYTES);
+        feed(&mut compressor, &engine, (0..58).map(|number| object(1, number)));
+        let adopted = compressor.adopt(&engine, source.dictionaries.newest().unwrap());
+        feed(&mut compressor, &engine, (0..10).map(|number| object(2, number)));
+        assert_eq!((adopted.unwrap(), compressor.dictionaries.count()), (0, 1));
     }
 
     #[test]

@@ -76,6 +76,13 @@ impl Dictionaries {
         Ok(dictionaries)
     }
 
+    /// Reads one of an engine.
+    pub(crate) fn read(engine: &dyn Engine, number: u32) -> Result<Bytes, StoreFault> {
+        let key = Key::Dictionary(number).to_bytes();
+        let value = engine.get(&key)?.ok_or(Damage("a dictionary is missing"))?;
+        Ok(codec::unseal(&key, &value)?)
+    }
+
     pub(super) fn count(&self) -> u32 {
         u32::try_from(self.known.read().all.len()).unwrap_or(u32::MAX)
     }
@@ -84,7 +91,7 @@ impl Dictionaries {
         self.known.read().newest.clone()
     }
 
-    pub(super) fn add(&self, dictionary: Bytes) -> Result<(), Damage> {
+    pub(crate) fn add(&self, dictionary: Bytes) -> Result<(), Damage> {
         let prepared = DDict::try_create(&dictionary).ok_or(Damage("an invalid dictionary"))?;
         let mut known = self.known.write();
         known.all.push(prepared);

@@ -4,7 +4,7 @@
 //! shrinks several times as much as without, and can still be read alone. Compressing against a key's previous value would save more, but
 //! a read would then follow a chain of values, and a sweep would have to rewrite the value after each one that it removes.
 //!
-//! Every node compresses on its own. Snapshots, hashes, backups and the quota all deal with the plain records.
+//! Every node compresses on its own. Hashes, backups and the quota deal with the plain records; only snapshots carry compressed ones.
 
 mod compressor;
 mod dictionaries;

@@ -54,6 +54,11 @@ impl Training {
         self.wait_bytes = self.patience.saturating_mul(self.sample_bytes as u64);
     }
 
+    /// Drops the sample, because the store has got its newest dictionary from elsewhere, for later data than these.
+    pub(super) fn start_over(&mut self, dictionaries: u32) {
+        *self = Training::new(self.sample_bytes, dictionaries);
+    }
+
     fn is_ready(&self) -> bool {
         self.lessons.bytes.len() >= self.sample_bytes
     }

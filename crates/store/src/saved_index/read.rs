@@ -61,7 +61,7 @@ impl Dropped {
         let mut dropped = Dropped::default();
         let (from, to) = (
             Key::Dropped(Revision::default()).to_bytes(),
-            Key::FIRST_METADATA.to_bytes(),
+            Key::FIRST_AUTHORS.to_bytes(),
         );
         for pair in engine.scan((Bound::Included(&from), Bound::Excluded(&to))) {
             let (key, value) = pair?;

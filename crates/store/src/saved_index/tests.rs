@@ -1,7 +1,7 @@
 use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use kv_core::{Command, Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Range};
+use kv_core::{Caller, Command, Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Range};
 use proptest::prelude::*;
 
 use crate::{
@@ -31,7 +31,9 @@ fn open(dir: &SimDir) -> Store {
 
 fn apply(store: &Store, commands: impl IntoIterator<Item = Command>) {
     let first = store.applied().map_or(1, |point| point.index + 1);
-    let entries: Vec<_> = (first..).zip(commands.into_iter().map(Some)).collect();
+    // The keys of authors lie next to those of the index.
+    let sent = |command: Command| Some(command.sent(Caller::Anonymous, 1, "10.0.0.1".to_owned()));
+    let entries: Vec<_> = (first..).zip(commands.into_iter().map(sent)).collect();
     store.apply(&entries, Bytes::new()).unwrap();
 }
 
@@ -196,6 +198,7 @@ fn a_new_copy_leaves_nothing_of_earlier_ones() {
     assert!(store.save_index().unwrap());
     assert_eq!(of_index(), [Key::IndexPart { copy: 1, part: 0 }.to_bytes()]);
     assert!(!store.save_index_step().unwrap(), "a quiet store saves nothing");
+    assert_eq!(store.authors(0..=i64::MAX, 9).unwrap().len(), 1);
 }
 
 #[test]

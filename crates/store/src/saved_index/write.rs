@@ -92,7 +92,7 @@ fn remove(
 ) -> Result<(), EngineError> {
     let (from, to) = (
         Key::IndexPart { copy: 0, part: 0 }.to_bytes(),
-        Key::FIRST_METADATA.to_bytes(),
+        Key::FIRST_AUTHORS.to_bytes(),
     );
     engine.lengths((Bound::Included(&from), Bound::Excluded(&to)), &mut |key, _| {
         if !is_kept(key) {

@@ -6,7 +6,7 @@ use kv_core::{
     Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseExpire, LeaseGrant,
     LeaseRenew, LeaseRevoke, MetadataEntry, Op, Put, Range, SortOrder, SortTarget, Txn,
 };
-use kv_store::{Options, SledOptions, Store, SweepStep};
+use kv_store::{Options, SledOptions, SnapshotEncoding, SnapshotView, Store, SweepStep};
 use proptest::prelude::*;
 
 /// Few keys, so that commands often affect the same ones.
@@ -268,12 +268,26 @@ pub(crate) fn metadata(store: &Store) -> Vec<MetadataEntry> {
     store.with_state(|state| state.metadata().collect())
 }
 
-/// Installs a snapshot of one store in another.
+/// Installs a snapshot of one store in another, as nodes of this release do.
 pub(crate) fn transfer(from: &Store, to: &Store, chunk_bytes: usize) {
     let view = from.snapshot().expect("a view");
-    let mut install = to.begin_install(view.header().clone()).expect("begins");
-    for chunk in view.chunks(chunk_bytes) {
-        install.push(&chunk.expect("a chunk")).expect("is accepted");
+    transfer_in(SnapshotEncoding::Packed, &view, to, chunk_bytes);
+}
+
+/// Installs a view in a store, and returns the bytes that this took.
+pub(crate) fn transfer_in(
+    encoding: SnapshotEncoding,
+    view: &SnapshotView,
+    to: &Store,
+    chunk_bytes: usize,
+) -> usize {
+    let mut install = to.begin_install(view.header_in(encoding)).expect("begins");
+    let mut bytes = 0;
+    for chunk in view.chunks_in(encoding, None, chunk_bytes).expect("reads") {
+        let chunk = chunk.expect("a chunk");
+        install.push(&chunk).expect("is accepted");
+        bytes += chunk.len();
     }
     to.install(install.finish().expect("complete")).expect("installs");
+    bytes
 }

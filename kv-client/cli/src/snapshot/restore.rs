@@ -5,26 +5,37 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
+use kv_archive::Archive;
 use kv_backup::{Backup, Changes, Founder, RESTORE_FILE, etcd, etcd_log};
+use kv_client::When;
 use kv_process::{errln, private};
 
 use super::member::MemberFlags;
+use super::remote::{self, Place};
 use super::source::Source;
 use super::status::{Checked, check};
 use super::{beside, progress, put_in_place, unreadable, unwritable};
 use crate::{
+    archive::{ReadFlags, Steps},
     commands::Outcome,
     exit::{Exit, Failure},
     output::print,
     program::node_command,
     values::Grouped,
+    when_text,
 };
 
 /// Arguments of `snapshot restore`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Restore {
-    /// The backup, from a node or from etcd, also packed with gzip or zip; or the data directory of a stopped etcd
+    /// The backup, from a node or from etcd, also packed with gzip or zip, encrypted, or at a URL; the URL of an archive; or the data
+    /// directory of a stopped etcd
     file: PathBuf,
+    /// For an archive: the revision or time to go back to, such as 10m (ago) or 2026-03-01T14:30:00Z [default: the newest]
+    #[arg(long, value_name = "REVISION|TIME", value_parser = when_text::parse)]
+    to: Option<When>,
+    #[command(flatten)]
+    read: ReadFlags,
     /// Directory to create; if it exists, it must be empty [default: NAME.quorate, as for a node]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -74,8 +85,8 @@ const CLIENT_PORT: u16 = 2379;
 /// Distance between the pairs of ports that are tried.
 const PORT_STEP: usize = 100;
 
-pub(super) fn run(args: &Restore) -> Outcome {
-    let (file, founder) = (&args.file, args.member.founder()?);
+pub(super) async fn run(args: &Restore) -> Outcome {
+    let founder = args.member.founder()?;
     if args.member.lack_list() {
         errln!(
             "Without --initial-cluster, the flags that describe members have no effect here. Give them to `quorate node`."
@@ -83,22 +94,12 @@ pub(super) fn run(args: &Restore) -> Outcome {
     }
     let default_dir = || format!("{}.quorate", args.member.name()).into();
     let data_dir = &args.data_dir.clone().unwrap_or_else(default_dir);
-    let database = file.join(ETCD_DATABASE);
-    let is_directory = database.exists();
-    let file = if is_directory { &database } else { file };
-    let source = Source::open(file)?;
-    source.lock()?;
-    if is_directory && !args.skip_hash_check {
-        complete(&args.file)?;
-    }
     let unfinished = Unfinished::create(data_dir)?;
-    let checked = copy(source, file, &unfinished.part(), args.skip_hash_check)?;
-    if !(checked.has_hash || is_directory || args.skip_hash_check) {
-        return Err(Failure::usage(
-            format!("{} has no hash, so damage would not be noticed", file.display()),
-            "use a backup made by `snapshot save`, or --skip-hash-check",
-        ));
-    }
+    let checked = match remote::open(&args.file, &args.read, data_dir).await? {
+        Place::Archive(archive) => from_archive(args, &archive, data_dir, &unfinished.part()).await?,
+        Place::Copy(fetched) => from_backup(args, Some(fetched), &unfinished.part())?,
+        Place::Local => from_backup(args, None, &unfinished.part())?,
+    };
     change(args, data_dir, &checked)?;
     if let Some(founder) = &founder {
         let saved = founder.save(data_dir);
@@ -115,6 +116,54 @@ pub(super) fn run(args: &Restore) -> Outcome {
         data_dir.display()
     ))?;
     Ok(Exit::Ok)
+}
+
+/// Writes a point of an archive to `part`, durably, and checks it.
+async fn from_archive(
+    args: &Restore,
+    archive: &Archive,
+    data_dir: &Path,
+    part: &Path,
+) -> Result<Checked, Failure> {
+    let not_written = |error| unwritable(part, &error);
+    let restored = args.read.read(archive, args.to, data_dir).await?;
+    let (out, steps) = (private::create_new(part).map_err(not_written)?, Steps::new());
+    restored.write(io::BufWriter::new(&out), &|step, bytes, total| {
+        steps.show(step, bytes, total)
+    })?;
+    drop(steps);
+    out.sync_all().map_err(not_written)?;
+    errln!("Read {} from the archive", restored.reached);
+    check(out, &progress("checking")).map_err(|error| unreadable(part, error))
+}
+
+/// Copies a single backup to `part`. `fetched` is its plain copy, if it was elsewhere or encrypted.
+fn from_backup(args: &Restore, fetched: Option<File>, part: &Path) -> Result<Checked, Failure> {
+    if args.to.is_some() || args.read.timeline.is_some() {
+        return Err(Failure::usage(
+            format!(
+                "{} is a single backup, which has only one point to restore",
+                args.file.display()
+            ),
+            "--to and --timeline need the URL of an archive, such as file:///PATH",
+        ));
+    }
+    let database = args.file.join(ETCD_DATABASE);
+    let is_directory = database.exists();
+    let file = if is_directory { &database } else { &args.file };
+    let source = fetched.map_or_else(|| Source::open(file), |fetched| Source::of(Ok(fetched), file))?;
+    source.lock()?;
+    if is_directory && !args.skip_hash_check {
+        complete(&args.file)?;
+    }
+    let checked = copy(source, file, part, args.skip_hash_check)?;
+    if !(checked.has_hash || is_directory || args.skip_hash_check) {
+        return Err(Failure::usage(
+            format!("{} has no hash, so damage would not be noticed", file.display()),
+            "use a backup made by `snapshot save`, or --skip-hash-check",
+        ));
+    }
+    Ok(checked)
 }
 
 /// Copies the backup from `file` to `part`, durably, and checks the copy.
@@ -285,9 +334,15 @@ mod tests {
         file
     }
 
+    fn run(args: &Restore) -> Outcome {
+        futures::FutureExt::now_or_never(super::run(args)).expect("a local file is not waited for")
+    }
+
     fn into(file: &Path, data_dir: &Path) -> Restore {
         Restore {
             file: file.to_owned(),
+            to: None,
+            read: ReadFlags::default(),
             data_dir: Some(data_dir.to_owned()),
             bump_revision: 0,
             mark_compacted: false,

@@ -5,17 +5,21 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
+use kv_archive::{Archive, scratch_file};
 use kv_client::Client;
 use kv_process::{errln, private};
 
 use super::status::{Checked, check, show};
-use super::{beside, progress, put_in_place, unreadable, unwritable};
+use super::{beside, progress, put_in_place, remote, unreadable, unwritable};
 use crate::{commands::Outcome, exit::Failure, global::GlobalArgs};
 
 pub(super) async fn run(global: &GlobalArgs, file: &Path) -> Outcome {
     let client = Client::new(global.config())?;
     let endpoint = global.endpoints.first().map_or("", String::as_str);
-    let checked = save(&client, endpoint, file, progress).await?;
+    let checked = match remote::url_of(file) {
+        Some(url) => save_at(&client, endpoint, url).await?,
+        None => save(&client, endpoint, file, progress).await?,
+    };
     // Standard output is reserved for what scripts read.
     errln!("Snapshot saved at {}", file.display());
     if client
@@ -50,6 +54,21 @@ async fn save(
     let checked = elsewhere(move || check(File::open(part)?, &progress("checking"))).await;
     let checked = checked.map_err(|error| unreadable(&new, error))?;
     put_in_place(&new, file)?;
+    Ok(checked)
+}
+
+/// Uploads a backup once it has been checked, in the directory for temporary files.
+async fn save_at(client: &Client, endpoint: &str, url: &str) -> Result<Checked, Failure> {
+    let (object, dir) = (Archive::open(url)?, std::env::temp_dir());
+    if let Some(file) = object.local_path() {
+        // The library would let everybody read it.
+        return save(client, endpoint, file, progress).await;
+    }
+    let file = scratch_file(&dir).map_err(|error| unwritable(&dir, &error))?;
+    download(client, endpoint, &file, &dir, progress("saving")).await?;
+    let copy = file.try_clone().map_err(|error| unwritable(&dir, &error))?;
+    let checked = check(copy, &progress("checking")).map_err(|error| unreadable(Path::new(url), error))?;
+    remote::upload(file, &object).await?;
     Ok(checked)
 }
 

@@ -3,13 +3,12 @@
 //! A database begins with its length. So nothing is written before it is known to be one that fits on the disk, and a stream is
 //! cut off when it goes far beyond that length.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io::{self, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
 use kv_backup::{BackupError, Beginning, legacy};
-use kv_process::private;
 use zip::read::{ZipReadOptions, read_zipfile_from_stream_with_options};
 use zip::{ZipArchive, result::ZipResult};
 
@@ -81,7 +80,12 @@ impl Source<'_> {
                 "give a backup made by `snapshot save`",
             ));
         }
-        let opened = File::open(path).and_then(|mut file| {
+        Source::of(File::open(path), path)
+    }
+
+    /// The backup in a file that is open already. `path` is for messages.
+    pub(super) fn of(file: io::Result<File>, path: &Path) -> Result<Source<'_>, Failure> {
+        let opened = file.and_then(|mut file| {
             let found = file.metadata()?;
             Ok(Source {
                 path,
@@ -377,7 +381,9 @@ fn first_in_zip(mut head: &[u8]) -> Option<Beginning> {
 
 /// A new file in this directory of which nothing is left afterwards, and the name that it had.
 fn nameless_file(dir: &Path) -> Result<(File, PathBuf), Failure> {
-    let path = dir.join(format!("quorate-{:x}", rand::random::<u64>()));
-    let created = private::create_new(&path).and_then(|file| fs::remove_file(&path).map(|()| file));
-    Ok((created.map_err(|error| unwritable(&path, &error))?, path))
+    let path = dir.join("a temporary file");
+    Ok((
+        kv_archive::scratch_file(dir).map_err(|error| unwritable(&path, &error))?,
+        path,
+    ))
 }

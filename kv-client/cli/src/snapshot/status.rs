@@ -10,10 +10,16 @@ use kv_core::Record;
 use kv_process::errln;
 use serde_json::json;
 
-use super::{progress, source::Source, unreadable};
+use super::{
+    progress,
+    remote::{self, Place},
+    source::Source,
+    unreadable,
+};
 use crate::{
+    archive::ReadFlags,
     commands::Outcome,
-    exit::Exit,
+    exit::{Exit, Failure},
     fields::Fields,
     global::{GlobalArgs, WriteOut},
     output::{print, table},
@@ -35,8 +41,25 @@ pub(super) struct Checked {
     not_for_etcd: Vec<String>,
 }
 
-pub(super) fn run(global: &GlobalArgs, file: &Path) -> Outcome {
-    let plain = Source::open(file)?.into_plain_file()?;
+pub(super) async fn run(global: &GlobalArgs, file: &Path) -> Outcome {
+    let read = ReadFlags {
+        identity: std::env::var_os("QUORATE_IDENTITY")
+            .filter(|file| !file.is_empty())
+            .map(Into::into),
+        timeline: None,
+    };
+    let source = match remote::open(file, &read, &std::env::temp_dir()).await? {
+        Place::Local => Source::open(file)?,
+        Place::Copy(copy) => Source::of(Ok(copy), file)?,
+        Place::Archive(archive) => {
+            return Err(Failure::new(
+                Exit::Other,
+                format!("there is no backup at {archive}"),
+                "for an archive, use `archive list`",
+            ));
+        }
+    };
+    let plain = source.into_plain_file()?;
     let checked = check(plain, &progress("checking")).map_err(|error| unreadable(file, error))?;
     if !checked.not_for_etcd.is_empty() {
         let users = kv_process::plain::Plain(checked.not_for_etcd.join(", "));

@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     api::{
+        accounting::Account,
         calls::Api,
         errors::{ApiError, Executed},
         session::Session,
@@ -69,9 +70,13 @@ impl AuthService {
         let pb::AuthenticateRequest { name, password } = request;
         let (store, authenticator) = (self.0.node().store(), self.0.node().authenticator());
         let outdated = authenticator.outdated_hash(store, &name, &password);
-        let token = authenticator
-            .login(store, from, name.clone(), password.clone())
-            .await?;
+        let login = authenticator.login(store, from, name.clone(), password.clone());
+        let token = login.await.map_err(ApiError::from).inspect_err(|refused| {
+            // People type their password as the name, so only that of a user is logged.
+            let user = Some(name.as_str()).filter(|name| store.auth(|auth| auth.user(name).is_some()));
+            let node = self.0.node();
+            Account { node, user, from }.log("login", Some(refused), |_| {});
+        })?;
         if let Some(old) = outdated {
             kv_process::spawn(rehash(self.0.clone(), from, name, password, old));
         }

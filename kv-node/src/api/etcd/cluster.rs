@@ -8,7 +8,7 @@ use kv_proto::{
 use tonic::{Request, Response, Status};
 
 use crate::{
-    api::{calls::Api, errors::ApiError},
+    api::{calls::Api, errors::ApiError, session::Session},
     cluster::{
         membership::rules::{Change, Changed},
         status::MemberInfo,
@@ -48,16 +48,36 @@ impl ClusterService {
         })
     }
 
-    async fn change(&self, change: Change) -> Result<Changed, ApiError> {
-        Ok(self.0.node().change_members(change, self.0.deadline()).await?)
+    async fn change(&self, session: Session, method: Method, change: Change) -> Result<Changed, ApiError> {
+        let detail = match &change {
+            Change::Add { peer_urls, .. } => peer_urls.join(","),
+            Change::Update { id, peer_urls } => format!("member {id:x} at {}", peer_urls.join(",")),
+            Change::Remove { id } | Change::Promote { id } | Change::Leave { id, .. } => {
+                format!("member {id:x}")
+            }
+        };
+        // For the name in the audit log. The guard has checked the caller.
+        let _ = session.caller().await;
+        let changed = self.0.node().change_members(change, self.0.deadline()).await;
+        let changed = changed.map_err(ApiError::from);
+        session
+            .account()
+            .log(method.name(), changed.as_ref().err(), |line| {
+                line.detail = Some(kv_tls::secrets::hide(&detail).to_string());
+            });
+        changed
     }
 
-    async fn member_add(&self, request: pb::MemberAddRequest) -> Result<pb::MemberAddResponse, ApiError> {
+    async fn member_add(
+        &self,
+        session: Session,
+        request: pb::MemberAddRequest,
+    ) -> Result<pb::MemberAddResponse, ApiError> {
         let add = Change::Add {
             peer_urls: request.peer_ur_ls,
             is_learner: request.is_learner,
         };
-        let Changed { id, members } = self.change(add).await?;
+        let Changed { id, members } = self.change(session, Method::MemberAdd, add).await?;
         let members = all(members);
         Ok(pb::MemberAddResponse {
             header: self.header(),
@@ -68,9 +88,12 @@ impl ClusterService {
 
     async fn member_remove(
         &self,
+        session: Session,
         request: pb::MemberRemoveRequest,
     ) -> Result<pb::MemberRemoveResponse, ApiError> {
-        let Changed { members, .. } = self.change(Change::Remove { id: request.id }).await?;
+        let Changed { members, .. } = self
+            .change(session, Method::MemberRemove, Change::Remove { id: request.id })
+            .await?;
         Ok(pb::MemberRemoveResponse {
             header: self.header(),
             members: all(members),
@@ -79,13 +102,14 @@ impl ClusterService {
 
     async fn member_update(
         &self,
+        session: Session,
         request: pb::MemberUpdateRequest,
     ) -> Result<pb::MemberUpdateResponse, ApiError> {
         let update = Change::Update {
             id: request.id,
             peer_urls: request.peer_ur_ls,
         };
-        let Changed { members, .. } = self.change(update).await?;
+        let Changed { members, .. } = self.change(session, Method::MemberUpdate, update).await?;
         Ok(pb::MemberUpdateResponse {
             header: self.header(),
             members: all(members),
@@ -94,9 +118,12 @@ impl ClusterService {
 
     async fn member_promote(
         &self,
+        session: Session,
         request: pb::MemberPromoteRequest,
     ) -> Result<pb::MemberPromoteResponse, ApiError> {
-        let Changed { members, .. } = self.change(Change::Promote { id: request.id }).await?;
+        let Changed { members, .. } = self
+            .change(session, Method::MemberPromote, Change::Promote { id: request.id })
+            .await?;
         Ok(pb::MemberPromoteResponse {
             header: self.header(),
             members: all(members),
@@ -119,7 +146,10 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
         let call = self.0.metrics().call(Method::MemberAdd);
-        call.end(self.member_add(request.into_inner()).await)
+        call.end(
+            self.member_add(self.0.session(&request), request.into_inner())
+                .await,
+        )
     }
 
     async fn member_remove(
@@ -127,7 +157,10 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
         let call = self.0.metrics().call(Method::MemberRemove);
-        call.end(self.member_remove(request.into_inner()).await)
+        call.end(
+            self.member_remove(self.0.session(&request), request.into_inner())
+                .await,
+        )
     }
 
     async fn member_update(
@@ -135,7 +168,10 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
         let call = self.0.metrics().call(Method::MemberUpdate);
-        call.end(self.member_update(request.into_inner()).await)
+        call.end(
+            self.member_update(self.0.session(&request), request.into_inner())
+                .await,
+        )
     }
 
     async fn member_promote(
@@ -143,6 +179,9 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
         let call = self.0.metrics().call(Method::MemberPromote);
-        call.end(self.member_promote(request.into_inner()).await)
+        call.end(
+            self.member_promote(self.0.session(&request), request.into_inner())
+                .await,
+        )
     }
 }

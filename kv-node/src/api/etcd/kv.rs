@@ -53,7 +53,7 @@ impl KvService {
     }
 
     async fn put(&self, session: &Session, request: pb::PutRequest) -> Result<pb::PutResponse, ApiError> {
-        self.0.check_size(request.encoded_len())?;
+        session.check_size(request.encoded_len()).await?;
         let (revision, response) = session.propose(Command::Put(convert::put(request))).await?;
         convert::put_response(self.0.header(revision), response)
     }
@@ -64,7 +64,7 @@ impl KvService {
         claim: &mut Claim,
         request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, ApiError> {
-        self.0.check_size(request.encoded_len())?;
+        session.check_size(request.encoded_len()).await?;
         let command = Command::DeleteRange(convert::delete_range(request));
         session.reserve(claim, &command).await?;
         let (revision, response) = session.propose(command).await?;
@@ -84,7 +84,7 @@ impl KvService {
         let (revision, response) = if txn.is_read_only() {
             session.read_txn(claim, txn, consistency).await?
         } else {
-            self.0.check_size(size)?;
+            session.check_size(size).await?;
             planted!("txn-compares-early" => let txn = crate::api::planted::compared(session, txn).await?);
             let command = Command::Txn(txn);
             session.reserve(claim, &command).await?;

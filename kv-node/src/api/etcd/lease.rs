@@ -27,7 +27,11 @@ const RENEWALS_MAX: usize = 256;
 pub(super) struct LeaseService(pub(super) Api);
 
 /// Grants a lease, with a random ID if `id` is 0. Returns the revision, the ID and the TTL in seconds.
-pub(super) async fn grant(session: &Session, id: i64, ttl_s: i64) -> Result<(i64, i64, i64), ApiError> {
+pub(in crate::api) async fn grant(
+    session: &Session,
+    id: i64,
+    ttl_s: i64,
+) -> Result<(i64, i64, i64), ApiError> {
     let mut tries = 0..ID_TRIES;
     loop {
         let chosen = if id == 0 {

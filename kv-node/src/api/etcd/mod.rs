@@ -6,7 +6,7 @@ pub(super) mod convert;
 mod election;
 mod kv;
 mod kv_fast_path;
-mod lease;
+pub(super) mod lease;
 mod lock;
 mod lock_queue;
 mod maintenance;

@@ -35,6 +35,12 @@ info:
     Any route can refuse a browser: with 403 `another_origin` unless `--cors` allows the page, and with 421 `unknown_host` unless
     the host name is the node's own or in `--host-whitelist`.
 
+    ### Times
+
+    Below `/v1`, a time can stand for the revision that was the current one then: a time ago (`10m`, `2d12h`), RFC 3339
+    (`2026-03-01T14:30:00Z`), or seconds since 1970 (`@1772375400`). A time more than a minute ahead gets 400 `future_time`, and
+    one whose revision is not known gets 410 `time_unknown`. Looking up a time needs a quorum, even for a serializable read.
+
     ### Limits
 
     A key and its value may have `--max-request-bytes` together (1.5 MiB by default). A request, including the upload of its body,
@@ -81,13 +87,15 @@ paths:
         - {$ref: "#/components/parameters/rev"}
         - {$ref: "#/components/parameters/consistency"}
         - {$ref: "#/components/parameters/Quorate-Consistency"}
+        - {$ref: "#/components/parameters/watch"}
+        - {$ref: "#/components/parameters/Last-Event-ID"}
         - name: If-None-Match
           in: header
           description: ETags of values that the client already has.
           schema: {type: string}
       responses:
         "200":
-          description: The value.
+          description: The value; with `watch`, its changes, without these headers.
           headers:
             ETag: {$ref: "#/components/headers/ETag"}
             Quorate-Revision: {$ref: "#/components/headers/Quorate-Revision"}
@@ -95,7 +103,7 @@ paths:
             Quorate-Create-Revision: {description: The revision that created the key., required: true, schema: {type: integer}}
             Quorate-Version: {description: The number of writes since then., required: true, schema: {type: integer}}
             Quorate-Lease: {description: "The ID of its lease, if it has one.", schema: {type: integer}}
-          content: {application/octet-stream: {}}
+          content: {application/octet-stream: {}, text/event-stream: {}}
         "304": {description: The key still has an ETag of `If-None-Match`.}
         "404": {$ref: "#/components/responses/KeyNotFound"}
         "400": {$ref: "#/components/responses/BadRequest"}
@@ -114,6 +122,10 @@ paths:
       parameters:
         - {$ref: "#/components/parameters/prev"}
         - {$ref: "#/components/parameters/If-Match"}
+        - name: ttl
+          in: query
+          description: "Delete the key after this time, such as `30s` or `1h`. It gets a new lease, whose ID is in the header `Quorate-Lease`."
+          schema: {type: string}
         - name: If-None-Match
           in: header
           description: Write only if the key does not exist. Cannot be combined with `If-Match`.
@@ -208,15 +220,18 @@ paths:
         - {$ref: "#/components/parameters/rev"}
         - {$ref: "#/components/parameters/consistency"}
         - {$ref: "#/components/parameters/Quorate-Consistency"}
+        - {$ref: "#/components/parameters/watch"}
+        - {$ref: "#/components/parameters/Last-Event-ID"}
       responses:
         "200":
-          description: A page; with `delimiter`, a level.
+          description: A page; with `delimiter`, a level; with `watch`, the changes.
           headers:
             Quorate-Revision: {$ref: "#/components/headers/Quorate-Revision"}
           content:
             application/json:
               schema:
                 oneOf: [{$ref: "#/components/schemas/Page"}, {$ref: "#/components/schemas/Level"}]
+            text/event-stream: {}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
@@ -224,6 +239,210 @@ paths:
         "429": {$ref: "#/components/responses/TooManyRequests"}
         "503": {$ref: "#/components/responses/Unavailable"}
         "504": {$ref: "#/components/responses/TimedOut"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/history:
+    get:
+      operationId: getHistory
+      tags: [Keys]
+      summary: Show who changed keys, and when
+      description: >-
+        Lists the revisions that wrote any of the keys, the newest first. A page has fewer than `limit` revisions if they could list
+        more than 20,000 keys, and ends early once its values reach 4 MiB.
+      x-access: keys
+      parameters:
+        - name: key
+          in: query
+          description: The key. Either this or `prefix` is needed.
+          schema: {type: string, minLength: 1}
+          example: greeting
+        - name: prefix
+          in: query
+          description: All keys that begin with these bytes.
+          schema: {type: string}
+        - name: since
+          in: query
+          description: Only this revision and later ones, or only those after this time.
+          schema: {anyOf: [{type: integer, format: int64, minimum: 1}, {type: string}]}
+        - name: until
+          in: query
+          description: Only up to this revision or time. For the next page, the `next` of the previous one.
+          schema: {anyOf: [{type: integer, format: int64, minimum: 1}, {type: string}]}
+        - name: limit
+          in: query
+          description: The number of revisions on a page.
+          schema: {type: integer, minimum: 1, maximum: 1000, default: 100}
+        - name: keys
+          in: query
+          description: The number of keys that each revision lists. The others are only counted.
+          schema: {type: integer, minimum: 0, maximum: 20000, default: 100}
+        - name: values
+          in: query
+          description: Add the values before and after each change.
+          allowEmptyValue: true
+          schema: {type: boolean}
+        - {$ref: "#/components/parameters/consistency"}
+        - {$ref: "#/components/parameters/Quorate-Consistency"}
+      responses:
+        "200":
+          description: A page.
+          content: {application/json: {schema: {$ref: "#/components/schemas/History"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "410": {$ref: "#/components/responses/TimeUnknown"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/revision:
+    get:
+      operationId: getRevision
+      tags: [Keys]
+      summary: Find the revision of a time, or the time of a revision
+      description: The routes below `/v3` and gRPC take only revisions; this one gives the revision to send them.
+      x-access: user
+      parameters:
+        - name: at
+          in: query
+          description: A time or a revision; by default, the current revision.
+          schema: {anyOf: [{type: integer, format: int64, minimum: 1}, {type: string}]}
+          example: 0s
+      responses:
+        "200":
+          description: The revision that was the current one then.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Moment"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "410": {$ref: "#/components/responses/TimeUnknown"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/undo:
+    post:
+      operationId: undoRevision
+      tags: [Keys]
+      summary: Reverse one revision
+      description: >-
+        The keys that it wrote become what they were before it, in one new revision. Keys whose lease has ended are left out.
+      x-access: keys
+      parameters:
+        - name: revision
+          in: query
+          required: true
+          description: "The revision, or a time for the last one until then."
+          schema: {anyOf: [{type: integer, format: int64, minimum: 1}, {type: string}]}
+          example: 2
+        - name: force
+          in: query
+          description: Also overwrite keys that have changed since.
+          allowEmptyValue: true
+          schema: {type: boolean}
+        - {$ref: "#/components/parameters/dry_run"}
+        - {$ref: "#/components/parameters/previewed"}
+      responses:
+        "200":
+          description: What has changed, or would change.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Report"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "409": {$ref: "#/components/responses/Changed"}
+        "410": {$ref: "#/components/responses/HistoryCompacted"}
+        "413": {$ref: "#/components/responses/TooManyChanges"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        "507": {$ref: "#/components/responses/NoSpace"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/revert:
+    post:
+      operationId: revertKeys
+      tags: [Keys]
+      summary: Make keys what they were at a revision or time
+      description: >-
+        Writes one new revision. Keys that did not exist then are deleted, and keys whose lease has ended are left out.
+      x-access: keys
+      parameters:
+        - name: key
+          in: query
+          description: The key. Either this or `prefix` is needed.
+          schema: {type: string, minLength: 1}
+          example: greeting
+        - name: prefix
+          in: query
+          description: All keys that begin with these bytes.
+          schema: {type: string}
+        - name: to
+          in: query
+          required: true
+          description: The revision or time to go back to.
+          schema: {anyOf: [{type: integer, format: int64, minimum: 1}, {type: string}]}
+          example: 2
+        - {$ref: "#/components/parameters/dry_run"}
+        - {$ref: "#/components/parameters/previewed"}
+      responses:
+        "200":
+          description: What has changed, or would change.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Report"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "409": {$ref: "#/components/responses/Changed"}
+        "410": {$ref: "#/components/responses/HistoryCompacted"}
+        "413": {$ref: "#/components/responses/TooManyChanges"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        "507": {$ref: "#/components/responses/NoSpace"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/import:
+    post:
+      operationId: importKeys
+      tags: [Keys]
+      summary: Write many keys in one revision
+      description: >-
+        Keys that already have their value are not written, and those with a lease keep it.
+      x-access: keys
+      parameters:
+        - name: prune
+          in: query
+          description: Also delete the other keys that begin with the `prefix` of the body, unless they have a lease.
+          allowEmptyValue: true
+          schema: {type: boolean}
+        - name: exact
+          in: query
+          description: With `prune`, the `prefix` stands for one key, and not for all that begin with it.
+          allowEmptyValue: true
+          schema: {type: boolean}
+        - {$ref: "#/components/parameters/dry_run"}
+        - {$ref: "#/components/parameters/previewed"}
+      requestBody:
+        required: true
+        description: What `quorate export` prints.
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/Dump"}
+            example: {keys: [{key: greeting, value: hello}]}
+      responses:
+        "200":
+          description: What has changed, or would change.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Report"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "409": {$ref: "#/components/responses/Changed"}
+        "410": {$ref: "#/components/responses/HistoryCompacted"}
+        "413": {$ref: "#/components/responses/TooManyChanges"}
+        "429": {$ref: "#/components/responses/TooManyRequests"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        "507": {$ref: "#/components/responses/NoSpace"}
         default: {$ref: "#/components/responses/OtherProblem"}
 
   /v1/cluster:
@@ -290,6 +509,22 @@ paths:
         "503": {$ref: "#/components/responses/Unavailable"}
         default: {$ref: "#/components/responses/OtherProblem"}
 
+  /v1/cluster/usage:
+    get:
+      operationId: getUsage
+      tags: [Cluster]
+      summary: Show the busiest users, addresses and prefixes, and the largest prefixes
+      description: Members count only while someone looks, so the first response can take a few seconds.
+      x-access: root
+      responses:
+        "200":
+          description: Up to ten of each.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Usage"}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
   /v1/cluster/leader/{id}:
     post:
       operationId: transferLeadership
@@ -333,6 +568,38 @@ paths:
         "507": {$ref: "#/components/responses/NoSpace"}
         default: {$ref: "#/components/responses/OtherProblem"}
 
+  /v1/cluster/changes:
+    get:
+      operationId: getChanges
+      tags: [Cluster]
+      summary: Read the changes after a position; only for standbys
+      description: Waits up to 250 ms for a new revision, and returns about 4 MiB of keys and values at most.
+      x-access: root
+      parameters:
+        - name: revision
+          in: query
+          required: true
+          description: The last revision that the caller has.
+          schema: {type: integer, format: int64}
+        - name: index
+          in: query
+          required: true
+          description: The position up to which it has leases, users and roles, from the previous response; 0 to get all of them.
+          schema: {type: integer, minimum: 0}
+      responses:
+        "200":
+          description: The changes, in the internal format of the node's release; nothing if some of them are compacted.
+          content: {application/octet-stream: {schema: {type: string, format: binary}}}
+        "409":
+          description: "`no_changes`: the cluster is a standby that is still copying a full backup, or its store cannot be read."
+          content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/TimedOut"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
   /v1/cluster/standby:
     get:
       operationId: getStandby
@@ -351,7 +618,7 @@ paths:
     post:
       operationId: changeStandby
       tags: [Cluster]
-      summary: Change a standby; only for `quorate migrate`
+      summary: Change a standby; only for `quorate migrate`, `quorate standby` and standbys
       x-access: root
       requestBody:
         description: A change of up to 31 MiB, in the internal format of the node's release.
@@ -362,7 +629,7 @@ paths:
           description: The state of the copy after the change.
           content: {application/json: {schema: {$ref: "#/components/schemas/Standby"}}}
         "409":
-          description: "`not_standby`, `not_empty`, `other_revision`, `other_cutover`: the change does not fit the cluster's state."
+          description: "`not_standby`, `not_empty`, `other_revision`, `other_cutover`: the change does not fit the cluster's state. `not_upgraded`: a member runs an older release."
           content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthorized"}
@@ -504,11 +771,35 @@ components:
       description: The token from `POST /v3/auth/authenticate`. Only needed while authentication is enabled.
 
   parameters:
+    watch:
+      name: watch
+      in: query
+      description: >-
+        Follow the changes as server-sent events, from `rev` or from now on. The data of each is an `Item` with a `type` of `put` or
+        `delete`. Of the other parameters, only `prefix` and `consistency` apply, and `prev`, which adds the previous `Item`.
+      allowEmptyValue: true
+      schema: {type: boolean}
+    Last-Event-ID:
+      name: Last-Event-ID
+      in: header
+      description: With `watch`, continue after the event with this ID.
+      schema: {type: string}
+    dry_run:
+      name: dry_run
+      in: query
+      description: Only report what would change.
+      allowEmptyValue: true
+      schema: {type: boolean}
+    previewed:
+      name: previewed
+      in: query
+      description: The `revision` of a dry run. Nothing changes if one of the keys has been written since.
+      schema: {type: integer, format: int64, minimum: 1}
     rev:
       name: rev
       in: query
-      description: Read at this revision instead of the current one.
-      schema: {type: integer, format: int64, minimum: 1}
+      description: Read at this revision or time instead of now. A watch begins with this revision, or after this time.
+      schema: {anyOf: [{type: integer, format: int64, minimum: 1}, {type: string}]}
     consistency:
       name: consistency
       in: query
@@ -567,7 +858,7 @@ components:
 
   responses:
     BadRequest:
-      description: The request is invalid, and `message` says why. Unknown and repeated query parameters are errors below `/v1/kv`.
+      description: The request is invalid, and `message` says why. Unknown and repeated query parameters are errors in the routes for keys.
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     Unauthorized:
       description: "`user_empty`, `invalid_auth_token`, `old_auth_revision`: the token is missing or no longer valid. Log in again."
@@ -582,7 +873,19 @@ components:
       description: "`body_timed_out`: the body did not arrive in time."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     Compacted:
-      description: "`compacted`: the revision no longer exists. Start a list again from its first page."
+      description: "`compacted`: the revision no longer exists; start a list again from its first page. `time_unknown`: the revision of that time is not known."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    Changed:
+      description: "`changed`: the message names a key that has changed since. `not_upgraded`: a member may run an older release."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    HistoryCompacted:
+      description: "`history_compacted`: the message names the oldest revision left. `time_unknown`: the revision of that time is not known."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    TimeUnknown:
+      description: "`time_unknown`: the revision of that time is compacted, or has no recorded time. The message names the oldest known time."
+      content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+    TooManyChanges:
+      description: "`too_many_changes`, or a single key and value are too large."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     PreconditionFailed:
       description: "`precondition_failed`: the condition does not hold. `mod_revision` is that of the key."
@@ -689,6 +992,105 @@ components:
         version: {type: integer, format: int64, description: "The number of writes since it was created."}
         lease: {type: integer, format: int64, description: "The ID of its lease."}
 
+    Dump:
+      description: Keys with their values.
+      type: object
+      required: [keys]
+      properties:
+        prefix: {description: "The prefix of all keys, as text or `Base64`.", anyOf: [{type: [string, "null"]}, {$ref: "#/components/schemas/Base64"}]}
+        revision: {type: [integer, "null"], format: int64, description: "The revision that was exported. It is ignored."}
+        keys: {type: array, items: {$ref: "#/components/schemas/Entry"}}
+
+    Entry:
+      description: A key with its value, each as text or `Base64`.
+      type: object
+      required: [key, value]
+      properties:
+        key: {anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
+        value: {anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
+
+    Base64:
+      description: Bytes that are not text.
+      type: object
+      required: [base64]
+      properties:
+        base64: {type: string, format: byte}
+
+    Report:
+      description: What an undo, revert or import has changed, or would change.
+      type: object
+      required: [revision, applied, created, updated, deleted, left_out, changes]
+      properties:
+        revision: {type: integer, format: int64, description: "The revision that it wrote, or else the one that it looked at."}
+        applied: {type: boolean, description: "False for a dry run, and if nothing changes."}
+        created: {type: integer, format: int64, description: "The number of keys that are created."}
+        updated: {type: integer, format: int64, description: "The number of keys that get another value or lease."}
+        deleted: {type: integer, format: int64, description: "The number of keys that are deleted."}
+        left_out: {type: integer, format: int64, description: "The number of keys whose lease has ended."}
+        changes: {type: array, items: {$ref: "#/components/schemas/Change"}, description: "The first 100 of these keys."}
+
+    Change:
+      description: What happens to a key. The key and its values are text or `Base64`.
+      type: object
+      required: [action, key]
+      properties:
+        action: {type: string, enum: [create, update, delete, leave_out]}
+        key: {anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
+        before: {anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
+        after: {anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
+        cut: {type: boolean, description: "Whether one of them is shortened here: to 2 KiB, or a value in a history to 64 KiB, or to nothing if its page is full."}
+
+    History:
+      description: A page of the history of some keys.
+      type: object
+      required: [revision, compacted, revisions]
+      properties:
+        revision: {type: integer, format: int64, description: "The current revision."}
+        compacted:
+          type: integer
+          format: int64
+          description: "The revision of the last compaction, or 0. Below it, only the last write of each key that existed then is left."
+        revisions: {type: array, items: {$ref: "#/components/schemas/Revision"}, description: "The newest first."}
+        next: {type: integer, format: int64, description: "`until` for the next page, if there is one."}
+
+    Revision:
+      description: What one revision did to the keys that were asked for.
+      type: object
+      required: [revision, time, unix_ms, author, created, updated, deleted, changes]
+      properties:
+        revision: {type: integer, format: int64, description: "Its number."}
+        time: {type: [string, "null"], description: "By the leader's clock, in RFC 3339; null if it is not known."}
+        unix_ms: {type: [integer, "null"], format: int64, description: "The same in milliseconds since 1970."}
+        author: {$ref: "#/components/schemas/Author"}
+        created: {type: integer, format: int64, description: "The number of keys that it created."}
+        updated: {type: integer, format: int64, description: "The number of existing keys that it wrote."}
+        deleted: {type: integer, format: int64, description: "The number of keys that it deleted."}
+        changes:
+          type: array
+          items: {$ref: "#/components/schemas/Change"}
+          description: "The first of these keys. They have `before` and `after` only with `values`, and unless those are compacted."
+
+    Author:
+      description: Who wrote a revision.
+      type: object
+      required: [kind]
+      properties:
+        kind: {type: string, description: "`client`, `lease` if one has expired, `node` for the cluster itself, or `unknown`."}
+        user: {type: string, description: "The user, if the client has authenticated."}
+        address: {type: string, description: "The IP address of the client. Only callers with the role root get it."}
+        through:
+          type: string
+          description: "The proxy that named `address` in `X-Forwarded-For`. Any client can send that header, so only this address is certain."
+        lease: {type: string, description: "The ID of the lease, in hexadecimal."}
+
+    Moment:
+      description: A revision with its time.
+      type: object
+      required: [revision, time]
+      properties:
+        revision: {type: integer, format: int64, description: "Its number."}
+        time: {type: [string, "null"], description: "When it was written, in RFC 3339; null if that is not known."}
+
     Page:
       description: A page of a list.
       type: object
@@ -761,6 +1163,41 @@ components:
         timeline: {type: array, items: {$ref: "#/components/schemas/Event"}, description: "The newest first."}
         busiest: {type: array, items: {$ref: "#/components/schemas/BusyPrefix"}, description: "The prefixes with the most writes."}
         hides_busiest: {type: boolean, description: "Whether `busiest` is empty because the caller lacks the role root."}
+        archive: {$ref: "#/components/schemas/ArchiveState"}
+        standby: {$ref: "#/components/schemas/StandbyState"}
+
+    ArchiveState:
+      description: How far the archive is. Only if the leader has `--archive`.
+      type: object
+      required: [url, timeline, revision, lag_ms, backup_unix_ms, gap, error]
+      properties:
+        url: {type: string}
+        timeline: {type: [integer, "null"], description: "The timeline of this cluster, once it is known."}
+        revision: {type: [integer, "null"], format: int64, description: "The last revision that the archive has."}
+        lag_ms: {type: integer, format: int64, description: "For how long it has been lacking something."}
+        backup_unix_ms:
+          type: [integer, "null"]
+          format: int64
+          description: When the full backup was taken that a restore would begin with. Without one, `revision` cannot be restored yet.
+        gap:
+          type: [array, "null"]
+          items: {type: integer, format: int64}
+          description: The first and the last of the revisions that were compacted before this leader could upload them.
+        error: {type: [string, "null"], description: "Why the last attempt to upload or to tidy up has failed."}
+
+    StandbyState:
+      description: The part of the cluster in a pair of primary and standby. Only if the leader has `--standby-of`, or another cluster has taken over.
+      type: object
+      required: [state, of, revision, source_revision, complete_unix_ms, lag_ms, error, promotion_error]
+      properties:
+        state: {type: string, description: "`seeding`, `following`, `promoting`, `primary`, `fenced` or `diverged`."}
+        of: {type: [string, "null"], description: "`--standby-of`."}
+        revision: {type: integer, format: int64}
+        source_revision: {type: [integer, "null"], format: int64, description: "The revision of the source when it was last heard of."}
+        complete_unix_ms: {type: [integer, "null"], format: int64, description: "When this cluster last had all that the source had."}
+        lag_ms: {type: integer, format: int64, description: "For how long it may have been lacking something."}
+        error: {type: [string, "null"], description: "Why the last attempt to follow has failed."}
+        promotion_error: {type: [string, "null"], description: "Why the last promotion under this leader was given up."}
 
     Finding:
       description: Something that needs attention.
@@ -825,7 +1262,7 @@ components:
         memory_bytes: {type: [integer, "null"], format: int64, description: "Resident memory."}
         pending: {type: integer, format: int64, description: "Writes that are waiting."}
         watches: {type: integer, format: int64}
-        failing: {type: array, items: {type: string}, description: "Readiness checks that fail, with the reasons."}
+        failing: {type: array, items: {type: string}, description: "Readiness checks that fail, and `damage` of the store, with the reasons."}
         backup_failure: {type: string, description: "Why the last scheduled backup failed."}
 
     Log:
@@ -879,6 +1316,34 @@ components:
       properties:
         prefix: {type: string}
         writes_per_s: {type: number, description: "Estimated from a sample."}
+
+    Usage:
+      description: Who loads the store, and what fills it. Each list begins with the heaviest.
+      type: object
+      required: [users, addresses, prefixes, largest]
+      properties:
+        users: {type: array, items: {$ref: "#/components/schemas/Rate"}, description: "Clients that have not authenticated have an empty name."}
+        addresses: {type: array, items: {$ref: "#/components/schemas/Rate"}, description: "By the IP address of the client."}
+        prefixes: {type: array, items: {$ref: "#/components/schemas/Rate"}, description: "By the prefix of the first key of a request."}
+        largest: {type: array, items: {$ref: "#/components/schemas/Size"}, description: "A prefix includes the longer ones."}
+
+    Rate:
+      description: Requests to all members in about the last second.
+      type: object
+      required: [name, reads_per_s, writes_per_s]
+      properties:
+        name: {type: string, description: "The user, address or prefix."}
+        reads_per_s: {type: number}
+        writes_per_s: {type: number}
+
+    Size:
+      description: The existing keys with a prefix.
+      type: object
+      required: [prefix, keys, bytes]
+      properties:
+        prefix: {type: string, description: "One or two parts that end with a slash, or a whole key without one."}
+        keys: {type: integer, format: int64, description: "The number of keys."}
+        bytes: {type: integer, format: int64, description: "The size of the keys and their current values, before compression."}
 
     Age:
       description: How old a revision is.

@@ -35,6 +35,7 @@ pub(super) const PARAMETERS: &[&str] = &[
     "consistency",
     "keys_only",
     "delimiter",
+    "watch",
 ];
 
 #[derive(Serialize)]
@@ -51,7 +52,7 @@ struct Page {
 
 /// Returns a page.
 pub(super) async fn get(api: &Session, head: &Parts) -> Result<Response, Problem> {
-    let query = Query::parse(&head.uri, PARAMETERS)?;
+    let query = Query::parse(&head.uri, PARAMETERS)?.with_revision(api).await?;
     let mut consistency = query.consistency(&head.headers)?;
     let from = place(&query)?;
     // The contents of a revision never change. If this node has applied the cursor's revision, it needs no quorum

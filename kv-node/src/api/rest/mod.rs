@@ -8,19 +8,22 @@
 mod cursor;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzz;
+mod history;
 mod level;
 mod list;
 mod precondition;
 mod query;
+mod rewrite;
 mod single;
 mod text;
+mod watch;
 
 use axum::{
     Router,
     body::Body,
     extract::State,
     response::{IntoResponse, Response},
-    routing::any,
+    routing::{any, get, post},
 };
 use bytes::Bytes;
 use http::{Method, Request};
@@ -36,6 +39,11 @@ pub(super) fn router() -> Router<Api> {
         .route("/v1/kv", any(serve))
         .route(PREFIX, any(serve))
         .route("/v1/kv/{*key}", any(serve))
+        .route("/v1/history", get(history::serve))
+        .route("/v1/revision", get(history::serve))
+        .route("/v1/undo", post(rewrite::serve))
+        .route("/v1/revert", post(rewrite::serve))
+        .route("/v1/import", post(rewrite::serve))
 }
 
 async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
@@ -49,6 +57,9 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
     let session = &api.session_of(&head.headers, &head.extensions);
     let key = key_of(head.uri.path())?;
     match (&head.method, key.is_empty()) {
+        (&Method::GET | &Method::HEAD, _) if query::asks_for_watch(&head.uri) => {
+            Box::pin(watch::get(session, key, &head)).await
+        }
         (&Method::GET | &Method::HEAD, true) => list::get(session, &head).await,
         (&Method::GET | &Method::HEAD, false) => single::get(session, key, &head).await,
         (&Method::PUT | &Method::DELETE, true) => Err(ApiError::from(kv_core::Error::EmptyKey).into()),

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, Uri};
+use kv_process::time::{self, When};
 
 use super::text::percent_decode;
-use crate::api::{calls::Consistency, problem::Problem};
+use crate::api::{calls::Consistency, history, problem::Problem, session::Session};
 
 /// Default number of keys on a page.
 const LIMIT_DEFAULT: usize = 100;
@@ -18,8 +19,14 @@ const CONSISTENCY_HEADER: &str = "quorate-consistency";
 pub(super) struct Query {
     /// `consistency`, if given.
     pub(super) consistency: Option<Consistency>,
-    /// `rev`: the revision to read, 1 or more.
+    /// `rev`, `at`, `until`, `revision` or `to`, if it is a revision: 1 or more.
     pub(super) rev: Option<i64>,
+    /// The same if it is a time, until [`Query::with_revision`] has looked it up.
+    time: Option<When>,
+    /// `since`, `keys` and `values`, for the history.
+    pub(super) since: Option<When>,
+    pub(super) keys: Option<usize>,
+    pub(super) values: bool,
     /// `prev`: return the previous value.
     pub(super) prev: bool,
     /// `prefix`: any bytes.
@@ -32,6 +39,17 @@ pub(super) struct Query {
     pub(super) keys_only: bool,
     /// `delimiter`, not empty: list only one level of keys.
     pub(super) delimiter: Option<Bytes>,
+    /// `ttl`, in seconds.
+    pub(super) ttl_s: Option<i64>,
+    /// `key`: any bytes.
+    pub(super) key: Option<Bytes>,
+    /// `previewed`, `dry_run`, `force` and `prune`, for rewrites.
+    pub(super) previewed: Option<i64>,
+    pub(super) dry_run: bool,
+    pub(super) force: bool,
+    pub(super) prune: bool,
+    /// `exact`: prune only the key that is the prefix.
+    pub(super) exact: bool,
 }
 
 impl Query {
@@ -68,7 +86,13 @@ impl Query {
         let text = || str::from_utf8(&value).map_err(|_| bad(format!("{name} must be text")));
         match name {
             "consistency" => self.consistency = Some(consistency(text()?)?),
-            "rev" => self.rev = Some(number(name, text()?, 1, i64::MAX)?),
+            "rev" | "at" | "until" | "revision" | "to" => match when(name, text()?)? {
+                When::Revision(revision) => self.rev = Some(revision),
+                time => self.time = Some(time),
+            },
+            "since" => self.since = Some(when(name, text()?)?),
+            "keys" => self.keys = Some(number(name, text()?, 0, history::LISTED_KEYS_MAX)?),
+            "values" => self.values = flag(name, text()?)?,
             "prev" => self.prev = flag(name, text()?)?,
             "prefix" => self.prefix = Some(value.into()),
             "limit" => self.limit = Some(number(name, text()?, 1, LIMIT_MAX)?),
@@ -76,9 +100,34 @@ impl Query {
             "keys_only" => self.keys_only = flag(name, text()?)?,
             "delimiter" if value.is_empty() => return Err(bad("delimiter must not be empty".into())),
             "delimiter" => self.delimiter = Some(value.into()),
+            "ttl" => self.ttl_s = Some(ttl_s(text()?)?),
+            "key" => self.key = Some(value.into()),
+            "previewed" => self.previewed = Some(number(name, text()?, 1, i64::MAX)?),
+            "dry_run" => self.dry_run = flag(name, text()?)?,
+            "force" => self.force = flag(name, text()?)?,
+            "exact" => self.exact = flag(name, text()?)?,
+            "prune" => self.prune = flag(name, text()?)?,
+            // `asks_for_watch` has chosen the handler.
+            "watch" => flag(name, text()?).map(drop)?,
             _ => unreachable!("unhandled query parameter: {name}"),
         }
         Ok(())
+    }
+
+    /// The query with the revision that was current at its time, if it has one.
+    pub(super) async fn with_revision(mut self, session: &Session) -> Result<Query, Problem> {
+        if let Some(time) = self.time.take() {
+            self.rev = Some(Box::pin(history::revision_at(session, time)).await?);
+        }
+        Ok(self)
+    }
+
+    /// The revision at which a watch begins: the given one, or the one after a time.
+    pub(super) async fn first_revision(&self, session: &Session) -> Result<Option<i64>, Problem> {
+        match self.time {
+            Some(time) => Ok(Some(history::revision_at(session, time).await? + 1)),
+            None => Ok(self.rev),
+        }
     }
 
     /// The consistency of a read: from the query, else from the header, else linearizable.
@@ -97,6 +146,35 @@ impl Query {
     pub(super) fn limit(&self) -> usize {
         self.limit.unwrap_or(LIMIT_DEFAULT)
     }
+}
+
+/// Whether the parameter `watch` is true.
+pub(super) fn asks_for_watch(uri: &Uri) -> bool {
+    let mut pairs = uri.query().unwrap_or("").split('&');
+    pairs.any(|pair| {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let value = (name == "watch").then(|| percent_decode(value)).flatten();
+        value.is_some_and(|value| flag(name, &String::from_utf8_lossy(&value)).unwrap_or(false))
+    })
+}
+
+fn when(name: &str, text: &str) -> Result<When, Problem> {
+    // The plus of an offset that was not percent-encoded has become a space.
+    let with_plus = || {
+        When::parse(
+            &text
+                .rsplit_once(' ')
+                .map(|(time, offset)| format!("{time}+{offset}"))?,
+        )
+    };
+    let when = When::parse(text).or_else(with_plus);
+    when.filter(|when| *when != When::Revision(0))
+        .ok_or_else(|| bad(format!("{name} must be {}", time::FORMS)))
+}
+
+fn ttl_s(text: &str) -> Result<i64, Problem> {
+    kv_process::duration::parse_ttl_s(text)
+        .ok_or_else(|| bad("ttl must be a duration such as 30s or 1h".into()))
 }
 
 fn bad(message: String) -> Problem {
@@ -170,6 +248,7 @@ mod tests {
             cursor: Some("x".into()),
             keys_only: false,
             delimiter: None,
+            ..Query::default()
         };
         assert_eq!(query.unwrap(), expected);
         assert_eq!(parse("&limit=1000&").unwrap().limit(), 1000);
@@ -179,6 +258,17 @@ mod tests {
             "as the console shows it"
         );
         assert_eq!(parse("").unwrap().limit(), LIMIT_DEFAULT);
+        for time in [
+            "1970-01-01T01:00:02+01:00",
+            "1970-01-01T01:00:02%2B01:00",
+            "1970-01-01+00:00:02Z",
+        ] {
+            assert_eq!(
+                parse(&format!("rev={time}")).unwrap().time,
+                Some(When::At(2000)),
+                "{time}"
+            );
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use axum::{
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts};
-use kv_core::{DeleteRange, KeyValue, Put, Range, Response as Answer};
+use kv_core::{Command, DeleteRange, KeyValue, LeaseRevoke, Put, Range, Response as Answer};
 use serde_json::json;
 
 use super::{
@@ -18,6 +18,7 @@ use super::{
 use crate::api::{
     body,
     errors::ApiError,
+    etcd::lease::grant,
     large_responses::admission::{Claim, Encoding},
     problem::Problem,
     session::Session,
@@ -32,7 +33,8 @@ const LEASE: HeaderName = HeaderName::from_static("quorate-lease");
 
 /// Reads a key.
 pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Response, Problem> {
-    let query = Query::parse(&head.uri, &["rev", "consistency"])?;
+    let query = Query::parse(&head.uri, &["rev", "consistency", "watch"])?;
+    let query = query.with_revision(api).await?;
     let range = Range {
         key,
         revision: query.rev.unwrap_or(0),
@@ -65,17 +67,27 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
 
 /// Writes a key.
 pub(super) async fn put(api: &Session, key: Bytes, head: &Parts, body: Body) -> Result<Response, Problem> {
-    let query = Query::parse(&head.uri, &["prev"])?;
+    let query = Query::parse(&head.uri, &["prev", "ttl"])?;
     let precondition = Precondition::of(&head.headers)?;
     let value = whole(api, body).await?;
-    api.check_size(key.len().saturating_add(value.len()))?;
+    api.check_size(key.len().saturating_add(value.len())).await?;
+    let lease = match query.ttl_s {
+        Some(ttl_s) => Box::pin(grant(api, 0, ttl_s)).await?.1,
+        None => 0,
+    };
     let put = Put {
         key,
         value,
+        lease,
         prev_kv: query.prev,
         ..Put::default()
     };
-    match write(api, Write::Put(put), precondition).await? {
+    let result = write(api, Write::Put(put), precondition).await;
+    if lease != 0 && result.as_ref().is_err_and(Problem::is_not_executed) {
+        // If this fails too, the lease still expires.
+        let _ = Box::pin(api.propose(Command::LeaseRevoke(LeaseRevoke { id: lease }))).await;
+    }
+    match result? {
         (revision, Answer::Put { prev_kv }) => {
             let created = precondition == Some(Precondition::Absent);
             let status = if created {
@@ -86,6 +98,9 @@ pub(super) async fn put(api: &Session, key: Bytes, head: &Parts, body: Body) -> 
             let mut headers = at(revision);
             headers.insert(MOD_REVISION, HeaderValue::from(revision));
             headers.insert(header::ETAG, etag(revision));
+            if lease != 0 {
+                headers.insert(LEASE, HeaderValue::from(lease));
+            }
             Ok((
                 status,
                 headers,

@@ -135,7 +135,8 @@ impl Expiry {
     }
 
     async fn propose(&self, term: u64, command: Command) -> Option<()> {
-        let (command, deadline) = (command.by(Caller::Node), Instant::now() + TIMEOUT);
+        let command = self.proposer.sent(command, Caller::Node, String::new());
+        let deadline = Instant::now() + TIMEOUT;
         let proposed = self.proposer.propose_in_term(command, term, deadline).await;
         let logged =
             proposed.inspect_err(|error| tracing::debug!(%error, "cannot restart or expire leases yet"));

@@ -16,7 +16,7 @@ use kv_proto::peer::{
     SnapshotProgressRequest, SnapshotProgressResponse,
     peer_server::{Peer, PeerServer},
 };
-use kv_store::{SnapshotHeader, Store};
+use kv_store::{SnapshotEncoding, SnapshotHeader, Store};
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -372,16 +372,20 @@ impl Peer for PeerService {
 
     async fn fetch_snapshot(
         &self,
-        _request: Request<FetchSnapshotRequest>,
+        request: Request<FetchSnapshotRequest>,
     ) -> Result<Response<FrameStream>, Status> {
+        let encoding = match request.metadata().contains_key(send::PACKED_HEADER) {
+            true => SnapshotEncoding::Packed,
+            false => SnapshotEncoding::Plain,
+        };
         let store = self.store.clone();
         let view = spawn_blocking(move || store.snapshot())
             .await
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(|fault| Status::internal(fault.to_string()))?;
-        let header = encode(view.header());
+        let header = encode(&view.header_in(encoding));
         let head = futures::stream::once(std::future::ready(header));
-        let chunks = send::chunks(Arc::new(view), None, self.transfers.pace());
+        let chunks = send::chunks(Arc::new(view), encoding, None, self.transfers.pace());
         Ok(Response::new(Box::pin(head.chain(chunks))))
     }
 

@@ -7,7 +7,7 @@ use std::{io, ops::Deref, sync::Arc, time::Duration};
 
 use futures::{FutureExt, Stream, StreamExt};
 use kv_core::{Command, State};
-use kv_store::{PreparedSnapshot, SnapshotView, Store, StoreFault};
+use kv_store::{CopiedAuthors, PreparedSnapshot, SnapshotView, Store, StoreFault};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
     storage::{ApplyResponder, EntryResponder, RaftStateMachine},
@@ -124,11 +124,15 @@ impl StateMachine {
     async fn apply_batch(&mut self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let (mut entries, mut responders) =
             (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
-        let mut stamped = None;
+        let (mut stamped, mut authors) = (None, CopiedAuthors::new());
         for (entry, responder) in batch {
             let command = match &entry.payload {
                 EntryPayload::Blank => None,
-                EntryPayload::Normal(proposal) => Some(proposal.command()?),
+                EntryPayload::Normal(proposal) => {
+                    let copied = format::decode_authors(&proposal.encoded)?;
+                    authors.extend((!copied.is_empty()).then_some((entry.log_id.index, copied)));
+                    Some(proposal.command()?)
+                }
                 EntryPayload::Membership(membership) => {
                     self.point.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                     None
@@ -143,7 +147,7 @@ impl StateMachine {
         }
         let last = self.point.last_applied.map_or(0, |id| id.index);
         self.instruments.reached(Stage::Committed, last);
-        let kv_store::Applied { outcomes, records } = self.store_batch(&entries).await?;
+        let kv_store::Applied { outcomes, records } = self.store_batch(&entries, &authors).await?;
         assert_eq!(
             outcomes.len(),
             responders.iter().filter(|(_, command)| *command).count()
@@ -168,11 +172,15 @@ impl StateMachine {
         Ok(())
     }
 
-    async fn store_batch(&self, entries: &[kv_store::Entry]) -> io::Result<kv_store::Applied> {
+    async fn store_batch(
+        &self,
+        entries: &[kv_store::Entry],
+        authors: &CopiedAuthors,
+    ) -> io::Result<kv_store::Applied> {
         let raft = format::encode(&self.point)?;
         let began = Instant::now();
         loop {
-            let apply = || self.store.apply(entries, raft.clone());
+            let apply = || self.store.apply_with(entries, authors, raft.clone());
             // `block_in_place` wakes another thread, so it is only used if the store may block on the disk.
             let applied = if self.store.apply_may_block(entries) {
                 block_in_place(apply)

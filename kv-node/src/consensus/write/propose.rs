@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_core::{Command, Outcome};
+use kv_core::{Authorship, Caller, Command, Outcome, StandbyChange};
 use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::task::TaskTracker;
 
@@ -27,7 +27,11 @@ use crate::{
         read_index::ReadIndex,
     },
     data_dir::quota::Space,
-    format::types::{Attempt, EntryOutcome, Proposal, ProposeError},
+    format::{
+        self,
+        types::{Attempt, EntryOutcome, Proposal, ProposeError},
+    },
+    runtime::wall_clock::{UnixClock, now_ms},
 };
 
 /// Maximum number of pending proposals on a node. Further ones fail with `etcdserver: too many requests`.
@@ -36,6 +40,9 @@ pub(crate) const PENDING_MAX: usize = 8192;
 const PENDING_KIB_MAX: usize = 128 << 10;
 /// Pause before a refused proposal is retried, unless the leader changes earlier.
 const REROUTE_PAUSE: Duration = Duration::from_millis(20);
+/// The leader replaces the time of a request if its own clock differs by more. So the times of all revisions follow one clock, and yet
+/// few commands are encoded twice.
+const TIME_TOLERANCE_MS: u64 = 100;
 
 /// Proposes commands for clients and for other nodes. Clones share it.
 #[derive(Clone)]
@@ -51,6 +58,7 @@ pub(crate) struct Proposer {
     writes: Writes,
     space: Space,
     clock: ClusterClock,
+    unix_time: UnixClock,
     request_timeout: Duration,
 }
 
@@ -62,7 +70,7 @@ impl Proposer {
         network: Network,
         read_index: ReadIndex,
         space: Space,
-        clock: ClusterClock,
+        (clock, unix_time): (ClusterClock, UnixClock),
         request_timeout: Duration,
     ) -> Proposer {
         Proposer {
@@ -75,6 +83,7 @@ impl Proposer {
             submitter: Submitter::start(raft),
             space,
             clock,
+            unix_time,
             request_timeout,
         }
     }
@@ -82,6 +91,11 @@ impl Proposer {
     /// The number of pending proposals on this node.
     pub(crate) fn pending(&self) -> usize {
         PENDING_MAX - self.pending.available_permits()
+    }
+
+    /// The command as a caller sends it now, from an address.
+    pub(crate) fn sent(&self, command: Command, caller: Caller, address: String) -> Command {
+        command.sent(caller, now_ms(&self.unix_time), address)
     }
 
     /// Proposes a validated command and waits until it is applied, on this node as well, so that clients can read
@@ -132,13 +146,46 @@ impl Proposer {
         term: u64,
         deadline: Instant,
     ) -> Result<(), ProposeError> {
+        command.stamp(self.clock.stamp(term).ok_or(ProposeError::NoLeader)?);
+        let proposal = Proposal::new(&command).map_err(|_| ProposeError::TooLarge)?;
+        self.submit_in_term(proposal, term, deadline).await.map(drop)
+    }
+
+    /// Proposes a change of a standby with the authors of what it copies, but only if this node leads in `term`: a change of an earlier
+    /// leader must not follow those of a later one.
+    ///
+    /// # Errors
+    /// As [`Proposer::propose_in_term`].
+    pub(crate) async fn propose_copy(
+        &self,
+        change: StandbyChange,
+        authors: &[Authorship],
+        term: u64,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
+        let command = Command::Standby(change).by(Caller::Node);
+        if command.grows() && self.space.is_exhausted() {
+            return Err(ProposeError::NoSpace);
+        }
+        let encoded = format::encode_copy(&command, authors).ok();
+        let proposal = encoded
+            .map(|encoded| Proposal { encoded })
+            .filter(Proposal::fits_log);
+        let submitted = self.submit_in_term(proposal.ok_or(ProposeError::TooLarge)?, term, deadline);
+        submitted.await?.0.ok_or(ProposeError::WrongAnswer)
+    }
+
+    async fn submit_in_term(
+        &self,
+        proposal: Proposal,
+        term: u64,
+        deadline: Instant,
+    ) -> Result<EntryOutcome, ProposeError> {
         if self.space.log_is_behind() {
             return Err(ProposeError::TooManyRequests);
         }
-        command.stamp(self.clock.stamp(term).ok_or(ProposeError::NoLeader)?);
-        let proposal = Proposal::new(&command).map_err(|_| ProposeError::TooLarge)?;
         match tokio::time::timeout_at(deadline, self.submitter.submit_in_term(proposal, term)).await {
-            Ok(Ok(_)) => Ok(()),
+            Ok(Ok(outcome)) => Ok(outcome),
             Ok(Err(SubmitError::NotLeader)) => Err(ProposeError::NoLeader),
             Ok(Err(SubmitError::Stopped)) => Err(ProposeError::Stopped),
             Ok(Err(SubmitError::Lost)) => Err(ProposeError::LeaderLost),
@@ -148,9 +195,9 @@ impl Proposer {
 
     /// Proposes to this node's own Raft, which refuses unless this node leads with a quorum.
     async fn here(&self, proposal: Proposal, command: &Command, deadline: Instant) -> Attempt {
-        if !proposal.fits_log() {
+        let Some(proposal) = self.on_time(proposal, command).filter(Proposal::fits_log) else {
             return Attempt::Failed(ProposeError::TooLarge);
-        }
+        };
         if command.grows() && self.space.is_exhausted() {
             self.space.quota_alarm_is_raised(deadline).await;
             return Attempt::Failed(ProposeError::NoSpace);
@@ -175,6 +222,18 @@ impl Proposer {
             Ok(Err(SubmitError::Lost)) => Attempt::Failed(ProposeError::LeaderLost),
             Err(_) => Attempt::Failed(ProposeError::TimedOut),
         }
+    }
+
+    /// The proposal of a command, with a time that agrees with this node's clock. `None` if that makes it too large.
+    fn on_time(&self, proposal: Proposal, command: &Command) -> Option<Proposal> {
+        let now_ms = now_ms(&self.unix_time);
+        let is_off = |(unix_ms, _): (u64, &str)| unix_ms.abs_diff(now_ms) > TIME_TOLERANCE_MS;
+        if !command.origin().is_some_and(is_off) {
+            return Some(proposal);
+        }
+        let mut command = command.clone();
+        command.set_time(now_ms);
+        Proposal::new(&command).ok()
     }
 
     async fn submit(&self, proposal: Proposal, command: &Command) -> Result<EntryOutcome, SubmitError> {

@@ -22,7 +22,7 @@ use kv_backup::{
     etcd::{self, Database, Summary},
     legacy::Decoder,
 };
-use kv_core::{Record, Revision};
+use kv_core::{Position, Record, Revision};
 use kv_process::panics::as_here;
 use kv_store::{AppliedPoint, Install, SnapshotError, SnapshotView, Store, StoreFault};
 use openraft::{Membership, errors::MembershipError};
@@ -62,15 +62,30 @@ pub(crate) struct Piece {
 /// Returns as soon as the contents of the backup are fixed. The first piece comes only after all of them have been counted,
 /// which for a large store takes longer than clients wait for a response to begin.
 pub(crate) async fn stream(store: Store) -> impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static {
+    stream_at(store).await.1
+}
+
+/// Like [`stream`], with the position of the contents, unless the stream has nothing but an error.
+pub(crate) async fn stream_at(
+    store: Store,
+) -> (
+    Option<Position>,
+    impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static,
+) {
     let (sender, receiver) = mpsc::channel(QUEUE_PIECES);
-    let (unfixed, fixed) = oneshot::channel::<()>();
+    let (fix, fixed) = oneshot::channel();
     let runtime = Handle::current();
     tokio::task::spawn_blocking(as_here(move || {
         // This fails once the client has disconnected, or if it does not read. The end is missing then.
         let send = |piece| runtime.block_on(sender.send_timeout(piece, UNREAD_MAX)).is_ok();
         let started = Instant::now();
         let view = store.snapshot();
-        drop(unfixed);
+        let header = view.as_ref().ok().map(SnapshotView::header);
+        // The caller may have gone.
+        let _ = fix.send(header.map(|header| Position {
+            revision: header.revision,
+            index: header.index,
+        }));
         let is_wanted = || !sender.is_closed();
         match view.and_then(|view| write_view(&view, is_wanted, &mut |piece| send(Ok(piece)))) {
             Ok(()) => metrics::backup_took(started.elapsed()),
@@ -79,9 +94,10 @@ pub(crate) async fn stream(store: Store) -> impl Stream<Item = Result<Piece, Sto
             }
         }
     }));
-    // Nothing is sent: the channel only closes.
-    let _ = fixed.await;
-    tokio_stream::wrappers::ReceiverStream::new(receiver)
+    (
+        fixed.await.ok().flatten(),
+        tokio_stream::wrappers::ReceiverStream::new(receiver),
+    )
 }
 
 /// Passes the pieces of a backup to `send` until it returns `false`.
@@ -115,7 +131,8 @@ fn write_view(
             }
         })
     };
-    let written = etcd::write(&state, records, &mut |bytes, remaining_bytes| {
+    let authors = || view.authors().map(|group| group.map_err(Some));
+    let written = etcd::write_with_authors(&state, records, authors, &mut |bytes, remaining_bytes| {
         send(Piece {
             bytes: bytes.into(),
             remaining_bytes,
@@ -301,6 +318,11 @@ impl Backup {
                 kv.lease = 0;
             }
             install.import_record(at, &record)?;
+        }
+        for group in database.authors() {
+            let mut group = group?;
+            group.retain(|one| (compacted..=summary.revision).contains(&one.revision));
+            install.import_authors(&group)?;
         }
         Ok(install)
     }

@@ -15,6 +15,7 @@ use std::{
 };
 
 use futures::StreamExt;
+use kv_archive::{ArchiveError, Recipients};
 use kv_backup::{Backup, BackupError};
 use kv_process::{child::Group, private};
 use kv_store::StoreFault;
@@ -85,6 +86,10 @@ enum ScheduleError {
     #[error(transparent)]
     Store(#[from] StoreFault),
     #[error(transparent)]
+    Encryption(#[from] ArchiveError),
+    #[error("it was interrupted")]
+    Interrupted,
+    #[error(transparent)]
     Thread(#[from] JoinError),
     #[error("{} cannot be restored: {}", .0.display(), .1)]
     Unusable(PathBuf, BackupError),
@@ -101,7 +106,7 @@ enum ScheduleError {
 }
 
 /// Saves backups while this node leads. They give way to `writes`.
-pub(crate) async fn run(node: Node, schedule: Schedule, writes: Writes) {
+pub(crate) async fn run(node: Node, schedule: Schedule, recipients: Recipients, writes: Writes) {
     describe_gauge!(
         LAST,
         "When the last scheduled backup succeeded, in seconds since 1970."
@@ -113,11 +118,13 @@ pub(crate) async fn run(node: Node, schedule: Schedule, writes: Writes) {
             dir: schedule.dir.clone(),
             prefix: format!("quorate-{:x}-", ids.cluster_id),
             member: format!("{:x}", ids.member_id),
+            is_encrypted: !recipients.is_empty(),
         },
         last: gauge!(LAST),
         failures: counter!(FAILURES),
         node,
         schedule,
+        recipients,
         writes,
     };
     scheduled.run().await;
@@ -126,6 +133,7 @@ pub(crate) async fn run(node: Node, schedule: Schedule, writes: Writes) {
 struct Scheduled {
     node: Node,
     schedule: Schedule,
+    recipients: Recipients,
     writes: Writes,
     files: Files,
     last: Gauge,
@@ -223,8 +231,9 @@ impl Scheduled {
     async fn write(&self, mut out: File) -> Result<(), ScheduleError> {
         let (mut pace, mut unsynced, mut is_first) = (Pace::new(self.writes.clone()), 0, true);
         let mut pieces = std::pin::pin!(backup::stream(self.node.store().clone()).await);
-        while let Some(piece) = pieces.next().await {
-            let piece = piece?;
+        let mut encryptor = self.recipients.encryptor()?;
+        loop {
+            let piece = pieces.next().await.ok_or(ScheduleError::Interrupted)??;
             if std::mem::take(&mut is_first) {
                 // Only now is the size known. With small values, it is several times theirs.
                 let (files, bytes) = (self.files.clone(), piece.remaining_bytes);
@@ -233,13 +242,22 @@ impl Scheduled {
             }
             pace.pass(piece.bytes.len()).await;
             unsynced += piece.bytes.len();
-            let is_full = unsynced >= SYNC_BYTES || piece.remaining_bytes == 0;
-            let written = spawn_blocking(move || write_piece(out, &piece.bytes, is_full));
+            let (is_full, bytes) = (unsynced >= SYNC_BYTES, encryptor.push(piece.bytes)?);
+            let written = spawn_blocking(move || write_piece(out, &bytes, is_full));
             out = timeout(STALLED_AFTER, written).await???;
             if is_full {
                 unsynced = 0;
             }
+            if piece.remaining_bytes == 0 {
+                break;
+            }
         }
+        let end = encryptor.finish()?;
+        timeout(
+            STALLED_AFTER,
+            spawn_blocking(move || write_piece(out, &end, true)),
+        )
+        .await???;
         Ok(())
     }
 
@@ -298,6 +316,7 @@ struct Files {
     prefix: String,
     /// The ID of this member, for the file that it is writing.
     member: String,
+    is_encrypted: bool,
 }
 
 impl Files {
@@ -312,7 +331,8 @@ impl Files {
 
     /// Never creates the directory: if it is missing, its file system is probably not mounted.
     fn last(&self, kept: usize, has_command: bool) -> io::Result<Option<Saved>> {
-        let is_backup = |name: &str| name.starts_with(&self.prefix) && name.ends_with(".db");
+        let is_backup =
+            |name: &str| name.starts_with(&self.prefix) && name.trim_end_matches(".age").ends_with(".db");
         let (now, mut saved) = (SystemTime::now(), Vec::new());
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
@@ -364,14 +384,20 @@ impl Files {
 
     /// Gives a complete backup its name.
     fn finish(&self, revision: i64) -> Result<(), ScheduleError> {
-        // Reads it again: a backup that cannot be restored is worse than none.
-        Backup::hash_of(&self.part()).map_err(|error| ScheduleError::Unusable(self.part(), error))?;
+        // Reads it again, if this node can: a backup that cannot be restored is worse than none.
+        if !self.is_encrypted {
+            Backup::hash_of(&self.part()).map_err(|error| ScheduleError::Unusable(self.part(), error))?;
+        }
         // The clock of a file server can differ from ours.
         File::options()
             .write(true)
             .open(self.part())?
             .set_modified(SystemTime::now())?;
-        let name = format!("{}{revision:012}.db", self.prefix);
+        let name = format!(
+            "{}{revision:012}.db{}",
+            self.prefix,
+            if self.is_encrypted { ".age" } else { "" }
+        );
         fs::rename(self.part(), self.dir.join(name))?;
         // It has the name of an earlier one if nothing was written since.
         let _ = fs::remove_file(self.passed_on());

@@ -49,6 +49,22 @@ impl Source {
         }
     }
 
+    /// The client as far as known, and the proxy that has named it.
+    pub(crate) fn client_and_proxy(self) -> (Option<IpAddr>, Option<IpAddr>) {
+        match self.client {
+            Some(client) => (Some(client), self.peer),
+            None => (self.peer, None),
+        }
+    }
+
+    /// The address of an author: that of the client, and after a space that of its proxy. Stores keep this form.
+    pub(crate) fn to_address(self) -> String {
+        match self.client_and_proxy() {
+            (Some(client), Some(proxy)) => format!("{client} {proxy}"),
+            (client, _) => client.map(|client| client.to_string()).unwrap_or_default(),
+        }
+    }
+
     /// The same for all addresses of a host. With IPv6, a host can use any address in its /64 network.
     #[must_use]
     pub(crate) fn host(self) -> Source {

@@ -31,6 +31,7 @@ use crate::{
     },
     data_dir::{quota::Space, storage::StorageError},
     node::{Ids, Node, NodeInner},
+    runtime::wall_clock::UnixClock,
     security::auth::Authenticator,
     telemetry::instruments::Instruments,
     watch::Hub,
@@ -44,7 +45,7 @@ pub(super) struct Parts {
     pub(super) client: ControlClient,
     pub(super) authenticator: Authenticator,
     pub(super) clock: ClusterClock,
-    pub(super) instruments: Instruments,
+    pub(super) unix_time: UnixClock,
 }
 
 impl Running {
@@ -57,8 +58,9 @@ impl Running {
             client,
             authenticator,
             clock,
-            instruments,
+            unix_time,
         } = parts;
+        let instruments = Instruments::new(unix_time.clone());
         let (applied, applied_rx) = watch::channel(None);
         let hub = Hub::new(store.clone());
         let machine = StateMachine::new(
@@ -93,7 +95,7 @@ impl Running {
             network.clone(),
             read_index.clone(),
             space.clone(),
-            clock.clone(),
+            (clock.clone(), unix_time),
             timeout,
         );
         let releases = Releases::new(ids.cluster_id, &raft, client.clone());
@@ -138,6 +140,9 @@ impl Running {
                 space,
                 membership,
                 instruments,
+                audit: self.audit.clone(),
+                copies: Default::default(),
+                is_to_follow: self.copies.upstream.is_some(),
                 started: Instant::now(),
                 applying: Default::default(),
                 background: TaskTracker::new(),

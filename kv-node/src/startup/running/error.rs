@@ -37,6 +37,9 @@ pub enum RunError {
     /// The keys for tokens cannot be used.
     #[error("--auth-token")]
     Token(#[from] JwtError),
+    /// The audit log cannot be opened.
+    #[error("--audit-log: cannot open {}", .0.display())]
+    Audit(PathBuf, #[source] io::Error),
     /// A port cannot be opened.
     #[error(transparent)]
     Listen(#[from] ListenError),

@@ -55,13 +55,16 @@ use crate::{
     },
     data_dir::{identity::DataDir, last_start::LastStart, log_dir, shared, storage},
     format::types::Member,
-    node::{Ids, Node, env::Env, maintenance::backup::Backup},
+    node::{Ids, Node, copies::CopyOptions, env::Env, maintenance::backup::Backup},
     runtime::{
         blocking::{block_in_place, spawn_blocking},
         urls::Listen,
     },
     security::auth::Authenticator,
-    telemetry::{instruments::Instruments, metrics},
+    telemetry::{
+        audit::{Audit, AuditOptions},
+        metrics,
+    },
 };
 use consensus::Parts;
 pub use error::RunError;
@@ -86,6 +89,8 @@ pub(crate) struct FromFlags {
     pub(crate) own: Option<LastStart>,
     /// `--wal-dir`.
     pub(crate) wal_dir: Option<PathBuf>,
+    pub(crate) audit: Option<AuditOptions>,
+    pub(crate) copies: CopyOptions,
 }
 
 /// Like [`run`], for a configuration that comes from flags.
@@ -226,6 +231,8 @@ pub struct Running {
     dial: Option<ClientTls>,
     /// The backup that was in the data directory at the start, and has been checked.
     backup: Option<Backup>,
+    audit: Option<Audit>,
+    copies: CopyOptions,
     local: Arc<Mutex<Local>>,
     control: Control,
     peers: Port<PeerPort>,
@@ -259,6 +266,8 @@ impl Running {
         if !DataDir::is_used(&config.data_dir) {
             identity::check_founding(&config).map_err(RunError::NotListed)?;
         }
+        let open = |audit: AuditOptions| audit.open().map_err(|error| RunError::Audit(audit.path, error));
+        let audit = flags.audit.map(open).transpose()?;
         let mut dir = match config.shares_data_dir {
             false => DataDir::open(&config.data_dir)?,
             true => {
@@ -281,7 +290,7 @@ impl Running {
         let client_ports = listen_all(&config.listen_client, &tls.client, "--listen-client-urls").await?;
         let metrics_ports = listen_all(&config.listen_metrics, &tls.client, "--listen-metrics-urls").await?;
         let mut running = Running::with(config, flags.own, dir, hash, tls.dial)?;
-        running.backup = backup;
+        (running.backup, running.audit, running.copies) = (backup, audit, flags.copies);
         let for_members = Bounds::for_members();
         let for_clients = Bounds::for_clients(kv_serve::raise_open_files());
         let for_probes = Bounds::for_probes();
@@ -363,6 +372,8 @@ impl Running {
             config,
             dial,
             backup: None,
+            audit: None,
+            copies: CopyOptions::default(),
             local,
             progress,
             stop: CancellationToken::new(),
@@ -432,7 +443,7 @@ impl Running {
             client: client.clone(),
             authenticator,
             clock: ClusterClock::new(env.monotonic),
-            instruments: Instruments::new(env.unix_time.clone()),
+            unix_time: env.unix_time.clone(),
         };
         let node = self.start_raft(ids, parts).await?;
         self.found(&node, &start).await?;

@@ -24,6 +24,7 @@ use crate::{
     data_dir::quota::FreeBytes,
     node::{
         Ids, Node,
+        copies::{archiver::Archiver, standby},
         maintenance::{alarms, compaction, corruption, format, log_size, schedule, scrub, sweep},
     },
     overview::{self, Overview},
@@ -150,9 +151,33 @@ impl Running {
         if let Some(schedule) = self.config.backups.clone() {
             self.background(
                 node,
-                schedule::run(node.clone(), schedule, network.transfers().writes()),
+                schedule::run(
+                    node.clone(),
+                    schedule,
+                    self.copies.recipients.clone(),
+                    network.transfers().writes(),
+                ),
             );
         }
+        if let Some(archive) = self.copies.archive.clone() {
+            let is_restored = self.local.lock().identity().restored.is_some();
+            let archiver = Archiver::new(
+                node.clone(),
+                archive,
+                self.copies.retention,
+                is_restored,
+                network.transfers().writes(),
+            );
+            self.background(node, archiver.run());
+        }
+        self.background(
+            node,
+            standby::run(
+                node.clone(),
+                self.copies.upstream.clone(),
+                self.config.data_dir.clone(),
+            ),
+        );
         let checks = self.config.corruption_checks;
         self.background(node, corruption::run(node.clone(), client, checks));
         self.background(node, sweep::sweep(inner.store.clone(), inner.space.quota_bytes()));

@@ -44,7 +44,7 @@ impl BusyKeys {
 }
 
 /// The first parts of a key with their slashes, or all of it if it has none.
-fn prefix(key: &[u8]) -> &[u8] {
+pub(super) fn prefix(key: &[u8]) -> &[u8] {
     let slashes = key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/');
     let end = slashes
         .map(|(at, _)| at + 1)

@@ -1,10 +1,11 @@
 //! What a node measures for people who watch the cluster: how long requests take, when log entries reach each stage,
-//! which keys are written most, and what has happened.
+//! which keys are written most, who sends most requests, and what has happened.
 //!
 //! Measuring costs time in every request, so it is off unless somebody watches. Only the timeline and the ages of revisions are always
 //! kept.
 
 mod ages;
+mod clients;
 mod keys;
 mod meter;
 mod stages;
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 use crate::runtime::wall_clock::UnixClock;
 
 pub(crate) use ages::Ages;
+pub(crate) use clients::BusyClients;
 pub(crate) use keys::BusyKeys;
 pub(crate) use meter::{Durations, Meter, quantile_us};
 pub(crate) use stages::{Ago, Stage, Stages};
@@ -44,6 +46,7 @@ struct InstrumentsInner {
     reads: Meter,
     stages: Stages,
     keys: BusyKeys,
+    clients: BusyClients,
     timeline: Timeline,
     ages: Ages,
     ballot: Mutex<Option<LastVote>>,
@@ -86,6 +89,7 @@ impl Instruments {
         let asked_at = *self.0.asked_at.lock();
         if self.are_on() && asked_at.is_none_or(|at| at.elapsed() > WATCHED_FOR) {
             self.0.is_on.store(false, Ordering::Relaxed);
+            self.0.clients.reset();
         }
     }
 
@@ -119,6 +123,11 @@ impl Instruments {
     /// The keys that are written most.
     pub(crate) fn keys(&self) -> &BusyKeys {
         &self.0.keys
+    }
+
+    /// The clients that send most requests to this node.
+    pub(crate) fn clients(&self) -> &BusyClients {
+        &self.0.clients
     }
 
     /// What has happened.

@@ -4,7 +4,7 @@ use kv_proto::cluster::Event;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::runtime::wall_clock::{UnixClock, system_clock};
+use crate::runtime::wall_clock::{UnixClock, now_ms, system_clock};
 
 /// Number of events that are kept.
 const EVENTS_MAX: usize = 100;
@@ -59,7 +59,7 @@ impl Timeline {
 
     /// The time in milliseconds since 1970.
     pub(crate) fn now_ms(&self) -> u64 {
-        u64::try_from((self.clock)().as_millis()).unwrap_or(u64::MAX)
+        now_ms(&self.clock)
     }
 
     /// Adds an event that happens now.

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod data;
+mod rewrite;
 mod services;
 
 use std::{

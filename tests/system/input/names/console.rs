@@ -42,6 +42,26 @@ async fn in_dialog(browser: &Browser) -> String {
     browser.run(take).await.as_str().unwrap().to_owned()
 }
 
+/// The commands behind entries in the menu of a row, by the first word of the entry. Empty if there is none.
+async fn in_menu(browser: &Browser, table: &str, row: usize, entries: &[&str]) -> BTreeMap<String, String> {
+    let row = format!("//section[@aria-label='{table}']//tbody/tr[{}]", row + 1);
+    // `innerText` is what people copy.
+    let take = "const dialog = document.querySelector('dialog'), line = dialog.querySelector('code')?.innerText ?? '';
+        return new Promise((done) => (dialog.addEventListener('close', () => done(line), { once: true }), dialog.close()))";
+    let mut commands = BTreeMap::new();
+    for entry in entries {
+        for button in ["@aria-haspopup".to_owned(), format!("starts-with(., '{entry}')")] {
+            browser
+                .act(&format!("{row}//button[{button}]"), "click", json!({}))
+                .await;
+        }
+        browser.finds("//dialog[@open]").await;
+        let line = browser.run(take).await;
+        commands.insert((*entry).to_owned(), line.as_str().unwrap().to_owned());
+    }
+    commands
+}
+
 /// All keys, each with its value and its lease.
 async fn contents(store: &Store) -> BTreeMap<Vec<u8>, (Vec<u8>, i64)> {
     let all = RangeRequest {
@@ -168,22 +188,23 @@ async fn commands_change_exactly_their_user_or_role() {
     names.extend(["-ann", "two  spaces", "a\0b"].map(str::to_owned));
     add_accounts(&store, &names).await;
     let browser = open(&store, "users").await;
-    browser.finds("//button[.='Add a permission']").await;
+    for table in ["users", "roles"] {
+        browser
+            .finds(&format!("//section[@aria-label='{table}']//td"))
+            .await;
+    }
     let fits = "return document.documentElement.scrollWidth <= innerWidth";
-    assert_eq!(browser.run(fits).await, true, "long commands are wrapped");
-    // `innerText` is what people copy.
-    let read = "const commands = (item) => Object.fromEntries([...item.querySelectorAll('.action')].map((action) =>
-            [action.firstChild.textContent.match(/^\\w+/)[0], action.querySelector('code')?.innerText ?? '']));
-        return [...document.querySelectorAll('ul.plain')].map((list) =>
-            [...list.children].map((item) => [item.querySelector('strong').textContent, commands(item)]))";
-    type Commands = Vec<(String, BTreeMap<String, String>)>;
-    let (users, roles): (Commands, Commands) = serde_json::from_value(browser.run(read).await).unwrap();
-    assert_eq!((users.len(), roles.len()), (names.len(), names.len()));
-    let export = browser
-        .run("return document.querySelector('main .command code').textContent")
-        .await;
-    let paste =
-        |at: usize, line: &str| store.paste(SHELLS[at % 2], &format!("{}\n{line}", export.as_str().unwrap()));
+    assert_eq!(browser.run(fits).await, true, "long names are wrapped");
+    let listed = client.user_list(AuthUserListRequest {}).await.unwrap().users;
+    assert_eq!(listed.len(), names.len());
+    let (mut users, mut roles) = (Vec::new(), Vec::new());
+    for (at, name) in listed.iter().enumerate() {
+        let commands = in_menu(&browser, "users", at, &["Revoke", "Delete"]).await;
+        users.push((name.clone(), commands));
+        let commands = in_menu(&browser, "roles", at, &["Revoke", "Add", "Delete"]).await;
+        roles.push((name.clone(), commands));
+    }
+    let paste = |at: usize, line: &str| store.paste(SHELLS[at % 2], line);
     for (at, (name, commands)) in users.iter().enumerate() {
         paste(at, &commands["Revoke"]);
         let user = client.user_get(AuthUserGetRequest { name: name.clone() }).await;
@@ -251,8 +272,13 @@ async fn commands_for_members_and_leases_can_be_pasted() {
         assert_eq!(names, [name, first]);
     }
     browser
-        .act("//tr[td[.='learner']]//button[.='Remove']", "click", json!({}))
+        .act(
+            "//tr[td[.='learner']]//button[@aria-haspopup]",
+            "click",
+            json!({}),
+        )
         .await;
+    browser.press("Remove the member").await;
     store.paste("sh", &in_dialog(&browser).await);
     assert_eq!(store.client.member_list(true).await.unwrap().members.len(), 1);
 

@@ -2,6 +2,8 @@
 //!
 //! The receiver reports how much of a snapshot it already has (`SnapshotProgress`), with a hash. The first chunk
 //! that it then receives shows whether the transfer resumes or starts over.
+//!
+//! A snapshot is offered packed. The previous release refuses that at its header, and gets the plain one instead.
 
 use std::{
     sync::{
@@ -15,7 +17,7 @@ use std::{
 use futures::{Stream, StreamExt};
 use kv_process::panics::as_here;
 use kv_proto::peer::{Frame, SnapshotProgressRequest};
-use kv_store::{SnapshotProgress, SnapshotView, StoreFault};
+use kv_store::{SnapshotEncoding, SnapshotProgress, SnapshotView, StoreFault};
 use openraft::{
     OptionalSend,
     errors::{ReplicationClosed, StreamingError},
@@ -25,7 +27,10 @@ use openraft::{
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
-use super::{pace::Pace, transfers::Transfer};
+use super::{
+    pace::Pace,
+    transfers::{Transfer, Transfers},
+};
 use crate::{
     consensus::{
         peer::{
@@ -36,7 +41,7 @@ use crate::{
     },
     format::{
         self,
-        types::{TypeConfig, Vote},
+        types::{SnapshotMeta, TypeConfig, Vote},
     },
     runtime::blocking::is_alone,
 };
@@ -52,13 +57,19 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// Chunks waiting between the store's reader and the network.
 const QUEUE_CHUNKS: usize = 4;
 
+/// What revision 6e312c1 says to a packed snapshot.
+const PACKED_REFUSAL: &str = "the snapshot has format 3, this version reads 2";
+/// A node that fetches a snapshot sets this header if it can read a packed one.
+pub(crate) const PACKED_HEADER: &str = "quorate-packed-snapshot";
+
 /// The frames of a snapshot after the header, without the chunks that the receiver already has.
 pub(crate) fn chunks(
     view: Arc<SnapshotView>,
+    encoding: SnapshotEncoding,
     has: Option<SnapshotProgress>,
     pace: Pace,
 ) -> impl Stream<Item = Result<Frame, Status>> + Send + 'static {
-    let start = (read_ahead(view, has), pace);
+    let start = (read_ahead(view, encoding, has), pace);
     futures::stream::unfold(start, |(mut frames, mut pace)| async move {
         let frame = frames.next().await?;
         pace.pass(frame.as_ref().map_or(0, |frame| frame.payload.len()))
@@ -70,11 +81,12 @@ pub(crate) fn chunks(
 /// A separate thread reads the chunks from the store; a runtime with a single thread reads them all at once.
 fn read_ahead(
     view: Arc<SnapshotView>,
+    encoding: SnapshotEncoding,
     has: Option<SnapshotProgress>,
 ) -> impl Stream<Item = Result<Frame, Status>> + Send + Unpin + 'static {
     if is_alone() {
         let mut frames = Vec::new();
-        read(&view, has, |frame| {
+        read(&view, encoding, has, |frame| {
             frames.push(frame);
             true
         });
@@ -83,7 +95,7 @@ fn read_ahead(
     let (sender, receiver) = mpsc::channel(QUEUE_CHUNKS);
     tokio::task::spawn_blocking(as_here(move || {
         // The receiver is gone if the transfer was cancelled.
-        read(&view, has, |frame| sender.blocking_send(frame).is_ok());
+        read(&view, encoding, has, |frame| sender.blocking_send(frame).is_ok());
     }));
     tokio_stream::wrappers::ReceiverStream::new(receiver).right_stream()
 }
@@ -91,14 +103,13 @@ fn read_ahead(
 /// Passes the remaining chunks to `send` until it returns `false`.
 fn read(
     view: &SnapshotView,
+    encoding: SnapshotEncoding,
     has: Option<SnapshotProgress>,
     mut send: impl FnMut(Result<Frame, Status>) -> bool,
 ) {
     let unread = |fault: StoreFault| Status::data_loss(fault.to_string());
-    let rest = has.map_or(Ok(None), |has| view.chunks_after(&has, CHUNK_BYTES));
-    match rest {
-        Ok(rest) => {
-            let mut chunks = rest.unwrap_or_else(|| view.chunks(CHUNK_BYTES));
+    match view.chunks_in(encoding, has.as_ref(), CHUNK_BYTES) {
+        Ok(mut chunks) => {
             while let Some(chunk) = chunks.next()
                 && send(chunk.map(|payload| Frame { payload }).map_err(unread))
             {}
@@ -120,11 +131,13 @@ async fn stuck(count: &AtomicU64, transfer: &Transfer) {
 }
 
 /// Asks the receiver how much of a snapshot it has from an interrupted transfer.
-async fn progress(client: &mut Client, view: &SnapshotView) -> Result<Option<SnapshotProgress>, Status> {
-    if view.made() == 0 {
-        return Ok(None);
-    }
-    let header = format::encode(view.header()).map_err(|error| Status::internal(error.to_string()))?;
+async fn progress(
+    client: &mut Client,
+    view: &SnapshotView,
+    encoding: SnapshotEncoding,
+) -> Result<Option<SnapshotProgress>, Status> {
+    let header =
+        format::encode(&view.header_in(encoding)).map_err(|error| Status::internal(error.to_string()))?;
     let asked = client.snapshot_progress(SnapshotProgressRequest { header });
     let answer = match tokio::time::timeout(PROGRESS_TIMEOUT, asked).await {
         Ok(Ok(answer)) => answer.into_inner(),
@@ -140,6 +153,65 @@ async fn progress(client: &mut Client, view: &SnapshotView) -> Result<Option<Sna
     }))
 }
 
+/// One attempt to get a snapshot to a node.
+struct Attempt<'a> {
+    view: Arc<SnapshotView>,
+    vote: Vote,
+    meta: SnapshotMeta,
+    transfers: Transfers,
+    transfer: &'a Transfer,
+    /// Number of chunks that the connection has taken.
+    taken: Arc<AtomicU64>,
+}
+
+impl Attempt<'_> {
+    /// Returns the response of the receiver.
+    async fn run(&self, mut client: Client) -> Result<Frame, Status> {
+        if self.view.made() > 0 {
+            for encoding in [SnapshotEncoding::Packed, SnapshotEncoding::Plain] {
+                if let Some(has) = progress(&mut client, &self.view, encoding).await? {
+                    return self.send(&mut client, encoding, Some(has)).await;
+                }
+            }
+        }
+        match self.send(&mut client, SnapshotEncoding::Packed, None).await {
+            Err(status) if status.message().contains(PACKED_REFUSAL) => {
+                self.send(&mut client, SnapshotEncoding::Plain, None).await
+            }
+            answer => answer,
+        }
+    }
+
+    async fn send(
+        &self,
+        client: &mut Client,
+        encoding: SnapshotEncoding,
+        has: Option<SnapshotProgress>,
+    ) -> Result<Frame, Status> {
+        let header = (self.vote, self.meta.clone(), self.view.header_in(encoding));
+        let payload = format::encode(&header).map_err(|error| Status::internal(error.to_string()))?;
+        let head = futures::stream::once(std::future::ready(Frame { payload }));
+        let taken = self.taken.clone();
+        // If the store cannot be read, the stream ends early, and the receiver detects that the trailer is missing.
+        let chunks =
+            chunks(self.view.clone(), encoding, has, self.transfers.pace()).scan((), move |(), chunk| {
+                taken.fetch_add(1, Ordering::Relaxed);
+                let chunk = chunk.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot"));
+                std::future::ready(chunk.ok())
+            });
+        let (verification, bytes) = (
+            self.transfer.verification.clone(),
+            self.view.header().bytes_estimate,
+        );
+        let end = futures::stream::poll_fn(move |_| {
+            verification.begin(bytes);
+            Poll::Ready(None)
+        });
+        let answer = client.install_snapshot(head.chain(chunks).chain(end)).await?;
+        Ok(answer.into_inner())
+    }
+}
+
 impl NetSnapshot<TypeConfig> for Connection {
     type SnapshotData = SnapshotData;
 
@@ -153,33 +225,20 @@ impl NetSnapshot<TypeConfig> for Connection {
         let SnapshotData::View(view) = snapshot.snapshot else {
             unreachable!("a received snapshot is installed, never sent on");
         };
-        let header =
-            format::encode(&(vote, snapshot.meta, view.header().clone())).map_err(|e| network_error(&e))?;
-        let head = futures::stream::once(std::future::ready(Frame { payload: header }));
-        let mut client = self.client()?;
+        let client = self.client()?;
         let mut transfer = self.transfers().begin(view.clone());
-        let taken = Arc::new(AtomicU64::new(0));
-        let (counted, verification) = (taken.clone(), transfer.verification.clone());
-        let (pace, bytes) = (self.transfers().pace(), view.header().bytes_estimate);
-        let sent = async {
-            let has = progress(&mut client, &view).await?;
-            // If the store cannot be read, the stream ends early, and the receiver detects that the trailer is
-            // missing.
-            let chunks = chunks(view, has, pace).scan((), move |(), chunk| {
-                counted.fetch_add(1, Ordering::Relaxed);
-                let chunk = chunk.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot"));
-                std::future::ready(chunk.ok())
-            });
-            let end = futures::stream::poll_fn(move |_| {
-                verification.begin(bytes);
-                Poll::Ready(None)
-            });
-            client.install_snapshot(head.chain(chunks).chain(end)).await
+        let attempt = Attempt {
+            view,
+            vote,
+            meta: snapshot.meta,
+            transfers: self.transfers().clone(),
+            transfer: &transfer,
+            taken: Arc::default(),
         };
         let answer = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            answer = sent => answer,
-            () = stuck(&taken, &transfer) => Err(Status::unavailable("the peer is not storing the snapshot")),
+            answer = attempt.run(client) => answer,
+            () = stuck(&attempt.taken, &transfer) => Err(Status::unavailable("the peer is not storing the snapshot")),
         };
         // The transfer of a rejected snapshot is not resumed.
         transfer.over = answer
@@ -187,7 +246,7 @@ impl NetSnapshot<TypeConfig> for Connection {
             .err()
             .is_none_or(|status| status.code() == Code::DataLoss);
         match answer {
-            Ok(frame) => Ok(format::decode(&frame.into_inner().payload).map_err(|e| network_error(&e))?),
+            Ok(frame) => Ok(format::decode(&frame.payload).map_err(|e| network_error(&e))?),
             Err(status) => Err(rpc_error(&status).into()),
         }
     }

@@ -1,0 +1,183 @@
+//! Encryption with [age](https://age-encryption.org), so that what a node has written can only be read with a key that it does not have.
+
+use std::{
+    fmt,
+    io::{self, Read, Write},
+    path::Path,
+    sync::Arc,
+};
+
+use age::{Decryptor, IdentityFile, stream::StreamWriter};
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::ArchiveError;
+
+/// Whether a file that begins with these bytes is encrypted.
+pub fn is_encrypted(head: &[u8]) -> bool {
+    head.starts_with(b"age-encryption.org/")
+}
+
+/// Public keys. Without any, nothing is encrypted.
+#[derive(Clone, Default)]
+pub struct Recipients(Vec<Arc<dyn age::Recipient + Send + Sync>>);
+
+impl fmt::Debug for Recipients {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} public keys", self.0.len())
+    }
+}
+
+impl Recipients {
+    /// Reads keys as `age-keygen` prints them.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Key`], without the key: it may be the private one.
+    #[expect(deprecated, reason = "age-keygen makes such keys by default")]
+    pub fn parse<'a>(keys: impl IntoIterator<Item = &'a str>) -> Result<Recipients, ArchiveError> {
+        let parse = |key: &str| -> Result<Arc<dyn age::Recipient + Send + Sync>, ArchiveError> {
+            let why = match (
+                key.parse::<age::x25519::Recipient>(),
+                key.parse::<age::pq::Recipient>(),
+            ) {
+                (Ok(recipient), _) => return Ok(Arc::new(recipient)),
+                (_, Ok(recipient)) => return Ok(Arc::new(recipient)),
+                _ if key.contains("SECRET") => {
+                    "this is a private key, which nodes must not have: `age-keygen -y FILE` prints the public one"
+                }
+                _ => "expected a public key of age, which begins with age1",
+            };
+            Err(ArchiveError::Key(why.to_owned()))
+        };
+        let keys = keys.into_iter().map(str::trim).filter(|key| !key.is_empty());
+        let recipients = Recipients(keys.map(parse).collect::<Result<_, _>>()?);
+        // Some kinds of keys cannot be mixed.
+        recipients.encryptor().map(|_| recipients)
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Begins a file.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Key`] if the keys cannot be used together.
+    pub fn encryptor(&self) -> Result<Encryptor, ArchiveError> {
+        if self.is_empty() {
+            return Ok(Encryptor(None));
+        }
+        let recipients = self.0.iter().map(|recipient| &**recipient as &dyn age::Recipient);
+        let encryptor = age::Encryptor::with_recipients(recipients)
+            .map_err(|error| ArchiveError::Key(error.to_string()))?;
+        let output = Output::default();
+        Ok(Encryptor(Some((
+            Box::new(encryptor.wrap_output(output.clone())?),
+            output,
+        ))))
+    }
+}
+
+/// Encrypts a file piece by piece, or passes it on as it is.
+pub struct Encryptor(Option<(Box<StreamWriter<Output>>, Output)>);
+
+/// What the library has written so far.
+#[derive(Clone, Default)]
+struct Output(Arc<Mutex<Vec<u8>>>);
+
+impl Output {
+    fn take(&self) -> Bytes {
+        std::mem::take(&mut *self.0.lock()).into()
+    }
+}
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Encryptor {
+    /// Takes the next piece, and returns the next part of the file.
+    ///
+    /// # Errors
+    /// If the file is too long for age.
+    pub fn push(&mut self, piece: Bytes) -> io::Result<Bytes> {
+        match &mut self.0 {
+            Some((writer, output)) => writer.write_all(&piece).map(|()| output.take()),
+            None => Ok(piece),
+        }
+    }
+
+    /// The end of the file.
+    ///
+    /// # Errors
+    /// As [`Encryptor::push`].
+    pub fn finish(self) -> io::Result<Bytes> {
+        match self.0 {
+            Some((writer, output)) => writer.finish().map(|_| output.take()),
+            None => Ok(Bytes::new()),
+        }
+    }
+}
+
+/// Private keys.
+#[derive(Clone, Default)]
+pub struct Identities(Arc<Vec<Box<dyn age::Identity + Send + Sync>>>);
+
+impl Identities {
+    /// Reads a file that `age-keygen` has written.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Key`].
+    pub fn load(path: &Path) -> Result<Identities, ArchiveError> {
+        let invalid = |why: String| ArchiveError::Key(format!("the file with the private key: {why}"));
+        let bytes = kv_input::read(path, 1 << 20).map_err(|error| invalid(error.to_string()))?;
+        let text = kv_input::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
+        let text = text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+        if text.lines().any(|line| line.starts_with("age1")) {
+            return Err(invalid("it contains a public key".to_owned()));
+        }
+        let file = IdentityFile::from_buffer(text.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+        match file
+            .into_identities()
+            .map_err(|error| invalid(error.to_string()))?
+        {
+            none if none.is_empty() => Err(invalid("it contains no key".to_owned())),
+            identities => Ok(Identities(Arc::new(identities))),
+        }
+    }
+
+    /// Fails if there is no key at all.
+    pub(crate) fn check(&self) -> Result<(), ArchiveError> {
+        match self.0.is_empty() {
+            true => Err(ArchiveError::Key(
+                "the data are encrypted, and no private key was given".to_owned(),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Decrypts a file.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Key`] if none of the keys fits, [`ArchiveError::Io`] if the file is damaged.
+    pub fn decrypt(&self, input: impl Read, mut out: impl Write) -> Result<(), ArchiveError> {
+        self.check()?;
+        let identities = self.0.iter().map(|identity| &**identity as &dyn age::Identity);
+        let plain = Decryptor::new_buffered(io::BufReader::new(input))
+            .and_then(|decryptor| decryptor.decrypt(identities));
+        let mut plain = plain.map_err(|error| {
+            ArchiveError::Key(format!(
+                "the given private key does not decrypt the data: {error}"
+            ))
+        })?;
+        io::copy(&mut plain, &mut out)?;
+        Ok(out.flush()?)
+    }
+}

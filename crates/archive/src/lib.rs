@@ -1,0 +1,55 @@
+//! A continuous backup in an object store: how it is written, kept small, and read back.
+//!
+//! ```text
+//! URL/0001/                       a timeline: the history of one cluster. A restored or promoted one begins the next
+//!     log/000000000042-000000000042   segment 42: the changes of about a second
+//!     log/000000000000-000000000031   segments that were merged, one after the other
+//!     backup/REVISION-TIME.db         a full backup in etcd's format, or .db.age
+//!     backup/REVISION-TIME.info       its hash, and the segment after which it continues; written last
+//!     successor                       asks the cluster to stop accepting writes
+//! ```
+//!
+//! **One history.** A segment is created only if its name is free, and contains the hash of the one before it. Of two writers, one gets the
+//! name, and the other reads what is there and continues after it. That is right even if the first was a deposed leader, because only
+//! committed changes are uploaded. Merging frees names again, but never that of the newest segment, so a late writer either meets that,
+//! or leaves an object that a merged one covers, and that readers ignore.
+//!
+//! **Nodes need no key.** Headers are plain, and merging only joins segments. So all that is encrypted stays so.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `provider`, `bucket` | URLs and variables; the calls of the object store |
+//! | `segment`, `encryption` | the bytes of a segment; age |
+//! | `timeline` | which objects there are |
+//! | `ship`, `backup` | upload segments, and full backups |
+//! | `upkeep` | merging and retention |
+//! | `log`, `restore`, `reached` | read segments in order; the state at a point |
+//! | `successor` | fencing through the archive |
+
+mod backup;
+mod bucket;
+mod encryption;
+mod error;
+mod log;
+mod provider;
+mod reached;
+mod restore;
+mod segment;
+mod ship;
+mod spool;
+mod successor;
+mod timeline;
+mod upkeep;
+
+pub use backup::BackupInfo;
+pub use bucket::{Archive, is_url};
+pub use encryption::{Encryptor, Identities, Recipients, is_encrypted};
+pub use error::ArchiveError;
+pub use log::LogReader;
+pub use reached::Reached;
+pub use restore::{Digest, Point, Progress, Restored};
+pub use segment::{Header, Segment};
+pub use ship::{Cluster, Head, Shipped, Shipper};
+pub use spool::scratch_file;
+pub use successor::Successor;
+pub use timeline::{Span, Timeline};

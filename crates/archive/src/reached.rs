@@ -1,0 +1,32 @@
+//! Points that an archive has.
+
+use std::fmt;
+
+use kv_process::time;
+
+use crate::Header;
+
+/// A point that an archive has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reached {
+    /// Its revision.
+    pub revision: i64,
+    /// A time at which that was the current one, in milliseconds since 1970.
+    pub unix_ms: u64,
+}
+
+impl fmt::Display for Reached {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "revision {} of {}", self.revision, time::local(self.unix_ms))
+    }
+}
+
+impl Header {
+    pub(crate) fn reached(&self) -> Reached {
+        Reached {
+            revision: self.to.revision,
+            unix_ms: self.unix_ms,
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! The state at a point: a full backup, and the changes from there to the point.
+
+use std::{collections::HashMap, fs::File, io::Write, path::Path};
+
+use kv_backup::etcd::{self, Database};
+use kv_core::{Authorship, Position, Record, Revision, SharedMetadata};
+
+use crate::{
+    Archive, ArchiveError, BackupInfo, Reached, Timeline,
+    spool::{Spool, blocking},
+};
+
+/// What to restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Point {
+    /// The last thing that the archive has.
+    Newest,
+    /// The state just before the next revision.
+    Revision(i64),
+    /// The state at a time, in milliseconds since 1970. After the last change, that is the newest one.
+    Time(u64),
+}
+
+impl Point {
+    /// The last revision and the last time that belong to it.
+    fn bounds(self) -> (i64, u64) {
+        match self {
+            Point::Newest => (i64::MAX, u64::MAX),
+            Point::Revision(revision) => (revision, u64::MAX),
+            Point::Time(unix_ms) => (i64::MAX, unix_ms),
+        }
+    }
+
+    fn follows(self, backup: &BackupInfo) -> bool {
+        backup.position.revision <= self.bounds().0 && backup.unix_ms <= self.bounds().1
+    }
+}
+
+/// Is told the name of a step, its bytes so far, and about how many it has.
+pub type Progress<'a> = &'a (dyn Fn(&'static str, u64, u64) + Sync);
+
+/// The state at a point. Its keys are in files without names; only leases, users and roles are in memory.
+pub struct Restored {
+    /// The timeline.
+    pub timeline: u32,
+    /// The point.
+    pub reached: Reached,
+    /// The full backup that it begins with.
+    pub backup: BackupInfo,
+    /// Newer full backups that are damaged.
+    pub skipped: Vec<ArchiveError>,
+    database: Database<File>,
+    records: Spool<(Revision, Record)>,
+    authors: Spool<Authorship>,
+    metadata: SharedMetadata,
+    compacted: i64,
+}
+
+impl Archive {
+    /// Reads the state at a point, from the last of these timelines that had begun by then. Needs space in `dir` for a full backup and
+    /// the changes since, without compression.
+    ///
+    /// # Errors
+    /// [`ArchiveError::NoPoint`] if the point cannot be reached, with the object that is in the way and the last point before it.
+    pub async fn restore(
+        &self,
+        timelines: &[Timeline],
+        point: Point,
+        dir: &Path,
+        progress: Progress<'_>,
+    ) -> Result<Restored, ArchiveError> {
+        let has_begun = |timeline: &&Timeline| {
+            timeline.backups.iter().any(|backup| point.follows(backup)) || !timeline.problems.is_empty()
+        };
+        let timeline = timelines
+            .iter()
+            .rfind(has_begun)
+            .ok_or_else(|| self.too_early(timelines))?;
+        let mut skipped = Vec::new();
+        for backup in timeline
+            .backups
+            .iter()
+            .rev()
+            .filter(|backup| point.follows(backup))
+        {
+            match self.restore_from(timeline, backup, point, dir, progress).await {
+                Err(damage @ ArchiveError::Damaged { .. }) => skipped.push(damage),
+                restored => return restored.map(|restored| Restored { skipped, ..restored }),
+            }
+        }
+        let damage = skipped.first().or(timeline.problems.first());
+        Err(damage.map_or_else(
+            || self.too_early(timelines),
+            |damage| {
+                ArchiveError::NoPoint(format!(
+                    "{damage}, and there is no earlier full backup: no point up to this one can be reached"
+                ))
+            },
+        ))
+    }
+
+    fn too_early(&self, timelines: &[Timeline]) -> ArchiveError {
+        let backups = timelines.iter().flat_map(|timeline| &timeline.backups);
+        ArchiveError::NoPoint(match backups.min_by_key(|backup| backup.unix_ms) {
+            Some(first) => format!(
+                "that is too early: the first point that can be reached is {}",
+                first.reached()
+            ),
+            None if timelines.is_empty() => format!("there is no archive at {self}"),
+            None => format!("the first full backup has not arrived at {self} yet"),
+        })
+    }
+
+    /// Like [`Archive::restore`], from a certain full backup.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Damaged`] if that backup is; otherwise as [`Archive::restore`].
+    pub async fn restore_from(
+        &self,
+        timeline: &Timeline,
+        backup: &BackupInfo,
+        point: Point,
+        dir: &Path,
+        progress: Progress<'_>,
+    ) -> Result<Restored, ArchiveError> {
+        let downloaded = |bytes| progress("reading the full backup", bytes, backup.bytes);
+        let database = self.get_backup(backup, dir, &downloaded).await?;
+        let mut restored = Restored {
+            timeline: timeline.number,
+            reached: backup.reached(),
+            backup: backup.clone(),
+            skipped: Vec::new(),
+            metadata: SharedMetadata::of(blocking(|| database.metadata())?),
+            compacted: database.compacted()?,
+            database,
+            records: Spool::new(dir)?,
+            authors: Spool::new(dir)?,
+        };
+        let obstacle = match self.replay(timeline, &mut restored, point, progress).await {
+            Err(damage @ ArchiveError::Damaged { .. }) => Some(damage.to_string()),
+            obstacle => obstacle?,
+        };
+        let obstacle = match point {
+            // Only changes of leases and users can be behind it.
+            Point::Revision(revision) if revision == restored.reached.revision => None,
+            Point::Revision(_) => obstacle.or(Some("the archive ends before that revision".to_owned())),
+            Point::Newest | Point::Time(_) => obstacle,
+        };
+        match obstacle {
+            Some(why) => Err(ArchiveError::NoPoint(format!(
+                "{why}: the last point that can be reached is {}",
+                restored.reached
+            ))),
+            None => Ok(restored),
+        }
+    }
+
+    /// Adds segments up to the point. Returns the gap that is in the way, if there is one.
+    async fn replay(
+        &self,
+        timeline: &Timeline,
+        restored: &mut Restored,
+        point: Point,
+        progress: Progress<'_>,
+    ) -> Result<Option<String>, ArchiveError> {
+        let BackupInfo {
+            after,
+            position,
+            mut span,
+            ..
+        } = restored.backup;
+        let mut log = self.log(timeline.number, after + 1);
+        (log.previous, log.objects) = (Some(restored.backup.after_hash.clone()), timeline.objects.clone());
+        let later = timeline.objects.iter().filter(|object| object.last > after);
+        let (mut bytes, total) = (0, later.map(|object| object.bytes).sum());
+        // An archive that is being written has no end.
+        let end = timeline.objects.last().map_or(0, |object| object.last);
+        for _ in after..end {
+            let Some(segment) = log.next().await? else { break };
+            let next = segment.header.reached();
+            // A backup that was taken just after a gap bridges it.
+            if std::mem::replace(&mut span, segment.header.span) != span
+                && next.revision > restored.reached.revision
+            {
+                let is_needed = point.bounds().1 > restored.reached.unix_ms;
+                return Ok(is_needed.then(|| {
+                    format!("the changes before {next} were compacted before they could be uploaded")
+                }));
+            }
+            if blocking(|| restored.add(self, &segment, position, point))? {
+                break;
+            }
+            bytes += segment.bytes.len() as u64;
+            progress("reading changes", bytes, total);
+        }
+        Ok(None)
+    }
+}
+
+impl Restored {
+    /// Adds what a segment has between the backup and the point. Returns whether it goes beyond the point.
+    fn add(
+        &mut self,
+        archive: &Archive,
+        segment: &crate::Segment,
+        known: Position,
+        point: Point,
+    ) -> Result<bool, ArchiveError> {
+        let mut changes = archive.unpack(segment)?;
+        changes.skip_through(known);
+        let (revision, unix_ms) = point.bounds();
+        let is_beyond = changes.end_at(revision, unix_ms);
+        self.metadata
+            .apply(&changes)
+            .map_err(|error| archive.damaged("", format!("has an invalid segment: {error}")))?;
+        self.records.extend(&changes.records)?;
+        self.authors.extend(&changes.authors)?;
+        let last_ms = changes.authors.last().map(|last| last.unix_ms);
+        let complete_ms = Some(segment.header.unix_ms.min(unix_ms)).filter(|_| !is_beyond);
+        self.reached = Reached {
+            revision: self.reached.revision.max(changes.to.revision),
+            unix_ms: self.reached.unix_ms.max(complete_ms.or(last_ms).unwrap_or(0)),
+        };
+        if !is_beyond && changes.compacted <= self.reached.revision {
+            self.compacted = self.compacted.max(changes.compacted);
+        }
+        Ok(is_beyond)
+    }
+
+    /// The records of the full backup, in order. Some may be compacted.
+    pub fn backup_records(&self) -> impl Iterator<Item = Result<(Revision, Record), ArchiveError>> {
+        self.database.records().map(|record| Ok(record?))
+    }
+
+    /// All records, in order. The last one of each key says what it is at the point.
+    pub fn records(&self) -> impl Iterator<Item = Result<(Revision, Record), ArchiveError>> {
+        self.backup_records()
+            .chain(self.records.items().map(|record| Ok(record?)))
+    }
+
+    /// Leases, users and roles.
+    pub fn metadata(&self) -> &SharedMetadata {
+        &self.metadata
+    }
+
+    /// The authors, in the groups that a backup has.
+    fn authors(&self) -> impl Iterator<Item = Result<Vec<Authorship>, ArchiveError>> {
+        let earlier = self.database.authors().map(|group| Ok(group?));
+        let later = self.authors.items().map(|one| Ok(vec![one?]));
+        let mut all = earlier.chain(later).peekable();
+        std::iter::from_fn(move || {
+            let mut group: Vec<Authorship> = match all.next()? {
+                Ok(group) => group,
+                error => return Some(error),
+            };
+            let number = group.first().map(Authorship::group);
+            while let Some(Ok(mut more)) =
+                all.next_if(|next| matches!(next, Ok(more) if more.first().map(Authorship::group) == number))
+            {
+                group.append(&mut more);
+            }
+            Some(Ok(group))
+        })
+    }
+
+    /// Writes the state as a backup in etcd's format. The same point gives the same bytes, so each member can restore it by itself.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Io`], [`ArchiveError::Backup`].
+    pub fn write(&self, mut out: impl Write, progress: Progress<'_>) -> Result<(), ArchiveError> {
+        let state = etcd::State {
+            compacted: self.compacted,
+            applied: (self.backup.position.index, 0),
+            metadata: self.metadata.entries(),
+        };
+        let (mut bytes, mut written) = (0, Ok(()));
+        etcd::write_with_authors(
+            &state,
+            || self.records(),
+            || self.authors(),
+            &mut |piece, left| {
+                bytes += piece.len() as u64;
+                progress("writing", bytes, bytes + left);
+                written = out.write_all(&piece);
+                written.is_ok()
+            },
+        )?;
+        Ok(written.and_then(|()| out.flush())?)
+    }
+}
+
+/// A hash of the keys that exist, with their values, revisions and leases. It does not depend on compaction. Takes about 60 bytes of
+/// memory for each key.
+#[derive(Debug, Default)]
+pub struct Digest(HashMap<[u8; 16], u128>);
+
+impl Digest {
+    /// The digest after these records.
+    ///
+    /// # Errors
+    /// Those of the records.
+    pub fn of<E>(records: impl Iterator<Item = Result<(Revision, Record), E>>) -> Result<Digest, E> {
+        let mut digest = Digest::default();
+        for record in records {
+            digest.add(&record?.1);
+        }
+        Ok(digest)
+    }
+
+    /// Adds the next record.
+    pub fn add(&mut self, record: &Record) {
+        let short = |hash: blake3::Hash| *hash.as_bytes().first_chunk::<16>().expect("a hash has 32 bytes");
+        let key = short(blake3::hash(record.key()));
+        let Record::Put(kv) = record else {
+            self.0.remove(&key);
+            return;
+        };
+        let mut hasher = blake3::Hasher::new();
+        for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
+            hasher.update(&number.to_le_bytes());
+        }
+        let hash = hasher.update(&key).update(&kv.value).finalize();
+        self.0.insert(key, u128::from_le_bytes(short(hash)));
+    }
+
+    /// The number of keys, and the hash.
+    pub fn finish(&self) -> (usize, u128) {
+        (
+            self.0.len(),
+            self.0.values().fold(0, |sum, hash| sum.wrapping_add(*hash)),
+        )
+    }
+}

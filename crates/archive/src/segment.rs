@@ -1,0 +1,160 @@
+//! The bytes of a segment.
+//!
+//! ```text
+//! "QAR1", length of the header u32 LE, length of the payload u64 LE, header as JSON, payload, BLAKE3 of all that
+//! payload = age(zstd(kv_core::Changes)), or without age
+//! ```
+
+use bytes::{Buf, BufMut, Bytes};
+use kv_core::{Changes, Position, Source};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{Archive, ArchiveError};
+
+const MAGIC: &[u8; 4] = b"QAR1";
+const LENGTHS_BYTES: usize = 4 + 8;
+const LEVEL: i32 = 1;
+
+/// What can be known about a segment without a key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Header {
+    /// The cluster that wrote it.
+    pub cluster_id: u64,
+    /// Its number in the timeline.
+    pub sequence: u64,
+    /// The first segment of its span: no change is missing from that one on.
+    pub span: u64,
+    /// The hash of the segment before it.
+    pub previous: String,
+    /// Where its changes begin.
+    pub from: Position,
+    /// Where they end.
+    pub to: Position,
+    /// The time of the revision at which they end, if it is known.
+    pub to_ms: Option<u64>,
+    /// The time up to which the archive is complete with it, in milliseconds since 1970.
+    pub unix_ms: u64,
+    /// What the cluster was a standby of.
+    pub source: Option<Source>,
+    /// Whether the payload needs a key.
+    pub is_encrypted: bool,
+}
+
+/// A segment whose hash has been checked.
+#[derive(Debug, Clone)]
+pub struct Segment {
+    /// Its header.
+    pub header: Header,
+    pub(crate) hash: String,
+    /// All of it.
+    pub(crate) bytes: Bytes,
+    payload: Bytes,
+}
+
+/// Returns the bytes and their hash.
+pub(crate) fn seal(header: &impl Serialize, payload: &[u8]) -> (Bytes, String) {
+    let header = serde_json::to_vec(header).expect("a header has only texts and numbers");
+    let mut bytes = MAGIC.to_vec();
+    bytes.put_u32_le(header.len() as u32);
+    bytes.put_u64_le(payload.len() as u64);
+    bytes.extend_from_slice(&header);
+    bytes.extend_from_slice(payload);
+    let hash = blake3::hash(&bytes);
+    bytes.extend_from_slice(hash.as_bytes());
+    (bytes.into(), hash.to_string())
+}
+
+/// Takes the result of [`seal`] off the front of an object. Returns the header, the payload and the hash, or what is wrong.
+pub(crate) fn unseal<H: DeserializeOwned>(object: &mut Bytes) -> Result<(H, Bytes, String), &'static str> {
+    let start = MAGIC.len() + LENGTHS_BYTES;
+    let mut lengths = object.get(MAGIC.len()..start).ok_or("is truncated")?;
+    if !object.starts_with(MAGIC) {
+        return Err("is altered, or was written by a later release");
+    }
+    let middle = start + lengths.get_u32_le() as usize;
+    let end = usize::try_from(lengths.get_u64_le())
+        .unwrap_or(usize::MAX)
+        .saturating_add(middle);
+    let stored = object
+        .get(end..end.saturating_add(blake3::OUT_LEN))
+        .ok_or("is truncated")?;
+    let hash = blake3::hash(&object[..end]);
+    if hash.as_bytes() != stored {
+        return Err("is altered: its hash does not match");
+    }
+    let header = serde_json::from_slice(&object[start..middle])
+        .map_err(|_| "has a header that this release cannot read")?;
+    let payload = object.slice(middle..end);
+    object.advance(end + blake3::OUT_LEN);
+    Ok((header, payload, hash.to_string()))
+}
+
+impl Segment {
+    /// Takes the first segment off an object.
+    pub(crate) fn take(object: &mut Bytes) -> Result<Segment, &'static str> {
+        let whole = object.clone();
+        let (header, payload, hash) = unseal(object)?;
+        Ok(Segment {
+            header,
+            hash,
+            bytes: whole.slice(..whole.len() - object.len()),
+            payload,
+        })
+    }
+}
+
+impl Archive {
+    /// The payload of a segment.
+    pub(crate) fn pack(&self, changes: &Changes) -> Result<Vec<u8>, ArchiveError> {
+        let mut encryptor = self.recipients.encryptor()?;
+        let first = encryptor.push(zstd::bulk::compress(&changes.to_bytes(), LEVEL)?.into())?;
+        Ok([first, encryptor.finish()?].concat())
+    }
+
+    /// The changes in a segment.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Key`] without the right key.
+    pub fn unpack(&self, segment: &Segment) -> Result<Changes, ArchiveError> {
+        let mut decrypted = Vec::new();
+        let packed = match segment.header.is_encrypted {
+            true => self
+                .identities
+                .decrypt(&segment.payload[..], &mut decrypted)
+                .map(|()| &decrypted[..])?,
+            false => &segment.payload[..],
+        };
+        let changes = zstd::stream::decode_all(packed)
+            .ok()
+            .and_then(|bytes| Changes::from_bytes(&bytes));
+        changes.ok_or_else(|| {
+            self.damaged(
+                "",
+                format!(
+                    "has a segment that this release cannot read: {}",
+                    segment.header.sequence
+                ),
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn any_change_and_any_cut_is_noticed(header: String, payload: Vec<u8>, at: prop::sample::Index, bit in 0..8_u8) {
+            let (sealed, hash) = seal(&header, &payload);
+            prop_assert_eq!(unseal(&mut sealed.clone()), Ok((header, Bytes::from(payload), hash)));
+            let (at, mut altered) = (at.index(sealed.len()), sealed.to_vec());
+            altered[at] ^= 1 << bit;
+            prop_assert!(unseal::<String>(&mut altered.into()).is_err());
+            prop_assert!(unseal::<String>(&mut sealed.slice(..at)).is_err());
+        }
+    }
+}

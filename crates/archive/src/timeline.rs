@@ -1,0 +1,217 @@
+//! Which timelines an archive has, and what can be restored from each.
+
+use crate::{
+    Archive, ArchiveError, BackupInfo, Header, Reached, Segment, Successor,
+    log::{LogObject, cover, name_of},
+};
+
+/// The history of one cluster.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Timeline {
+    /// Its number, from 1.
+    pub number: u32,
+    /// Its full backups, the oldest first.
+    pub backups: Vec<BackupInfo>,
+    /// The header of its newest segment, unless that is damaged.
+    pub head: Option<Header>,
+    /// The cluster that has replaced its own by force.
+    pub replaced_by: Option<u64>,
+    /// Damage that was noticed without reading everything.
+    pub problems: Vec<ArchiveError>,
+    /// The objects with its segments, in order.
+    pub(crate) objects: Vec<LogObject>,
+}
+
+/// A stretch of a timeline in which every revision can be restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Span {
+    /// Its first point, which is a full backup.
+    pub first: Reached,
+    /// Its last point.
+    pub last: Reached,
+    /// The number of its full backups.
+    pub backups: usize,
+}
+
+impl Span {
+    /// From the first of these backups to the last one, or to a later point.
+    fn of(backups: &[BackupInfo], end: Option<Reached>) -> Option<Span> {
+        let newest = backups.last()?.reached();
+        let is_later = |end: &Reached| (end.revision, end.unix_ms) > (newest.revision, newest.unix_ms);
+        Some(Span {
+            first: backups[0].reached(),
+            last: end.filter(is_later).unwrap_or(newest),
+            backups: backups.len(),
+        })
+    }
+}
+
+impl Timeline {
+    /// The cluster that has written it.
+    pub fn cluster_id(&self) -> Option<u64> {
+        let of_backup = self.backups.last().map(|backup| backup.cluster_id);
+        self.head.as_ref().map(|head| head.cluster_id).or(of_backup)
+    }
+
+    /// Bytes of all its objects.
+    pub fn bytes(&self) -> u64 {
+        let of_backups = self.backups.iter().map(|backup| backup.bytes);
+        self.objects
+            .iter()
+            .map(|object| object.bytes)
+            .chain(of_backups)
+            .sum()
+    }
+
+    /// The first segments that are missing after this one: the first and the last of them.
+    fn hole_after(&self, sequence: u64) -> Option<(u64, u64)> {
+        let mut next = sequence + 1;
+        self.objects.iter().find_map(|object| {
+            let hole = (object.first > next).then(|| (next, object.first - 1));
+            next = next.max(object.last + 1);
+            hole
+        })
+    }
+}
+
+impl Archive {
+    /// The numbers of the timelines, in order.
+    pub(crate) async fn timeline_numbers(&self) -> Result<Vec<u32>, ArchiveError> {
+        let folders = self.folders().await?;
+        let ours = folders.iter().filter(|name| name.len() == 4);
+        let mut numbers: Vec<u32> = ours.filter_map(|name| name.parse().ok()).collect();
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+
+    /// The newest segment among these objects.
+    pub(crate) async fn newest(
+        &self,
+        timeline: u32,
+        objects: &[LogObject],
+    ) -> Result<Option<Segment>, ArchiveError> {
+        let Some(last) = objects.last() else {
+            return Ok(None);
+        };
+        let mut log = self.log(timeline, last.last);
+        log.objects = vec![*last];
+        log.next().await
+    }
+
+    /// One timeline.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Store`].
+    pub async fn timeline(&self, number: u32) -> Result<Timeline, ArchiveError> {
+        let (backups, mut problems) = self.backups(number).await?;
+        let objects = cover(self.log_objects(number, 0).await?).0;
+        let head = match self.newest(number, &objects).await {
+            Err(damage @ ArchiveError::Damaged { .. }) => {
+                problems.push(damage);
+                None
+            }
+            newest => newest?.map(|segment| segment.header),
+        };
+        let replaced_by = match self.successor(number).await? {
+            Some(Successor::Forced { cluster_id, .. }) => Some(cluster_id),
+            _ => None,
+        };
+        let mut timeline = Timeline {
+            number,
+            backups,
+            head,
+            replaced_by,
+            problems,
+            objects,
+        };
+        let hole = timeline
+            .backups
+            .first()
+            .and_then(|first| timeline.hole_after(first.after));
+        let missing = hole.map(|(first, last)| self.damaged(&name_of(number, first, last), "is missing"));
+        timeline.problems.extend(missing);
+        Ok(timeline)
+    }
+
+    /// All timelines that have anything. The one that a restore takes by default is the last: that of a cluster that accepts writes, and
+    /// among those the one with the latest change.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Store`].
+    pub async fn timelines(&self) -> Result<Vec<Timeline>, ArchiveError> {
+        let mut timelines = Vec::new();
+        for number in self.timeline_numbers().await? {
+            timelines.push(self.timeline(number).await?);
+        }
+        timelines.retain(|timeline| timeline.cluster_id().is_some() || !timeline.problems.is_empty());
+        timelines.sort_by_key(|timeline| {
+            // One whose end cannot be read may be the latest. Then a restore fails with that damage, and does not take an older one.
+            let head = timeline
+                .head
+                .as_ref()
+                .map_or((true, u64::MAX), |head| (head.source.is_none(), head.unix_ms));
+            let is_begun = !timeline.backups.is_empty() || !timeline.problems.is_empty();
+            (is_begun, timeline.replaced_by.is_none(), head)
+        });
+        Ok(timelines)
+    }
+
+    /// What can be restored from a timeline, as far as the names of its objects and a few headers tell.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Store`], [`ArchiveError::Damaged`].
+    pub async fn spans(&self, timeline: &Timeline) -> Result<Vec<Span>, ArchiveError> {
+        let mut spans = Vec::new();
+        let is_joined = |a: &BackupInfo, b: &BackupInfo| {
+            a.span == b.span
+                && timeline
+                    .hole_after(a.after)
+                    .is_none_or(|(first, _)| first > b.after)
+        };
+        for backups in timeline.backups.chunk_by(is_joined) {
+            let newest = &backups[backups.len() - 1];
+            let end = timeline.objects.last().map_or(0, |object| object.last);
+            let end = timeline
+                .hole_after(newest.after)
+                .map_or(end, |(first, _)| first - 1);
+            let last = self.end_of_span(timeline, newest, end).await?;
+            // A backup can be taken after a compaction has passed the archive, and before the leader notices. No segment leads to it.
+            let has_ended = timeline.head.as_ref().is_some_and(|head| head.span > newest.span);
+            let is_reached = |backup: &BackupInfo| {
+                !has_ended || last.is_none_or(|last| backup.position.revision <= last.revision)
+            };
+            let (reached, beyond) = backups.split_at(backups.partition_point(is_reached));
+            spans.extend(Span::of(reached, last));
+            spans.extend(beyond.chunks(1).filter_map(|alone| Span::of(alone, None)));
+        }
+        Ok(spans)
+    }
+
+    /// The end of the last segment up to `end` in the span of a backup. Each that does not names where its own span begins.
+    async fn end_of_span(
+        &self,
+        timeline: &Timeline,
+        backup: &BackupInfo,
+        mut end: u64,
+    ) -> Result<Option<Reached>, ArchiveError> {
+        while end >= backup.after {
+            let mut log = self.log(timeline.number, end);
+            log.objects.clone_from(&timeline.objects);
+            let later = match log.next().await {
+                Ok(Some(Segment { header, .. })) if header.span == backup.span => {
+                    return Ok(Some(header.reached()));
+                }
+                Ok(Some(Segment { header, .. })) => header.span,
+                Ok(None) | Err(ArchiveError::Damaged { .. }) => end,
+                Err(error) => return Err(error),
+            };
+            let Some(earlier) = later.checked_sub(1) else {
+                break;
+            };
+            end = earlier;
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,194 @@
+//! Restoring any revision equals reading the source at that revision, whatever has happened to the uploads.
+//!
+//! Two leaders upload at the same time, without knowing of each other. `QUORATE_ARCHIVE_SEEDS` sets the number of runs.
+
+// A panic fails the test, also in helper functions.
+#![allow(clippy::unwrap_used)]
+
+mod flaky;
+mod source;
+
+use std::{sync::Arc, time::Duration};
+
+use kv_archive::{Archive, ArchiveError, Digest, Head, Point, Shipped, Shipper, Timeline};
+use kv_core::{AuthMetadata, Command, Compact, MetadataEntry, SharedMetadata};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+
+use self::{flaky::Flaky, source::Source};
+
+/// Seeds that have found faults: a backup within a gap, one just after it, and one after a segment that readers ignore.
+const REGRESSIONS: [u64; 3] = [83, 203, 158];
+const STEPS: usize = 700;
+/// About the last third of a run.
+const RETENTION: Duration = Duration::from_millis(1_000);
+
+struct World {
+    source: Source,
+    objects: Arc<Flaky>,
+    archive: Archive,
+    leaders: [Shipper; 2],
+    has_compactions: bool,
+    has_retention: bool,
+}
+
+impl World {
+    fn new(seed: u64) -> World {
+        let objects = Arc::new(Flaky::default());
+        let archive = Archive::in_store(objects.clone(), "archive".into(), "simulated://archive");
+        World {
+            source: Source::new(if seed & 1 == 0 { 1 << 20 } else { 30 }),
+            leaders: [(); 2].map(|()| Shipper::new(archive.clone())),
+            has_compactions: seed & 2 != 0,
+            has_retention: seed & 4 != 0,
+            objects,
+            archive,
+        }
+    }
+
+    async fn back_up(&self, head: &Head) -> Result<(), ArchiveError> {
+        let (position, pieces) = self.source.backup();
+        let pieces = futures::stream::iter(pieces.into_iter().map(Ok));
+        self.archive
+            .put_backup(head, (position, self.source.now_ms), pieces)
+            .await
+            .map(drop)
+    }
+
+    async fn step(&mut self, rng: &mut StdRng) -> Result<(), ArchiveError> {
+        let leader = usize::from(rng.random_range(0..8) == 0);
+        match (rng.random_range(0..100), self.leaders[leader].head().cloned()) {
+            (0, _) => self.leaders[leader] = Shipper::new(self.archive.clone()),
+            (1, _) if self.has_compactions => {
+                let revision = self.source.store.revision() - rng.random_range(0..3);
+                self.source.apply(Command::Compact(Compact { revision }));
+            }
+            (2 | 3, _) => self.objects.deliver_late(rng.random_range(0..100)).await,
+            (4 | 5, Some(head)) => self.back_up(&head).await?,
+            (6..10, Some(head)) => self.archive.merge(head.timeline).await?,
+            (10 | 11, Some(head)) if self.has_retention => {
+                self.archive.expire(&head, self.source.now_ms, RETENTION).await?
+            }
+            (..55, _) => self.source.write(rng),
+            _ => drop(self.leaders[leader].step(&self.source).await?),
+        }
+        Ok(())
+    }
+
+    /// A new leader makes the archive complete.
+    async fn settle(&self) {
+        *self.objects.chance.lock() = None;
+        let mut leader = Shipper::new(self.archive.clone());
+        while leader.step(&self.source).await.unwrap() != Shipped::All {}
+        let head = leader.head().unwrap();
+        if self.archive.last_backup(head, 0, Duration::MAX).await.unwrap().1 {
+            self.back_up(head).await.unwrap();
+        }
+    }
+
+    /// Checks that every revision that the archive lists is restored exactly, and that the others are either that or refused.
+    async fn check(&self, timelines: &[Timeline]) {
+        let (dir, spans) = (
+            tempfile::tempdir().unwrap(),
+            self.archive.spans(&timelines[0]).await.unwrap(),
+        );
+        let newest = self.source.store.revision();
+        assert_eq!(spans.last().unwrap().last.revision, newest);
+        assert!(self.has_compactions || spans.len() == 1, "{spans:?}");
+        let kept_from = if self.has_retention {
+            self.source.now_ms - RETENTION.as_millis() as u64
+        } else {
+            0
+        };
+        for (&revision, moment) in &self.source.moments {
+            let is_listed = spans
+                .iter()
+                .any(|span| (span.first.revision..=span.last.revision).contains(&revision));
+            assert!(
+                is_listed || self.has_compactions || moment.unix_ms < kept_from,
+                "revision {revision} is not in {spans:?}"
+            );
+            let point = if revision % 3 == 0 {
+                Point::Time(moment.unix_ms)
+            } else {
+                Point::Revision(revision)
+            };
+            let restored = match self
+                .archive
+                .restore(timelines, point, dir.path(), &|_, _, _| {})
+                .await
+            {
+                Ok(restored) => restored,
+                // A span begins at the time of its backup, which is after that of its revision.
+                Err(ArchiveError::NoPoint(_))
+                    if !is_listed
+                        || (revision % 3 == 0
+                            && spans.iter().any(|span| span.first.revision == revision)) =>
+                {
+                    continue;
+                }
+                Err(error) => panic!("{point:?}: {error}"),
+            };
+            assert_eq!(restored.reached.revision, revision, "{point:?}");
+            assert_eq!(
+                Digest::of(restored.records()).unwrap().finish(),
+                moment.keys,
+                "{point:?}"
+            );
+            // Changes of leases and roles just before a gap may be in it.
+            let is_before_gap = revision < newest && spans.iter().any(|span| span.last.revision == revision);
+            if point == Point::Revision(revision) && !is_before_gap {
+                assert_eq!(
+                    essentials(restored.metadata()),
+                    essentials(&moment.metadata),
+                    "{point:?}"
+                );
+            }
+        }
+    }
+}
+
+/// etcd's format has settings of authentication even if they were never changed, and no place for when tokens became valid.
+fn essentials(metadata: &SharedMetadata) -> Vec<MetadataEntry> {
+    let mut entries = metadata.entries();
+    entries.retain_mut(|entry| match entry {
+        MetadataEntry::Auth(AuthMetadata::Settings(settings)) => {
+            settings.valid_from = 0;
+            settings.revision > 1
+        }
+        _ => true,
+    });
+    entries
+}
+
+async fn simulate(seed: u64) {
+    println!("seed {seed}");
+    let (mut world, mut rng) = (World::new(seed), StdRng::seed_from_u64(seed));
+    world.settle().await;
+    *world.objects.chance.lock() = Some(StdRng::seed_from_u64(!seed));
+    let mut failures = 0;
+    for _ in 0..STEPS {
+        match world.step(&mut rng).await {
+            Ok(()) => {}
+            Err(ArchiveError::Store(_) | ArchiveError::Cluster(_)) => failures += 1,
+            Err(error) => panic!("{error}"),
+        }
+    }
+    world.settle().await;
+    for pick in 0..STEPS {
+        world.objects.deliver_late(pick).await;
+    }
+    let timelines = world.archive.timelines().await.unwrap();
+    assert!(
+        failures > 0 && timelines.len() == 1 && timelines[0].problems.is_empty(),
+        "{timelines:?}"
+    );
+    world.check(&timelines).await;
+}
+
+#[tokio::test]
+async fn every_revision_is_restored_exactly_after_failed_repeated_and_late_uploads() {
+    let seeds: u64 = std::env::var("QUORATE_ARCHIVE_SEEDS").map_or(16, |seeds| seeds.parse().unwrap());
+    for seed in REGRESSIONS.into_iter().chain(0..seeds) {
+        simulate(seed).await;
+    }
+}

@@ -1,0 +1,105 @@
+//! The end of `lose-cluster`: all nodes are destroyed under load, and restored from the archive.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use kv_process::outln;
+use quorate_checkers::{Check, Record, Reply, Request};
+
+use crate::{
+    cluster::Cluster,
+    fault::{Fault, Injected, What},
+    finding::finding,
+    workload::{self, Recorder, Workload},
+};
+
+/// Load on a healthy archive before the loss.
+const HEALTHY_FOR: Duration = Duration::from_secs(2);
+
+/// What a loss has left.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Loss {
+    /// When the nodes were killed, in nanoseconds since the run began.
+    pub(crate) at_ns: u64,
+    /// The restored revision.
+    revision: u64,
+}
+
+/// Destroys the cluster, ends the workload, and restores the cluster. Its keys are added to the history as a read at their revision, so
+/// the checkers compare them with what the lost cluster had then.
+pub(crate) async fn lose(
+    cluster: &mut Cluster,
+    workload: Workload,
+    recorder: &Recorder,
+    faults: &mut Vec<Injected>,
+) -> anyhow::Result<Loss> {
+    cluster.undo_all()?;
+    cluster.archive_is_healthy().await?;
+    let start_ns = recorder.now_ns();
+    tokio::time::sleep(HEALTHY_FOR).await;
+    let fault = Fault {
+        what: What::LoseCluster,
+        hold_ms: 0,
+    };
+    let at_ns = recorder.now_ns();
+    outln!("{:>7.1} s  {fault}", at_ns as f64 / 1e9);
+    cluster.destroy().await?;
+    // The restored cluster uses the lost revisions again, which no client may see as part of the same history.
+    workload.stop().await?;
+    let revision = cluster.restore().await?;
+    let endpoints = cluster.endpoints().borrow().clone();
+    workload::read_all_at(&endpoints, recorder, revision).await?;
+    faults.push(Injected {
+        words: format!("{fault} at revision {revision}"),
+        fault,
+        start_ns,
+        end_ns: recorder.now_ns(),
+        elections: None,
+    });
+    Ok(Loss { at_ns, revision })
+}
+
+impl Loss {
+    /// Checks for how long before the loss writes were acknowledged that are missing now.
+    pub(crate) fn check(self, history: &[Record], allowed: Duration) -> Check {
+        let is_missing = |record: &&Record| {
+            let has_written = |reply: &Reply| match reply {
+                Reply::Put | Reply::CompareAndSet { succeeded: true } => true,
+                Reply::Txn(txn) => {
+                    txn.succeeded
+                        && matches!(&record.request, Request::Txn(asked) if !asked.compares.is_empty())
+                }
+                _ => false,
+            };
+            record
+                .answer()
+                .is_some_and(|answer| answer.revision > self.revision && has_written(&answer.reply))
+        };
+        let missing: Vec<u64> = history
+            .iter()
+            .filter(is_missing)
+            .map(|record| record.end_ns)
+            .collect();
+        let lack = Duration::from_nanos(
+            missing
+                .iter()
+                .min()
+                .map_or(0, |first| self.at_ns.saturating_sub(*first)),
+        );
+        let what = format!(
+            "the restored cluster lacks at most {:.1} s of writes: {:.2} s",
+            allowed.as_secs_f64(),
+            lack.as_secs_f64()
+        );
+        let found = (|| {
+            ensure!(
+                lack <= allowed,
+                "{} acknowledged writes after revision {} are missing",
+                missing.len(),
+                self.revision
+            );
+            Ok(())
+        })();
+        finding(&what, missing.len(), "missing writes", found)
+    }
+}

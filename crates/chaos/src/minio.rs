@@ -1,0 +1,124 @@
+//! A real S3 server for an archive: MinIO, on the loopback address.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use kv_process::child::{ENDS_WITH_US, Program, Restartable, Signal};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+const BUCKET: &str = "quorate";
+const USER: &str = "quorate";
+const READY_WITHIN: Duration = Duration::from_secs(60);
+/// Pause between two looks whether it is ready.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// A running server with one bucket. It is killed when this is dropped.
+pub struct Minio {
+    process: Restartable,
+    address: String,
+    password: String,
+}
+
+impl Minio {
+    /// Starts the program with its files in a directory, and waits until it serves requests.
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub async fn start(binary: &Path, dir: &Path, log: &Path) -> anyhow::Result<Minio> {
+        let address = format!("127.0.0.1:{}", kv_process::ports::reserve(1)?);
+        let password = format!("{:032x}", rand::random::<u128>());
+        let below = |name: &str| dir.join(name).display().to_string();
+        let arguments = [
+            "server",
+            "--quiet",
+            "--address",
+            &address,
+            "--certs-dir",
+            &below("certs"),
+            &below("objects"),
+        ];
+        let environment = [
+            ("MINIO_ROOT_USER", USER),
+            ("MINIO_ROOT_PASSWORD", &password),
+            // It would ask its makers for a new release, and open another port.
+            ("MINIO_UPDATE", "off"),
+            ("MINIO_BROWSER", "off"),
+        ];
+        let program = Program {
+            prefix: ENDS_WITH_US.map(str::to_owned).into(),
+            binary: binary.to_owned(),
+            arguments: arguments.map(str::to_owned).into(),
+            environment: owned(environment),
+        };
+        let mut process = Restartable {
+            program,
+            log: log.to_owned(),
+            running: None,
+        };
+        process.start()?;
+        let started = Instant::now();
+        while !is_ready(&address).await.unwrap_or(false) {
+            if let Some(status) = process.exit_status()? {
+                bail!("MinIO exited ({status}); its log is {}", log.display());
+            }
+            ensure!(
+                started.elapsed() < READY_WITHIN,
+                "MinIO is not ready; its log is {}",
+                log.display()
+            );
+            tokio::time::sleep(PAUSE).await;
+        }
+        // On a single drive, a bucket is a directory. The API for that would need a signature.
+        std::fs::create_dir(dir.join("objects").join(BUCKET)).context("cannot create a bucket")?;
+        Ok(Minio {
+            process,
+            address,
+            password,
+        })
+    }
+
+    /// The URL of a name in its bucket.
+    pub fn url(&self, name: &str) -> String {
+        format!("s3://{BUCKET}/{name}")
+    }
+
+    /// The variables with which a program reaches this server, and looks for no other.
+    pub fn variables(&self) -> Vec<(String, String)> {
+        let endpoint = format!("http://{}", self.address);
+        owned([
+            ("AWS_ENDPOINT_URL", &endpoint),
+            // This one takes precedence, if the user has set it.
+            ("AWS_ENDPOINT_URL_S3", &endpoint),
+            ("AWS_REGION", "us-east-1"),
+            ("AWS_ACCESS_KEY_ID", USER),
+            ("AWS_SECRET_ACCESS_KEY", &self.password),
+            ("NO_PROXY", "127.0.0.1"),
+        ])
+    }
+
+    /// Freezes it with SIGSTOP, or lets it continue. Requests that wait meanwhile are executed late.
+    ///
+    /// # Errors
+    /// If it is not running.
+    pub fn set_paused(&self, is_paused: bool) -> anyhow::Result<()> {
+        let running = self.process.running.as_ref().context("MinIO is not running")?;
+        Ok(running.signal(if is_paused { Signal::STOP } else { Signal::CONT })?)
+    }
+}
+
+fn owned<const N: usize>(variables: [(&str, &str); N]) -> Vec<(String, String)> {
+    variables
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into()
+}
+
+async fn is_ready(address: &str) -> std::io::Result<bool> {
+    let (mut stream, mut status) = (TcpStream::connect(address).await?, [0; 12]);
+    stream
+        .write_all(b"GET /minio/health/cluster HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n")
+        .await?;
+    tokio::time::timeout(READY_WITHIN, stream.read_exact(&mut status)).await??;
+    Ok(status.ends_with(b" 200"))
+}

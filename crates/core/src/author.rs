@@ -1,0 +1,371 @@
+//! Who wrote a revision, and when.
+//!
+//! The node that receives a request logs its time and the client's address with the command, see [`Command::sent`]. An author
+//! depends on nothing but that entry and the state before it, so all nodes agree on it. The [`State`] does not keep authors: like
+//! values, they stay on disk.
+
+use std::collections::BTreeMap;
+
+use bincode::Options;
+use serde::{Deserialize, Serialize};
+
+use crate::{Caller, Command, NESTING_MAX, Op, Outcome, Response, State, Txn};
+
+/// An author keeps this many bytes of a user's name.
+const NAME_BYTES_MAX: usize = 256;
+/// The maximum size of encoded authors.
+const ENCODED_BYTES_MAX: u64 = 64 << 20;
+
+/// Who wrote a revision.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Author {
+    /// A client.
+    Client {
+        /// Its user; empty if it has not authenticated.
+        user: String,
+        /// Its address, as given to [`Command::sent`].
+        address: String,
+    },
+    /// Nobody: a lease has expired, and its keys were deleted.
+    Expiry {
+        /// The ID of the lease.
+        lease: i64,
+    },
+    /// A node by itself, such as when it removes a client that has gone from the queue of a lock.
+    Node,
+}
+
+/// The time and author of a revision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Authorship {
+    /// The revision.
+    pub revision: i64,
+    /// When its request arrived, in milliseconds since 1970. Concurrent requests can get their revisions in another order.
+    pub unix_ms: u64,
+    /// Who sent it.
+    pub author: Author,
+}
+
+/// The encoding of authorships. Each author is spelled out once.
+#[derive(Serialize, Deserialize)]
+struct Encoded<A> {
+    authors: Vec<A>,
+    /// For each revision: how much its number and its time differ from those before, and the position of its author.
+    steps: Vec<(i64, i64, usize)>,
+}
+
+fn options() -> impl Options {
+    bincode::DefaultOptions::new()
+        .with_limit(ENCODED_BYTES_MAX)
+        .reject_trailing_bytes()
+}
+
+impl Authorship {
+    /// Stores and backups keep authorships in groups of this many revisions.
+    pub const GROUP_REVISIONS: i64 = 256;
+
+    /// Encodes up to a group of authorships, in about four bytes each if their authors repeat.
+    pub fn encode(all: &[Authorship]) -> Vec<u8> {
+        let (mut authors, mut places) = (Vec::new(), BTreeMap::new());
+        let mut before = (0, 0);
+        let mut steps = Vec::with_capacity(all.len());
+        for one in all {
+            let place = *places.entry(&one.author).or_insert_with(|| {
+                authors.push(&one.author);
+                authors.len() - 1
+            });
+            let elapsed_ms = one.unix_ms.wrapping_sub(before.1).cast_signed();
+            steps.push((one.revision - before.0, elapsed_ms, place));
+            before = (one.revision, one.unix_ms);
+        }
+        let encoded = options().serialize(&Encoded { authors, steps });
+        encoded.expect("a group of authors is small")
+    }
+
+    /// Decodes the result of [`Authorship::encode`]. `None` if it is invalid, or the revisions are not in order.
+    pub fn decode(bytes: &[u8]) -> Option<Vec<Authorship>> {
+        let Encoded::<Author> { authors, steps } = options().deserialize(bytes).ok()?;
+        let is_short = |author: &Author| match author {
+            Author::Client { user, address } => user.len().max(address.len()) <= NAME_BYTES_MAX,
+            Author::Expiry { .. } | Author::Node => true,
+        };
+        if steps.len() > Authorship::GROUP_REVISIONS as usize || !authors.iter().all(is_short) {
+            return None;
+        }
+        let (mut revision, mut unix_ms) = (0_i64, 0_u64);
+        let decoded = steps.into_iter().map(|(revisions, elapsed_ms, place)| {
+            revision = revision.checked_add(revisions).filter(|_| revisions > 0)?;
+            unix_ms = unix_ms.wrapping_add_signed(elapsed_ms);
+            Some(Authorship {
+                revision,
+                unix_ms,
+                author: authors.get(place)?.clone(),
+            })
+        });
+        decoded.collect()
+    }
+
+    /// The number of the group that its revision belongs to.
+    pub fn group(&self) -> i64 {
+        self.revision / Authorship::GROUP_REVISIONS
+    }
+}
+
+impl Command {
+    /// Like [`Command::by`]. A command that can change keys, leases or users also gets the time and the address of its request.
+    ///
+    /// They travel as a second caller inside the first, with the address as the name and the time as the revision. Releases without
+    /// authors ignore an inner caller, so a cluster can be upgraded, and rolled back, with such entries in its log.
+    pub fn sent(self, caller: Caller, unix_ms: u64, address: String) -> Command {
+        let can_have_origin = match &self {
+            Command::Put(_) | Command::DeleteRange(_) | Command::Auth(_) => true,
+            Command::LeaseGrant(_) | Command::LeaseRevoke(_) => true,
+            Command::LeaseExpire(expire) => !expire.ids.is_empty(),
+            // Neither gRPC nor JSON can carry a transaction that is too deep.
+            Command::Txn(txn) => depth(txn) + 2 <= NESTING_MAX,
+            _ => false,
+        };
+        if !can_have_origin {
+            return self.by(caller);
+        }
+        let inner = Command::As {
+            caller: Caller::User {
+                name: address,
+                revision: unix_ms,
+            },
+            command: Box::new(self),
+        };
+        Command::As {
+            caller,
+            command: Box::new(inner),
+        }
+    }
+
+    /// The time and the address that [`Command::sent`] has added.
+    pub fn origin(&self) -> Option<(u64, &str)> {
+        let Command::As { command, .. } = self else {
+            return None;
+        };
+        match &**command {
+            Command::As {
+                caller: Caller::User { name, revision },
+                ..
+            } => Some((*revision, name)),
+            _ => None,
+        }
+    }
+
+    /// Replaces the time that [`Command::sent`] has added, if any.
+    pub fn set_time(&mut self, unix_ms: u64) {
+        if let Command::As { command, .. } = self
+            && let Command::As {
+                caller: Caller::User { revision, .. },
+                ..
+            } = &mut **command
+        {
+            *revision = unix_ms;
+        }
+    }
+}
+
+/// The levels of transactions inside this one.
+fn depth(txn: &Txn) -> usize {
+    let inner = txn.success.iter().chain(&txn.failure).map(|op| match op {
+        Op::Txn(inner) => 1 + depth(inner),
+        _ => 0,
+    });
+    inner.max().unwrap_or(0)
+}
+
+/// What must be known before a command is applied, to tell the authors of its revisions afterwards.
+#[derive(Debug)]
+pub struct Attribution<'a> {
+    command: &'a Command,
+    revision: i64,
+    /// Those of the leases to expire that have keys, in order. The others end without a revision.
+    leases: Vec<i64>,
+}
+
+impl State {
+    /// Call this right before [`State::apply`].
+    pub fn attribute<'a>(&self, command: &'a Command) -> Attribution<'a> {
+        let mut leases = match command.bare() {
+            Command::LeaseExpire(expire) => expire.ids.clone(),
+            _ => Vec::new(),
+        };
+        leases.retain(|id| self.lease_keys(*id).next().is_some());
+        leases.sort_unstable();
+        Attribution {
+            command,
+            revision: self.revision,
+            leases,
+        }
+    }
+}
+
+impl Attribution<'_> {
+    /// Appends the authors of the revisions that the command has written, if it has an origin.
+    pub fn finish(self, outcome: &Outcome, out: &mut Vec<Authorship>) {
+        let Some((unix_ms, address)) = self.command.origin() else {
+            return;
+        };
+        let mut revisions = self.revision + 1..=outcome.revision;
+        let of = |(revision, author)| Authorship {
+            revision,
+            unix_ms,
+            author,
+        };
+        if let Ok(Response::LeaseExpire { expired }) = &outcome.result {
+            let with_keys = expired.iter().filter(|id| self.leases.binary_search(id).is_ok());
+            return out.extend(
+                revisions
+                    .zip(with_keys.map(|&lease| Author::Expiry { lease }))
+                    .map(of),
+            );
+        }
+        let client = |user: &str| Author::Client {
+            user: shortened(user),
+            address: shortened(address),
+        };
+        out.extend(revisions.next().map(|revision| match self.command.split().0 {
+            Caller::Node => of((revision, Author::Node)),
+            Caller::Anonymous => of((revision, client(""))),
+            Caller::User { name, .. } => of((revision, client(name))),
+        }));
+    }
+}
+
+fn shortened(text: &str) -> String {
+    let fits = |end: &usize| text.is_char_boundary(*end);
+    text[..(0..=text.len().min(NAME_BYTES_MAX)).rfind(fits).unwrap_or(0)].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{Effects, KeyValue, LeaseExpire, LeaseGrant, Put, Revision, Values};
+
+    struct Nothing;
+
+    impl Values for Nothing {
+        type Error = Revision;
+
+        fn get(&self, at: Revision) -> Result<KeyValue, Revision> {
+            Err(at)
+        }
+    }
+
+    fn authors_of(state: &mut State, command: &Command) -> Vec<(i64, u64, Author)> {
+        let (attribution, mut out) = (state.attribute(command), Vec::new());
+        let outcome = state.apply(&Nothing, command, &mut Effects::default()).unwrap();
+        attribution.finish(&outcome, &mut out);
+        out.into_iter()
+            .map(|one| (one.revision, one.unix_ms, one.author))
+            .collect()
+    }
+
+    fn put(key: &'static str, lease: i64) -> Command {
+        Command::Put(Put {
+            key: key.into(),
+            lease,
+            ..Put::default()
+        })
+    }
+
+    fn client(user: &str) -> Author {
+        Author::Client {
+            user: user.to_owned(),
+            address: "10.0.0.1".to_owned(),
+        }
+    }
+
+    #[test]
+    fn only_a_write_with_an_origin_has_an_author() {
+        let mut state = State::new();
+        let mut send =
+            |command: Command, caller| authors_of(&mut state, &command.sent(caller, 7, "10.0.0.1".into()));
+        let user = |name: String| Caller::User { name, revision: 1 };
+        assert_eq!(send(put("a", 0), Caller::Anonymous), [(2, 7, client(""))]);
+        assert_eq!(send(put("a", 0), user("ada".into())), [(3, 7, client("ada"))]);
+        assert_eq!(send(put("a", 0), Caller::Node), [(4, 7, Author::Node)]);
+        let long = send(put("a", 0), user("€".repeat(100)));
+        assert_eq!(long, [(5, 7, client(&"€".repeat(85)))]);
+        assert_eq!(send(put("no such lease", 9), Caller::Anonymous), []);
+        assert_eq!(send(Command::Txn(Txn::default()), Caller::Anonymous), []);
+        assert_eq!(authors_of(&mut state, &put("a", 0).by(user("ada".into()))), []);
+    }
+
+    #[test]
+    fn each_expired_lease_with_keys_is_the_author_of_its_revision() {
+        let mut state = State::new();
+        for (id, ttl_s) in [(1, 5), (2, 5), (3, 500), (4, 5)] {
+            let grant = LeaseGrant { id, ttl_s, now_ms: 0 };
+            authors_of(&mut state, &Command::LeaseGrant(grant));
+        }
+        for (key, lease) in [("a", 1), ("c", 3), ("d", 4)] {
+            authors_of(&mut state, &put(key, lease));
+        }
+        let expire = Command::LeaseExpire(LeaseExpire {
+            ids: vec![4, 3, 2, 1, 4],
+            now_ms: 6_000,
+        });
+        assert_eq!(
+            authors_of(&mut state, &expire.sent(Caller::Node, 9, String::new())),
+            [
+                (5, 9, Author::Expiry { lease: 4 }),
+                (6, 9, Author::Expiry { lease: 1 })
+            ]
+        );
+    }
+
+    #[test]
+    fn an_origin_is_no_caller() {
+        let mut command = put("a", 0).sent(Caller::Anonymous, 7, "root".into());
+        command.set_time(8);
+        assert_eq!(command.origin(), Some((8, "root")));
+        assert_eq!(command.split(), (&Caller::Anonymous, &put("a", 0)));
+    }
+
+    #[test]
+    fn the_encoding_does_not_change() {
+        let authors = [
+            client("ada"),
+            Author::Expiry { lease: 5 },
+            Author::Node,
+            client("ada"),
+        ];
+        let of = |(author, step): (Author, u8)| Authorship {
+            revision: 2 + i64::from(step),
+            unix_ms: 100 - u64::from(step),
+            author,
+        };
+        let all: Vec<Authorship> = authors.into_iter().zip(0..).map(of).collect();
+        let bytes =
+            b"\x03\x00\x03ada\x0810.0.0.1\x01\x0a\x02\x04\x04\xc8\x00\x02\x01\x01\x02\x01\x02\x02\x01\x00";
+        assert_eq!(Authorship::encode(&all), bytes);
+        assert_eq!(Authorship::decode(bytes), Some(all));
+    }
+
+    proptest! {
+        #[test]
+        fn authors_come_back(steps in prop::collection::vec((1..1000_i64, any::<u64>(), "[ab]{0,2}"), 0..256)) {
+            let mut revision = 1;
+            let all: Vec<Authorship> = steps
+                .into_iter()
+                .map(|(step, unix_ms, user)| {
+                    revision += step;
+                    Authorship { revision, unix_ms, author: client(&user) }
+                })
+                .collect();
+            prop_assert_eq!(Authorship::decode(&Authorship::encode(&all)), Some(all));
+        }
+
+        #[test]
+        fn garbage_never_panics(bytes: Vec<u8>) {
+            let _ = Authorship::decode(&bytes);
+        }
+    }
+}

@@ -1,0 +1,373 @@
+//! The stream of changes, which archives store and standbys follow.
+//!
+//! Keys have their history in the store. Leases, users and roles have none, so their changes are noted as [`MetadataStep`]s when they are
+//! applied. Whoever reads the stream folds those into [`SharedMetadata`], and takes the records as they are.
+
+use std::collections::BTreeMap;
+
+use bincode::Options;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    AuthMetadata, Authorship, Command, Copied, LeaseTerm, MetadataChange, MetadataEntry, MetadataKey, Record,
+    Revision, Secret, Source, State, UnreadableMetadata, copy::UNKNOWN_TTL_S,
+};
+
+/// Stands for the secret of tokens, which never leaves its cluster.
+const SOME_SECRET: Secret = Secret([0; 32]);
+
+/// A place in the stream of a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    /// The last revision before it.
+    pub revision: i64,
+    /// The entry of the log up to which leases, users and roles are known. With 0, the stream sends all of them.
+    pub index: u64,
+}
+
+/// What one entry of the log did to leases, users and roles.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MetadataStep {
+    /// The entry, and the revision after it.
+    pub at: Position,
+    /// Its time in milliseconds since 1970; 0 if that is unknown.
+    unix_ms: u64,
+    /// Whether these are all entries, because the steps that led to them are unknown.
+    is_complete: bool,
+    /// Encoded keys, and entries unless they are removed.
+    entries: Vec<(Bytes, Option<Bytes>)>,
+}
+
+/// The entry as another cluster gets it; `None` if it belongs to this cluster alone.
+fn shared(mut entry: MetadataEntry) -> Option<MetadataEntry> {
+    match &mut entry {
+        MetadataEntry::Lease { term, .. } => *term = LeaseTerm::new(term.ttl_s, 0),
+        MetadataEntry::Auth(AuthMetadata::Settings(settings)) => {
+            settings.secret = settings.secret.and(Some(SOME_SECRET))
+        }
+        MetadataEntry::Auth(_) => {}
+        MetadataEntry::Clock { .. } | MetadataEntry::Alarm(_) | MetadataEntry::Source(_) => return None,
+    }
+    Some(entry)
+}
+
+impl MetadataStep {
+    /// The step of a command that has made these changes, if they matter to another cluster.
+    pub fn of(at: Position, command: &Command, changes: &[MetadataChange]) -> Option<MetadataStep> {
+        if changes.is_empty() || matches!(command.bare(), Command::LeaseRenew(_) | Command::Alarm(_)) {
+            return None;
+        }
+        let entries = changes.iter().filter_map(|MetadataChange { key, value }| {
+            let Some(value) = value else {
+                return (*key != MetadataKey::Source.to_bytes()).then(|| (key.clone(), None));
+            };
+            let entry = shared(MetadataEntry::from_bytes(key, value).ok()?)?;
+            Some((key.clone(), Some(entry.to_bytes())))
+        });
+        let step = MetadataStep {
+            at,
+            unix_ms: command.origin().map_or(0, |(unix_ms, _)| unix_ms),
+            is_complete: false,
+            entries: entries.collect(),
+        };
+        (!step.entries.is_empty()).then_some(step)
+    }
+
+    /// A step that leads from anything to these entries.
+    pub fn complete(at: Position, entries: Vec<MetadataEntry>) -> MetadataStep {
+        let encoded = |entry: MetadataEntry| (entry.key().to_bytes(), Some(entry.to_bytes()));
+        MetadataStep {
+            at,
+            unix_ms: 0,
+            is_complete: true,
+            entries: entries.into_iter().filter_map(shared).map(encoded).collect(),
+        }
+    }
+
+    /// About how much memory it takes.
+    pub fn bytes(&self) -> usize {
+        let bytes = |(key, value): &(Bytes, Option<Bytes>)| {
+            2 * size_of::<Bytes>() + key.len() + value.as_ref().map_or(0, Bytes::len)
+        };
+        size_of::<MetadataStep>() + self.entries.iter().map(bytes).sum::<usize>()
+    }
+}
+
+/// Everything that a cluster has committed between two positions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Changes {
+    /// The cluster.
+    pub cluster_id: u64,
+    /// Where they begin.
+    pub from: Position,
+    /// Where they end.
+    pub to: Position,
+    /// The time of the revision of `from`, if it is known. It tells two histories with the same numbers apart.
+    pub from_ms: Option<u64>,
+    /// When they were read, in milliseconds since 1970.
+    pub read_ms: u64,
+    /// The revision of the cluster then. If `to` has reached it, they are all there was.
+    pub newest: i64,
+    /// Its compacted revision then.
+    pub compacted: i64,
+    /// What it was a standby of then. Only set if they are all there was.
+    pub source: Option<Source>,
+    /// Complete revisions, in order.
+    pub records: Vec<(Revision, Record)>,
+    /// Their authors, as far as known.
+    pub authors: Vec<Authorship>,
+    /// Changes of leases, users and roles, in order.
+    pub metadata: Vec<MetadataStep>,
+}
+
+fn options() -> impl Options {
+    // No limit, because one revision can delete all keys. Decoding allocates in proportion to its input.
+    bincode::DefaultOptions::new().reject_trailing_bytes()
+}
+
+impl Changes {
+    /// Encodes them. Archives keep this encoding, so it never changes.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        options().serialize(self).expect("there is no limit")
+    }
+
+    /// Decodes the result of [`Changes::to_bytes`].
+    pub fn from_bytes(bytes: &[u8]) -> Option<Changes> {
+        options().deserialize(bytes).ok()
+    }
+
+    /// Whether nothing has changed.
+    pub fn is_empty(&self) -> bool {
+        self.from.revision == self.to.revision && self.metadata.is_empty()
+    }
+
+    /// Whether they are all there was when they were read.
+    pub fn are_current(&self) -> bool {
+        self.to.revision >= self.newest
+    }
+
+    /// The time of one of their revisions, or of the one before them.
+    pub fn time_of(&self, revision: i64) -> Option<u64> {
+        match self.authors.binary_search_by_key(&revision, |one| one.revision) {
+            Ok(at) => Some(self.authors[at].unix_ms),
+            Err(_) => self.from_ms.filter(|_| revision == self.from.revision),
+        }
+    }
+
+    /// Removes what a reader at this position already has.
+    pub fn skip_through(&mut self, known: Position) {
+        if known.revision > self.from.revision {
+            self.from_ms = self.time_of(known.revision);
+            self.from.revision = known.revision.min(self.to.revision);
+        }
+        self.records.retain(|(at, _)| at.main > known.revision);
+        self.authors.retain(|one| one.revision > known.revision);
+        self.metadata
+            .retain(|step| step.at.index > known.index && step.at.revision >= known.revision);
+    }
+
+    /// Removes what came after a revision, or after a time in milliseconds since 1970. Returns whether there was anything.
+    pub fn end_at(&mut self, revision: i64, unix_ms: u64) -> bool {
+        // A revision without a time may be as late as the changes themselves.
+        let is_late = |main: &i64| self.time_of(*main).unwrap_or(self.read_ms) > unix_ms;
+        let first_late = self.records.iter().map(|(at, _)| at.main).find(is_late);
+        let late_step = self.metadata.iter().position(|step| step.unix_ms > unix_ms);
+        let last = [
+            first_late.map(|late| late - 1),
+            late_step.map(|at| self.metadata[at].at.revision),
+            Some(revision),
+        ];
+        let last = last.into_iter().flatten().fold(self.to.revision, i64::min);
+        let is_cut = last < self.to.revision || late_step.is_some();
+        self.to.revision = last;
+        self.records.retain(|(at, _)| at.main <= last);
+        self.authors.retain(|one| one.revision <= last);
+        self.metadata.truncate(late_step.unwrap_or(usize::MAX));
+        self.metadata.retain(|step| step.at.revision <= last);
+        is_cut
+    }
+
+    /// The changes as a standby in this state applies them. It gets `secret` if they enable authentication.
+    ///
+    /// # Errors
+    /// If they contain invalid metadata.
+    pub fn into_copy(
+        self,
+        mut own: SharedMetadata,
+        secret: Secret,
+    ) -> Result<(Copied, Vec<Authorship>), UnreadableMetadata> {
+        let (leases, auth) = (own.leases(), own.auth(secret));
+        own.apply(&self)?;
+        let copied = Copied {
+            records: self.records,
+            revision: self.to.revision,
+            compacted: self.compacted,
+            leases: Some(own.leases()).filter(|now| *now != leases),
+            auth: Some(own.auth(secret)).filter(|now| *now != auth),
+        };
+        Ok((copied, self.authors))
+    }
+}
+
+/// Leases, users and roles, as one cluster passes them on to another.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SharedMetadata(BTreeMap<Bytes, MetadataEntry>);
+
+impl SharedMetadata {
+    /// Those among the metadata of a [`State`] or a backup.
+    pub fn of(entries: impl IntoIterator<Item = MetadataEntry>) -> SharedMetadata {
+        let entries = entries.into_iter().filter_map(shared);
+        SharedMetadata(entries.map(|entry| (entry.key().to_bytes(), entry)).collect())
+    }
+
+    /// Follows changes. A lease that only a key names is added, so that the key still expires.
+    ///
+    /// # Errors
+    /// If they contain invalid metadata.
+    pub fn apply(&mut self, changes: &Changes) -> Result<(), UnreadableMetadata> {
+        let mut steps = changes.metadata.iter().peekable();
+        for (at, record) in &changes.records {
+            while let Some(step) = steps.next_if(|step| step.at.revision < at.main) {
+                self.step(step)?;
+            }
+            if let Record::Put(kv) = record
+                && kv.lease != 0
+            {
+                let (id, term) = (kv.lease, LeaseTerm::new(UNKNOWN_TTL_S, 0));
+                let entry = self.0.entry(MetadataKey::Lease(id).to_bytes());
+                entry.or_insert(MetadataEntry::Lease { id, term });
+            }
+        }
+        steps.try_for_each(|step| self.step(step))
+    }
+
+    fn step(&mut self, step: &MetadataStep) -> Result<(), UnreadableMetadata> {
+        if step.is_complete {
+            self.0.clear();
+        }
+        for (key, value) in &step.entries {
+            match value {
+                Some(value) => self.0.insert(key.clone(), MetadataEntry::from_bytes(key, value)?),
+                None => self.0.remove(key),
+            };
+        }
+        Ok(())
+    }
+
+    /// The entries, in the order of their keys.
+    pub fn entries(&self) -> Vec<MetadataEntry> {
+        self.0.values().cloned().collect()
+    }
+
+    /// The TTLs of the leases by ID, for [`Copied::leases`].
+    pub fn leases(&self) -> BTreeMap<i64, i64> {
+        let leases = self.0.values().filter_map(|entry| match entry {
+            MetadataEntry::Lease { id, term } => Some((*id, term.ttl_s)),
+            _ => None,
+        });
+        leases.collect()
+    }
+
+    /// Settings, users and roles, for [`Copied::auth`], with this secret if authentication is enabled.
+    pub fn auth(&self, secret: Secret) -> Vec<AuthMetadata> {
+        let auth = self.0.values().filter_map(|entry| match entry.clone() {
+            MetadataEntry::Auth(AuthMetadata::Settings(mut settings)) => {
+                settings.secret = settings.secret.and(Some(secret));
+                Some(AuthMetadata::Settings(settings))
+            }
+            MetadataEntry::Auth(entry) => Some(entry),
+            _ => None,
+        });
+        auth.collect()
+    }
+}
+
+impl State {
+    /// Whether nothing was ever written, neither keys nor leases nor users.
+    pub fn is_unused(&self) -> bool {
+        self.revision == State::FIRST_REVISION
+            && self.auth.revision() == crate::Auth::new().revision()
+            && self.leases().len() == 0
+    }
+}
+
+/// Collects records into parts that a standby can take, each with complete revisions.
+#[derive(Debug, Default)]
+pub struct Parts {
+    records: Vec<(Revision, Record)>,
+    bytes: usize,
+}
+
+impl Parts {
+    /// The size of a part, unless its last revision is large.
+    const BYTES: usize = 1 << 20;
+
+    /// Adds a record. Returns the part before it, if that is complete.
+    pub fn add(&mut self, at: Revision, record: Record) -> Option<Vec<(Revision, Record)>> {
+        let is_new = self.records.last().is_some_and(|(last, _)| last.main < at.main);
+        let part = (is_new && self.bytes >= Parts::BYTES).then(|| std::mem::take(self).records);
+        self.bytes += match &record {
+            Record::Put(kv) => kv.key.len() + kv.value.len(),
+            Record::Delete { key } => key.len(),
+        };
+        self.records.push((at, record));
+        part
+    }
+
+    /// The last part, which can be empty.
+    pub fn finish(self) -> Vec<(Revision, Record)> {
+        self.records
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_end_between_revisions() {
+        let mut parts = Parts::default();
+        let key = Bytes::from(vec![b'k'; Parts::BYTES / 2]);
+        let mut complete = Vec::new();
+        for (main, sub) in [(2, 0), (3, 0), (3, 1), (3, 2), (4, 0), (5, 0)] {
+            let record = Record::Delete { key: key.clone() };
+            complete.extend(parts.add(Revision { main, sub }, record));
+        }
+        complete.push(parts.finish());
+        let revisions =
+            |part: &Vec<(Revision, Record)>| part.iter().map(|(at, _)| at.main).collect::<Vec<_>>();
+        let found: Vec<Vec<i64>> = complete.iter().map(revisions).collect();
+        assert_eq!(found, [vec![2, 3, 3, 3], vec![4, 5]]);
+    }
+
+    #[test]
+    fn the_secret_of_tokens_stays_in_its_cluster() {
+        let entry = MetadataEntry::Auth(AuthMetadata::Settings(crate::Settings {
+            revision: 2,
+            secret: Some(Secret([7; 32])),
+            valid_from: 2,
+        }));
+        let change = MetadataChange {
+            key: entry.key().to_bytes(),
+            value: Some(entry.to_bytes()),
+        };
+        let (at, command) = (Position::default(), Command::Auth(crate::AuthCommand::Disable));
+        let steps = [
+            MetadataStep::of(at, &command, &[change]).unwrap(),
+            MetadataStep::complete(at, vec![entry]),
+        ];
+        let changes = Changes {
+            metadata: steps.into(),
+            ..Changes::default()
+        };
+        assert!(!changes.to_bytes().windows(32).any(|bytes| bytes == [7; 32]));
+        let (copied, _) = changes
+            .into_copy(SharedMetadata::default(), Secret([9; 32]))
+            .unwrap();
+        assert!(
+            matches!(&copied.auth.unwrap()[..], [AuthMetadata::Settings(own)] if own.secret == Some(Secret([9; 32])))
+        );
+    }
+}

@@ -1,0 +1,228 @@
+//! A file with a line for each request, such as an access log or an audit log.
+//!
+//! A thread of its own writes the lines, so requests never wait for the disk. If it cannot keep up, lines are dropped, and a warning
+//! reports their number. A file that is moved away or removed is created again, so rotating it needs no signal.
+
+use std::{
+    fmt,
+    fs::File,
+    io::{self, Write},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+use parking_lot::{Condvar, Mutex};
+
+/// Maximum size of the lines that wait to be written. As much again can be on its way to the disk.
+const WAITING_BYTES_MAX: usize = 16 << 20;
+/// Pause after a write. Without it, each request would wake the thread.
+const PAUSE: Duration = Duration::from_millis(20);
+/// Interval between checks whether the file has been moved away.
+const ROTATION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The writing end. Dropping it writes the waiting lines.
+pub struct LineLog {
+    shared: Arc<Shared>,
+    writer: Option<JoinHandle<()>>,
+}
+
+struct Shared {
+    name: &'static str,
+    waiting: Mutex<Waiting>,
+    work: Condvar,
+    on_loss: Box<dyn Fn(u64) + Send + Sync>,
+}
+
+#[derive(Default)]
+struct Waiting {
+    bytes: Vec<u8>,
+    /// Lines dropped since the last warning.
+    dropped: u64,
+    is_closed: bool,
+}
+
+impl fmt::Debug for LineLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.shared.name)
+    }
+}
+
+impl LineLog {
+    /// Appends to a file, or to standard output if that is `-`. `name` is for warnings. `on_loss` gets the number of lines that were
+    /// dropped, or could not be written.
+    ///
+    /// # Errors
+    /// If the file cannot be opened.
+    pub fn open(
+        path: &Path,
+        name: &'static str,
+        on_loss: impl Fn(u64) + Send + Sync + 'static,
+    ) -> io::Result<LineLog> {
+        let output = Output::open(path)?;
+        let shared = Arc::new(Shared {
+            name,
+            waiting: Mutex::default(),
+            work: Condvar::new(),
+            on_loss: Box::new(on_loss),
+        });
+        let theirs = shared.clone();
+        let writer = std::thread::Builder::new().name(name.replace(' ', "-"));
+        let writer = Some(writer.spawn(move || theirs.write(output))?);
+        Ok(LineLog { shared, writer })
+    }
+
+    /// Adds a line, which ends with its line feed. Never waits for the disk.
+    pub fn push(&self, line: &[u8]) {
+        let mut waiting = self.shared.waiting.lock();
+        if waiting.bytes.len() >= WAITING_BYTES_MAX {
+            waiting.dropped += 1;
+            drop(waiting);
+            return (self.shared.on_loss)(1);
+        }
+        waiting.bytes.extend_from_slice(line);
+        self.shared.work.notify_one();
+    }
+}
+
+impl Drop for LineLog {
+    fn drop(&mut self) {
+        self.shared.waiting.lock().is_closed = true;
+        self.shared.work.notify_one();
+        if let Some(writer) = self.writer.take() {
+            // If the writer panicked, the panic hook has reported it.
+            let _ = writer.join();
+        }
+    }
+}
+
+impl Shared {
+    /// The waiting lines and the number of dropped ones; `None` at the end.
+    fn take(&self) -> Option<(Vec<u8>, u64)> {
+        let mut waiting = self.waiting.lock();
+        self.work.wait_while(&mut waiting, |waiting| {
+            waiting.bytes.is_empty() && !waiting.is_closed
+        });
+        let taken = (
+            std::mem::take(&mut waiting.bytes),
+            std::mem::take(&mut waiting.dropped),
+        );
+        Some(taken).filter(|(bytes, _)| !bytes.is_empty())
+    }
+
+    fn write(&self, mut output: Output) {
+        let (name, mut is_failing) = (self.name, false);
+        while let Some((batch, lines)) = self.take() {
+            // A failed write may have ended within a line.
+            let ended = if is_failing { output.write(b"\n") } else { Ok(()) };
+            let written = ended.and_then(|()| output.write(&batch));
+            if let Err(error) = &written {
+                (self.on_loss)(batch.iter().filter(|byte| **byte == b'\n').count() as u64);
+                if !is_failing {
+                    tracing::warn!(%error, "cannot write the {name}");
+                }
+            }
+            is_failing = written.is_err();
+            if lines > 0 {
+                tracing::warn!(lines, "lines dropped from the {name}: writing it is too slow");
+            }
+            std::thread::sleep(PAUSE);
+        }
+    }
+}
+
+enum Output {
+    Stdout,
+    File {
+        path: PathBuf,
+        file: File,
+        looked: Instant,
+    },
+}
+
+impl Output {
+    fn open(path: &Path) -> io::Result<Output> {
+        if path.as_os_str() == "-" {
+            return Ok(Output::Stdout);
+        }
+        Ok(Output::File {
+            path: path.to_owned(),
+            file: append_to(path)?,
+            looked: Instant::now(),
+        })
+    }
+
+    fn write(&mut self, lines: &[u8]) -> io::Result<()> {
+        match self {
+            Output::Stdout => {
+                let mut stdout = io::stdout().lock();
+                stdout.write_all(lines)?;
+                stdout.flush()
+            }
+            Output::File { path, file, looked } => {
+                if looked.elapsed() >= ROTATION_INTERVAL {
+                    *looked = Instant::now();
+                    if has_moved(path, file)? {
+                        *file = append_to(path)?;
+                    }
+                }
+                file.write_all(lines)
+            }
+        }
+    }
+}
+
+fn append_to(path: &Path) -> io::Result<File> {
+    File::options().append(true).create(true).open(path)
+}
+
+/// Whether the path now refers to another file or to none, as after a rotation.
+fn has_moved(path: &Path, file: &File) -> io::Result<bool> {
+    let own = file.metadata()?;
+    Ok(match std::fs::metadata(path) {
+        Ok(found) => (found.dev(), found.ino()) != (own.dev(), own.ino()),
+        Err(_) => true,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::Read,
+        sync::atomic::{AtomicU64, Ordering},
+    };
+
+    use rustix::fs::{CWD, FileType, Mode, mknodat};
+
+    use super::*;
+
+    #[test]
+    fn a_reader_that_hangs_costs_lines_and_no_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("pipe");
+        mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).unwrap();
+        let opening = std::thread::spawn({
+            let path = path.clone();
+            move || File::open(path).unwrap()
+        });
+        let lost = Arc::new(AtomicU64::new(0));
+        let counter = lost.clone();
+        let log = LineLog::open(&path, "test log", move |lines| {
+            counter.fetch_add(lines, Ordering::SeqCst);
+        })
+        .unwrap();
+        let line = [&[b'a'; 1023][..], b"\n"].concat();
+        let lines = 3 * WAITING_BYTES_MAX / line.len();
+        (0..lines).for_each(|_| log.push(&line));
+        let lost = lost.load(Ordering::SeqCst) as usize;
+        assert!(lost >= lines / 3, "{lost}");
+
+        let closing = std::thread::spawn(move || drop(log));
+        let mut written = Vec::new();
+        opening.join().unwrap().read_to_end(&mut written).unwrap();
+        closing.join().unwrap();
+        assert_eq!(written.len(), (lines - lost) * line.len());
+    }
+}

@@ -1,0 +1,173 @@
+//! Points in time as people type and read them.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Local, NaiveDate, NaiveDateTime, SecondsFormat};
+
+use crate::{duration, numbers};
+
+/// What an error says about the forms that [`When::parse`] reads.
+pub const FORMS: &str =
+    "a revision such as 1433, a time ago such as 10m, or a time such as 2026-03-01T14:30:00Z";
+
+/// A revision, or a time that stands for one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum When {
+    /// A revision, not negative.
+    Revision(i64),
+    /// Milliseconds since 1970.
+    At(u64),
+    /// So long before now.
+    Ago(Duration),
+}
+
+impl When {
+    /// Reads a revision (`1,433`), a time ago (`10m`, `2d12h`, `1h ago`), RFC 3339, or seconds since 1970 (`@1772375400.5`).
+    pub fn parse(text: &str) -> Option<When> {
+        let text = text.trim();
+        if let Ok(revision) = numbers::ungrouped(text).parse::<i64>() {
+            return (revision >= 0).then_some(When::Revision(revision));
+        }
+        if let Some(seconds) = text.strip_prefix('@') {
+            let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, "0"));
+            // A nanosecond more, because the fraction may have been rounded down.
+            let ms = duration::parse(&format!("0.{fraction}s"))? + Duration::from_nanos(1);
+            return Some(When::At(
+                whole
+                    .parse::<u64>()
+                    .ok()?
+                    .checked_mul(1000)?
+                    .checked_add(ms.subsec_millis().into())?,
+            ));
+        }
+        ago(text)
+            .map(When::Ago)
+            .or_else(|| at(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis()))
+    }
+
+    /// Like [`When::parse`], and also reads times without an offset, such as `2026-03-01 14:30`, in the zone of this machine. Of
+    /// two such times, as when summer time ends, it reads neither.
+    pub fn parse_local(text: &str) -> Option<When> {
+        When::parse(text).or_else(|| {
+            let text = text.trim().replace('T', " ");
+            let read = |form| NaiveDateTime::parse_from_str(&text, form).ok();
+            let midnight = || NaiveDate::parse_from_str(&text, "%F").ok()?.and_hms_opt(0, 0, 0);
+            let local = read("%F %T%.f").or_else(|| read("%F %R")).or_else(midnight)?;
+            at(local.and_local_timezone(Local).single()?.timestamp_millis())
+        })
+    }
+
+    /// The time in milliseconds since 1970; `None` for a revision.
+    pub fn unix_ms(self, now_ms: u64) -> Option<u64> {
+        match self {
+            When::Revision(_) => None,
+            When::At(unix_ms) => Some(unix_ms),
+            When::Ago(ago) => Some(now_ms.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX))),
+        }
+    }
+}
+
+fn at(unix_ms: i64) -> Option<When> {
+    u64::try_from(unix_ms).ok().map(When::At)
+}
+
+fn ago(text: &str) -> Option<Duration> {
+    let text = text.strip_suffix("ago").unwrap_or(text).replace(' ', "");
+    with_days(text.strip_prefix('-').unwrap_or(&text))
+}
+
+/// Like [`duration::parse`], with days as well: `7d`, `1d12h`.
+pub fn with_days(text: &str) -> Option<Duration> {
+    let Some((days, rest)) = text.split_once('d') else {
+        return duration::parse(text);
+    };
+    let rest = if rest.is_empty() { "0" } else { rest };
+    let is_number = days.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let days = duration::parse(&format!("{days}h")).filter(|_| is_number)?;
+    days.checked_mul(24)?.checked_add(duration::parse(rest)?)
+}
+
+fn date_time(unix_ms: u64) -> DateTime<chrono::Utc> {
+    let time = i64::try_from(unix_ms)
+        .ok()
+        .and_then(DateTime::from_timestamp_millis);
+    time.unwrap_or(DateTime::<chrono::Utc>::MAX_UTC)
+}
+
+/// A time in RFC 3339, in UTC.
+pub fn utc(unix_ms: u64) -> String {
+    date_time(unix_ms).to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+/// A time in RFC 3339, in the zone of this machine.
+pub fn local(unix_ms: u64) -> String {
+    let local = date_time(unix_ms).with_timezone(&Local);
+    local.to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn the_forms_that_people_type() {
+        let (minutes, time) = (
+            |n: u64| When::Ago(Duration::from_secs(n * 60)),
+            When::At(1_772_375_400_500),
+        );
+        for (text, expected) in [
+            ("1,433", When::Revision(1433)),
+            ("0", When::Revision(0)),
+            ("10m", minutes(10)),
+            (" 1h 30m ago", minutes(90)),
+            ("-10m", minutes(10)),
+            ("1.5d1m", minutes(2161)),
+            ("2026-03-01T14:30:00.5Z", time),
+            ("2026-03-01 15:30:00.500+01:00", time),
+            ("@1772375400.5", time),
+        ] {
+            assert_eq!(When::parse(text), Some(expected), "{text}");
+        }
+        for text in [
+            "",
+            "-1",
+            "ago",
+            "d",
+            "1m2d",
+            "1.5",
+            "yesterday",
+            "2026-03-01 14:30",
+            "1969-01-01T00:00:00Z",
+            "@",
+            "@-1",
+        ] {
+            assert_eq!(When::parse(text), None, "{text}");
+        }
+        let midnight = When::parse_local("2026-03-01")
+            .and_then(|when| when.unix_ms(0))
+            .unwrap();
+        assert!(local(midnight).starts_with("2026-03-01T00:00:00.000"));
+        assert_eq!(
+            When::parse_local("2026-03-01 00:01"),
+            Some(When::At(midnight + 60_000))
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn a_printed_time_can_be_typed(unix_ms in 0..1_u64 << 43) {
+            let seconds = format!("@{}.{:03}", unix_ms / 1000, unix_ms % 1000);
+            for text in [utc(unix_ms), local(unix_ms), seconds] {
+                prop_assert_eq!(When::parse(&text), Some(When::At(unix_ms)), "{}", text);
+            }
+        }
+
+        #[test]
+        fn nothing_panics(text in "[-@0-9.:dhmsTZ ]{0,30}") {
+            let _ = When::parse_local(&text);
+        }
+    }
+}

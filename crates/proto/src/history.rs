@@ -1,0 +1,96 @@
+//! The JSON of `GET /v1/history` and `GET /v1/revision`: who changed which keys, and when.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::rewrite::Change;
+
+/// A page of the history of some keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct History {
+    /// The current revision.
+    pub revision: i64,
+    /// The oldest revision that is not compacted; 0 if none is. Below it, only the last write of each key that existed then is left.
+    pub compacted: i64,
+    /// The revisions that wrote any of the keys, newest first.
+    pub revisions: Vec<Revision>,
+    /// If there are older ones: `until` for the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<i64>,
+}
+
+/// What one revision did to the keys that were asked for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Revision {
+    /// Its number.
+    pub revision: i64,
+    /// Its time in RFC 3339, if that is known.
+    pub time: Option<String>,
+    /// The same in milliseconds since 1970.
+    pub unix_ms: Option<u64>,
+    /// Who wrote it.
+    pub author: Author,
+    /// Number of keys that it created.
+    pub created: usize,
+    /// Number of existing keys that it wrote.
+    pub updated: usize,
+    /// Number of keys that it deleted.
+    pub deleted: usize,
+    /// The first of these keys, in order. They have values only if those were asked for, and are not compacted.
+    pub changes: Vec<Change>,
+}
+
+/// Who wrote a revision.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Author {
+    /// `client`, `lease` if one has expired, `node`, or `unknown`.
+    pub kind: String,
+    /// The user of a client that has authenticated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The address of a client. Only administrators get it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// The proxy that has named `address`. Any client can claim to be a proxy, so this is the address that is certain.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub through: Option<String>,
+    /// The ID of the lease, in hexadecimal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease: Option<String>,
+}
+
+/// The author in words, such as `ada from 10.0.0.9 through 10.0.0.1`.
+impl fmt::Display for Author {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.kind.as_str(), &self.lease) {
+            (_, Some(lease)) => write!(f, "lease {lease} expired")?,
+            ("client", _) => f.write_str(self.user.as_deref().unwrap_or("anonymous"))?,
+            ("node", _) => f.write_str("the cluster")?,
+            (kind, _) => f.write_str(kind)?,
+        }
+        for (word, address) in [("from", &self.address), ("through", &self.through)] {
+            if let Some(address) = address {
+                write!(f, " {word} {address}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The revision that was the current one at some time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Moment {
+    /// Its number.
+    pub revision: i64,
+    /// When it was written, in RFC 3339, if that is known.
+    pub time: Option<String>,
+}

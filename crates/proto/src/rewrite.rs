@@ -1,0 +1,135 @@
+//! The JSON of undo, revert, export and import. A *rewrite* changes many keys in one revision.
+
+use std::fmt;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{self, MapAccess, Visitor, value::MapAccessDeserializer},
+};
+
+/// Maximum size of a [`Dump`] as JSON, in bytes.
+pub const DUMP_BYTES_MAX: usize = 48 << 20;
+
+/// A key or a value. In JSON, text is a string, and anything else is `{"base64": "…"}`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Data(pub Bytes);
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Encoded {
+    base64: String,
+}
+
+impl Serialize for Data {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let is_binary = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t');
+        match str::from_utf8(&self.0) {
+            Ok(text) if !text.contains(is_binary) => serializer.serialize_str(text),
+            _ => Encoded {
+                base64: STANDARD.encode(&self.0),
+            }
+            .serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Data {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Data, D::Error> {
+        deserializer.deserialize_any(DataVisitor)
+    }
+}
+
+struct DataVisitor;
+
+impl<'de> Visitor<'de> for DataVisitor {
+    type Value = Data;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(r#"text in quotes, or {"base64": "…"}"#)
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Data, E> {
+        Ok(Data(Bytes::copy_from_slice(text.as_bytes())))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Data, A::Error> {
+        let Encoded { base64 } = Encoded::deserialize(MapAccessDeserializer::new(map))?;
+        let bytes = STANDARD
+            .decode(base64)
+            .map_err(|_| de::Error::custom("invalid base64"))?;
+        Ok(Data(bytes.into()))
+    }
+}
+
+/// A key with its value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Entry {
+    /// The key.
+    pub key: Data,
+    /// Its value.
+    pub value: Data,
+}
+
+/// Keys that were exported, or are to be imported.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Dump {
+    /// The prefix of all keys. Pruning needs it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefix: Option<Data>,
+    /// The revision that was exported. An import ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<i64>,
+    /// The keys.
+    pub keys: Vec<Entry>,
+}
+
+/// What a rewrite has changed, or would change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Report {
+    /// The revision that it wrote, or else the one that it looked at.
+    pub revision: i64,
+    /// Whether it was written. It is not if it is a preview, or changes nothing.
+    pub applied: bool,
+    /// Number of keys that are created.
+    pub created: usize,
+    /// Number of keys that get another value or lease.
+    pub updated: usize,
+    /// Number of keys that are deleted.
+    pub deleted: usize,
+    /// Number of keys that are not restored, because their lease has ended.
+    pub left_out: usize,
+    /// The first of these keys, in order.
+    pub changes: Vec<Change>,
+}
+
+impl Report {
+    /// Number of keys that change.
+    pub fn changed(&self) -> usize {
+        self.created + self.updated + self.deleted
+    }
+}
+
+/// What happens to one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Change {
+    /// `create`, `update`, `delete` or `leave_out`.
+    pub action: String,
+    /// The key.
+    pub key: Data,
+    /// Its value so far, if it exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before: Option<Data>,
+    /// Its new value, if it gets one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<Data>,
+    /// Whether the key or a value is shortened here.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cut: bool,
+}

@@ -1,0 +1,111 @@
+//! The times and authors of revisions, in groups of consecutive revisions, each under a key of its own.
+//!
+//! The previous release does not look at these keys, so they need no new format, and for the same reason have no tally: it could not keep
+//! one up to date. A revision without an author is simply unknown. Nothing depends on authors, so damaged ones are dropped instead
+//! of giving up the store.
+
+use std::ops::{Bound, RangeInclusive};
+
+use bytes::Bytes;
+use kv_core::Authorship;
+
+use crate::{
+    codec::{self, Damage, Key},
+    engine::{Batch, Engine},
+    error::StoreFault,
+};
+
+/// Groups that one slice of a sweep removes. If there are more, the next sweep continues.
+const GROUPS_PER_SLICE: usize = 1024;
+
+/// The key of the group of a revision.
+fn key_of(revision: i64) -> Bytes {
+    Key::Authors(revision.max(0).cast_unsigned() / Authorship::GROUP_REVISIONS.cast_unsigned()).to_bytes()
+}
+
+fn decode(key: &[u8], value: &Bytes) -> Result<Vec<Authorship>, Damage> {
+    Authorship::decode(&codec::unseal(key, value)?).ok_or(Damage("invalid authors"))
+}
+
+/// The group under a key; `None` if it is damaged.
+fn intact(engine: &dyn Engine, key: &[u8]) -> Result<Option<Vec<Authorship>>, StoreFault> {
+    let read = || {
+        Ok(engine
+            .get(key)?
+            .map_or(Ok(Vec::new()), |value| decode(key, &value))?)
+    };
+    match read() {
+        Err(StoreFault::Damaged(reason)) => {
+            tracing::warn!("the authors of some revisions are lost: {reason}");
+            Ok(None)
+        }
+        read => read.map(Some),
+    }
+}
+
+/// Writes a whole group.
+pub(crate) fn put_group(group: &[Authorship], batch: &mut Batch) {
+    if let Some(first) = group.first() {
+        let key = key_of(first.revision);
+        batch.put(key.clone(), codec::seal(&key, &Authorship::encode(group)));
+    }
+}
+
+/// Adds authors of revisions that follow those in the engine.
+pub(crate) fn append(
+    engine: &dyn Engine,
+    mut new: Vec<Authorship>,
+    batch: &mut Batch,
+) -> Result<(), StoreFault> {
+    let Some(first) = new.first().map(|first| first.revision) else {
+        return Ok(());
+    };
+    let mut all = intact(engine, &key_of(first))?.unwrap_or_default();
+    all.retain(|known| known.revision < first);
+    all.append(&mut new);
+    all.chunk_by(|a, b| a.group() == b.group())
+        .for_each(|group| put_group(group, batch));
+    Ok(())
+}
+
+/// Removes groups that are entirely below the compacted revision.
+pub(crate) fn sweep(engine: &dyn Engine, compacted: i64, batch: &mut Batch) -> Result<(), StoreFault> {
+    let (from, to) = (key_of(0), key_of(compacted));
+    for pair in engine
+        .scan((Bound::Included(&from), Bound::Excluded(&to)))
+        .take(GROUPS_PER_SLICE)
+    {
+        batch.delete(pair?.0);
+    }
+    Ok(())
+}
+
+/// Reads all groups, and removes the damaged ones.
+pub(crate) fn drop_damaged(engine: &dyn Engine, batch: &mut Batch) -> Result<(), StoreFault> {
+    let (from, to, mut keys) = (key_of(0), key_of(i64::MAX), Vec::new());
+    engine.lengths((Bound::Included(&from), Bound::Included(&to)), &mut |key, _| {
+        keys.push(Bytes::copy_from_slice(key));
+    })?;
+    for key in keys {
+        if intact(engine, &key)?.is_none() {
+            batch.delete(key);
+        }
+    }
+    Ok(())
+}
+
+/// The authors of these revisions that are in the engine, group by group. No group is empty.
+pub(crate) fn groups(
+    engine: &dyn Engine,
+    revisions: RangeInclusive<i64>,
+) -> impl Iterator<Item = Result<Vec<Authorship>, StoreFault>> + Send {
+    let (from, to) = (key_of(*revisions.start()), key_of(*revisions.end()));
+    let pairs = engine.scan((Bound::Included(&from), Bound::Included(&to)));
+    let groups = pairs.map(move |pair| {
+        let (key, value) = pair?;
+        let mut group = decode(&key, &value)?;
+        group.retain(|one| revisions.contains(&one.revision));
+        Ok(group)
+    });
+    groups.filter(|group| !group.as_ref().is_ok_and(Vec::is_empty))
+}

@@ -1,0 +1,65 @@
+//! Reads the stream of changes, for an archive or a standby.
+//!
+//! Records and authors come from the store, so a reader can be as far behind as compaction allows. The steps of leases, users and roles are
+//! only in memory, on every node. A reader that has missed some gets all metadata instead, as soon as it has caught up.
+
+use kv_core::{Changes, MetadataStep, Position};
+
+use crate::{HistoryError, HistoryLimits, Store};
+
+/// Records that are read at a time, unless one revision has more.
+const RECORDS_MAX: usize = 1 << 15;
+
+impl Store {
+    /// The changes after a position, up to about `bytes_max` of keys and values. A position beyond the store's counts as its end, so
+    /// compare [`Changes::from`]. [`Changes::read_ms`] is left to the caller, who has a clock.
+    ///
+    /// # Errors
+    /// [`HistoryError::Compacted`] if some of them are compacted.
+    pub fn changes(&self, mut from: Position, bytes_max: usize) -> Result<Changes, HistoryError> {
+        let (live, mut changes) = (self.live(), Changes::default());
+        let (end, source, steps) = {
+            let core = live.core.read();
+            let end = Position {
+                revision: core.state.revision(),
+                index: core.applied.as_ref().map_or(0, |point| point.index),
+            };
+            changes.compacted = core.state.compacted();
+            let known = core.journal.after(from.index).filter(|_| from.index <= end.index);
+            let steps = known.ok_or_else(|| core.state.metadata().collect::<Vec<_>>());
+            (end, core.state.source().copied(), steps)
+        };
+        from.revision = from.revision.clamp(0, end.revision);
+        let limits = HistoryLimits {
+            bytes_max,
+            records_max: RECORDS_MAX,
+        };
+        let mut history = self.history(from.revision + 1, |_| true, limits)?;
+        let last = history.through.min(end.revision);
+        history.records.retain(|(at, _)| at.main <= last);
+        changes.records = history.records;
+        changes.authors = self.authors(from.revision..=last, usize::MAX)?;
+        if changes
+            .authors
+            .first()
+            .is_some_and(|first| first.revision == from.revision)
+        {
+            changes.from_ms = Some(changes.authors.remove(0).unix_ms);
+        }
+        (changes.cluster_id, changes.from, changes.newest) =
+            (live.cluster_id.unwrap_or(0), from, end.revision);
+        if last == end.revision {
+            changes.metadata = steps.unwrap_or_else(|all| vec![MetadataStep::complete(end, all)]);
+            (changes.to, changes.source) = (end, source);
+        } else {
+            changes.metadata = steps.unwrap_or_default();
+            changes.metadata.retain(|step| step.at.revision <= last);
+            let index = changes.metadata.last().map_or(from.index, |step| step.at.index);
+            changes.to = Position {
+                revision: last,
+                index,
+            };
+        }
+        Ok(changes)
+    }
+}

@@ -1,0 +1,231 @@
+//! `archive list|verify`, and what other commands read from an archive.
+
+mod source;
+mod verify;
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use bytes::Bytes;
+use kv_archive::{Reached, Span, Timeline};
+use kv_client::{Client, Rewrite, When};
+use kv_core::Record;
+use kv_process::{errln, plain::Plain, time, words::count};
+use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Dump, Entry};
+use serde_json::json;
+
+pub(crate) use self::source::{ReadFlags, Steps};
+use self::verify::Drill;
+use crate::{
+    commands::Outcome,
+    exit::{Exit, Failure},
+    global::{GlobalArgs, WriteOut},
+    output::{print, table},
+    text::size,
+};
+
+const VERIFY_HELP: &str = "\
+Restores from the last full backup but one to the last, compares the result with that backup, and then restores the newest point. Every \
+object on the way is checked. The exit code is 0 only if all of that succeeds.";
+
+/// Look into an archive, which `node --archive` writes
+#[derive(Clone, Debug, clap::Parser)]
+#[command(name = "archive")]
+pub(crate) enum ArchiveCommand {
+    /// Show the times and revisions that can be restored
+    List {
+        /// The archive
+        url: String,
+    },
+    /// Restore the archive in a scratch folder, and compare hashes
+    #[command(after_help = VERIFY_HELP)]
+    Verify {
+        /// The archive
+        url: String,
+        /// Begin with the oldest full backup
+        #[arg(long)]
+        all: bool,
+        /// Also compare the newest point with the running cluster at --endpoints
+        #[arg(long)]
+        against_cluster: bool,
+        /// Directory for temporary files [default: $TMPDIR]
+        #[arg(long, value_name = "DIR")]
+        scratch: Option<PathBuf>,
+        #[command(flatten)]
+        read: ReadFlags,
+    },
+}
+
+pub(crate) async fn run(global: &GlobalArgs, command: &ArchiveCommand) -> Outcome {
+    let (url, all, against_cluster, scratch, read) = match command {
+        ArchiveCommand::List { url } => return list(global, url).await,
+        ArchiveCommand::Verify {
+            url,
+            all,
+            against_cluster,
+            scratch,
+            read,
+        } => (url, all, against_cluster, scratch, read),
+    };
+    let archive = &read.open(url)?;
+    let mut timeline = read.timelines(archive).await?.pop().expect("there is one");
+    if let Some(damage) = timeline.problems.pop() {
+        return Err(damage.into());
+    }
+    let (timeline, dir) = (&timeline, &scratch.clone().unwrap_or_else(std::env::temp_dir));
+    let first = if *all {
+        0
+    } else {
+        timeline.backups.len().saturating_sub(2)
+    };
+    let (reached, contents) = Drill {
+        archive,
+        timeline,
+        dir,
+    }
+    .run(&timeline.backups[first..])
+    .await?;
+    if *against_cluster {
+        let client = Client::new(global.config())?;
+        verify::compare(
+            contents,
+            verify::of_cluster(&client, reached.revision).await?,
+            "the cluster",
+        )?;
+    }
+    print(format!("Timeline {} can be restored.\n", timeline.number))?;
+    Ok(Exit::Ok)
+}
+
+async fn list(global: &GlobalArgs, url: &str) -> Outcome {
+    let (read, mut listed) = (ReadFlags::default(), Vec::new());
+    let archive = read.open(url)?;
+    let timelines = read.timelines(&archive).await?;
+    let default = timelines.last().map(|timeline| timeline.number);
+    for timeline in timelines {
+        listed.push((archive.spans(&timeline).await?, timeline));
+    }
+    listed.sort_by_key(|(_, timeline)| timeline.number);
+    print(match global.write_out {
+        Some(WriteOut::Json) => as_json(&listed, default),
+        _ => as_table(&listed, default),
+    })?;
+    for problem in listed.iter().flat_map(|(_, timeline)| &timeline.problems) {
+        errln!("warning: {}", Plain(problem));
+    }
+    Ok(Exit::Ok)
+}
+
+fn as_json(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
+    let point = |point: Reached| json!({"revision": point.revision, "time": time::utc(point.unix_ms)});
+    let timelines = listed.iter().map(|(spans, timeline)| {
+        let spans = spans.iter().map(
+            |span| json!({"first": point(span.first), "last": point(span.last), "backups": span.backups}),
+        );
+        json!({
+            "timeline": timeline.number,
+            "cluster_id": timeline.cluster_id().map(|id| format!("{id:x}")),
+            "is_default": Some(timeline.number) == default,
+            "replaced_by": timeline.replaced_by.map(|id| format!("{id:x}")),
+            "bytes": timeline.bytes(),
+            "spans": spans.collect::<Vec<_>>(),
+            "problems": timeline.problems.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        })
+    });
+    format!("{}\n", json!({"timelines": timelines.collect::<Vec<_>>()}))
+}
+
+fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
+    let (mut rows, mut notes) = (
+        table(["TIMELINE", "FROM", "TO", "REVISIONS", "FULL BACKUPS"]),
+        String::new(),
+    );
+    for (spans, timeline) in listed {
+        for Span {
+            first, last, backups, ..
+        } in spans
+        {
+            let (from, to, revisions) = (
+                time::local(first.unix_ms),
+                time::local(last.unix_ms),
+                format!("{} to {}", first.revision, last.revision),
+            );
+            rows.add_row([
+                timeline.number.to_string(),
+                from,
+                to,
+                revisions,
+                backups.to_string(),
+            ]);
+        }
+        let remarks = [
+            (Some(timeline.number) == default, ", the default for a restore"),
+            (timeline.replaced_by.is_some(), ", replaced by force"),
+            (spans.is_empty(), ", without a full backup yet"),
+            (spans.len() > 1, ", with gaps"),
+        ];
+        let remarks: String = remarks
+            .iter()
+            .filter(|(applies, _)| *applies)
+            .map(|(_, remark)| *remark)
+            .collect();
+        let (number, cluster_id) = (timeline.number, timeline.cluster_id().unwrap_or(0));
+        notes += &format!(
+            "Timeline {number}: cluster {cluster_id:x}, {}{remarks}\n",
+            size(timeline.bytes())
+        );
+    }
+    format!("{rows}\n{notes}")
+}
+
+/// The import that makes a key or a prefix what it is at a point of an archive.
+pub(crate) async fn revert(
+    url: &str,
+    read: &ReadFlags,
+    (key, is_prefix): (&Bytes, bool),
+    to: When,
+) -> Result<Rewrite, Failure> {
+    let restored = read
+        .read(&read.open(url)?, Some(to), &std::env::temp_dir())
+        .await?;
+    let (mut found, mut bytes) = (BTreeMap::new(), 0);
+    for record in restored.records() {
+        let (_, record) = record?;
+        if !record.key().starts_with(key) || (!is_prefix && record.key() != key) {
+            continue;
+        }
+        // Copies, because a record shares its memory with a page of the backup.
+        let own = Bytes::copy_from_slice(record.key());
+        let replaced = match &record {
+            Record::Put(kv) => {
+                bytes += own.len() + kv.value.len();
+                found.insert(own, (Bytes::copy_from_slice(&kv.value), kv.lease))
+            }
+            Record::Delete { .. } => found.remove(&own),
+        };
+        bytes -= replaced.map_or(0, |(value, _)| record.key().len() + value.len());
+        if bytes > 4 * DUMP_BYTES_MAX {
+            let hint =
+                "nothing was changed; revert a part at a time, by longer prefixes, or restore a new cluster";
+            return Err(Failure::usage("too much for one revision", hint));
+        }
+    }
+    errln!("Read {} from the archive", restored.reached);
+    let leased = found.values().filter(|(_, lease)| *lease != 0).count();
+    if leased > 0 {
+        errln!("note: {} with a lease left out", count(leased, "key"));
+    }
+    found.retain(|_, (_, lease)| *lease == 0);
+    if !is_prefix {
+        return Ok(Rewrite::import_key(
+            key.clone(),
+            found.pop_first().map(|(_, (value, _))| value),
+        ));
+    }
+    let mut dump = Dump::default();
+    dump.prefix = Some(Data(key.clone()));
+    dump.keys.extend(found.into_iter().map(|(key, (value, _))| Entry {
+        key: Data(key),
+        value: Data(value),
+    }));
+    Ok(Rewrite::import(&dump, true))
+}

@@ -1,0 +1,95 @@
+//! The arguments of `undo`, `revert`, `export` and `import`.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use kv_client::When;
+
+use crate::{archive::ReadFlags, values::bytes_parser, when_text};
+
+const UNDO_HELP: &str = "\
+Shows what would change, and asks. The result is one new revision, which can be undone in turn. Nothing happens if one of the keys \
+has changed since. Keys whose lease has ended are left out. `history KEY` lists the revisions of a key.";
+
+const REVERT_HELP: &str = "\
+Shows what would change, and asks. The result is one new revision, which can be undone. Keys that did not exist at that revision are \
+deleted, and keys whose lease has ended are left out.";
+
+const EXPORT_HELP: &str = "\
+Each key has a line of its own. Text is written as text, anything else as {\"base64\": \"…\"}. Keys with a lease are left out.";
+
+const IMPORT_HELP: &str = "\
+Reads the JSON of `export`, of `etcdctl get -w json` and of `consul kv export`. Shows what would change, and asks. The result is one \
+new revision, which can be undone.";
+
+// No doc comment: clap would make it the description of the whole program.
+#[derive(Clone, Debug, clap::Subcommand)]
+pub(crate) enum RewriteCommand {
+    /// Reverse one revision
+    #[command(after_help = UNDO_HELP)]
+    Undo {
+        /// The revision; or a time, for the last revision up to then
+        #[arg(value_parser = when_text::parse, allow_negative_numbers = true)]
+        revision: When,
+        /// Also overwrite keys that have changed since
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        consent: Consent,
+    },
+    /// Make a key, or all keys with a prefix, what they were at a revision or time
+    #[command(after_help = REVERT_HELP)]
+    Revert {
+        /// The key
+        #[arg(value_parser = bytes_parser())]
+        key: Bytes,
+        /// All keys that begin with KEY
+        #[arg(long)]
+        prefix: bool,
+        /// The revision to go back to; or a time, such as 10m (ago) or 2026-03-01T14:30:00Z
+        #[arg(long, value_name = "REVISION|TIME", value_parser = when_text::parse, allow_negative_numbers = true)]
+        to: When,
+        /// Read the keys from this archive, which also has what the cluster has compacted
+        #[arg(long, value_name = "URL")]
+        from: Option<String>,
+        #[command(flatten)]
+        read: ReadFlags,
+        #[command(flatten)]
+        consent: Consent,
+    },
+    /// Print all keys with a prefix as JSON that can be edited and imported
+    #[command(after_help = EXPORT_HELP)]
+    Export {
+        /// The prefix; '' for all keys
+        #[arg(value_parser = bytes_parser())]
+        prefix: Bytes,
+        /// Read the state at this revision; 0 for the current one; or a time, such as 10m (ago)
+        #[arg(long, visible_alias = "at", default_value = "0", value_parser = when_text::parse_or_zero, allow_negative_numbers = true)]
+        rev: When,
+    },
+    /// Write the keys of a file, in one revision
+    #[command(after_help = IMPORT_HELP)]
+    Import {
+        /// The file; - for standard input
+        file: PathBuf,
+        /// Also delete keys with the file's prefix that are not in it, unless they have a lease
+        #[arg(long)]
+        prune: bool,
+        /// The prefix to prune, instead of the one in the file
+        #[arg(long, requires = "prune", value_parser = bytes_parser())]
+        prefix: Option<Bytes>,
+        #[command(flatten)]
+        consent: Consent,
+    },
+}
+
+// Whether to ask.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Consent {
+    /// Do not ask
+    #[arg(long, short)]
+    pub(super) yes: bool,
+    /// Only show what would change
+    #[arg(long)]
+    pub(super) dry_run: bool,
+}

@@ -1,0 +1,64 @@
+//! The part of `top` that shows who loads the store.
+
+use kv_process::plain::plain;
+use kv_proto::usage::{Rate, Usage};
+use ratatui::{
+    Frame,
+    layout::{Constraint, Layout, Rect},
+    style::Stylize,
+    text::Line,
+    widgets::Paragraph,
+};
+
+use crate::text::binary_size;
+
+/// The height at which each list shows four entries.
+pub(super) const HEIGHT: u16 = 11;
+
+/// Draws four lists in two rows, or why there are none.
+pub(super) fn draw(frame: &mut Frame<'_>, usage: Option<&Result<Usage, String>>, area: Rect) {
+    let usage = match usage {
+        Some(Ok(usage)) => usage,
+        Some(Err(why)) => return frame.render_widget(format!("Who loads the store: {why}").dim(), area),
+        None => return frame.render_widget("Who loads the store: counting …".dim(), area),
+    };
+    let sizes = usage.largest.iter().map(|size| {
+        let (bytes, prefix) = (binary_size(size.bytes), plain(&size.prefix));
+        Line::from(format!("{bytes:>8} {:>8}  {prefix}", size.keys))
+    });
+    let lists = [
+        rates("USER", "anonymous", &usage.users),
+        rates("ADDRESS", "unknown", &usage.addresses),
+        rates("PREFIX", "", &usage.prefixes),
+        [Line::from("    SIZE     KEYS  LARGEST").bold()]
+            .into_iter()
+            .chain(sizes)
+            .collect(),
+    ];
+    let halves = [Constraint::Fill(1); 2];
+    let rows: [Rect; 2] = Layout::vertical(halves).spacing(1).areas(area);
+    let cells = rows
+        .into_iter()
+        .flat_map(|row| Layout::horizontal(halves).spacing(2).areas::<2>(row));
+    for (list, cell) in lists.into_iter().zip(cells) {
+        frame.render_widget(Paragraph::new(list), cell);
+    }
+}
+
+fn rates(title: &str, nameless: &str, rates: &[Rate]) -> Vec<Line<'static>> {
+    let line = |rate: &Rate| {
+        let name = if rate.name.is_empty() {
+            nameless
+        } else {
+            &rate.name
+        };
+        Line::from(format!(
+            "{:>8.0} {:>7.0}  {}",
+            rate.writes_per_s,
+            rate.reads_per_s,
+            plain(name)
+        ))
+    };
+    let head = Line::from(format!("WRITES/S READS/S  {title}")).bold();
+    [head].into_iter().chain(rates.iter().map(line)).collect()
+}

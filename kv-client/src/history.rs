@@ -1,0 +1,141 @@
+//! Who changed which keys and when, and who loads the store. etcd has no such calls.
+
+use std::{
+    fmt,
+    time::{Duration, SystemTime},
+};
+
+use bytes::Bytes;
+use http::Method;
+use kv_proto::{
+    history::{History, Moment},
+    usage::Usage,
+};
+use serde::de::DeserializeOwned;
+
+use crate::{
+    Client, Error,
+    autopilot::{decode, send},
+    failover,
+    rewrite::{move_on, percent_encoded},
+};
+
+/// A revision, or a time that stands for one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum When {
+    /// A revision.
+    Revision(i64),
+    /// A time.
+    At(SystemTime),
+    /// So long ago, by the clock of the server.
+    Ago(Duration),
+}
+
+/// The form that the REST API reads.
+impl fmt::Display for When {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            When::Revision(revision) => write!(f, "{revision}"),
+            When::At(time) => {
+                let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+                write!(f, "@{}.{:03}", since.as_secs(), since.subsec_millis())
+            }
+            When::Ago(ago) => write!(f, "{}ms", ago.as_millis()),
+        }
+    }
+}
+
+/// Which history to read.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct HistoryRequest {
+    /// The key.
+    pub key: Bytes,
+    /// Whether all keys that begin with it are meant.
+    pub is_prefix: bool,
+    /// Only this revision and later ones, or those after this time.
+    pub since: Option<When>,
+    /// Only revisions up to this one. Set it to [`History::next`] for the next page.
+    pub until: Option<When>,
+    /// Maximum number of revisions, up to 1,000. A page can have fewer even if there are more.
+    pub limit: usize,
+    /// Maximum number of keys that each revision lists, up to 20,000. It counts all of them.
+    pub keys: usize,
+    /// Whether to return the values before and after each change, up to 64 KiB of each.
+    pub with_values: bool,
+}
+
+impl HistoryRequest {
+    /// The last 100 revisions of a key, without values.
+    pub fn key(key: impl Into<Bytes>) -> HistoryRequest {
+        HistoryRequest {
+            key: key.into(),
+            is_prefix: false,
+            since: None,
+            until: None,
+            limit: 100,
+            keys: 100,
+            with_values: false,
+        }
+    }
+
+    /// The same for all keys with a prefix, including deleted ones.
+    pub fn prefix(prefix: impl Into<Bytes>) -> HistoryRequest {
+        HistoryRequest {
+            is_prefix: true,
+            ..HistoryRequest::key(prefix)
+        }
+    }
+
+    fn target(&self) -> String {
+        let name = if self.is_prefix { "prefix" } else { "key" };
+        let bound = |name, when: Option<When>| when.map_or(String::new(), |when| format!("&{name}={when}"));
+        format!(
+            "v1/history?{name}={}&limit={}&keys={}&values={}{}{}",
+            percent_encoded(&self.key),
+            self.limit,
+            self.keys,
+            self.with_values,
+            bound("since", self.since),
+            bound("until", self.until),
+        )
+    }
+}
+
+impl Client {
+    /// Reads a page of the revisions that wrote some keys, newest first, with their times and authors. Retried like [`Client::range`].
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] without permission to read the keys, [`Error::NoQuorum`], [`Error::Timeout`].
+    pub async fn history(&self, request: &HistoryRequest) -> Result<History, Error> {
+        self.document(&request.target()).await
+    }
+
+    /// The revision that was the current one at a time, for any call that takes a revision.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if it is compacted or unknown, or the time is in the future; [`Error::NoQuorum`], [`Error::Timeout`].
+    pub async fn revision_at(&self, when: When) -> Result<Moment, Error> {
+        self.document(&format!("v1/revision?at={when}")).await
+    }
+
+    /// The busiest users, addresses and prefixes, and the largest prefixes. The first call takes a second, in which they are counted.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] without the role root, [`Error::NoQuorum`], [`Error::Timeout`].
+    pub async fn usage(&self) -> Result<Usage, Error> {
+        self.document("v1/cluster/usage").await
+    }
+
+    async fn document<T: DeserializeOwned>(&self, target: &str) -> Result<T, Error> {
+        let call = async |channel| {
+            decode(
+                &send(channel, Method::GET, target, Bytes::new())
+                    .await
+                    .map_err(move_on)?,
+            )
+        };
+        failover::read(self.pool(), self.limits(), call).await
+    }
+}

@@ -1,0 +1,145 @@
+// Undoes a revision, or makes a key or a folder what it was at an earlier one, after a preview.
+
+import { bytesOf, nameOf, percentEncoded, reason, request, text, visible } from "./api.js";
+import { difference } from "./diff.js";
+import { command, h, keyCount, number } from "./dom.js";
+import { curl, quorate } from "./shell.js";
+
+const ACTIONS = { create: "bring back", update: "change", delete: "delete", leave_out: "leave out" };
+const TONES = { create: "good", update: "warn", delete: "bad", leave_out: "soft" };
+
+/** Examples for a field that takes a revision or a time. */
+export const MOMENTS = "1433, 10m or 2026-03-01 14:30";
+
+/** A typed revision or time, for a URL. Only the browser knows the zone of a time without an offset. */
+export function moment(typed) {
+  const [, day, time = "00:00"] = typed.trim().match(/^(\d{4}-\d\d-\d\d)(?:[ T](\d\d:[\d:.]+))?$/) ?? [];
+  const local = day && new Date(`${day}T${time}`);
+  // `Date` takes February 30 for a day in March.
+  return encodeURIComponent(local?.getDate() === Number(day?.slice(-2)) ? local.toISOString() : typed.trim());
+}
+
+/** The part of a query that names a key, or with `isPrefix` all keys that begin with it. */
+export const scope = (key, isPrefix) => `${isPrefix ? "prefix" : "key"}=${percentEncoded(key)}`;
+
+/** What a key or a prefix is called in a title. */
+export const titleOf = (key) => visible(nameOf(key)) || "all keys";
+
+/**
+ * Makes `key`, or with `isPrefix` all keys that begin with it, what they were just before the revision `last`. The keys of a folder may
+ * have been deleted in several revisions, from `first` on. Resolves to whether it was tried.
+ */
+export async function restore(app, { key, isPrefix = false, last, first = last }) {
+  if (!(await app.unlock())) return false;
+  const undone = first === last ? last : await choose(app, titleOf(key), first, last);
+  return undone !== null && revert(app, key, isPrefix, undone - 1);
+}
+
+/** Asks for a revision or a time, and makes the keys with a prefix what they were then. Resolves to whether it was tried. */
+export async function restoreToMoment(app, prefix) {
+  if (!(await app.unlock())) return false;
+  // After a mistake, the text is still there.
+  for (let typed = "", problem = []; ; ) {
+    const field = ["to", "Go back to a revision or a time", { required: true, placeholder: MOMENTS, value: typed }];
+    const answer = await app.ask(`Restore ${titleOf(prefix)}?`, problem, [field], "Preview");
+    if (!answer) return false;
+    typed = answer.to;
+    try {
+      // Only once, because "10m" would be another revision after the preview.
+      const { revision } = await (await request("GET", `/v1/revision?at=${moment(typed)}`)).json();
+      return revert(app, prefix, true, revision);
+    } catch (error) {
+      problem = h("p", { class: "bad" }, error.name === "bad_query" ? `Type a revision or a time, such as ${MOMENTS}.` : reason(error));
+    }
+  }
+}
+
+async function revert(app, key, isPrefix, to) {
+  const path = `/v1/revert?${scope(key, isPrefix)}&to=${to}`;
+  const becomes = isPrefix ? "All keys with this prefix become what they were" : "The key becomes what it was";
+  try {
+    return await rewrite(app, path, {
+      verb: "Restore",
+      name: titleOf(key),
+      explained: `${becomes} at revision ${number(to)}, in one new revision.`,
+      unchanged: `Nothing differs from revision ${number(to)}.`,
+      line: quorate("revert", [key], `${isPrefix ? "--prefix " : ""}--to ${to}`) ?? curl(path, "-X POST"),
+    });
+  } catch (error) {
+    await app.ask(`Cannot restore ${titleOf(key)}`, reason(error), [], "Close");
+    return false;
+  }
+}
+
+/** Reverses one revision, and leaves other keys as they are. `written` says when and by whom. Resolves to whether it was tried. */
+export async function undo(app, revision, written, force = false) {
+  if (!(await app.unlock())) return false;
+  const name = `revision ${number(revision)}`;
+  try {
+    return await rewrite(app, `/v1/undo?revision=${revision}${force ? "&force" : ""}`, {
+      verb: "Undo",
+      name,
+      explained: [h("p", { class: "soft" }, written), "All keys that it wrote, in any folder, become what they were before it, in one new revision."],
+      unchanged: "Its keys already are what they were before it.",
+      line: quorate("undo", [String(revision)], force && "--force"),
+    });
+  } catch (error) {
+    if (error.name === "changed" && !force) {
+      const explained = [reason(error), "If you undo it anyway, later changes to its keys are lost."];
+      return (await app.ask(`Keys have changed since ${name}`, explained, [], "Preview anyway")) !== null && undo(app, revision, written, true);
+    }
+    await app.ask(`Cannot undo ${name}`, reason(error), [], "Close");
+    return false;
+  }
+}
+
+/** Shows what a request would change, and sends it once that is confirmed. Throws if the preview fails. */
+async function rewrite(app, path, { verb, name, explained, unchanged, line }) {
+  const report = await (await request("POST", `${path}&dry_run`)).json();
+  if (report.created + report.updated + report.deleted === 0) {
+    await app.ask(`Nothing to ${verb.toLowerCase()}`, report.left_out ? preview(report) : unchanged, [], "Close");
+    return false;
+  }
+  if (!(await app.ask(`${verb} ${name}?`, [explained, preview(report), command(line)].flat(), [], verb))) return false;
+  await app.attempt(() => request("POST", `${path}&previewed=${report.revision}`));
+  return true;
+}
+
+/** Asks how far to go back. Only people know whether several deletions were one mistake. */
+async function choose(app, name, first, last) {
+  const options = [[last, `the last deletion, at revision ${number(last)}`], [first, `the first deletion, at revision ${number(first)}`]];
+  const answer = await app.ask(`Restore ${name}?`, "Its keys were not deleted all at once.", [["revision", "Go back to before", { options }]], "Preview");
+  return answer && Number(answer.revision);
+}
+
+/** What would change, as parts of a dialog. */
+function preview({ created, updated, deleted, left_out, changes }) {
+  const counts = [["brings back", created], ["changes", updated], ["deletes", deleted]].filter(([, count]) => count);
+  const summary = new Intl.ListFormat("en-GB").format(counts.map(([verb, count]) => `${verb} ${keyCount(count)}`));
+  const more = created + updated + deleted + left_out - changes.length;
+  return [
+    summary && h("p", {}, h("strong", { class: deleted ? "bad" : "" }, `This ${summary}.`)),
+    left_out > 0 && `${keyCount(left_out)} ${left_out === 1 ? "is left out, because its lease has" : "are left out, because their leases have"} ended.`,
+    h("ul", { class: "preview", tabIndex: 0, "aria-label": "Changes" }, changes.map((one) => item(one, changes.length === 1))),
+    more > 0 && `${number(more)} more ${more === 1 ? "is" : "are"} not shown.`,
+  ].filter(Boolean);
+}
+
+/** The values before and after a change, compared. */
+export function compared({ before, after, cut }) {
+  if (typeof before === "string" && before === after && !cut) return [h("p", { class: "soft" }, "The value is the same.")];
+  const values = [before, after].map((data) => (data === undefined ? null : text(bytesOf(data))));
+  return [values.some((value) => value !== null) && difference(...values), cut && h("p", { class: "soft" }, "Only the beginning is shown.")].filter(Boolean);
+}
+
+/** One change. Its values are compared once it is opened. */
+function item(change, open) {
+  const { action, key } = change;
+  const title = h("summary", {}, h("span", { class: TONES[action] }, ACTIONS[action]), " ", visible(nameOf(bytesOf(key))));
+  const details = h("details", { open, ontoggle: fill }, title);
+  function fill() {
+    if (details.children.length > 1) return;
+    details.append(...compared(change));
+  }
+  return h("li", {}, details);
+}

@@ -1,0 +1,216 @@
+//! Tells the audit log, and the counts of busy clients, about requests. Without either, it costs two checks.
+
+use kv_core::{Caller, Command, Error, KeyRange, Op, Response, Txn};
+
+use super::errors::{ApiError, Executed};
+use crate::{
+    node::Node,
+    security::auth::Source,
+    telemetry::audit::{Keys, Line, Operation},
+};
+
+/// A line lists this many operations of a transaction: all, with the default of `--max-txn-ops`.
+const OPERATIONS_MAX: usize = 128;
+
+/// Who has sent a request to a node.
+pub(super) struct Account<'a> {
+    pub(super) node: &'a Node,
+    /// The name of the user, if its credentials have been verified.
+    pub(super) user: Option<&'a str>,
+    pub(super) from: Source,
+}
+
+/// The name of a caller.
+pub(super) fn user_of(caller: &Caller) -> Option<&str> {
+    match caller {
+        Caller::User { name, .. } => Some(name),
+        Caller::Node | Caller::Anonymous => None,
+    }
+}
+
+impl<'a> Account<'a> {
+    fn count(&self, key: Option<&[u8]>, is_write: bool) {
+        let instruments = self.node.instruments();
+        if instruments.are_on() {
+            let address = self.from.client_and_proxy().0.map(|client| client.to_string());
+            let (user, address) = (self.user.unwrap_or_default(), address.unwrap_or_default());
+            instruments.clients().count(user, &address, key, is_write);
+        }
+    }
+
+    /// Writes a line to the audit log, if there is one. `describe` adds what was asked for.
+    pub(super) fn log(&self, action: &str, error: Option<&ApiError>, describe: impl FnOnce(&mut Line<'_>)) {
+        let Some(audit) = self.node.audit() else { return };
+        let (address, through) = self.from.client_and_proxy();
+        let row = error.map(ApiError::row);
+        let mut line = Line {
+            user: self.user,
+            address,
+            through,
+            action,
+            outcome: match row.as_ref().map(|row| row.executed) {
+                None => "ok",
+                Some(Executed::No) => "refused",
+                Some(Executed::Unknown) => "unknown",
+            },
+            error: row.map(|row| row.name),
+            ..Line::default()
+        };
+        describe(&mut line);
+        audit.log(self.node.unix_ms(), line);
+    }
+
+    /// Notes a request that reads keys. It is logged if it is denied, or if reads are.
+    pub(super) fn read(&self, action: &str, keys: KeyRange<'_>, error: Option<&ApiError>) {
+        let (key, range_end) = match keys {
+            KeyRange::One(key) => (key, &[][..]),
+            KeyRange::From(key) => (key, &[0][..]),
+            KeyRange::Span(key, end) => (key, end),
+            KeyRange::Nothing => (&[][..], &[][..]),
+        };
+        self.count(Some(key).filter(|key| !key.is_empty()), false);
+        if self.logs_read(error) {
+            self.log(action, error, |line| {
+                line.keys = (!key.is_empty()).then(|| Keys::new(key, range_end))
+            });
+        }
+    }
+
+    /// The same for a read-only transaction.
+    pub(super) fn read_txn(&self, txn: &Txn, error: Option<&ApiError>) {
+        self.count(first_key(txn), false);
+        if self.logs_read(error) {
+            self.log("txn", error, |line| list(txn, None, line));
+        }
+    }
+
+    fn logs_read(&self, error: Option<&ApiError>) -> bool {
+        let is_denial = |error: &ApiError| matches!(error, ApiError::Refused(Error::Auth(_)));
+        self.node
+            .audit()
+            .is_some_and(|audit| audit.has_reads() || error.is_some_and(is_denial))
+    }
+
+    /// Notes a write that is about to be proposed. `action` replaces the name of the command.
+    pub(super) fn write(self, action: Option<&'static str>, command: &'a Command) -> PendingWrite<'a> {
+        let key = match command.bare() {
+            Command::Put(put) => Some(&put.key[..]),
+            Command::DeleteRange(delete) => Some(&delete.key[..]),
+            Command::Txn(txn) => first_key(txn),
+            _ => None,
+        };
+        self.count(key, true);
+        let action = action.unwrap_or(action_of(command));
+        PendingWrite(Some((self, action, command)))
+    }
+}
+
+/// A write that has no line yet. If its client goes away, it may still be executed, so it gets one when this is dropped.
+pub(super) struct PendingWrite<'a>(Option<(Account<'a>, &'static str, &'a Command)>);
+
+impl PendingWrite<'_> {
+    pub(super) fn end(mut self, result: Result<&(i64, Response), &ApiError>) {
+        if let Some((account, action, command)) = self.0.take() {
+            account.log(action, result.err(), |line| {
+                line.revision = result.ok().map(|(revision, _)| *revision);
+                describe(command, result.ok().map(|(_, response)| response), line);
+            });
+        }
+    }
+}
+
+impl Drop for PendingWrite<'_> {
+    fn drop(&mut self) {
+        if let Some((account, action, command)) = self.0.take() {
+            account.log(action, None, |line| {
+                (line.outcome, line.error) = ("unknown", Some("cancelled"));
+                describe(command, None, line);
+            });
+        }
+    }
+}
+
+fn first_key(txn: &Txn) -> Option<&[u8]> {
+    let compared = txn.compare.first().map(|compare| &compare.key[..]);
+    compared.or_else(|| {
+        txn.success.iter().chain(&txn.failure).find_map(|op| match op {
+            Op::Range(range) => Some(&range.key[..]),
+            Op::Put(put) => Some(&put.key[..]),
+            Op::DeleteRange(delete) => Some(&delete.key[..]),
+            Op::Txn(inner) => first_key(inner),
+        })
+    })
+}
+
+fn action_of(command: &Command) -> &'static str {
+    match command {
+        Command::As { command, .. } => action_of(command),
+        Command::Put(_) => "put",
+        Command::DeleteRange(_) => "delete",
+        Command::Txn(_) => "txn",
+        Command::Compact(_) => "compact",
+        Command::Auth(_) => "auth",
+        Command::LeaseGrant(_) => "lease_grant",
+        Command::LeaseRevoke(_) | Command::LeaseExpire(_) => "lease_revoke",
+        Command::LeaseRenew(_) => "lease_renew",
+        Command::Alarm(_) => "alarm",
+        Command::Standby(_) => "standby",
+    }
+}
+
+fn describe(command: &Command, response: Option<&Response>, line: &mut Line<'_>) {
+    match command.bare() {
+        Command::Put(put) => line.keys = Some(Keys::new(&put.key, &[])),
+        Command::DeleteRange(delete) => line.keys = Some(Keys::new(&delete.key, &delete.range_end)),
+        Command::Txn(txn) => list(txn, response, line),
+        Command::Compact(compact) => line.detail = Some(format!("revision {}", compact.revision)),
+        Command::Auth(change) => line.detail = Some(change.to_string()),
+        Command::LeaseGrant(grant) => {
+            line.detail = Some(format!("lease {:016x} for {} s", grant.id, grant.ttl_s))
+        }
+        Command::LeaseRevoke(revoke) => line.detail = Some(format!("lease {:016x}", revoke.id)),
+        Command::Alarm(change) => {
+            let (alarm, verb) = (change.alarm, if change.raise { "raised" } else { "disarmed" });
+            line.detail = Some(format!("{:?} of member {:x} {verb}", alarm.kind, alarm.member_id));
+        }
+        Command::As { .. } | Command::LeaseRenew(_) | Command::LeaseExpire(_) | Command::Standby(_) => {}
+    }
+    if let Some(Response::DeleteRange { deleted, .. }) = response {
+        line.deleted = Some(*deleted);
+    }
+}
+
+/// Lists the operations that a transaction has run; without a response, those of both branches.
+fn list(txn: &Txn, response: Option<&Response>, line: &mut Line<'_>) {
+    let (branches, responses) = match response {
+        Some(Response::Txn { succeeded, responses }) => (
+            [
+                if *succeeded {
+                    &txn.success[..]
+                } else {
+                    &txn.failure
+                },
+                &[],
+            ],
+            &responses[..],
+        ),
+        _ => ([&txn.success[..], &txn.failure], &[][..]),
+    };
+    for (at, op) in branches.into_iter().flatten().enumerate() {
+        let (action, key, range_end) = match op {
+            Op::Range(range) => ("get", &range.key, &range.range_end[..]),
+            Op::Put(put) => ("put", &put.key, &[][..]),
+            Op::DeleteRange(delete) => ("delete", &delete.key, &delete.range_end[..]),
+            Op::Txn(inner) => {
+                list(inner, responses.get(at).map(|(_, response)| response), line);
+                continue;
+            }
+        };
+        if line.operations.len() < OPERATIONS_MAX {
+            let keys = Keys::new(key, range_end);
+            line.operations.push(Operation { action, keys });
+        } else {
+            line.more += 1;
+        }
+    }
+}

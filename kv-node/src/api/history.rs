@@ -1,0 +1,213 @@
+//! Who changed which keys, and which revision a time stands for.
+//!
+//! The index knows the revisions of every key, so a page of history visits the keys and reads only the values that it shows.
+
+use std::{collections::BTreeMap, ops::RangeInclusive};
+
+use bytes::Bytes;
+use http::StatusCode;
+use kv_core::{Author, Authorship, KeyRange, KeyWrite};
+use kv_process::time::{self, When};
+use kv_proto::{
+    history::{self, History},
+    rewrite::Change,
+};
+use kv_store::{Around, Store, StoreFault};
+
+use super::{calls::Consistency, errors::ApiError, problem::Problem, rewrite::excerpt, session::Session};
+
+/// Keys visited at a time, while the state is locked.
+const KEYS_PER_SLICE: usize = 1024;
+/// A page lists at most this many keys. It has fewer revisions if each may list many.
+pub(super) const LISTED_KEYS_MAX: usize = 20_000;
+/// How much of a key is shown, and of a value.
+const KEY_BYTES_MAX: usize = 2 << 10;
+const VALUE_BYTES_MAX: usize = 64 << 10;
+/// A page ends with the revision at which its values reach this size. Further values of that revision are left out.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+/// A time can be so far ahead of this node's clock. A later one probably has the wrong zone.
+const AHEAD_MS_MAX: u64 = 60_000;
+
+/// What to show.
+pub(super) struct Request {
+    pub(super) key: Bytes,
+    pub(super) range_end: Bytes,
+    pub(super) revisions: RangeInclusive<i64>,
+    /// Number of revisions, and of keys for each.
+    pub(super) limit: usize,
+    pub(super) keys: usize,
+    pub(super) with_values: bool,
+    pub(super) with_addresses: bool,
+}
+
+/// The writes of one revision.
+#[derive(Default)]
+struct Writes {
+    counts: history::Revision,
+    listed: Vec<(Change, KeyWrite)>,
+}
+
+/// Reads a page. The caller must be allowed to read the keys.
+pub(super) fn page(store: &Store, request: &Request) -> Result<History, StoreFault> {
+    let mut page = History::default();
+    (page.revision, page.compacted) = (store.revision(), store.compacted().max(0));
+    let limit = request.limit.min(LISTED_KEYS_MAX / request.keys.max(1));
+    let mut bytes = 0;
+    // One more, to know whether there is another page.
+    for (revision, writes) in newest(store, request, page.revision, limit + 1).into_iter().rev() {
+        if page.revisions.len() == limit || bytes >= PAGE_BYTES_MAX {
+            page.next = Some(revision);
+            break;
+        }
+        let mut shown = writes.counts;
+        shown.revision = revision;
+        let authorship = store.authors(revision..=revision, 1)?.pop();
+        shown.unix_ms = authorship.as_ref().map(|known| known.unix_ms);
+        shown.time = shown.unix_ms.map(time::utc);
+        shown.author = author(authorship, request.with_addresses);
+        for (mut change, write) in writes.listed {
+            if request.with_values {
+                add_values(store, write, &mut change, &mut bytes)?;
+            }
+            shown.changes.push(change);
+        }
+        page.revisions.push(shown);
+    }
+    Ok(page)
+}
+
+/// The newest revisions that have written any of the keys.
+fn newest(store: &Store, request: &Request, current: i64, limit: usize) -> BTreeMap<i64, Writes> {
+    let mut found: BTreeMap<i64, Writes> = BTreeMap::new();
+    let mut oldest = *request.revisions.start();
+    let mut visit = |key: &[u8], write: KeyWrite| {
+        if write.at.main < oldest {
+            return false;
+        }
+        found
+            .entry(write.at.main)
+            .or_default()
+            .add(key, write, request.keys);
+        if found.len() > limit
+            && let Some((dropped, _)) = found.pop_first()
+        {
+            oldest = dropped + 1;
+        }
+        true
+    };
+    let (through, mut next) = (current.min(*request.revisions.end()), Some(request.key.clone()));
+    while let Some(from) = next {
+        let keys = KeyRange::new(&from, &request.range_end);
+        next = store.with_state(|state| state.visit_writes(keys, KEYS_PER_SLICE, through, &mut visit));
+    }
+    found
+}
+
+impl Writes {
+    fn add(&mut self, key: &[u8], write: KeyWrite, keys_max: usize) {
+        let (action, count) = match write.version {
+            0 => ("delete", &mut self.counts.deleted),
+            1 => ("create", &mut self.counts.created),
+            _ => ("update", &mut self.counts.updated),
+        };
+        *count += 1;
+        if self.listed.len() < keys_max {
+            let mut change = Change::default();
+            (change.action, change.key) = (action.to_owned(), excerpt(key, KEY_BYTES_MAX));
+            change.cut = key.len() > KEY_BYTES_MAX;
+            self.listed.push((change, write));
+        }
+    }
+}
+
+fn add_values(
+    store: &Store,
+    write: KeyWrite,
+    change: &mut Change,
+    bytes: &mut usize,
+) -> Result<(), StoreFault> {
+    if *bytes >= PAGE_BYTES_MAX {
+        change.cut = true;
+        return Ok(());
+    }
+    let own = Some(write.at).filter(|_| write.version > 0);
+    for (at, shown) in [(write.previous, &mut change.before), (own, &mut change.after)] {
+        if let Some(kv) = at.map(|at| store.put_at(at)).transpose()?.flatten() {
+            change.cut |= kv.value.len() > VALUE_BYTES_MAX;
+            *bytes += shown.insert(excerpt(&kv.value, VALUE_BYTES_MAX)).0.len();
+        }
+    }
+    Ok(())
+}
+
+fn author(authorship: Option<Authorship>, with_addresses: bool) -> history::Author {
+    let mut shown = history::Author::default();
+    let kind = match authorship.map(|known| known.author) {
+        Some(Author::Client { user, address }) => {
+            shown.user = Some(user).filter(|user| !user.is_empty());
+            let mut addresses = address
+                .split_whitespace()
+                .filter(|_| with_addresses)
+                .map(str::to_owned);
+            (shown.address, shown.through) = (addresses.next(), addresses.next());
+            "client"
+        }
+        Some(Author::Expiry { lease }) => {
+            shown.lease = Some(format!("{lease:016x}"));
+            "lease"
+        }
+        Some(Author::Node) => "node",
+        _ => "unknown",
+    };
+    shown.kind = kind.to_owned();
+    shown
+}
+
+/// Where a time lies among the revisions.
+async fn around(session: &Session, when: When) -> Result<Around, Problem> {
+    session.allow_as("revision", kv_core::Request::User).await?;
+    let now_ms = session.node().unix_ms();
+    let unix_ms = when.unix_ms(now_ms).unwrap_or(now_ms);
+    if unix_ms > now_ms + AHEAD_MS_MAX {
+        let message = format!(
+            "{} is in the future: it is {} now",
+            time::utc(unix_ms),
+            time::utc(now_ms)
+        );
+        return Err(Problem::bad_request("future_time", message));
+    }
+    // A node that is behind would take its last revision for the current one.
+    session.wait_until_readable(Consistency::Linearizable).await?;
+    let around = session.scan(|| session.node().store().around(unix_ms)).await;
+    Ok(around.map_err(ApiError::from)?)
+}
+
+/// The revision that was the current one at a time. A revision stands for itself.
+pub(super) async fn revision_at(session: &Session, when: When) -> Result<i64, Problem> {
+    if let When::Revision(revision) = when {
+        return Ok(revision);
+    }
+    let around = around(session, when).await?;
+    around.current.ok_or_else(|| {
+        let known = match around.next {
+            Some(next) => format!(
+                "the oldest known time is {}, of revision {}",
+                time::utc(next.unix_ms),
+                next.revision
+            ),
+            None => "no later revision has a known time".to_owned(),
+        };
+        let message = format!(
+            "the revision of that time is compacted, or was written before times were recorded: {known}"
+        );
+        Problem::new(StatusCode::GONE, "time_unknown", message)
+    })
+}
+
+/// The first revision that is known to be later than a time, if there is one. A revision stands for itself.
+pub(super) async fn first_since(session: &Session, when: When) -> Result<Option<i64>, Problem> {
+    match when {
+        When::Revision(revision) => Ok(Some(revision)),
+        _ => Ok(around(session, when).await?.next.map(|next| next.revision)),
+    }
+}

@@ -1,0 +1,104 @@
+//! `GET /v1/history` and `GET /v1/revision`.
+
+use axum::{
+    Json,
+    body::Body,
+    extract::State,
+    response::{IntoResponse, Response},
+};
+use http::{Request, request::Parts};
+use kv_core::{Error, Request as Asked};
+use kv_process::time;
+use kv_proto::history::Moment;
+
+use super::{query::Query, watch::interest};
+use crate::api::{
+    calls::{Api, Consistency},
+    errors::ApiError,
+    history,
+    problem::Problem,
+    session::Session,
+};
+
+/// Default number of keys that a revision lists.
+const KEYS_DEFAULT: usize = 100;
+
+pub(super) async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
+    let (head, _) = request.into_parts();
+    let session = &api.session_of(&head.headers, &head.extensions);
+    let response = match head.uri.path() {
+        "/v1/history" => page(session, &head).await,
+        _ => moment(session, &head).await,
+    };
+    let response = response.unwrap_or_else(Problem::into_response);
+    api.metrics().rest(response.status());
+    response
+}
+
+async fn page(session: &Session, head: &Parts) -> Result<Response, Problem> {
+    let known = &[
+        "key",
+        "prefix",
+        "since",
+        "until",
+        "limit",
+        "keys",
+        "values",
+        "consistency",
+    ];
+    let query = Query::parse(&head.uri, known)?;
+    let keys = match (query.key.clone(), query.prefix.clone()) {
+        (Some(key), None) if key.is_empty() => return Err(ApiError::from(Error::EmptyKey).into()),
+        (Some(_), Some(_)) | (None, None) => {
+            return Err(Problem::bad_request(
+                "bad_query",
+                "the query needs either key or prefix",
+            ));
+        }
+        (key, prefix) => interest(key.unwrap_or_default(), prefix.unwrap_or_default()),
+    };
+    session
+        .wait_until_readable(query.consistency(&head.headers)?)
+        .await?;
+    session.allow_as("history", Asked::Read(keys.range())).await?;
+    let query = query.with_revision(session).await?;
+    let first = match query.since {
+        Some(since) => history::first_since(session, since).await?.unwrap_or(i64::MAX),
+        None => 0,
+    };
+    let request = history::Request {
+        key: keys.key.clone(),
+        range_end: keys.range_end.clone(),
+        revisions: first..=query.rev.unwrap_or(i64::MAX),
+        limit: query.limit(),
+        keys: query.keys.unwrap_or(KEYS_DEFAULT),
+        with_values: query.values,
+        with_addresses: session.check(Asked::Admin).await.is_ok(),
+    };
+    let page = session
+        .scan(|| history::page(session.node().store(), &request))
+        .await;
+    // The page must not show what was written after the permission was revoked.
+    session.check(Asked::Read(keys.range())).await?;
+    Ok(Json(page.map_err(ApiError::from)?).into_response())
+}
+
+async fn moment(session: &Session, head: &Parts) -> Result<Response, Problem> {
+    let query = Query::parse(&head.uri, &["at"])?;
+    session.wait_until_readable(Consistency::Linearizable).await?;
+    session.allow_as("revision", Asked::User).await?;
+    let (query, store) = (query.with_revision(session).await?, session.node().store());
+    let mut moment = Moment::default();
+    moment.revision = query.rev.unwrap_or_else(|| store.revision());
+    if moment.revision > store.revision() {
+        return Err(ApiError::from(Error::FutureRevision).into());
+    }
+    let known = session
+        .scan(|| store.authors(moment.revision..=moment.revision, 1))
+        .await;
+    moment.time = known
+        .map_err(ApiError::from)?
+        .pop()
+        .map(|known| time::utc(known.unix_ms));
+    Ok(Json(moment).into_response())
+}

@@ -1,0 +1,238 @@
+//! Watches as server-sent events, for `curl -N` and a browser's `EventSource`.
+//!
+//! The ID of an event says how far its client is: `12` after all events of revision 12, and `12.3` within that revision. A client that
+//! sends it back as `Last-Event-ID` continues exactly there, on any node. An idle watch gets IDs without data, so that
+//! compactions do not overtake it.
+
+use std::{convert::Infallible, future::pending, iter, sync::Arc, time::Duration};
+
+use axum::response::{
+    IntoResponse, Response,
+    sse::{Event as Message, Sse},
+};
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http::{HeaderMap, request::Parts};
+use kv_core::{Error, Record, Request, Revision, prefix_end};
+use serde_json::json;
+use tokio::sync::watch::Receiver;
+
+use super::{
+    query::Query,
+    text::{Item, Name},
+};
+use crate::{
+    api::{calls::Consistency, errors::ApiError, problem::Problem, session::Session},
+    consensus::read_index::ReadBarrierError,
+    watch::{Event, Feed, Filter, Interest, Notification, WatchSpec},
+};
+
+/// How long a client waits before it reconnects.
+const RECONNECT_AFTER: Duration = Duration::from_millis(250);
+/// How often an idle watch is told how far it is. This also keeps proxies from closing it.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+
+type Messages = Box<dyn Iterator<Item = Message> + Send>;
+
+/// Watches a key or, if that is empty, a prefix.
+pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<Response, Problem> {
+    let query = match key.is_empty() {
+        true => Query::parse(&head.uri, &["watch", "prefix", "rev", "prev", "consistency"])?,
+        false => Query::parse(&head.uri, &["watch", "rev", "prev", "consistency"])?,
+    };
+    let interest = interest(key, query.prefix.clone().unwrap_or_default());
+    // A browser reconnects with its first URL, so the header comes first.
+    let from = match next_after_last_event(&head.headers)? {
+        None => query
+            .first_revision(session)
+            .await?
+            .map(|main| Revision { main, sub: 0 }),
+        from => from,
+    };
+    let consistency = query.consistency(&head.headers)?;
+    session.wait_until_readable(consistency).await?;
+    session.allow(Request::Read(interest.range())).await?;
+    if from.is_some_and(|from| from.main < session.node().store().compacted()) {
+        return Err(ApiError::from(Error::Compacted).into());
+    }
+    let too_many = || ApiError::from(ReadBarrierError::TooManyRequests);
+    let mut feed = session.node().hub().feed().ok_or_else(too_many)?;
+    let spec = WatchSpec {
+        interest: interest.clone(),
+        start_revision: from.map_or(0, |from| from.main),
+        filter: Filter::default(),
+        previous: query.prev,
+        tag: 0,
+    };
+    let (_, added_at) = feed.add(spec).map_err(|_| too_many())?;
+    let from = from.unwrap_or(Revision {
+        main: added_at + 1,
+        sub: 0,
+    });
+    let watch = Watch {
+        session: session.clone(),
+        feed,
+        interest,
+        from,
+        with_prev: query.prev,
+        leaderless: (consistency == Consistency::Linearizable).then(|| session.node().leaderless()),
+        has_ended: false,
+    };
+    let first = Message::default().retry(RECONNECT_AFTER).id(id_before(from));
+    let rest = stream::unfold(Box::new(watch), |mut watch| async move {
+        Some((stream::iter(watch.next().await?), watch))
+    });
+    let messages = stream::iter([first])
+        .chain(rest.flatten())
+        .map(Ok::<_, Infallible>);
+    Ok(Sse::new(messages.take_until(session.node().stopping().cancelled_owned())).into_response())
+}
+
+/// A key or, if that is empty, a prefix.
+pub(super) fn interest(key: Bytes, prefix: Bytes) -> Interest {
+    if !key.is_empty() {
+        return Interest {
+            key,
+            range_end: Bytes::new(),
+        };
+    }
+    let range_end = prefix_end(&prefix);
+    let key = if prefix.is_empty() {
+        Bytes::from_static(&[0])
+    } else {
+        prefix
+    };
+    Interest { key, range_end }
+}
+
+/// The ID of a client that has everything before this write.
+fn id_before(next: Revision) -> String {
+    match next.sub {
+        0 => (next.main - 1).to_string(),
+        sub => format!("{}.{}", next.main, sub - 1),
+    }
+}
+
+/// Reverses [`id_before`].
+fn next_after_last_event(headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
+    let Some(id) = headers.get("last-event-id").filter(|id| !id.is_empty()) else {
+        return Ok(None);
+    };
+    let number = |text: &str| {
+        text.parse::<i64>()
+            .ok()
+            .filter(|number| (0..i64::MAX).contains(number))
+    };
+    let next = id.to_str().ok().and_then(|id| match id.split_once('.') {
+        Some((main, sub)) => Some(Revision {
+            main: number(main).filter(|main| *main > 0)?,
+            sub: number(sub)? + 1,
+        }),
+        None => Some(Revision {
+            main: number(id)? + 1,
+            sub: 0,
+        }),
+    });
+    let bad = || {
+        Problem::bad_request(
+            "bad_event_id",
+            "Last-Event-ID must be the ID of an event, such as 12 or 12.3",
+        )
+    };
+    next.ok_or_else(bad).map(Some)
+}
+
+struct Watch {
+    session: Session,
+    feed: Feed,
+    interest: Interest,
+    /// The first write that the client wants.
+    from: Revision,
+    with_prev: bool,
+    /// Without a leader, this node may miss writes. The stream then ends, so that the client can find another node.
+    leaderless: Option<Receiver<bool>>,
+    has_ended: bool,
+}
+
+impl Watch {
+    /// The next messages; `None` at the end. The client learns why when it reconnects.
+    async fn next(&mut self) -> Option<Messages> {
+        if self.has_ended {
+            return None;
+        }
+        let leaderless = &mut self.leaderless;
+        let leader_lost = async {
+            match leaderless {
+                Some(leaderless) => drop(leaderless.wait_for(|is_lost| *is_lost).await),
+                None => pending().await,
+            }
+        };
+        let notification = tokio::select! {
+            notifications = self.feed.next() => notifications.ok()?.pop(),
+            () = tokio::time::sleep(IDLE_INTERVAL) => None,
+            () = leader_lost => return None,
+        };
+        self.session
+            .check(Request::Read(self.interest.range()))
+            .await
+            .ok()?;
+        let message = match notification {
+            Some(Notification::Events { events, .. }) => return Some(self.messages(events)),
+            Some(Notification::Compacted { compacted, .. }) => {
+                self.has_ended = true;
+                Some(
+                    Message::default()
+                        .event("compacted")
+                        .data(json!({ "oldest": compacted }).to_string()),
+                )
+            }
+            None => {
+                let progress = self
+                    .feed
+                    .progress(None)
+                    .filter(|revision| *revision >= self.from.main);
+                progress.map(|revision| Message::default().id(revision.to_string()))
+            }
+        };
+        Some(Box::new(message.into_iter()))
+    }
+
+    /// Encodes events one at a time, because a revision can have very many.
+    fn messages(&self, events: Vec<Arc<Event>>) -> Messages {
+        let (from, with_prev) = (self.from, self.with_prev);
+        let mut events = events
+            .into_iter()
+            .filter(move |event| event.at >= from)
+            .peekable();
+        Box::new(iter::from_fn(move || {
+            let event = events.next()?;
+            let Revision { main, sub } = event.at;
+            // A notification has all events of its revisions.
+            let next = match events.peek() {
+                Some(next) if next.at.main == main => Revision { main, sub: sub + 1 },
+                _ => Revision {
+                    main: main + 1,
+                    sub: 0,
+                },
+            };
+            Some(
+                Message::default()
+                    .id(id_before(next))
+                    .data(data(&event, with_prev)),
+            )
+        }))
+    }
+}
+
+fn data(event: &Event, with_prev: bool) -> String {
+    let (kind, mut data) = match &event.record {
+        Record::Put(kv) => ("put", json!(Item::new(kv))),
+        Record::Delete { key } => ("delete", json!(Name::new(key))),
+    };
+    data["type"] = kind.into();
+    data["mod_revision"] = event.at.main.into();
+    if with_prev {
+        data["prev"] = json!(event.previous().map(Item::new));
+    }
+    data.to_string()
+}

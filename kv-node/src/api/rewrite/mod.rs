@@ -1,0 +1,114 @@
+//! Undo, revert and import: writes that give many keys the values of an earlier revision or a file, in one new revision.
+//!
+//! The node that is asked compares the keys with what they should be, and proposes the difference as one ordinary transaction,
+//! which is exempt from `--max-txn-ops`. The transaction compares the revision of every key that was looked at, so it has no effect if
+//! any has changed meanwhile. Permissions, leases, the quota and watches need nothing new that way. The price is that all values go
+//! through the log, which limits their size.
+
+mod draft;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use kv_core::{Command, Request, Response};
+use kv_proto::rewrite::{Dump, Report};
+
+use self::draft::RewriteError;
+pub(super) use self::draft::{excerpt, too_large};
+use super::{calls::Consistency, errors::ApiError, problem::Problem, session::Session};
+
+/// What keys should become.
+#[derive(Debug)]
+pub(super) enum Rewrite {
+    /// The keys of this revision become what they were before it. With `force`, also if they have changed since.
+    Undo { revision: i64, force: bool },
+    /// A key, or all keys that begin with it, become what they were at a revision.
+    Revert { key: Bytes, is_prefix: bool, to: i64 },
+    /// The keys get these values. With `prune`, other keys with their prefix are deleted, unless they have a lease. With `exact`
+    /// as well, that concerns only the key that is the prefix.
+    Import { dump: Dump, prune: bool, exact: bool },
+}
+
+impl Rewrite {
+    /// Its name in the audit log.
+    fn action(&self) -> &'static str {
+        match self {
+            Rewrite::Undo { .. } => "undo",
+            Rewrite::Revert { .. } => "revert",
+            Rewrite::Import { .. } => "import",
+        }
+    }
+
+    /// What it is about, for the audit log. A refusal can come before the keys are known.
+    fn subject(&self) -> String {
+        match self {
+            Rewrite::Undo { revision, .. } => format!("revision {revision}"),
+            Rewrite::Revert { key, is_prefix, to } => {
+                let kind = if *is_prefix { "prefix" } else { "key" };
+                format!("{kind} {} to revision {to}", draft::quoted(key))
+            }
+            Rewrite::Import { dump, .. } => format!("{} keys", dump.keys.len()),
+        }
+    }
+}
+
+/// How to run a rewrite.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Options {
+    /// Only report what would change.
+    pub(super) dry_run: bool,
+    /// The revision of a preview. Nothing is changed if one of the keys has been written since.
+    pub(super) previewed: Option<i64>,
+}
+
+/// Runs a rewrite with the permissions of the caller.
+pub(super) async fn run(session: &Session, rewrite: &Rewrite, options: Options) -> Result<Report, Problem> {
+    session.wait_until_readable(Consistency::Linearizable).await?;
+    // The previous release applies the transaction correctly, but checks a lease again for each key that gets it, and stalls meanwhile.
+    // That is no reason to refuse an undo just because a member is down.
+    if session.node().releases_are_mixed() {
+        return Err(RewriteError::NotUpgraded.into());
+    }
+    let (caller, store) = (session.caller().await?, session.node().store());
+    let action = rewrite.action();
+    let refused = |error: RewriteError| {
+        let problem = Problem::from(error);
+        session.account().log(action, None, |line| {
+            // Nothing has been proposed yet.
+            (line.outcome, line.error) = ("refused", Some(problem.name()));
+            line.detail = Some(rewrite.subject());
+        });
+        problem
+    };
+    let plan = || plan::plan(store, &caller, rewrite, options.previewed);
+    let (txn, scope, mut report) = session.scan(plan).await.map_err(refused)?.finish();
+    let command = Command::Txn(txn);
+    // Applying checks this again. A preview should not promise what the caller may not do.
+    let allowed = session
+        .scan(|| store.authorize(&caller, Request::Command(&command)))
+        .await;
+    allowed.map_err(|error| refused(error.into()))?;
+    if options.dry_run || report.changed() == 0 {
+        // A preview shows values.
+        session.account().read("preview", scope.range(), None);
+        return Ok(report);
+    }
+    match session.propose_by(caller, Some(action), command).await? {
+        (revision, Response::Txn { succeeded: true, .. }) => {
+            (report.revision, report.applied) = (revision, true);
+            Ok(report)
+        }
+        (_, Response::Txn { .. }) => {
+            let unchanged = session
+                .scan(|| plan::check_unchanged(store, &scope, report.revision))
+                .await;
+            Err(match unchanged {
+                Err(changed @ RewriteError::Changed { .. }) => changed.into(),
+                // The history that names the key is compacted, or has not reached this node yet.
+                _ => RewriteError::Overtaken.into(),
+            })
+        }
+        _ => Err(ApiError::WrongAnswer.into()),
+    }
+}

@@ -1,0 +1,297 @@
+//! Finds out what a rewrite has to change. Reads the store at fixed revisions, and holds its lock only for moments.
+
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use bytes::Bytes;
+use kv_core::{Caller, Error, KeyRange, KeyValue, Range, Request, prefix_end};
+use kv_proto::rewrite::Dump;
+use kv_store::{History, HistoryError, HistoryLimits, Store};
+
+use super::{
+    Rewrite,
+    draft::{Draft, OPERATION_BYTES, REWRITE_BYTES_MAX, RewriteError, Scope, Target, quoted},
+};
+use crate::api::errors::ApiError;
+
+/// Bytes of a range that are read at a time.
+const PIECE_BYTES: usize = 512 << 10;
+
+/// Compares the keys, as they are now, with what they should become.
+pub(super) fn plan(
+    store: &Store,
+    caller: &Caller,
+    rewrite: &Rewrite,
+    previewed: Option<i64>,
+) -> Result<Draft, RewriteError> {
+    let now = store.revision();
+    let planner = Planner { store, caller, now };
+    let planned = match rewrite {
+        Rewrite::Undo { revision, force } => planner.undo(*revision, *force),
+        Rewrite::Revert { key, is_prefix, to } => planner.revert(key, *is_prefix, *to),
+        Rewrite::Import { dump, prune, exact } => planner.import(dump, *prune, *exact),
+    };
+    let checked = planned.and_then(|draft| match previewed {
+        Some(previewed) if previewed > now => Err(Error::FutureRevision.into()),
+        Some(previewed) => check_unchanged(store, draft.scope(), previewed).map(|()| draft),
+        None => Ok(draft),
+    });
+    checked.map_err(|error| match error {
+        RewriteError::Api(ApiError::Refused(Error::Compacted)) => RewriteError::Compacted {
+            oldest: store.compacted(),
+        },
+        error => error,
+    })
+}
+
+/// Returns an error that names the first key of the scope that was written after a revision.
+pub(super) fn check_unchanged(store: &Store, scope: &Scope, since: i64) -> Result<(), RewriteError> {
+    let (mut through, newest) = (since, store.revision());
+    let is_found = Cell::new(false);
+    let is_first = |key: &[u8]| scope.contains(key) && !is_found.replace(true);
+    while through < newest {
+        let history = history(store, through + 1, is_first, 1 << 16)?;
+        if let Some((at, record)) = history.records.first() {
+            return Err(RewriteError::Changed {
+                key: record.key().clone(),
+                at: at.main,
+                is_since_undone: false,
+            });
+        }
+        through = history.through;
+    }
+    Ok(())
+}
+
+fn history(
+    store: &Store,
+    from: i64,
+    wanted: impl Fn(&[u8]) -> bool,
+    records_max: usize,
+) -> Result<History, RewriteError> {
+    let limits = HistoryLimits {
+        bytes_max: 1,
+        records_max,
+    };
+    store.history(from, wanted, limits).map_err(|error| match error {
+        HistoryError::Compacted(_) => Error::Compacted.into(),
+        HistoryError::StoreFault(fault) => fault.into(),
+    })
+}
+
+struct Planner<'a> {
+    store: &'a Store,
+    caller: &'a Caller,
+    /// The revision that counts as the current one.
+    now: i64,
+}
+
+impl Planner<'_> {
+    fn undo(&self, revision: i64, force: bool) -> Result<Draft, RewriteError> {
+        if revision > self.now {
+            return Err(Error::FutureRevision.into());
+        }
+        let keys = self.written_at(revision)?;
+        // Before any error names a key.
+        keys.iter().try_for_each(|key| self.may_read(key))?;
+        let mut draft = Draft::new(Scope::Keys(BTreeSet::new()), self.now);
+        for key in keys {
+            let last = self.store.with_state(|state| state.last_write(&key));
+            if let Some(at) = last.filter(|at| *at > revision && !force) {
+                return Err(RewriteError::Changed {
+                    key,
+                    at,
+                    is_since_undone: true,
+                });
+            }
+            let target = self.earlier(self.value_at(&key, revision - 1)?);
+            draft.add(&key, self.value_at(&key, self.now)?.as_ref(), target)?;
+        }
+        Ok(draft)
+    }
+
+    fn written_at(&self, revision: i64) -> Result<BTreeSet<Bytes>, RewriteError> {
+        // One revision can delete all keys of the store.
+        let bytes = Cell::new(0);
+        let fits = |key: &[u8]| {
+            bytes.set(bytes.get() + key.len() + OPERATION_BYTES);
+            bytes.get() <= REWRITE_BYTES_MAX
+        };
+        let records = history(self.store, revision, fits, 1)?.records;
+        if bytes.get() > REWRITE_BYTES_MAX {
+            return Err(RewriteError::TooLarge);
+        }
+        // After a restore, revisions can be missing, and the history continues with a later one.
+        let own = records.iter().filter(|(at, _)| at.main == revision);
+        Ok(own
+            .map(|(_, record)| Bytes::copy_from_slice(record.key()))
+            .collect())
+    }
+
+    fn revert(&self, key: &Bytes, is_prefix: bool, to: i64) -> Result<Draft, RewriteError> {
+        let range = match is_prefix {
+            true => with_prefix(key),
+            false => Range {
+                key: key.clone(),
+                ..Range::default()
+            },
+        };
+        range.validate()?;
+        let earlier = self.scan(&range, to)?;
+        if to > self.now {
+            return Err(Error::FutureRevision.into());
+        }
+        let targets = earlier.map(|kv| kv.map(|kv| (kv.key.clone(), self.earlier(Some(kv)))));
+        self.merge(&range, targets, |_| Target::Absent)
+    }
+
+    fn import(&self, dump: &Dump, prune: bool, exact: bool) -> Result<Draft, RewriteError> {
+        let pruned = match (&dump.prefix, prune) {
+            (None, true) => return Err(RewriteError::BadImport("pruning needs a prefix".to_owned())),
+            (prefix, _) => prefix.as_ref().filter(|_| prune).map(|prefix| &prefix.0),
+        };
+        let mut targets = BTreeMap::new();
+        for entry in &dump.keys {
+            let (key, value) = (&entry.key.0, entry.value.0.clone());
+            let why = if key.is_empty() {
+                "is empty"
+            } else if pruned.is_some_and(|prefix| !key.starts_with(prefix) || (exact && key != prefix)) {
+                "does not begin with the prefix that is pruned"
+            } else if targets
+                .insert(key.clone(), Target::Value { value, lease: None })
+                .is_some()
+            {
+                "occurs twice"
+            } else {
+                continue;
+            };
+            return Err(RewriteError::BadImport(format!("key {} {why}", quoted(key))));
+        }
+        if let Some(prefix) = pruned {
+            // No export contains the keys of leases, such as locks.
+            let surplus = |kv: &KeyValue| {
+                if kv.lease == 0 {
+                    Target::Absent
+                } else {
+                    Target::Same
+                }
+            };
+            let mut range = with_prefix(prefix);
+            if exact {
+                range.range_end.clear();
+            }
+            return self.merge(&range, targets.into_iter().map(Ok), surplus);
+        }
+        let mut draft = Draft::new(Scope::Keys(BTreeSet::new()), self.now);
+        for (key, target) in targets {
+            self.may_read(&key)?;
+            draft.add(&key, self.value_at(&key, self.now)?.as_ref(), target)?;
+        }
+        Ok(draft)
+    }
+
+    /// Compares a range with its targets, which are sorted. `surplus` decides on keys that have none.
+    fn merge(
+        &self,
+        range: &Range,
+        targets: impl Iterator<Item = Result<(Bytes, Target), RewriteError>>,
+        surplus: impl Fn(&KeyValue) -> Target,
+    ) -> Result<Draft, RewriteError> {
+        let scope = Scope::Range {
+            key: range.key.clone(),
+            range_end: range.range_end.clone(),
+        };
+        let mut draft = Draft::new(scope, self.now);
+        let mut current = self.scan(range, self.now)?;
+        let mut next = current.next().transpose()?;
+        for pair in targets {
+            let (key, target) = pair?;
+            while let Some(kv) = next.take_if(|kv| kv.key < key) {
+                draft.add(&kv.key, Some(&kv), surplus(&kv))?;
+                next = current.next().transpose()?;
+            }
+            let now = next.take_if(|kv| kv.key == key);
+            if now.is_some() {
+                next = current.next().transpose()?;
+            }
+            draft.add(&key, now.as_ref(), target)?;
+        }
+        while let Some(kv) = next {
+            draft.add(&kv.key, Some(&kv), surplus(&kv))?;
+            next = current.next().transpose()?;
+        }
+        Ok(draft)
+    }
+
+    /// The keys of a range at a revision, in order.
+    fn scan(
+        &self,
+        range: &Range,
+        revision: i64,
+    ) -> Result<impl Iterator<Item = Result<KeyValue, RewriteError>> + use<>, RewriteError> {
+        let mut pieces = self.store.range_pieces_by(
+            self.caller,
+            &Range {
+                revision,
+                ..range.clone()
+            },
+        )?;
+        if pieces.count() > (REWRITE_BYTES_MAX / OPERATION_BYTES) as i64 {
+            return Err(RewriteError::TooLarge);
+        }
+        let mut piece = Vec::new().into_iter();
+        Ok(std::iter::from_fn(move || {
+            while piece.len() == 0 && !pieces.is_fetched() {
+                match pieces.next_piece(PIECE_BYTES) {
+                    Ok(kvs) => piece = kvs.into_iter(),
+                    Err(error) => return Some(Err(error.into())),
+                }
+            }
+            piece.next().map(Ok)
+        }))
+    }
+
+    fn value_at(&self, key: &[u8], revision: i64) -> Result<Option<KeyValue>, RewriteError> {
+        let value = self.store.previous([(key, revision + 1)])?.pop().flatten();
+        // Afterwards, because a compacted value looks like one that did not exist.
+        match self.store.compacted() > revision {
+            true => Err(Error::Compacted.into()),
+            false => Ok(value),
+        }
+    }
+
+    /// The target for a key that should be as it was. A lock whose holder is gone must not return.
+    fn earlier(&self, was: Option<KeyValue>) -> Target {
+        match was {
+            None => Target::Absent,
+            Some(kv) if kv.lease != 0 && self.store.with_state(|state| state.lease(kv.lease).is_none()) => {
+                Target::LeftOut
+            }
+            Some(kv) => Target::Value {
+                value: kv.value,
+                lease: Some(kv.lease),
+            },
+        }
+    }
+
+    fn may_read(&self, key: &[u8]) -> Result<(), RewriteError> {
+        Ok(self
+            .store
+            .authorize(self.caller, Request::Read(KeyRange::One(key)))?)
+    }
+}
+
+fn with_prefix(prefix: &Bytes) -> Range {
+    let key = if prefix.is_empty() {
+        Bytes::from_static(&[0])
+    } else {
+        prefix.clone()
+    };
+    Range {
+        key,
+        range_end: prefix_end(prefix),
+        ..Range::default()
+    }
+}

@@ -1,0 +1,28 @@
+//! The flags of the audit log.
+
+use std::{ffi::OsString, path::PathBuf};
+
+use crate::telemetry::audit::AuditOptions;
+
+// No doc comment: clap would make it the description of the command.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct AuditFlags {
+    /// File to which this node appends a line of JSON for each write, change of users or members, and refused request; - for
+    /// standard output
+    #[arg(long, env = "QUORATE_AUDIT_LOG", value_name = "FILE")]
+    audit_log: Option<OsString>,
+    /// Also write a line for each read and watch to the audit log
+    #[arg(long, env = "QUORATE_AUDIT_READS", requires = "audit_log")]
+    audit_reads: bool,
+}
+
+impl AuditFlags {
+    /// An empty value is none, as for other paths.
+    pub(crate) fn options(&self) -> Option<AuditOptions> {
+        let path = self.audit_log.as_ref().filter(|path| !path.is_empty())?;
+        Some(AuditOptions {
+            path: PathBuf::from(path),
+            with_reads: self.audit_reads,
+        })
+    }
+}

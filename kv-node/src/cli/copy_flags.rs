@@ -1,0 +1,140 @@
+//! The flags of the archive, of a standby, and of encryption.
+
+use std::{path::PathBuf, time::Duration};
+
+use kv_archive::{Archive, ArchiveError, Identities, Recipients};
+use kv_client::{Client, Credentials};
+use kv_process::time::with_days;
+
+use super::ConfigError;
+use crate::node::copies::{CopyOptions, upstream::Upstream};
+
+/// With a shorter retention, full backups would follow each other without a pause.
+const RETENTION_MIN: Duration = Duration::from_secs(10);
+
+// No doc comment: clap would make it the description of the command.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct CopyFlags {
+    /// Where the leader uploads every change, and now and then a full backup: s3://BUCKET/PATH, gs://…, az://… or file:///PATH; the
+    /// same on all members
+    #[arg(long, env = "QUORATE_ARCHIVE", value_name = "URL")]
+    archive: Option<String>,
+    /// How far back the archive can restore
+    #[arg(long, env = "QUORATE_ARCHIVE_RETENTION", value_name = "DURATION", default_value = "7d", value_parser = retention)]
+    archive_retention: Duration,
+    /// Public keys of age to which the archive and scheduled backups are encrypted
+    #[arg(
+        long,
+        env = "QUORATE_ENCRYPT_TO",
+        hide_env_values = true,
+        value_name = "KEY,…",
+        value_delimiter = ','
+    )]
+    encrypt_to: Vec<String>,
+    /// Make a new cluster a standby, which follows these client URLs of another cluster, or this archive; the same on all members
+    #[arg(long, env = "QUORATE_STANDBY_OF", value_name = "URL,…", value_delimiter = ',')]
+    standby_of: Vec<String>,
+    /// A user with the role root in the cluster that is followed
+    #[arg(
+        long,
+        env = "QUORATE_STANDBY_USER",
+        hide_env_values = true,
+        value_name = "NAME:PASSWORD"
+    )]
+    standby_user: Option<String>,
+    /// CA certificates of the cluster that is followed [default: those of the system]
+    #[arg(long, env = "QUORATE_STANDBY_CACERT", value_name = "FILE")]
+    standby_cacert: Option<PathBuf>,
+    /// Client certificate for the cluster that is followed
+    #[arg(
+        long,
+        env = "QUORATE_STANDBY_CERT",
+        value_name = "FILE",
+        requires = "standby_key"
+    )]
+    standby_cert: Option<PathBuf>,
+    /// Private key of that certificate
+    #[arg(
+        long,
+        env = "QUORATE_STANDBY_KEY",
+        value_name = "FILE",
+        requires = "standby_cert"
+    )]
+    standby_key: Option<PathBuf>,
+    /// File with the private key of age for the archive that is followed
+    #[arg(long, env = "QUORATE_STANDBY_IDENTITY", value_name = "FILE")]
+    standby_identity: Option<PathBuf>,
+}
+
+fn retention(text: &str) -> Result<Duration, &'static str> {
+    let retention = with_days(text.trim()).filter(|retention| *retention >= RETENTION_MIN);
+    retention.ok_or("expected a duration of at least 10s, such as 36h or 7d")
+}
+
+fn of(flag: &'static str) -> impl Fn(ArchiveError) -> ConfigError {
+    move |error| ConfigError::Invalid(flag, error.to_string())
+}
+
+impl CopyFlags {
+    /// The first of these flags that is given. An empty value is none.
+    pub(crate) fn first_given(&self) -> Option<&'static str> {
+        let any = |values: &[String]| values.iter().any(|value| !value.trim().is_empty());
+        let flags = [
+            ("--archive", any(self.archive.as_slice())),
+            ("--encrypt-to", any(&self.encrypt_to)),
+            ("--standby-of", any(&self.standby_of)),
+        ];
+        flags
+            .into_iter()
+            .find_map(|(flag, is_given)| is_given.then_some(flag))
+    }
+
+    /// Checks the flags and reads their files. Sends nothing.
+    pub(crate) fn options(&self) -> Result<CopyOptions, ConfigError> {
+        let recipients =
+            Recipients::parse(self.encrypt_to.iter().map(String::as_str)).map_err(of("--encrypt-to"))?;
+        let url = self.archive.as_deref().filter(|url| !url.trim().is_empty());
+        let archive = url.map(Archive::open).transpose().map_err(of("--archive"))?;
+        Ok(CopyOptions {
+            archive: archive.map(|archive| archive.encrypting(recipients.clone())),
+            retention: self.archive_retention,
+            recipients,
+            upstream: self.upstream()?,
+        })
+    }
+
+    fn upstream(&self) -> Result<Option<Upstream>, ConfigError> {
+        let urls: Vec<&str> = self
+            .standby_of
+            .iter()
+            .map(|url| url.trim())
+            .filter(|url| !url.is_empty())
+            .collect();
+        let is_archive =
+            |url: &str| kv_archive::is_url(url) && !url.starts_with("http") && !url.starts_with("unix");
+        let invalid = |why: String| ConfigError::Invalid("--standby-of", why);
+        match urls[..] {
+            [] => Ok(None),
+            [url] if is_archive(url) => {
+                let identities = self.standby_identity.as_deref().map(Identities::load).transpose();
+                let identities = identities.map_err(of("--standby-identity"))?.unwrap_or_default();
+                let archive = Archive::open(url).map_err(of("--standby-of"))?;
+                Ok(Some(Upstream::Archive(archive.decrypting(identities))))
+            }
+            _ if urls.iter().any(|url| is_archive(url)) => {
+                Err(invalid("an archive must be the only URL".to_owned()))
+            }
+            _ => {
+                let mut config = kv_client::Config::new(urls);
+                let user = self.standby_user.as_deref().filter(|user| !user.is_empty());
+                config.credentials = user.map(|user| Credentials::new(user, None));
+                config.tls.ca.clone_from(&self.standby_cacert);
+                (config.tls.cert, config.tls.key) = (self.standby_cert.clone(), self.standby_key.clone());
+                config.request_timeout = Upstream::REQUEST_TIMEOUT;
+                let endpoints = config.endpoints.clone();
+                let client = Client::new(config).map_err(|error| invalid(error.to_string()))?;
+                Ok(Some(Upstream::Cluster(client, endpoints)))
+            }
+        }
+    }
+}

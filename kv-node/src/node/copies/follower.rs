@@ -1,0 +1,124 @@
+//! Applies the stream of changes of a source, with the same revisions.
+
+use std::path::Path;
+
+use kv_core::{Changes, Record, SharedMetadata, Source, StandbyChange};
+
+use super::{
+    CopyError, seed,
+    upstream::{Cursor, Next, Upstream},
+};
+use crate::node::Node;
+
+/// Follows during one term as the leader.
+pub(super) struct Follower<'a> {
+    pub(super) node: &'a Node,
+    pub(super) term: u64,
+    pub(super) upstream: &'a Upstream,
+    /// For a full backup, while it is copied.
+    pub(super) dir: &'a Path,
+    pub(super) cursor: Cursor,
+}
+
+/// What a step has learned about the source.
+#[derive(Default)]
+pub(super) struct Heard {
+    /// Its revision.
+    pub(super) revision: Option<i64>,
+    /// Whether the standby has all that it had.
+    pub(super) is_complete: bool,
+    /// What it was a standby of, after the last changes.
+    pub(super) source: Option<Source>,
+}
+
+impl Follower<'_> {
+    /// Copies the next changes.
+    pub(super) async fn step(&mut self) -> Result<Heard, CopyError> {
+        // Only a step that succeeds keeps its place. One that is cancelled may have read changes without applying them.
+        let mut cursor = std::mem::take(&mut self.cursor);
+        let (source, revision) = self
+            .node
+            .store()
+            .with_state(|state| (state.source().copied(), state.revision()));
+        let source = source.ok_or(kv_core::Error::from(kv_core::StandbyError::NotStandby))?;
+        if source.cluster_id == 0 {
+            let cluster_id = self.upstream.cluster_id().await?;
+            if cluster_id == self.node.identity().cluster_id {
+                let why = "the source has the same ID as this cluster: give the standby another --initial-cluster-token";
+                return Err(CopyError::Other(why.to_owned()));
+            }
+            let to = StandbyChange::redirect(Source { cluster_id, ..source });
+            return self
+                .node
+                .change_standby(self.term, to, &[])
+                .await
+                .map(|()| Heard::default());
+        }
+        let heard = match self
+            .upstream
+            .next(&mut cursor, source.cluster_id, revision)
+            .await?
+        {
+            Next::Changes(changes) => self.apply(*changes, source, revision).await?,
+            Next::Nothing => Heard {
+                is_complete: revision >= source.backup_revision,
+                ..Heard::default()
+            },
+            Next::Backup => {
+                let backup = self
+                    .upstream
+                    .backup(source.cluster_id, revision, self.dir)
+                    .await?;
+                seed::copy(self.node, self.term, source, &backup).await?;
+                return Ok(Heard::default());
+            }
+        };
+        self.cursor = cursor;
+        Ok(heard)
+    }
+
+    async fn apply(&self, changes: Changes, source: Source, revision: i64) -> Result<Heard, CopyError> {
+        let store = self.node.store();
+        let own_ms = store
+            .authors(revision..=revision, 1)
+            .map_err(|fault| CopyError::Other(fault.to_string()))?;
+        let is_other_write = own_ms
+            .first()
+            .zip(changes.from_ms)
+            .is_some_and(|(own, theirs)| own.unix_ms != theirs);
+        if changes.cluster_id != source.cluster_id || is_other_write {
+            return Err(CopyError::OtherHistory);
+        }
+        if changes.from.revision != revision {
+            let why = format!(
+                "the source is at revision {}, which is behind this cluster",
+                changes.newest
+            );
+            return Err(CopyError::Other(why));
+        }
+        let heard = Heard {
+            revision: Some(changes.newest),
+            is_complete: changes.are_current(),
+            source: changes.source,
+        };
+        let is_compacted = (store.compacted() + 1..=changes.to.revision).contains(&changes.compacted);
+        if changes.is_empty() && !is_compacted {
+            return Ok(heard);
+        }
+        // Most changes concern neither leases nor users, of which there can be many.
+        let has_lease = |(_, record): &(_, Record)| matches!(record, Record::Put(kv) if kv.lease != 0);
+        let needs_metadata = !changes.metadata.is_empty() || changes.records.iter().any(has_lease);
+        let (own, secret) = store.with_state(|state| {
+            (
+                needs_metadata.then(|| SharedMetadata::of(state.metadata())),
+                seed::secret_of(state),
+            )
+        });
+        let copy = changes.into_copy(own.unwrap_or_default(), secret);
+        let (copied, authors) = copy.map_err(|error| CopyError::Other(error.to_string()))?;
+        self.node
+            .change_standby(self.term, StandbyChange::Copy(copied), &authors)
+            .await?;
+        Ok(heard)
+    }
+}

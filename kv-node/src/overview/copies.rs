@@ -1,0 +1,80 @@
+//! Adds the archive and the standby to the report about a cluster.
+
+use kv_proto::{
+    cluster::{Cluster, duration},
+    copies::{Archive, Copies, Standby},
+};
+use serde::Serialize;
+
+use super::problems::{STANDBY, problem};
+
+/// A shorter lag is no problem.
+const LAG_MS_MIN: u64 = 10_000;
+
+/// The JSON of a report. [`Cluster`] cannot get new fields, because programs construct it.
+#[derive(Serialize)]
+pub(super) struct Report<'a> {
+    #[serde(flatten)]
+    pub(super) cluster: &'a Cluster,
+    #[serde(flatten)]
+    pub(super) copies: &'a Copies,
+}
+
+/// Adds what needs attention.
+pub(super) fn add_problems(cluster: &mut Cluster, copies: &Copies) {
+    if let Some(standby) = &copies.standby {
+        // That one is about `migrate`.
+        cluster.problems.retain(|problem| problem.text != STANDBY);
+        let of_standby = of_standby(standby);
+        cluster
+            .problems
+            .extend(of_standby.map(|(text, fix)| problem("warning", text, fix, None)));
+    }
+    let of_archive = copies.archive.as_ref().and_then(of_archive);
+    cluster
+        .problems
+        .extend(of_archive.map(|(text, fix)| problem("warning", text, fix, None)));
+}
+
+fn of_archive(archive: &Archive) -> Option<(String, &'static str)> {
+    let fix =
+        "Writes go on. The leader keeps trying, and catches up as far as the history has not been compacted.";
+    let lag = duration(archive.lag_ms);
+    match (&archive.error, archive.gap) {
+        (Some(error), _) if *error == kv_archive::ArchiveError::Foreign.to_string() => Some((
+            format!("The archive is not used: {error}"),
+            "Writes go on, but nothing is uploaded.",
+        )),
+        (Some(error), _) => Some((format!("The archive fails, with a lag of {lag}: {error}"), fix)),
+        (None, _) if archive.lag_ms >= LAG_MS_MIN => {
+            Some((format!("The archive is slow: it has a lag of {lag}"), fix))
+        }
+        (None, Some((first, last))) if archive.backup_unix_ms.is_none() => Some((
+            format!(
+                "The archive lacks revisions {first} to {last}, which were compacted before they were uploaded"
+            ),
+            "Later ones can be restored once the new full backup has arrived.",
+        )),
+        _ => None,
+    }
+}
+
+fn of_standby(standby: &Standby) -> Option<(String, &'static str)> {
+    match (standby.state.as_str(), &standby.error) {
+        ("diverged", _) => Some((
+            "Another cluster has replaced this one by force, so it rejects writes. It may have some that the other lacks.".to_owned(),
+            "Save a backup if you need those. To make it the standby, start all members with empty data directories and --standby-of.",
+        )),
+        ("fenced", _) => Some((
+            "Another cluster has taken over, so this one rejects writes.".to_owned(),
+            "To make it the standby, restart its members with --standby-of.",
+        )),
+        ("primary", Some(error)) => Some((format!("--standby-of: {error}"), "Make sure that clients write to only one of the clusters.")),
+        (_, Some(error)) => Some((format!("This standby cannot follow its source: {error}"), "It keeps trying.")),
+        ("following", None) if standby.lag_ms >= LAG_MS_MIN => Some((
+            format!("This standby has a lag of {}", duration(standby.lag_ms)),
+            "Check the source, and the network to it.",
+        )),
+        _ => None,
+    }
+}

@@ -1,0 +1,163 @@
+//! Who loads the store, and what fills it.
+
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use kv_proto::usage::{Rate, Size, Usage};
+use kv_store::Store;
+use tokio::{sync::Mutex, time::Instant};
+
+/// Entries of each list.
+const SHOWN: usize = 10;
+/// Sizes are added up for prefixes with up to this many parts, as in `/registry/pods/`.
+const PARTS: usize = 2;
+/// A prefix is at most this long.
+const PREFIX_BYTES_MAX: usize = 80;
+/// Keys visited at a time, while the state is locked (about 0.1 ms).
+const KEYS_PER_SLICE: usize = 2048;
+/// Sizes are kept for this long, …
+const KEPT_FOR_MIN: Duration = Duration::from_secs(2);
+/// … or this many times as long as it took to find them. So an open page costs a large store little.
+const KEPT_FOR_FACTOR: u32 = 50;
+
+/// Adds up what the members have counted.
+pub(super) fn combined<'a>(members: impl Iterator<Item = &'a Usage> + Clone) -> Usage {
+    let mut all = Usage::default();
+    all.users = heaviest(members.clone().flat_map(|usage| &usage.users));
+    all.addresses = heaviest(members.clone().flat_map(|usage| &usage.addresses));
+    all.prefixes = heaviest(members.flat_map(|usage| &usage.prefixes));
+    all
+}
+
+fn heaviest<'a>(rates: impl Iterator<Item = &'a Rate>) -> Vec<Rate> {
+    let mut sums: BTreeMap<&str, Rate> = BTreeMap::new();
+    for rate in rates {
+        let sum = sums.entry(&rate.name).or_default();
+        sum.name.clone_from(&rate.name);
+        sum.reads_per_s += rate.reads_per_s;
+        sum.writes_per_s += rate.writes_per_s;
+    }
+    let mut sums: Vec<Rate> = sums.into_values().collect();
+    let total = |rate: &Rate| rate.reads_per_s + rate.writes_per_s;
+    sums.sort_by(|a, b| total(b).total_cmp(&total(a)));
+    sums.truncate(SHOWN);
+    sums
+}
+
+/// The largest prefixes, as they were lately.
+#[derive(Default)]
+pub(super) struct Largest(Mutex<Option<Found>>);
+
+struct Found {
+    sizes: Vec<Size>,
+    revision: i64,
+    fresh_until: Instant,
+}
+
+impl Largest {
+    /// Visits all keys, unless that was done lately.
+    pub(super) async fn of(&self, store: &Store) -> Vec<Size> {
+        let mut found = self.0.lock().await;
+        let (revision, began) = (store.revision(), Instant::now());
+        if let Some(found) = found
+            .as_ref()
+            .filter(|found| found.revision == revision || began < found.fresh_until)
+        {
+            return found.sizes.clone();
+        }
+        let (mut sums, mut next) = (Sums::default(), Some(Bytes::new()));
+        while let Some(from) = next {
+            next = store.with_state(|state| {
+                state.visit_sizes(&from, KEYS_PER_SLICE, |key, bytes| sums.add(key, bytes))
+            });
+            tokio::task::yield_now().await;
+        }
+        let sizes = sums.finish();
+        *found = Some(Found {
+            sizes: sizes.clone(),
+            revision,
+            fresh_until: Instant::now() + KEPT_FOR_MIN.max(began.elapsed() * KEPT_FOR_FACTOR),
+        });
+        sizes
+    }
+}
+
+/// Adds up sizes by prefix. Keys come in order, so only the prefixes of the latest one can still grow.
+#[derive(Default)]
+struct Sums {
+    /// Prefix, keys and bytes, the shortest prefix first.
+    open: Vec<(Vec<u8>, u64, u64)>,
+    largest: Vec<Size>,
+}
+
+impl Sums {
+    fn add(&mut self, key: &[u8], bytes: u64) {
+        let key = &key[..key.len().min(PREFIX_BYTES_MAX)];
+        let slashes = key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/');
+        let mut ends = slashes.map(|(at, _)| at + 1).take(PARTS).peekable();
+        let whole = ends.peek().is_none().then_some(key.len());
+        for (depth, end) in ends.chain(whole).enumerate() {
+            if self.open.get(depth).is_none_or(|(open, ..)| *open != key[..end]) {
+                self.close(depth);
+                self.open.push((key[..end].to_vec(), 0, 0));
+            }
+            self.open[depth].1 += 1;
+            self.open[depth].2 += bytes;
+        }
+    }
+
+    fn close(&mut self, depth: usize) {
+        for (prefix, keys, bytes) in self.open.drain(depth..) {
+            if self
+                .largest
+                .get(SHOWN - 1)
+                .is_some_and(|last| last.bytes >= bytes)
+            {
+                continue;
+            }
+            let mut size = Size::default();
+            (size.prefix, size.keys, size.bytes) =
+                (String::from_utf8_lossy(&prefix).into_owned(), keys, bytes);
+            self.largest.push(size);
+            self.largest
+                .sort_by_key(|size| (Reverse(size.bytes), size.prefix.len()));
+            self.largest.truncate(SHOWN);
+        }
+    }
+
+    fn finish(mut self) -> Vec<Size> {
+        self.close(0);
+        self.largest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_largest_prefixes_are_found_and_exact(keys in prop::collection::btree_map("[ab/]{1,6}", 1..1000_u64, 0..60)) {
+            let (mut sums, mut all) = (Sums::default(), BTreeMap::<&str, (u64, u64)>::new());
+            for (key, bytes) in &keys {
+                sums.add(key.as_bytes(), *bytes);
+                let ends = key.match_indices('/').filter(|(at, _)| *at > 0).take(PARTS);
+                let prefixes: Vec<&str> = ends.map(|(at, _)| &key[..=at]).collect();
+                for prefix in if prefixes.is_empty() { vec![key.as_str()] } else { prefixes } {
+                    let sum = all.entry(prefix).or_default();
+                    *sum = (sum.0 + 1, sum.1 + bytes);
+                }
+            }
+            let found = sums.finish();
+            for size in &found {
+                prop_assert_eq!(all[size.prefix.as_str()], (size.keys, size.bytes));
+            }
+            let mut expected: Vec<u64> = all.values().map(|sum| sum.1).collect();
+            expected.sort_by_key(|bytes| Reverse(*bytes));
+            expected.truncate(SHOWN);
+            prop_assert_eq!(found.iter().map(|size| size.bytes).collect::<Vec<_>>(), expected);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The audit log: a line of JSON for each request that matters. `api::accounting` decides which do.
+
+use std::{
+    io,
+    net::IpAddr,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use kv_process::{line_log::LineLog, time};
+use kv_proto::rewrite::Data;
+use metrics::{counter, describe_counter};
+use serde::Serialize;
+
+const DROPPED: &str = "quorate_audit_dropped_lines_total";
+/// A line has this many bytes of a key or a name.
+const TEXT_BYTES_MAX: usize = 1 << 10;
+/// Most lines are shorter.
+const LINE_BYTES: usize = 256;
+
+/// Registers the metric and its description for `/metrics`.
+pub(crate) fn describe() {
+    describe_counter!(
+        DROPPED,
+        "Lines missing from the audit log, because its disk was slow or failed."
+    );
+    counter!(DROPPED).increment(0);
+}
+
+/// `--audit-log` and `--audit-reads`.
+#[derive(Debug, Clone)]
+pub(crate) struct AuditOptions {
+    pub(crate) path: PathBuf,
+    pub(crate) with_reads: bool,
+}
+
+impl AuditOptions {
+    /// Opens the log.
+    ///
+    /// # Errors
+    /// If the file cannot be opened.
+    pub(crate) fn open(&self) -> io::Result<Audit> {
+        let dropped = Arc::new(AtomicU64::new(0));
+        let lost = dropped.clone();
+        let lines = LineLog::open(&self.path, "audit log", move |lines| {
+            lost.fetch_add(lines, Ordering::Relaxed);
+            counter!(DROPPED).increment(lines);
+        })?;
+        Ok(Audit {
+            lines: Arc::new(lines),
+            dropped,
+            with_reads: self.with_reads,
+        })
+    }
+}
+
+/// An open audit log. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Audit {
+    lines: Arc<LineLog>,
+    /// Lines lost since the start.
+    dropped: Arc<AtomicU64>,
+    with_reads: bool,
+}
+
+/// What a line says. It has no place for a value, a password or a token.
+#[derive(Default, Serialize)]
+pub(crate) struct Line<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) user: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) address: Option<IpAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) through: Option<IpAddr>,
+    pub(crate) action: &'a str,
+    #[serde(flatten)]
+    pub(crate) keys: Option<Keys>,
+    /// The first writes of a transaction, and how many more it has.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) operations: Vec<Operation>,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) more: u64,
+    /// What was changed, in words, if it is not a key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) detail: Option<String>,
+    /// `ok`, `refused`, `unknown`, or `allowed` for a call whose result is not logged.
+    pub(crate) outcome: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) revision: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) deleted: Option<i64>,
+}
+
+/// A key or a range of keys.
+#[derive(Serialize)]
+pub(crate) struct Keys {
+    key: Data,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    range_end: Option<Data>,
+}
+
+impl Keys {
+    pub(crate) fn new(key: &[u8], range_end: &[u8]) -> Keys {
+        let data = |bytes: &[u8]| Data(Bytes::copy_from_slice(&bytes[..bytes.len().min(TEXT_BYTES_MAX)]));
+        Keys {
+            key: data(key),
+            range_end: (!range_end.is_empty()).then(|| data(range_end)),
+        }
+    }
+}
+
+/// An operation of a transaction.
+#[derive(Serialize)]
+pub(crate) struct Operation {
+    pub(crate) action: &'static str,
+    #[serde(flatten)]
+    pub(crate) keys: Keys,
+}
+
+#[derive(Serialize)]
+struct Dated<'a> {
+    time: String,
+    #[serde(flatten)]
+    line: Line<'a>,
+    /// A total, so that it does not matter if this line is lost as well.
+    #[serde(skip_serializing_if = "is_zero")]
+    dropped: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// The beginning of a text that a client has chosen.
+pub(crate) fn shortened(text: &str) -> &str {
+    let end = (0..=text.len().min(TEXT_BYTES_MAX)).rfind(|end| text.is_char_boundary(*end));
+    &text[..end.unwrap_or(0)]
+}
+
+impl Audit {
+    /// Whether reads are logged, even if they succeed.
+    pub(crate) fn has_reads(&self) -> bool {
+        self.with_reads
+    }
+
+    /// Adds a line. Never waits for the disk.
+    pub(crate) fn log(&self, unix_ms: u64, mut line: Line<'_>) {
+        line.user = line.user.map(shortened);
+        if let Some(detail) = &mut line.detail {
+            detail.truncate(shortened(detail).len());
+        }
+        let dated = Dated {
+            time: time::utc(unix_ms),
+            line,
+            dropped: self.dropped.load(Ordering::Relaxed),
+        };
+        let mut bytes = Vec::with_capacity(LINE_BYTES);
+        serde_json::to_writer(&mut bytes, &dated).expect("a line has only texts and numbers");
+        bytes.push(b'\n');
+        self.lines.push(&bytes);
+    }
+}

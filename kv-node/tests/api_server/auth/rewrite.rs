@@ -1,0 +1,43 @@
+//! Undo, revert, import and watches over HTTP need the permissions of the reads and writes that they stand for.
+
+use super::enable;
+use crate::harness::Server;
+
+#[tokio::test]
+async fn nobody_restores_or_sees_keys_without_permission() {
+    let server = Server::start().await;
+    let mut written = Vec::new();
+    for key in ["a", "r", "secret", "secret"] {
+        written.push(server.ask("PUT", &format!("/v1/kv/{key}"), &[], "v").await.json()["revision"].clone());
+    }
+    let (_, alice) = enable(&server).await;
+    let as_alice = [("authorization", alice.as_str())];
+    let import = r#"{"keys": [{"key": "a", "value": "1"}, {"key": "r", "value": "1"}]}"#;
+    for (method, target, body) in [
+        // She may only read this one.
+        ("POST", format!("undo?revision={}&dry_run", written[1]), ""),
+        // That it has changed since is none of her business.
+        ("POST", format!("undo?revision={}", written[2]), ""),
+        ("POST", "revert?prefix=&to=1".to_owned(), ""),
+        ("POST", "import".to_owned(), import),
+        ("GET", "kv/secret?watch".to_owned(), ""),
+        ("GET", "kv/?prefix=&watch".to_owned(), ""),
+    ] {
+        let refused = server
+            .ask(method, &format!("/v1/{target}"), &as_alice, body)
+            .await;
+        assert_eq!(refused.status, 403, "{target}: {}", refused.text());
+        assert!(!refused.text().contains("secret"));
+    }
+    assert_eq!(server.ask("GET", "/v1/kv/a", &as_alice, "").await.text(), "v");
+    let undone = server
+        .ask(
+            "POST",
+            &format!("/v1/undo?revision={}", written[0]),
+            &as_alice,
+            "",
+        )
+        .await;
+    assert_eq!(undone.json()["deleted"], 1);
+    server.stop().await;
+}

@@ -1,0 +1,250 @@
+//! Undo, revert and import over HTTP, and puts with a TTL.
+
+use kv_proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    lease_client::LeaseClient,
+};
+use serde_json::{Value, json};
+
+use crate::harness::{Answer, Server};
+
+async fn put(server: &Server, target: &str, value: &'static str) -> i64 {
+    revision(&server.ask("PUT", &format!("/v1/kv/{target}"), &[], value).await)
+}
+
+async fn post(server: &Server, target: &str, body: Value) -> Answer {
+    server
+        .ask("POST", &format!("/v1/{target}"), &[], body.to_string())
+        .await
+}
+
+async fn call(server: &Server, target: String) -> Answer {
+    post(server, &target, Value::Null).await
+}
+
+fn revision(answer: &Answer) -> i64 {
+    assert_eq!(answer.status, 200, "{}", answer.text());
+    answer.json()["revision"].as_i64().unwrap()
+}
+
+fn refusal(answer: &Answer) -> String {
+    let problem = answer.json();
+    assert_eq!(problem["outcome"], "not executed");
+    format!("{} {}", answer.status, problem["message"].as_str().unwrap())
+}
+
+async fn delete_app(server: &Server) -> i64 {
+    let delete = DeleteRangeRequest {
+        key: "app/".into(),
+        range_end: "app0".into(),
+        prev_kv: false,
+    };
+    server
+        .kv()
+        .delete_range(delete)
+        .await
+        .unwrap()
+        .into_inner()
+        .header
+        .unwrap()
+        .revision
+}
+
+/// The keys below `app/`, as `key=value`.
+async fn app(server: &Server) -> Vec<String> {
+    let page = server.get("/v1/kv/?prefix=app/").await.json();
+    let pair = |item: &Value| {
+        format!(
+            "{}={}",
+            item["key"].as_str().unwrap(),
+            item["value"].as_str().unwrap()
+        )
+    };
+    page["items"].as_array().unwrap().iter().map(pair).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ten_thousand_keys_return_in_one_revision_through_a_follower() {
+    let servers = Server::start_three().await;
+    let follower = servers.iter().find(|server| !server.leads()).unwrap();
+    let keys: Vec<_> = (0..10_000)
+        .map(|n| json!({"key": format!("app/{n:06}"), "value": n.to_string()}))
+        .collect();
+    let imported = revision(&post(follower, "import", json!({ "keys": keys })).await);
+    let deleted = delete_app(follower).await;
+    assert_eq!(deleted, imported + 1);
+
+    let report = call(follower, format!("undo?revision={deleted}")).await.json();
+    assert_eq!(
+        (&report["revision"], &report["created"]),
+        (&json!(deleted + 1), &json!(10_000))
+    );
+    assert_eq!(report["changes"].as_array().unwrap().len(), 100);
+    for server in &servers {
+        let page = server.get("/v1/kv/?prefix=app/&limit=1").await.json();
+        assert_eq!(
+            (&page["revision"], &page["remaining"]),
+            (&json!(deleted + 1), &json!(9_999))
+        );
+        assert_eq!(
+            server
+                .get("/v1/kv/app/009999?consistency=serializable")
+                .await
+                .text(),
+            "9999"
+        );
+    }
+    for server in servers {
+        server.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn later_changes_stop_an_undo_and_a_preview() {
+    let server = Server::start().await;
+    put(&server, "app/a", "1").await;
+    let both = put(&server, "app/b", "2").await;
+    let deleted = delete_app(&server).await;
+    let later = put(&server, "app/b", "3").await;
+    let refused = call(&server, format!("undo?revision={deleted}")).await;
+    assert_eq!(
+        refusal(&refused),
+        format!(r#"409 key "app/b" has changed since the revision to undo, at revision {later}"#)
+    );
+
+    let preview = call(&server, format!("undo?revision={deleted}&force&dry_run"))
+        .await
+        .json();
+    let changes = json!([
+        {"action": "create", "key": "app/a", "after": "1"},
+        {"action": "update", "key": "app/b", "before": "3", "after": "2"},
+    ]);
+    assert_eq!(
+        (&preview["changes"], &preview["applied"]),
+        (&changes, &json!(false))
+    );
+    let newest = put(&server, "app/c", "4").await;
+    let refused = call(&server, format!("revert?prefix=app/&to={both}&previewed={later}")).await;
+    assert_eq!(
+        refusal(&refused),
+        format!(r#"409 key "app/c" has changed since the preview, at revision {newest}"#)
+    );
+    assert_eq!(app(&server).await, ["app/b=3", "app/c=4"]);
+
+    revision(
+        &call(
+            &server,
+            format!("undo?revision={deleted}&force&previewed={later}"),
+        )
+        .await,
+    );
+    assert_eq!(app(&server).await, ["app/a=1", "app/b=2", "app/c=4"]);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn compacted_history_is_named() {
+    let server = Server::start().await;
+    let old = put(&server, "app/a", "1").await;
+    let oldest = put(&server, "app/a", "2").await;
+    let newest = put(&server, "app/a", "3").await;
+    server
+        .kv()
+        .compact(CompactionRequest {
+            revision: oldest,
+            physical: true,
+        })
+        .await
+        .unwrap();
+    for target in [
+        format!("undo?revision={old}"),
+        format!("undo?revision={oldest}&force"),
+        format!("revert?key=app/a&to={old}"),
+    ] {
+        let expected = format!(
+            "410 the history that this needs has been compacted: the oldest revision left is {oldest}"
+        );
+        assert_eq!(refusal(&call(&server, target).await), expected);
+    }
+    for target in [
+        "undo?revision=99",
+        "revert?key=app/a&to=99",
+        "revert?to=3",
+        "revert?key=&to=3",
+        "undo",
+    ] {
+        assert_eq!(call(&server, target.to_owned()).await.status, 400, "{target}");
+    }
+    revision(&call(&server, format!("undo?revision={newest}")).await);
+    assert_eq!(app(&server).await, ["app/a=2"]);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn keys_with_a_ttl_are_neither_pruned_nor_restored_after_it() {
+    let server = Server::start().await;
+    let mut leases = LeaseClient::new(server.channel());
+    put(&server, "app/old", "1").await;
+    let written = server.ask("PUT", "/v1/kv/app/lock?ttl=1m0.5s", &[], "me").await;
+    let id = written.header("quorate-lease").parse().unwrap();
+    let lease = leases
+        .lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true })
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!((lease.granted_ttl, lease.keys.len()), (61, 1));
+    let taken = server
+        .ask("PUT", "/v1/kv/app/lock?ttl=1h", &[("if-none-match", "*")], "you")
+        .await;
+    assert_eq!(taken.status, 412);
+    assert_eq!(
+        leases
+            .lease_leases(LeaseLeasesRequest {})
+            .await
+            .unwrap()
+            .into_inner()
+            .leases
+            .len(),
+        1
+    );
+
+    let dump = json!({"prefix": "app/", "keys": [{"key": "app/new", "value": "2"}]});
+    revision(&post(&server, "import?prune", dump).await);
+    assert_eq!(app(&server).await, ["app/lock=me", "app/new=2"]);
+    leases.lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
+    let report = call(&server, format!("revert?prefix=app/&to={}", revision(&written)))
+        .await
+        .json();
+    assert_eq!(
+        report["changes"][0],
+        json!({"action": "leave_out", "key": "app/lock"})
+    );
+    assert_eq!(app(&server).await, ["app/old=1"]);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_bad_import_changes_nothing() {
+    let server = Server::start().await;
+    let good = json!({"key": "app/a", "value": "1"});
+    for (dump, expected) in [
+        (
+            json!({"prefix": "app/", "keys": [good, good]}),
+            r#"400 key "app/a" occurs twice"#,
+        ),
+        (
+            json!({"prefix": "app/", "keys": [good, {"key": "b", "value": ""}]}),
+            r#"400 key "b" does not begin"#,
+        ),
+        (json!({"keys": [good]}), "400 pruning needs a prefix"),
+        (
+            json!({"prefix": "app/", "keys": [good, {"key": "app/b", "value": "v".repeat(2 << 20)}]}),
+            "413 ",
+        ),
+    ] {
+        let refused = refusal(&post(&server, "import?prune", dump).await);
+        assert!(refused.starts_with(expected), "{refused}");
+    }
+    assert!(app(&server).await.is_empty());
+    server.stop().await;
+}

@@ -1,0 +1,291 @@
+//! Archives and standbys, as operators use them, with a real S3 server.
+
+mod archive;
+mod standby;
+
+use std::{
+    path::{Path, PathBuf},
+    process::{Command, Output},
+    time::Duration,
+};
+
+use age::secrecy::ExposeSecret;
+use kv_client::{Client, Config};
+use kv_proto::{
+    copies::Copies,
+    etcdserverpb::{PutRequest, RangeRequest},
+    mvccpb::KeyValue,
+};
+use quorate_chaos::minio::Minio;
+use quorate_needs::Need;
+use tempfile::TempDir;
+
+use crate::harness::{Process, eventually, free_ports};
+
+const WITHIN: Duration = Duration::from_secs(90);
+
+/// The program of MinIO. Without it, the test counts as skipped, and should return.
+pub(crate) fn minio() -> Option<&'static str> {
+    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/target/minio/bin/minio");
+    let need = Need {
+        what: "MinIO",
+        cure: "install micromamba, and run scripts/s3-server",
+    };
+    need.is_met(Path::new(program).exists()).then_some(program)
+}
+
+/// Where clusters and their archive are.
+struct World {
+    s3: Option<Minio>,
+    dir: TempDir,
+}
+
+impl World {
+    fn without_s3() -> World {
+        World {
+            s3: None,
+            dir: tempfile::tempdir().unwrap(),
+        }
+    }
+
+    async fn with_s3() -> Option<World> {
+        let mut world = World::without_s3();
+        let server = Minio::start(
+            minio()?.as_ref(),
+            world.path("minio").as_ref(),
+            world.path("minio.log").as_ref(),
+        )
+        .await;
+        world.s3 = Some(server.unwrap());
+        Some(world)
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.dir.path().join(name).display().to_string()
+    }
+
+    fn url(&self, name: &str) -> String {
+        self.s3.as_ref().map_or_else(
+            || format!("file://{}", self.path(name)),
+            |server| server.url(name),
+        )
+    }
+
+    fn variables(&self) -> Vec<(String, String)> {
+        self.s3.iter().flat_map(Minio::variables).collect()
+    }
+
+    fn freeze_s3(&self, is_frozen: bool) {
+        self.s3.as_ref().unwrap().set_paused(is_frozen).unwrap();
+    }
+
+    /// The file of a new private key, and its public key.
+    #[expect(deprecated, reason = "age-keygen makes such keys by default")]
+    fn keys(&self, name: &str) -> (String, String) {
+        let (identity, file) = (age::x25519::Identity::generate(), self.path(name));
+        std::fs::write(&file, identity.to_string().expose_secret()).unwrap();
+        (file, identity.to_public().to_string())
+    }
+
+    fn output(&self, line: &str) -> Output {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command.args(line.split(' ')).args(["--command-timeout", "60s"]);
+        tokio::task::block_in_place(|| command.envs(self.variables()).env("TZ", "UTC").output().unwrap())
+    }
+
+    fn run(&self, line: &str) -> String {
+        let output = self.output(line);
+        assert!(
+            output.status.success(),
+            "{line}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    #[track_caller]
+    fn fails(&self, line: &str, words: &[&str]) {
+        let output = self.output(line);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && words.iter().all(|words| said.contains(words)),
+            "{line}: {words:?} in {said}"
+        );
+    }
+
+    /// A cluster that is not started yet.
+    fn site(&self, name: &str, size: u16) -> Site<'_> {
+        let first = free_ports(2 * size);
+        let url = |port| format!("http://127.0.0.1:{port}");
+        let members: Vec<String> = (0..size)
+            .map(|n| format!("{name}{n}={}", url(first + 2 * n + 1)))
+            .collect();
+        let node = |n| {
+            let name = format!("{name}{n}");
+            let flags = [
+                "node".to_owned(),
+                format!("--name={name}"),
+                format!("--data-dir={}", self.path(&name)),
+                format!("--listen-client-urls={}", url(first + 2 * n)),
+                format!("--listen-peer-urls={}", url(first + 2 * n + 1)),
+                format!("--initial-advertise-peer-urls={}", url(first + 2 * n + 1)),
+                format!("--initial-cluster={}", members.join(",")),
+            ];
+            let mut node = Process::prepared(&name, self.dir.path(), flags.into());
+            node.program().environment = self.variables();
+            node
+        };
+        let urls: Vec<String> = (0..size).map(|n| url(first + 2 * n)).collect();
+        let mut config = Config::new(&urls);
+        config.request_timeout = WITHIN / 3;
+        Site {
+            world: self,
+            nodes: (0..size).map(node).collect(),
+            client: Client::new(config).unwrap(),
+            urls,
+        }
+    }
+}
+
+/// A cluster.
+struct Site<'a> {
+    world: &'a World,
+    nodes: Vec<Process>,
+    urls: Vec<String>,
+    client: Client,
+}
+
+impl Site<'_> {
+    fn endpoints(&self) -> String {
+        self.urls.join(",")
+    }
+
+    /// Starts all nodes, with these flags in addition to the earlier ones, and waits for a leader.
+    async fn start(&mut self, flags: &str) {
+        for node in &mut self.nodes {
+            node.program()
+                .arguments
+                .extend(flags.split_whitespace().map(str::to_owned));
+            node.start_again();
+        }
+        self.leader().await;
+    }
+
+    fn kill(&mut self) {
+        self.nodes.iter_mut().for_each(Process::kill);
+    }
+
+    fn data_dirs(&self) -> Vec<PathBuf> {
+        self.nodes
+            .iter()
+            .map(|node| self.world.path(&node.name).into())
+            .collect()
+    }
+
+    fn destroy(&mut self) {
+        self.kill();
+        self.data_dirs()
+            .iter()
+            .for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    }
+
+    async fn leader(&self) -> usize {
+        eventually("a leader", WITHIN, || async {
+            for (at, url) in self.urls.iter().enumerate() {
+                let status = self.client.status(url).await.map_err(|error| error.to_string())?;
+                if status.header.unwrap().member_id == status.leader {
+                    return Ok(at);
+                }
+            }
+            Err("there is none".to_owned())
+        })
+        .await
+    }
+
+    async fn kill_leader(&mut self) {
+        let leader = self.leader().await;
+        self.nodes[leader].kill();
+        self.nodes[leader].start_again();
+        self.leader().await;
+    }
+
+    fn line(&self, line: &str) -> String {
+        format!("{line} --endpoints {}", self.endpoints())
+    }
+
+    fn run(&self, line: &str) -> String {
+        self.world.run(&self.line(line))
+    }
+
+    /// Writes keys, and returns the last revision. A busy machine can cause an election.
+    async fn write(&self, prefix: &str, keys: usize) -> i64 {
+        let mut revision = 0;
+        for number in 0..keys {
+            let written = || async {
+                put(&self.client, format!("{prefix}{number}"))
+                    .await
+                    .map_err(|error| error.to_string())
+            };
+            revision = eventually("a write", WITHIN, written).await;
+        }
+        revision
+    }
+
+    /// All keys at a revision; the current ones for 0.
+    async fn keys_at(&self, revision: i64) -> Vec<KeyValue> {
+        let all = RangeRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            serializable: revision != 0,
+            revision,
+            ..RangeRequest::default()
+        };
+        let read = || async {
+            self.client
+                .range(all.clone())
+                .await
+                .map_err(|error| error.to_string())
+        };
+        eventually("all keys", WITHIN, read).await.kvs
+    }
+
+    async fn reports(&self, what: &str, is_true: impl Fn(&Copies) -> bool) {
+        eventually(what, WITHIN, || async {
+            let (_, copies) = self
+                .client
+                .cluster_with_copies()
+                .await
+                .map_err(|error| error.to_string())?;
+            is_true(&copies).then_some(()).ok_or(format!("{copies:?}"))
+        })
+        .await;
+    }
+
+    async fn has_archived(&self, revision: i64) {
+        self.reports("a complete archive", |copies| {
+            let archive = copies.archive.as_ref();
+            archive
+                .is_some_and(|archive| archive.revision >= Some(revision) && archive.backup_unix_ms.is_some())
+        })
+        .await;
+    }
+
+    async fn is_standby(&self, state: &str, revision: i64) {
+        self.reports(state, |copies| {
+            copies
+                .standby
+                .as_ref()
+                .is_some_and(|standby| standby.state == state && standby.revision >= revision)
+        })
+        .await;
+    }
+}
+
+async fn put(client: &Client, key: String) -> Result<i64, kv_client::Error> {
+    let request = PutRequest {
+        value: format!("the value of {key}").into(),
+        key: key.into(),
+        ..PutRequest::default()
+    };
+    Ok(client.put(request).await?.header.unwrap().revision)
+}

@@ -1,0 +1,148 @@
+use std::{collections::BTreeSet, time::Duration};
+
+use kv_client::Client;
+
+use super::{Site, World, put};
+
+/// Writes until the cluster refuses because it is a standby. Returns the acknowledged keys.
+async fn write_until_fenced(client: Client, prefix: &str) -> Vec<String> {
+    let mut acknowledged = Vec::new();
+    for number in 0.. {
+        let key = format!("{prefix}{number}");
+        match put(&client, key.clone()).await {
+            Ok(_) => acknowledged.push(key),
+            Err(error) if error.to_string().contains("is a standby") => break,
+            Err(_) => {}
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    acknowledged
+}
+
+/// Promotes a standby while the primary is written to, and checks that it has every acknowledged write.
+async fn hand_over(from: &Site<'_>, to: &Site<'_>, prefix: &'static str) {
+    let writer = tokio::spawn(write_until_fenced(from.client.clone(), prefix));
+    let said = to.run("standby promote");
+    assert!(said.starts_with("Promoted: "), "{said}");
+    let acknowledged = writer.await.unwrap();
+    let keys: BTreeSet<_> = to.keys_at(0).await.into_iter().map(|kv| kv.key).collect();
+    assert!(!acknowledged.is_empty());
+    assert_eq!(
+        acknowledged.iter().find(|key| !keys.contains(key.as_bytes())),
+        None
+    );
+}
+
+async fn has_the_same(standby: &Site<'_>, primary: &Site<'_>, revision: i64) {
+    standby.is_standby("following", revision).await;
+    assert_eq!(standby.keys_at(revision).await, primary.keys_at(revision).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
+    let world = World::without_s3();
+    let (mut east, mut west) = (world.site("east", 3), world.site("west", 3));
+    east.start("").await;
+    east.run(&format!("compact {}", east.write("before", 5).await));
+    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    world.fails(&west.line("put a 1"), &["is a standby"]);
+    east.run("role add reader");
+    east.run("put held 1 --ttl 1h");
+    let leases = east.run("lease list");
+    has_the_same(&west, &east, east.write("a", 5).await).await;
+    east.kill_leader().await;
+    east.write("b", 5).await;
+    west.kill_leader().await;
+    has_the_same(&west, &east, east.write("c", 5).await).await;
+    assert!(west.run("status").contains("Standby: following"));
+
+    hand_over(&east, &west, "first").await;
+    assert_eq!(west.run("role list"), "reader\n");
+    assert_eq!(west.run("lease list"), leases);
+    assert_eq!(
+        west.run("history c --prefix -w json")
+            .matches("\"client\"")
+            .count(),
+        5
+    );
+    east.is_standby("fenced", 0).await;
+    west.write("d", 5).await;
+    east.kill();
+    east.start(&format!("--standby-of={}", west.endpoints())).await;
+    has_the_same(&east, &west, west.write("e", 1).await).await;
+
+    hand_over(&west, &east, "second").await;
+    has_the_same(&west, &east, east.write("f", 5).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_that_compaction_has_passed_catches_up() {
+    let world = World::without_s3();
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    east.start("").await;
+    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    has_the_same(&west, &east, east.write("gone", 5).await).await;
+    west.kill();
+    east.run("del gone --prefix");
+    east.run(&format!("compact {}", east.write("a", 5).await));
+    west.start("").await;
+    has_the_same(&west, &east, east.write("b", 1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_of_the_archive_takes_over_through_it_and_is_replaced_by_force() {
+    let Some(world) = World::with_s3().await else {
+        return;
+    };
+    let url = world.url("archive");
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    east.start(&format!("--archive={url}")).await;
+    east.write("before", 3).await;
+    west.start(&format!("--archive={url} --standby-of={url}")).await;
+    has_the_same(&west, &east, east.write("a", 3).await).await;
+    hand_over(&east, &west, "first").await;
+
+    east.kill();
+    east.start(&format!("--standby-of={url}")).await;
+    let last = west.write("b", 3).await;
+    has_the_same(&east, &west, last).await;
+    let kept = west.keys_at(last).await;
+    west.kill();
+    let said = east.run("standby promote --force --yes");
+    assert!(said.starts_with("Promoted by force"), "{said}");
+    assert_eq!(east.keys_at(0).await, kept);
+    world.fails(&east.line(&format!("get a0 --rev {last}")), &["compacted"]);
+    east.has_archived(east.write("c", 1).await).await;
+    let listed = world.run(&format!("archive list {url}"));
+    assert!(
+        listed.contains("Timeline 3") && !listed.contains("gaps"),
+        "{listed}"
+    );
+
+    west.start("").await;
+    west.is_standby("diverged", 0).await;
+    world.fails(&west.line("put a 1"), &["is a standby"]);
+    west.destroy();
+    west.start("").await;
+    has_the_same(&west, &east, east.write("d", 1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_force_a_standby_waits_for_a_primary_that_does_not_answer() {
+    let world = World::without_s3();
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    east.start("").await;
+    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    has_the_same(&west, &east, east.write("a", 3).await).await;
+    east.kill();
+    world.fails(
+        &west.line("standby promote"),
+        &["not promoted", "--force", "after revision 4"],
+    );
+    west.run("standby promote --force --yes");
+    east.start("").await;
+    east.is_standby("diverged", 0).await;
+    east.destroy();
+    east.start(&format!("--standby-of={}", west.endpoints())).await;
+    has_the_same(&east, &west, west.write("b", 1).await).await;
+}

@@ -1,0 +1,301 @@
+//! Who changed it: history, times in place of revisions, the audit log and usage, as people ask for them.
+
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Output},
+    time::Duration,
+};
+
+use serde_json::{Value, json};
+
+use crate::harness::{Process, System, eventually, free_ports};
+
+const WITHIN: Duration = Duration::from_secs(60);
+
+/// The command line, with an endpoint and a user.
+struct Person<'a>(&'a str, &'a str);
+
+impl Person<'_> {
+    fn output(&self, line: &str) -> Output {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command
+            .args(line.split(' '))
+            .args(["--endpoints", self.0, "--command-timeout", "60s"]);
+        if !self.1.is_empty() {
+            command.args(["--user", &format!("{0}:password-of-{0}", self.1)]);
+        }
+        command.env("TZ", "UTC").output().unwrap()
+    }
+
+    fn run(&self, line: &str) -> String {
+        let output = self.output(line);
+        assert!(
+            output.status.success(),
+            "{line}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn fail(&self, line: &str) -> String {
+        let output = self.output(line);
+        assert!(!output.status.success(), "{line}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    fn history(&self, line: &str) -> Vec<Value> {
+        let history: Value = serde_json::from_str(&self.run(&format!("history {line} -w json"))).unwrap();
+        history["revisions"].as_array().unwrap().clone()
+    }
+
+    /// Enables authentication. `ada` and `bob` may use the keys below `app/`.
+    fn add_users(&self) {
+        self.run("role add app");
+        self.run("role grant-permission app readwrite app/ --prefix");
+        for (user, role) in [("root", "root"), ("ada", "app"), ("bob", "app")] {
+            self.run(&format!("user add {user}:password-of-{user}"));
+            self.run(&format!("user grant-role {user} {role}"));
+        }
+        self.run("auth enable");
+    }
+}
+
+async fn node(dir: &Path, data: &str, flags: &[String]) -> (Process, String) {
+    let port = free_ports(2);
+    let url = |port| format!("http://127.0.0.1:{port}");
+    let own = [
+        "node".to_owned(),
+        format!("--data-dir={}", dir.join(data).display()),
+        format!("--listen-client-urls={}", url(port)),
+        format!("--listen-peer-urls={}", url(port + 1)),
+    ];
+    let node = Process::start(data, dir, [&own, flags].concat());
+    eventually("a ready node", WITHIN, || async {
+        let response = reqwest::get(format!("{}/readyz", url(port))).await;
+        response
+            .and_then(reqwest::Response::error_for_status)
+            .map_err(|error| error.to_string())
+    })
+    .await;
+    (node, url(port))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
+    let system = System::start(3).await;
+    let (balancer, nodes) = (system.kv_address(), system.node_urls());
+    let (root, ada, bob) = (
+        Person(&balancer, "root"),
+        Person(&balancer, "ada"),
+        Person(&balancer, "bob"),
+    );
+    let dir = tempfile::tempdir().unwrap();
+    let keys: Vec<Value> = (0..1_000)
+        .map(|n| json!({"key": format!("app/{n:03}"), "value": "1"}))
+        .collect();
+    let file = dir.path().join("keys.json");
+    fs::write(&file, json!({ "keys": keys }).to_string()).unwrap();
+    let anybody = Person(&balancer, "");
+    anybody.run(&format!("import {} --yes", file.display()));
+    anybody.run("put app/lock held --ttl 2s");
+    eventually("the expiry", WITHIN, || async {
+        let author = anybody.history("app/lock")[0]["author"].clone();
+        (author["kind"] == "lease")
+            .then_some(())
+            .ok_or(author.to_string())
+    })
+    .await;
+    anybody.add_users();
+    bob.run("put app/007 2");
+    ada.run("del app/ --prefix");
+
+    let seen = bob.history("app/ --prefix --since 1h --limit 2");
+    assert_eq!(seen[0]["author"], json!({"kind": "client", "user": "ada"}));
+    assert_eq!(
+        (&seen[0]["deleted"], &seen[1]["author"]["user"]),
+        (&json!(1_000), &json!("bob"))
+    );
+    let shown = root.run("history app/007 --diff");
+    let lines: Vec<String> = shown
+        .lines()
+        .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
+        .collect();
+    let (revision, time) = (&seen[1]["revision"], seen[1]["time"].as_str().unwrap());
+    let row = format!("{revision} {time} bob from 127.0.0.1 through 127.0.0.1 updated app/007");
+    assert_eq!(lines[3..6], [&row, "- 1", "+ 2"], "{shown}");
+    assert!(
+        bob.fail("history services/ --prefix")
+            .contains("permission denied")
+    );
+
+    assert_eq!(
+        bob.run(&format!("get app/007 --at {time} --print-value-only")),
+        "2\n"
+    );
+    assert!(bob.fail("get app/007 --at 2999-01-01").contains("in the future"));
+    bob.run(&format!("undo {} --yes", seen[0]["revision"]));
+    assert_eq!(bob.history("app/ --prefix")[0]["created"], 1_000);
+    bob.run("put app/007 3");
+    assert!(
+        bob.run(&format!("revert app/ --prefix --to {time} --yes"))
+            .contains("1 key updated")
+    );
+
+    let whole = root.history("app/ --prefix");
+    for node in &nodes {
+        assert_eq!(Person(node, "root").history("app/ --prefix"), whole);
+    }
+    let (backup, restored) = (dir.path().join("backup"), dir.path().join("restored"));
+    root.run(&format!("snapshot save {}", backup.display()));
+    anybody.run(&format!(
+        "snapshot restore {} --data-dir {}",
+        backup.display(),
+        restored.display()
+    ));
+    let (_node, url) = node(dir.path(), "restored", &[]).await;
+    let root = Person(&url, "root");
+    assert_eq!(root.history("app/ --prefix"), whole);
+
+    root.run(&format!("compact {}", whole[0]["time"].as_str().unwrap()));
+    let notes = String::from_utf8(root.output("history app/ --since 1h").stderr).unwrap();
+    assert!(
+        notes.contains("without --prefix") && notes.contains("is compacted"),
+        "{notes}"
+    );
+    let left = root.history("app/00 --prefix");
+    assert_eq!(
+        (left.len(), &left[1]["author"]["kind"], &left[1]["time"]),
+        (2, &json!("unknown"), &Value::Null)
+    );
+    assert!(
+        root.fail(&format!("get app/007 --at {time}"))
+            .contains("the oldest known time is")
+    );
+}
+
+/// The lines of an audit log, once it has one with this key.
+async fn audited(file: &Path, key: &str) -> Vec<Value> {
+    eventually("a line of the audit log", WITHIN, || async {
+        let text = fs::read_to_string(file).map_err(|error| error.to_string())?;
+        let lines: Result<Vec<Value>, _> = text.lines().map(serde_json::from_str).collect();
+        let lines = lines.map_err(|error| error.to_string())?;
+        assert!(
+            !text.contains("password-of") && !text.contains("secret"),
+            "{text}"
+        );
+        lines
+            .iter()
+            .any(|line| line["key"] == key)
+            .then_some(lines)
+            .ok_or(text)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("audit.log");
+    let (_node, url) = node(dir.path(), "data", &[format!("--audit-log={}", file.display())]).await;
+    let (root, ada) = (Person(&url, "root"), Person(&url, "ada"));
+    Person(&url, "").add_users();
+    ada.run("put app/a secret");
+    ada.run("get app/a");
+    ada.run("del app/ --prefix");
+    ada.run("undo 3 --yes");
+    ada.fail("undo 2 --yes");
+    ada.fail("put other secret");
+    ada.fail("get other");
+    ada.fail("defrag");
+    Person(&url, "").fail("get app/a --user ada:secret");
+    Person(&url, "").fail("get app/a --user secret:x");
+    root.fail("member remove 1");
+    root.run("put last secret");
+
+    let lines = audited(&file, "last").await;
+    let words = |line: &Value| {
+        let fields = ["user", "action", "key", "detail", "outcome", "error"];
+        let words: Vec<&str> = fields.iter().filter_map(|field| line[field].as_str()).collect();
+        words.join(" ")
+    };
+    let mut shown: Vec<String> = lines.iter().map(words).collect();
+    shown.dedup();
+    let expected = [
+        "auth authentication enabled ok",
+        "ada put app/a ok",
+        "ada delete app/ ok",
+        "ada undo ok",
+        "ada undo revision 2 refused changed",
+        "ada put other refused permission_denied",
+        "ada get other refused permission_denied",
+        "ada Defragment refused permission_denied",
+        "ada login refused authentication_failed",
+        "login refused authentication_failed",
+        "root MemberRemove member 1 refused member_not_found",
+        "root put last ok",
+    ];
+    assert_eq!(shown[shown.len() - expected.len()..], expected);
+    assert!(
+        lines.iter().all(|line| line["address"] == "127.0.0.1"),
+        "{lines:?}"
+    );
+
+    fs::rename(&file, dir.path().join("audit.log.1")).unwrap();
+    eventually("a new file", WITHIN, || async {
+        root.run("put rotated secret");
+        fs::metadata(&file).map_err(|error| error.to_string())
+    })
+    .await;
+    audited(&file, "rotated").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_are_audited_on_request_and_busy_clients_are_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("audit.log");
+    let flags = [
+        format!("--audit-log={}", file.display()),
+        "--audit-reads".to_owned(),
+    ];
+    let (_node, url) = node(dir.path(), "data", &flags).await;
+    Person(&url, "").run("put app/large/1 secret");
+    let client = kv_client::Client::new(kv_client::Config::new([url.clone()])).unwrap();
+    let http = reqwest::Client::new();
+    let usage = eventually("a busy client", WITHIN, || async {
+        let read = http
+            .get(format!("{url}/v1/kv/app/large/1"))
+            .header("x-forwarded-for", "192.0.2.7");
+        assert_eq!(read.send().await.unwrap().status(), 200);
+        let usage = client.usage().await.unwrap();
+        let is_counted = usage
+            .addresses
+            .first()
+            .is_some_and(|busy| busy.name == "192.0.2.7" && busy.reads_per_s > 0.0);
+        is_counted.then_some(usage).ok_or("not counted".to_owned())
+    })
+    .await;
+    assert_eq!(
+        (&*usage.prefixes[0].name, &*usage.users[0].name),
+        ("app/large/", "")
+    );
+    let largest: Vec<_> = usage
+        .largest
+        .iter()
+        .map(|size| (&*size.prefix, size.keys, size.bytes))
+        .collect();
+    assert_eq!(largest, [("app/", 1, 17), ("app/large/", 1, 17)]);
+    assert!(Person(&url, "").run("top --once").contains("app/large/"));
+    eventually("a line for the read", WITHIN, || async {
+        let lines = audited(&file, "app/large/1").await;
+        let is_read = |line: &Value| {
+            line["action"] == "get" && line["address"] == "192.0.2.7" && line["through"] == "127.0.0.1"
+        };
+        lines
+            .iter()
+            .any(is_read)
+            .then_some(())
+            .ok_or(format!("{lines:?}"))
+    })
+    .await;
+}
