@@ -209,7 +209,9 @@ async fn ready(api: &Api) -> Vec<Check> {
     let failure = match node.read_barrier(deadline).await {
         Err(error) => Some(error.to_string()),
         Ok(()) if node.serves_by(deadline).await => None,
-        Ok(()) => Some("it is catching up, or the list of members lacks its client URLs".to_owned()),
+        Ok(()) => Some(
+            "it is catching up, has no vote yet, or the list of members lacks its client URLs".to_owned(),
+        ),
     };
     checks.push(Check {
         name: "linearizable_read",

@@ -74,6 +74,30 @@ async fn until_healthy(nodes: &[Up]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_was_added_as_a_voter_votes_once_it_serves() {
+    let root = tempfile::tempdir().unwrap();
+    let machines = machines(root.path(), 3);
+    let mut nodes = static_cluster(&machines[..2]).await;
+    nodes[0].put("a", "1").await;
+    until_healthy(&nodes).await;
+    nodes[0].add(&machines[2], false).await.unwrap();
+    nodes.push(start(machines[2].config("n2", existing(&machines))).await);
+    let (http, deadline) = (
+        reqwest::Client::builder().no_proxy().build().unwrap(),
+        Instant::now() + DEADLINE,
+    );
+    let probe = format!("http://{}/readyz", machines[2].client);
+    while !http.get(&probe).send().await.unwrap().status().is_success() {
+        assert!(Instant::now() < deadline, "it does not become ready");
+        tokio::time::sleep(common::POLL).await;
+    }
+    assert_eq!(nodes[2].node.voters(), 3);
+    nodes.remove(0).stop().await;
+    until("the other two have a leader", || nodes.iter().any(Up::leads)).await;
+    stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_added_takes_its_id_over_and_the_leader_is_removed() {
     let root = tempfile::tempdir().unwrap();
     let machines = machines(root.path(), 4);

@@ -1,11 +1,13 @@
 //! Decides when a node that was started begins to serve clients: as in etcd, once the list of members has its client URLs
-//! and it has caught up.
+//! and it has caught up. One that was added as a voter also waits for its vote: operators take a healthy member as the sign that they may
+//! stop the next one.
 
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::{
     api::{ClientPort, server::switch::Port},
     consensus::raft::Raft,
+    format::types::MemberRole,
     node::Node,
 };
 
@@ -17,7 +19,7 @@ pub(super) async fn open(node: Node, client_urls: Vec<String>, port: Port<Client
         if !inner.read_index.catch_up(inner.limits.request_timeout).await {
             return;
         }
-        if is_published(&inner.raft, &client_urls) {
+        if is_full_member(&inner.raft, &client_urls) {
             break;
         }
         if metrics.changed().await.is_err() {
@@ -29,12 +31,16 @@ pub(super) async fn open(node: Node, client_urls: Vec<String>, port: Port<Client
     tracing::info!("caught up: ready for clients");
 }
 
-fn is_published(raft: &Raft, client_urls: &[String]) -> bool {
+fn is_full_member(raft: &Raft, client_urls: &[String]) -> bool {
     let metrics = raft.server_metrics();
     let metrics = metrics.borrow_watched();
-    let own = metrics
-        .committed_membership_config
-        .membership()
-        .get_node(raft.node_id());
-    own.is_some_and(|own| own.is_started() && own.client_urls == client_urls)
+    let (membership, id) = (metrics.committed_membership_config.membership(), raft.node_id());
+    // While the promotion is in progress, the former voters still need a quorum among themselves.
+    let votes = membership
+        .get_joint_config()
+        .iter()
+        .all(|voters| voters.contains(id));
+    membership.get_node(id).is_some_and(|own| {
+        own.is_started() && own.client_urls == client_urls && (votes || own.role != MemberRole::Voter)
+    })
 }
