@@ -142,6 +142,20 @@ async fn servers_go_on_when_their_log_cannot_be_written() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
     let mut system = System::start(1).await;
+    // This connection is made while the node can still accept one.
+    let (http, url) = (
+        reqwest::Client::builder().no_proxy().build().unwrap(),
+        system.node_urls().remove(0),
+    );
+    let put = async |value: Vec<u8>| {
+        http.put(format!("{url}/v1/kv/a"))
+            .body(value)
+            .send()
+            .await?
+            .bytes()
+            .await
+    };
+    put(Vec::new()).await.unwrap();
     let node = &mut system.nodes[0];
     let pid = Pid::from_raw(node.pid().cast_signed());
     let none = Rlimit {
@@ -149,6 +163,18 @@ async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
         maximum: Some(0),
     };
     prlimit(pid, Resource::Nofile, none).unwrap();
+    // The large values fill a file of the store, but no segment of the log. The next value needs another file.
+    let writes = async {
+        for bytes in [1 << 20; 5].into_iter().chain(std::iter::repeat(8)) {
+            let mut value = vec![0; bytes];
+            rand::fill(&mut value[..]);
+            if put(value).await.is_err() {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(WITHIN, writes).await.unwrap();
     let status = node.wait_for_exit(WITHIN).await;
     assert_eq!(status.code(), Some(1), "{}", node.log_tail());
     assert!(

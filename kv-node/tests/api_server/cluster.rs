@@ -1,6 +1,6 @@
 //! etcd's Cluster and Maintenance services, on a cluster of one.
 
-use common::DEADLINE;
+use common::{DEADLINE, until};
 use kv_proto::etcdserverpb as pb;
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -306,20 +306,16 @@ async fn alarms_refuse_what_etcds_do() {
     server.stop().await;
 }
 
-/// The responses of a leader without followers, before it notices that it no longer leads.
 #[tokio::test]
-async fn a_leader_that_is_being_left() {
-    let mut servers = Server::start_three_impatient().await;
+async fn no_change_of_members_relies_on_one_that_is_silent() {
+    let mut servers = Server::start_three().await;
     let at = servers.iter().position(Server::leads).unwrap();
     let leader = servers.swap_remove(at);
     let (one, other) = (servers.pop().unwrap(), servers.pop().unwrap());
-    let put = || pb::PutRequest {
-        key: "a".into(),
-        ..Default::default()
-    };
-    // A new cluster may need longer than these requests wait.
+    // Both followers have to be started members, or the refusal has another reason.
+    let is_started = |member: &kv_node::MemberInfo| !member.client_urls.is_empty();
+    until("all announced", || leader.node.members().iter().all(is_started)).await;
     leader.node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
-    let gone = one.node.identity().member_id;
     one.stop().await;
     let add = || pb::MemberAddRequest {
         peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
@@ -346,8 +342,27 @@ async fn a_leader_that_is_being_left() {
         id: other.node.identity().member_id,
     };
     assert_eq!(refusal(cluster.member_remove(left).await), unhealthy);
-
     other.stop().await;
+    leader.stop().await;
+}
+
+/// The responses of a leader without followers, before it notices that it no longer leads.
+#[tokio::test]
+async fn a_leader_that_is_being_left() {
+    let mut servers = Server::start_three_impatient().await;
+    let at = servers.iter().position(Server::leads).unwrap();
+    let leader = servers.swap_remove(at);
+    let (one, other) = (servers.pop().unwrap(), servers.pop().unwrap());
+    let put = || pb::PutRequest {
+        key: "a".into(),
+        ..Default::default()
+    };
+    // A new cluster may need longer than these requests wait.
+    let is_started = |member: &kv_node::MemberInfo| !member.client_urls.is_empty();
+    until("all announced", || leader.node.members().iter().all(is_started)).await;
+    leader.node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
+    let gone = one.node.identity().member_id;
+    tokio::join!(one.stop(), other.stop());
     assert!(leader.leads());
     // The write may have been executed; the client has to find out.
     let timed_out = (Code::Unavailable, "etcdserver: request timed out".to_owned());

@@ -57,6 +57,11 @@ impl Times {
         request: Duration::from_secs(10),
         election_ms: 300,
     };
+    /// A busy machine causes neither timeouts nor elections.
+    const PATIENT: Times = Times {
+        request: DEADLINE,
+        election_ms: 3000,
+    };
     /// Requests time out long before a leader that lost its followers steps down.
     const IMPATIENT: Times = Times {
         request: Duration::from_millis(400),
@@ -114,7 +119,7 @@ impl Server {
 
     /// Starts a cluster of three nodes and waits for a leader.
     pub(crate) async fn start_three() -> Vec<Server> {
-        Server::launch_three(Times::USUAL).await
+        Server::launch_three(Times::PATIENT).await
     }
 
     /// Like [`Server::start_three`], but requests time out long before a leader that lost its followers steps down.
