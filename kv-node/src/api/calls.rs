@@ -7,7 +7,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_core::{Caller, Command, Range, RangeResult, Response, StandbyError, Txn};
+use futures::future::BoxFuture;
+use kv_core::{Caller, Command, Range, RangeResult, Response, Txn};
 use kv_proto::etcdserverpb::ResponseHeader;
 use kv_store::{RangePieces, SweepStep};
 use tokio::{
@@ -25,6 +26,7 @@ use super::{
 };
 use crate::{
     api::{metrics::Metrics, server::memory},
+    consensus::read_index::ReadBarrierError,
     format::types::ProposeError,
     node::Node,
     runtime::blocking::{block_in_place, spawn_blocking},
@@ -143,14 +145,44 @@ impl Api {
         match consistency {
             Consistency::Linearizable => {
                 self.barrier().await?;
-                // Its source may have newer data.
-                match self.0.node.is_standby() || self.0.node.awaits_source() {
-                    true => Err(kv_core::Error::from(StandbyError::NotPromoted).into()),
-                    false => Ok(()),
-                }
+                self.require_primary()
             }
             Consistency::Serializable => Ok(self.0.node.since_start(self.deadline()).await?),
         }
+    }
+
+    /// Fails on a standby, whose source may have newer data. The node must have caught up with its leader.
+    pub(super) fn require_primary(&self) -> Result<(), ApiError> {
+        match self.0.node.is_standby() || self.0.node.awaits_source() {
+            true => Err(ApiError::not_promoted()),
+            false => Ok(()),
+        }
+    }
+
+    /// For a stream that must not miss writes: waits for an election in progress, and fails if the stream would end at once, see
+    /// [`Api::cut_off`].
+    pub(super) async fn require_leader(&self) -> Result<(), ApiError> {
+        if !self.0.node.is_led().await {
+            return Err(ReadBarrierError::NoLeader.into());
+        }
+        match self.0.node.is_superseded() {
+            true => Err(ApiError::not_promoted()),
+            false => Ok(()),
+        }
+    }
+
+    /// Resolves, with the reason, once writes may go on without this node: it has lost its leader, or another cluster has taken over.
+    pub(super) fn cut_off(&self) -> BoxFuture<'static, ApiError> {
+        let node = self.0.node.clone();
+        Box::pin(async move {
+            // The sender lives as long as the node.
+            let mut leaderless = node.leaderless();
+            tokio::select! {
+                biased;
+                () = node.superseded() => ApiError::not_promoted(),
+                _ = leaderless.wait_for(|leaderless| *leaderless) => ReadBarrierError::NoLeader.into(),
+            }
+        })
     }
 
     /// Limits for commands and transactions.

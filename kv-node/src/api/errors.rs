@@ -338,6 +338,13 @@ fn refused(error: kv_core::Error) -> Row {
     }
 }
 
+impl ApiError {
+    /// What a standby answers to requests that need the primary.
+    pub(super) fn not_promoted() -> ApiError {
+        kv_core::Error::from(StandbyError::NotPromoted).into()
+    }
+}
+
 fn standby(error: StandbyError) -> Row {
     use StatusCode as Http;
     let conflict = |name, message| row(Code::FailedPrecondition, Http::CONFLICT, name, message);

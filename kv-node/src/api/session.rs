@@ -369,7 +369,7 @@ impl Session {
         let command = self.node().sent(command, caller, self.from.to_address());
         let pending = self.account().write(action, &command);
         let written = match self.node().awaits_source() && !matches!(command.bare(), Command::Standby(_)) {
-            true => Err(Error::from(kv_core::StandbyError::NotPromoted).into()),
+            true => Err(ApiError::not_promoted()),
             false => self.api.propose_sent(&command).await,
         };
         pending.end(written.as_ref());

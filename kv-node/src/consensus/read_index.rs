@@ -126,10 +126,15 @@ impl ReadIndex {
     /// # Errors
     /// See [`ReadBarrierError`].
     pub(crate) async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
-        match self.is_current.load(Ordering::Relaxed) {
+        match self.is_current() {
             true => Ok(()),
             false => self.barrier(deadline).await,
         }
+    }
+
+    /// Whether a barrier has succeeded since the start.
+    pub(crate) fn is_current(&self) -> bool {
+        self.is_current.load(Ordering::Relaxed)
     }
 
     /// Waits until barriers take no longer than a round, or at least succeed within `timeout` and become no faster.

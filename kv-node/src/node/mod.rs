@@ -11,7 +11,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kv_core::{Alarm, AlarmKind, AuthError, Caller, Command, Outcome};
+use kv_core::{Alarm, AlarmKind, AuthError, Caller, Command, Outcome, Source};
 use kv_store::{Store, StoreFault};
 use kv_wal::Wal;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
@@ -103,6 +103,8 @@ pub(crate) struct NodeInner {
     pub(crate) instruments: Instruments,
     pub(crate) audit: Option<Audit>,
     pub(crate) copies: copies::Reports,
+    /// What the cluster is a standby of, according to the locally applied state.
+    pub(crate) source: watch::Receiver<Option<Source>>,
     /// Whether it has `--standby-of`.
     pub(crate) is_to_follow: bool,
     pub(crate) started: Instant,
@@ -178,6 +180,11 @@ impl Node {
     /// See [`ReadBarrierError`].
     pub(crate) async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
         self.inner.read_index.since_start(deadline).await
+    }
+
+    /// Whether [`Node::since_start`] would not wait.
+    pub(crate) fn is_current(&self) -> bool {
+        self.inner.read_index.is_current()
     }
 
     /// Waits until this node serves clients. Returns `false` at the deadline, and earlier if it finds no leader or stops.
@@ -380,25 +387,6 @@ impl Node {
     /// The raised alarms, according to the locally applied state.
     pub fn alarms(&self) -> Vec<Alarm> {
         self.inner.store.with_state(|state| state.alarms().collect())
-    }
-
-    /// Whether the cluster copies another one and waits to be promoted, according to the locally applied state.
-    pub(crate) fn is_standby(&self) -> bool {
-        self.inner.store.with_state(|state| state.source().is_some())
-    }
-
-    /// Whether the cluster is new, and is about to become a standby. A write would make it a second primary instead.
-    pub(crate) fn awaits_source(&self) -> bool {
-        self.inner.is_to_follow
-            && self
-                .inner
-                .store
-                .with_state(|state| state.source().is_none() && state.is_unused())
-    }
-
-    /// Whether no member is known to be unable to apply what a standby of this release logs. One that is down must not hold up a failover.
-    pub(crate) fn can_be_standby(&self) -> bool {
-        self.inner.store.format_is_current() && !self.releases_are_mixed()
     }
 
     /// Whether this node rejects writes that grow the store, for lack of space.

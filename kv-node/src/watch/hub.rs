@@ -140,7 +140,7 @@ impl Hub {
         self.advance(&mut board, last.main);
     }
 
-    /// Called by the applier after a snapshot has replaced the store, which is now at `revision`.
+    /// Called by the applier if the store has reached `revision` without all events, such as by a snapshot.
     pub fn replaced(&self, revision: i64) {
         let mut board = self.shared.board.lock();
         let from = board.published + 1;

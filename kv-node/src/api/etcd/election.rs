@@ -161,9 +161,9 @@ impl Observer {
     }
 }
 
-/// Streams each leader and value, until the first error or until the node stops.
+/// Streams each leader and value, until the first error, until the node stops, or until another cluster takes over.
 fn observe(session: Session, queue: LockQueue) -> impl Stream<Item = Result<pb::LeaderResponse, Status>> {
-    let stop = session.node().stopping();
+    let node = session.node().clone();
     let observer = Observer {
         session,
         queue,
@@ -171,12 +171,13 @@ fn observe(session: Session, queue: LockQueue) -> impl Stream<Item = Result<pb::
         reported: 0,
     };
     stream::unfold(Some(observer), move |observer| {
-        let stop = stop.clone();
+        let (node, stop) = (node.clone(), node.stopping());
         async move {
             let mut observer = observer?;
             let seen = tokio::select! {
                 seen = observer.next() => in_service(seen),
                 () = stop.cancelled() => Err(ProposeError::Stopped.into()),
+                () = node.superseded() => Err(ApiError::not_promoted()),
             };
             match seen {
                 Ok(leader) => Some((Ok(leader), Some(observer))),

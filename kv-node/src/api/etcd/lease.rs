@@ -13,9 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::watch::needs_leader;
 use crate::{
     api::{calls::Api, errors::ApiError, metrics::counted, session::Session},
-    consensus::read_index::ReadBarrierError,
     format::types::ProposeError,
-    node::Node,
 };
 
 /// How many more random IDs are tried if one is already in use.
@@ -86,6 +84,7 @@ impl LeaseService {
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {
         let left_ms = self.0.node().leases_left_ms(&[request.id]).await?[0];
+        self.0.require_primary()?;
         if request.keys {
             session.allow(Asked::LeaseKeys(request.id)).await?;
         }
@@ -132,6 +131,8 @@ async fn keep_alive(
     session.allow(Asked::LeaseRenew(id)).await?;
     let renewed = session.node().renew_lease(id).await;
     let ttl = renewed.map_err(ApiError::from)?;
+    // Only the primary decides when the lease ends. Checked afterwards, because the cluster may have been fenced meanwhile.
+    session.require_primary()?;
     Ok(pb::LeaseKeepAliveResponse {
         header: Some(session.header(session.node().store().revision())),
         id,
@@ -139,12 +140,12 @@ async fn keep_alive(
     })
 }
 
-/// Resolves to the reason why streams must end: the node stops or, if `needs_leader` is set, there is no leader.
-async fn end(node: Node, needs_leader: bool) -> ApiError {
-    let (stopping, mut leaderless) = (node.stopping(), node.leaderless());
+/// Resolves to the reason why streams must end: the node stops or, if `needs_leader` is set, is cut off.
+async fn end(api: Api, needs_leader: bool) -> ApiError {
+    let stopping = api.node().stopping();
     tokio::select! {
         () = stopping.cancelled() => ProposeError::Stopped.into(),
-        _ = leaderless.wait_for(|leaderless| *leaderless), if needs_leader => ReadBarrierError::NoLeader.into(),
+        why = api.cut_off(), if needs_leader => why,
     }
 }
 
@@ -179,14 +180,14 @@ impl Lease for LeaseService {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let session = self.0.session(&request);
         let needs_leader = needs_leader(request.metadata());
-        if needs_leader && !self.0.node().is_led().await {
-            return Err(ApiError::from(ReadBarrierError::NoLeader).into());
+        if needs_leader {
+            self.0.require_leader().await?;
         }
         let answers = request
             .into_inner()
             .map(move |request| keep_alive(session.clone(), request))
             .buffered(RENEWALS_MAX);
-        let end = end(self.0.node().clone(), needs_leader);
+        let end = end(self.0.clone(), needs_leader);
         let under_way = Some((Box::pin(answers), Box::pin(end)));
         let answers = stream::unfold(under_way, async |under_way| {
             let (mut answers, mut end) = under_way?;

@@ -149,6 +149,7 @@ impl LockQueue {
             waited = self.turn(session, entry) => waited,
             // The participant will return through another node.
             () = stop.cancelled() => Err(ProposeError::Stopped.into()),
+            () = session.node().superseded() => Err(ApiError::not_promoted()),
         };
         let keeps = match &waited {
             Ok(()) | Err(ApiError::SessionExpired) => true,

@@ -200,6 +200,7 @@ impl MaintenanceService {
             .map_err(|_| ApiError::Propose(ProposeError::TooManyRequests))?;
         let header = self.0.header(self.0.node().store().revision());
         let node = self.0.node().clone();
+        let was_seeding = node.is_seeding();
         let whole = Arc::new(AtomicBool::new(false));
         let is_whole = whole.clone();
         let pieces = backup::stream(self.0.node().store().clone())
@@ -231,6 +232,10 @@ impl MaintenanceService {
         // A member that is joining may have learned only after the first check that authentication is enabled, and the backup contains
         // all users.
         session.allow(Asked::Admin).await?;
+        // It would look like a whole backup, and lack keys.
+        if was_seeding || self.0.node().is_seeding() {
+            return Err(ApiError::not_promoted());
+        }
         Ok(pieces)
     }
 }

@@ -11,11 +11,10 @@ use axum::response::{
     sse::{Event as Message, Sse},
 };
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, future::BoxFuture, stream};
 use http::{HeaderMap, request::Parts};
 use kv_core::{Error, Record, Request, Revision, prefix_end};
 use serde_json::json;
-use tokio::sync::watch::Receiver;
 
 use super::{
     query::Query,
@@ -75,7 +74,10 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         interest,
         from,
         with_prev: query.prev,
-        leaderless: (consistency == Consistency::Linearizable).then(|| session.node().leaderless()),
+        cut_off: match consistency {
+            Consistency::Linearizable => session.cut_off(),
+            Consistency::Serializable => Box::pin(pending()),
+        },
         has_ended: false,
     };
     let first = Message::default().retry(RECONNECT_AFTER).id(id_before(from));
@@ -149,8 +151,8 @@ struct Watch {
     /// The first write that the client wants.
     from: Revision,
     with_prev: bool,
-    /// Without a leader, this node may miss writes. The stream then ends, so that the client can find another node.
-    leaderless: Option<Receiver<bool>>,
+    /// Ends the stream if this node may miss writes, so that the client can find another one.
+    cut_off: BoxFuture<'static, ApiError>,
     has_ended: bool,
 }
 
@@ -160,17 +162,10 @@ impl Watch {
         if self.has_ended {
             return None;
         }
-        let leaderless = &mut self.leaderless;
-        let leader_lost = async {
-            match leaderless {
-                Some(leaderless) => drop(leaderless.wait_for(|is_lost| *is_lost).await),
-                None => pending().await,
-            }
-        };
         let notification = tokio::select! {
             notifications = self.feed.next() => notifications.ok()?.pop(),
             () = tokio::time::sleep(IDLE_INTERVAL) => None,
-            () = leader_lost => return None,
+            _ = &mut self.cut_off => return None,
         };
         self.session
             .check(Request::Read(self.interest.range()))

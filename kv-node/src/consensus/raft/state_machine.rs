@@ -6,7 +6,7 @@
 use std::{io, ops::Deref, sync::Arc, time::Duration};
 
 use futures::{FutureExt, Stream, StreamExt};
-use kv_core::{Command, State};
+use kv_core::{Command, Record, Revision, Source, State};
 use kv_store::{CopiedAuthors, PreparedSnapshot, SnapshotView, Store, StoreFault};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
@@ -61,6 +61,7 @@ pub(crate) struct StateMachine {
     hub: Hub,
     point: RaftPoint,
     applied: Arc<watch::Sender<Option<u64>>>,
+    source: watch::Sender<Option<Source>>,
     clock: ClusterClock,
     leases: Counts,
     operations: &'static Operations,
@@ -90,6 +91,7 @@ impl StateMachine {
             hub,
             point,
             applied,
+            source: watch::Sender::new(None),
             clock,
             leases: Counts::new(),
             operations: Operations::get(),
@@ -97,7 +99,29 @@ impl StateMachine {
             instruments,
         };
         machine.set_clock();
+        machine.set_source();
         Ok(machine)
+    }
+
+    /// Follows what the cluster is a standby of.
+    pub(crate) fn source(&self) -> watch::Receiver<Option<Source>> {
+        self.source.subscribe()
+    }
+
+    fn set_source(&self) {
+        let source = self.store.with_state(|state| state.source().copied());
+        self.source
+            .send_if_modified(|known| std::mem::replace(known, source) != source);
+    }
+
+    /// Tells watches about the records of a batch that has changed a standby. A copy can bring revisions that are already compacted, of which
+    /// it has only some records or none. Watches then continue from the store, which tells them so.
+    fn publish_copied(&self, records: &[(Revision, Record)]) {
+        self.set_source();
+        match self.store.compacted() > self.hub.published() + 1 {
+            true => self.hub.replaced(self.store.revision()),
+            false => self.hub.publish(records),
+        }
     }
 
     /// Continues the clock from the one in the store. It does not matter which leader set that timestamp: either
@@ -159,7 +183,11 @@ impl StateMachine {
         self.leases.see(&outcomes);
         self.operations.see(&outcomes);
         // Before the writers get their responses, so that a client that knows about a write can rely on its event.
-        self.hub.publish(&records);
+        let mut commands = entries.iter().filter_map(|(_, command)| command.as_ref());
+        match commands.any(|command| matches!(command.bare(), Command::Standby(_))) {
+            true => self.publish_copied(&records),
+            false => self.hub.publish(&records),
+        }
         self.applied
             .send_replace(self.point.last_applied.map(|id| id.index));
         if self.instruments.are_on() {
@@ -271,6 +299,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             "installed snapshot is not the one announced"
         );
         self.set_clock();
+        self.set_source();
         self.applied
             .send_replace(self.point.last_applied.map(|id| id.index));
         Ok(())

@@ -12,7 +12,7 @@ use kv_proto::copies;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{CopyError, Trouble, is_seeding};
+use super::{CopyError, Trouble};
 use crate::{
     consensus::raft::snapshot_transfer::{pace::Pace, writes::Writes},
     node::{Node, maintenance::backup},
@@ -165,7 +165,7 @@ impl Term<'_> {
             let began = Instant::now();
             // A standby that has had no timeline gets none, so it need not ask again.
             let is_idle = self.known.lock().is_idle && node.is_standby();
-            let shipped = match is_idle || node.awaits_source() || node.store().with_state(is_seeding) {
+            let shipped = match is_idle || node.awaits_source() || node.is_seeding() {
                 true => Some(Shipped::Nothing),
                 false => note(
                     &self.shipping,
@@ -243,13 +243,12 @@ impl Term<'_> {
         if !is_due {
             return Ok(());
         }
-        let was_seeding = node.store().with_state(is_seeding);
+        let was_seeding = node.is_seeding();
         let (position, pieces) = backup::stream_at(node.store().clone()).await;
         let unix_ms = node.unix_ms();
         let is_of_timeline =
             |at: &Position| at.revision / ERA_REVISIONS == head.header.to.revision / ERA_REVISIONS;
-        let position =
-            position.filter(|at| is_of_timeline(at) && !was_seeding && !node.store().with_state(is_seeding));
+        let position = position.filter(|at| is_of_timeline(at) && !was_seeding && !node.is_seeding());
         let position = position
             .ok_or_else(|| ArchiveError::Cluster("the store has no complete state now".to_owned()))?;
         let start = Some((Box::pin(pieces), Pace::new(self.archiver.writes.clone())));

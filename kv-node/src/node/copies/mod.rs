@@ -6,9 +6,11 @@
 //! | `standby` | what a cluster with a source does next: follow, take over, or keep a former primary fenced |
 //! | `follower`, `seed` | apply the stream of changes; and a full backup, where the stream does not reach back far enough |
 //! | `upstream` | a cluster or an archive as the source |
+//! | `role` | whether the cluster is a primary or a standby |
 
 pub(crate) mod archiver;
 mod follower;
+mod role;
 mod seed;
 pub(crate) mod standby;
 pub(crate) mod upstream;
@@ -16,7 +18,7 @@ pub(crate) mod upstream;
 use std::time::Duration;
 
 use kv_archive::{Archive, ArchiveError, Recipients};
-use kv_core::{Authorship, Changes, Position, StandbyChange, State};
+use kv_core::{Authorship, Changes, Position, StandbyChange};
 use kv_proto::copies::Copies;
 use kv_store::HistoryError;
 use parking_lot::Mutex;
@@ -74,13 +76,6 @@ impl From<std::io::Error> for CopyError {
     }
 }
 
-/// Whether a standby has only a part of a full backup, which is no state that its source ever had.
-fn is_seeding(state: &State) -> bool {
-    state
-        .source()
-        .is_some_and(|source| state.revision() < source.backup_revision)
-}
-
 impl Node {
     /// The changes after a position; `None` if some of them are compacted.
     ///
@@ -89,10 +84,10 @@ impl Node {
     pub(crate) async fn changes(&self, from: Position) -> Result<Option<Changes>, String> {
         let (store, read_ms) = (self.store().clone(), self.unix_ms());
         let read = spawn_blocking(move || {
-            let was_seeding = store.with_state(is_seeding);
+            let was_seeding = store.with_state(role::is_seeding);
             (
                 store.changes(from, CHANGES_BYTES),
-                was_seeding || store.with_state(is_seeding),
+                was_seeding || store.with_state(role::is_seeding),
             )
         });
         match read.await.map_err(|error| error.to_string())? {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{
     CopyError, LOOK_INTERVAL, Trouble,
     follower::{Follower, Heard},
-    is_seeding,
+    role::is_seeding,
     upstream::{Cursor, Upstream, fence},
 };
 use crate::{node::Node, telemetry::copies as metrics};
@@ -30,8 +30,8 @@ const FORCED_HANDOVER_WITHIN: Duration = Duration::from_secs(5);
 /// Follows `upstream` while this node leads. Without one, it only carries out a forced promotion. `dir` takes a full backup.
 pub(crate) async fn run(node: Node, upstream: Option<Upstream>, dir: PathBuf) {
     loop {
-        while upstream.is_none() && !node.is_standby() {
-            sleep(RETRY_PAUSE).await;
+        if upstream.is_none() {
+            node.until_source(|source| source.is_some()).await;
         }
         let number = node.next_own_term().await;
         let term = Term {
@@ -86,7 +86,7 @@ impl Term<'_> {
             (Some(source), _) if source.has_diverged() => Some("diverged"),
             (Some(source), None) => source.is_fenced().then_some("fenced"),
             (Some(source), Some(_)) if source.cutover != 0 => Some("promoting"),
-            (Some(_), Some(_)) if self.node.store().with_state(is_seeding) => Some("seeding"),
+            (Some(_), Some(_)) if self.node.is_seeding() => Some("seeding"),
             (Some(_), Some(_)) => Some("following"),
             (None, upstream) => upstream.map(|_| "primary"),
         };
@@ -150,7 +150,7 @@ impl Term<'_> {
                     follower.cursor = Cursor::default();
                     tokio::select! {
                         kept = self.keep_fenced(follower.upstream, &mut has_replaced) => kept.map(|()| RETRY_PAUSE),
-                        () = self.until(|source| source.is_some()) => Ok(Duration::ZERO),
+                        () = self.node.until_source(|source| source.is_some()) => Ok(Duration::ZERO),
                     }
                 }
                 _ => Ok(LOOK_INTERVAL),
@@ -164,18 +164,12 @@ impl Term<'_> {
         }
     }
 
-    async fn until(&self, condition: impl Fn(Option<Source>) -> bool) {
-        while !condition(self.source()) {
-            sleep(LOOK_INTERVAL).await;
-        }
-    }
-
     /// Makes a step, unless a promotion is asked for meanwhile: the source may never answer. Returns the pause after it.
     async fn follow(&self, follower: &mut Follower<'_>) -> Result<Duration, CopyError> {
         let pause = follower.upstream.pause();
         tokio::select! {
             heard = self.step(follower) => Ok(if heard?.is_complete { pause } else { Duration::ZERO }),
-            () = self.until(|source| source.is_none_or(|source| source.cutover != 0)) => Ok(Duration::ZERO),
+            () = self.node.until_source(|source| source.is_none_or(|source| source.cutover != 0)) => Ok(Duration::ZERO),
         }
     }
 

@@ -102,7 +102,11 @@ pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_tim
             save(&file, compactor.seen_at(now, unix_time())).await;
             saved = Some(now);
         }
-        let Some(target) = target else { continue };
+        // A standby compacts when its source does, and the successor of a fenced cluster may still need its history.
+        let is_copy = node.is_superseded() || (node.inner.is_to_follow && node.is_standby());
+        let Some(target) = target.filter(|_| !is_copy) else {
+            continue;
+        };
         if target <= last.max(node.store().compacted()) || node.inner.leadership.current() != Leader::Here {
             continue;
         }

@@ -72,6 +72,7 @@ impl Running {
             instruments.clone(),
         )
         .map_err(StorageError::from)?;
+        let source = machine.source();
         let config = raft_config(&self.config, ids.cluster_id);
         planted!("openraft-times-elections" => let config = with_elections(config));
         let raft = Raft::new(
@@ -142,6 +143,7 @@ impl Running {
                 instruments,
                 audit: self.audit.clone(),
                 copies: Default::default(),
+                source,
                 is_to_follow: self.copies.upstream.is_some(),
                 started: Instant::now(),
                 applying: Default::default(),

@@ -98,8 +98,8 @@ async fn serve(
     requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
     needs_leader: bool,
 ) -> Result<BoxStream<'static, Result<Batch, Status>>, ApiError> {
-    if needs_leader && !session.node().is_led().await {
-        return Err(ReadBarrierError::NoLeader.into());
+    if needs_leader {
+        session.require_leader().await?;
     }
     // A new watch must not begin before a revision that this node acknowledged before it was restarted. etcd's client
     // libraries end a watch for good at "no leader", even if it does not need one, but resume it after a timeout.

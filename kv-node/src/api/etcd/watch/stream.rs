@@ -9,7 +9,7 @@ use std::{
     pin::Pin,
 };
 
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt, future::BoxFuture};
 use kv_core::KeyRange;
 use kv_proto::{
     Method,
@@ -19,10 +19,7 @@ use kv_proto::{
     },
 };
 use kv_store::StoreFault;
-use tokio::{
-    sync::watch,
-    time::{Interval, MissedTickBehavior, interval_at},
-};
+use tokio::time::{Interval, MissedTickBehavior, interval_at};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Code, Status};
 
@@ -98,8 +95,8 @@ pub(super) struct WatchStream<R> {
     /// Ticks when progress reports are due; `None` if no watch wants them.
     reports: Option<Interval>,
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Signals the loss of the leader; `None` if the client does not need one.
-    leaderless: Option<watch::Receiver<bool>>,
+    /// Never resolves if the client does not need a leader.
+    cut_off: BoxFuture<'static, ApiError>,
     call: StreamCall,
     ended: bool,
     /// Why the stream has ended, until that is returned.
@@ -111,7 +108,7 @@ enum Happened {
     Request(Option<Result<WatchRequest, Status>>),
     Notified(Result<Vec<Notification>, StoreFault>),
     ReportDue,
-    Ending(ReadBarrierError),
+    Ending(ApiError),
 }
 
 impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
@@ -126,7 +123,11 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             progress_asked: false,
             reports: None,
             stop: Box::pin(session.node().stopping().cancelled_owned()),
-            leaderless: needs_leader.then(|| session.node().leaderless()),
+            cut_off: if needs_leader {
+                session.cut_off()
+            } else {
+                Box::pin(pending())
+            },
             call: StreamCall::new(&session, Method::Watch),
             session,
             ended: false,
@@ -149,7 +150,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 }
                 Happened::ReportDue => self.report_progress(),
                 Happened::Notified(Err(fault)) => self.end(ApiError::from(fault).into()),
-                Happened::Ending(why) => self.end(ApiError::from(why).into()),
+                Happened::Ending(why) => self.end(why.into()),
             }
         }
         if self.answers.is_empty() {
@@ -188,19 +189,12 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                 None => pending().await,
             }
         };
-        let leader_lost = async {
-            match &mut self.leaderless {
-                // The sender lives as long as the node.
-                Some(leaderless) => drop(leaderless.wait_for(|leaderless| *leaderless).await),
-                None => pending().await,
-            }
-        };
         tokio::select! {
             request = self.requests.next(), if !self.requests_ended => Happened::Request(request),
             notification = self.feed.next() => Happened::Notified(notification),
             _ = report => Happened::ReportDue,
-            () = leader_lost => Happened::Ending(ReadBarrierError::NoLeader),
-            () = &mut self.stop => Happened::Ending(ReadBarrierError::Stopped),
+            why = &mut self.cut_off => Happened::Ending(why),
+            () = &mut self.stop => Happened::Ending(ReadBarrierError::Stopped.into()),
         }
     }
 
