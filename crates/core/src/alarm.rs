@@ -96,7 +96,9 @@ impl Command {
             })
         }
         match self.bare() {
-            Command::Put(_) | Command::LeaseGrant(_) | Command::Standby(StandbyChange::Copy(_)) => true,
+            Command::Put(_) | Command::LeaseGrant(_) => true,
+            // A standby that is full can still take over by force.
+            Command::Standby(StandbyChange::Copy(copied)) => !copied.is_era(),
             Command::Txn(txn) => any_put(&txn.success) || any_put(&txn.failure),
             _ => false,
         }

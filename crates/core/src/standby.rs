@@ -105,6 +105,22 @@ pub struct Copied {
     pub auth: Option<Vec<AuthMetadata>>,
 }
 
+impl Copied {
+    /// Skips to the beginning of an era, see [`ERA_REVISIONS`], and compacts all history.
+    pub fn era(number: i64) -> Copied {
+        Copied {
+            revision: number * ERA_REVISIONS,
+            compacted: number * ERA_REVISIONS,
+            ..Copied::default()
+        }
+    }
+
+    /// Whether it is the result of [`Copied::era`].
+    pub(crate) fn is_era(&self) -> bool {
+        self.revision >= ERA_REVISIONS && *self == Copied::era(self.revision / ERA_REVISIONS)
+    }
+}
+
 fn options() -> impl Options {
     bincode::DefaultOptions::new()
         .with_limit(StandbyChange::BYTES_MAX)

@@ -123,10 +123,12 @@ impl Archiver {
                 tidying: Trouble::default(),
                 obeying: Trouble::default(),
             };
-            let work = async { tokio::join!(term.ship(), term.back_up(), term.tidy(), term.obey()) };
+            let work = || async {
+                tokio::join!(term.ship(), term.back_up(), term.tidy(), term.obey());
+            };
             tokio::select! {
                 () = self.node.while_leading(term.number, || term.report()) => {}
-                _ = Box::pin(work) => {}
+                () = term.shipping.despite_panics("upload changes to the archive", work) => {}
             }
             self.node.inner.copies.lock().archive = None;
             metrics::archive(&copies::Archive::default());

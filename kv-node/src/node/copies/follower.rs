@@ -1,8 +1,9 @@
 //! Applies the stream of changes of a source, with the same revisions.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use kv_core::{Changes, Record, SharedMetadata, Source, StandbyChange};
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     CopyError, seed,
@@ -10,14 +11,18 @@ use super::{
 };
 use crate::node::Node;
 
+/// After a full backup could not be applied, such as for lack of space, the source gets this pause before it has to send another.
+const SEED_PAUSE: Duration = Duration::from_secs(10);
+
 /// Follows during one term as the leader.
 pub(super) struct Follower<'a> {
-    pub(super) node: &'a Node,
-    pub(super) term: u64,
+    node: &'a Node,
+    term: u64,
     pub(super) upstream: &'a Upstream,
     /// For a full backup, while it is copied.
-    pub(super) dir: &'a Path,
+    dir: &'a Path,
     pub(super) cursor: Cursor,
+    seed_after: Instant,
 }
 
 /// What a step has learned about the source.
@@ -31,7 +36,18 @@ pub(super) struct Heard {
     pub(super) source: Option<Source>,
 }
 
-impl Follower<'_> {
+impl<'a> Follower<'a> {
+    pub(super) fn new(node: &'a Node, term: u64, upstream: &'a Upstream, dir: &'a Path) -> Follower<'a> {
+        Follower {
+            node,
+            term,
+            upstream,
+            dir,
+            cursor: Cursor::default(),
+            seed_after: Instant::now(),
+        }
+    }
+
     /// Copies the next changes.
     pub(super) async fn step(&mut self) -> Result<Heard, CopyError> {
         // Only a step that succeeds keeps its place. One that is cancelled may have read changes without applying them.
@@ -54,27 +70,35 @@ impl Follower<'_> {
                 .await
                 .map(|()| Heard::default());
         }
-        let heard = match self
-            .upstream
-            .next(&mut cursor, source.cluster_id, revision)
-            .await?
-        {
+        // The stream may reach back to a copy that was interrupted, but lacks the leases that come at its end.
+        let next = match revision < source.backup_revision {
+            true => Next::Backup,
+            false => {
+                self.upstream
+                    .next(&mut cursor, source.cluster_id, revision)
+                    .await?
+            }
+        };
+        let heard = match next {
             Next::Changes(changes) => self.apply(*changes, source, revision).await?,
             Next::Nothing => Heard {
-                is_complete: revision >= source.backup_revision,
+                is_complete: true,
                 ..Heard::default()
             },
-            Next::Backup => {
-                let backup = self
-                    .upstream
-                    .backup(source.cluster_id, revision, self.dir)
-                    .await?;
-                seed::copy(self.node, self.term, source, &backup).await?;
-                return Ok(Heard::default());
-            }
+            Next::Backup => return self.seed(source, revision).await.map(|()| Heard::default()),
         };
         self.cursor = cursor;
         Ok(heard)
+    }
+
+    async fn seed(&mut self, source: Source, revision: i64) -> Result<(), CopyError> {
+        sleep_until(self.seed_after).await;
+        let backup = self
+            .upstream
+            .backup(source.cluster_id, revision, self.dir)
+            .await?;
+        let copied = seed::copy(self.node, self.term, source, &backup).await;
+        copied.inspect_err(|_| self.seed_after = Instant::now() + SEED_PAUSE)
     }
 
     async fn apply(&self, changes: Changes, source: Source, revision: i64) -> Result<Heard, CopyError> {

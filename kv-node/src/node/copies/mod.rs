@@ -15,10 +15,12 @@ mod seed;
 pub(crate) mod standby;
 pub(crate) mod upstream;
 
-use std::time::Duration;
+use std::{panic::AssertUnwindSafe, time::Duration};
 
+use futures::FutureExt;
 use kv_archive::{Archive, ArchiveError, Recipients};
 use kv_core::{Authorship, Changes, Position, StandbyChange};
+use kv_process::panics::contained;
 use kv_proto::copies::Copies;
 use kv_store::HistoryError;
 use parking_lot::Mutex;
@@ -36,6 +38,8 @@ const CHANGES_BYTES: usize = 4 << 20;
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// A copy can be large, and nobody waits for it.
 const COPY_WITHIN: Duration = Duration::from_secs(60);
+/// Pause before a task that has panicked begins again.
+const PANIC_PAUSE: Duration = Duration::from_secs(10);
 
 /// The flags, once they are checked.
 #[derive(Clone, Default)]
@@ -156,6 +160,17 @@ impl Trouble {
             _ => {}
         }
         result.ok()
+    }
+
+    /// Runs a task, and again after each panic. What another cluster or an object store sends must not stop one leader after another.
+    async fn despite_panics<F: Future<Output = ()>>(&self, what: &str, task: impl Fn() -> F) {
+        while contained(AssertUnwindSafe(Box::pin(task())).catch_unwind())
+            .await
+            .is_err()
+        {
+            self.note(what, Err::<(), _>("an internal error: see the leader's log"));
+            sleep(PANIC_PAUSE).await;
+        }
     }
 
     fn get(&self) -> Option<String> {

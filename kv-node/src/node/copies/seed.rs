@@ -3,7 +3,7 @@
 //! Records that the standby has are skipped, as with `migrate`. A deletion that was compacted has left no record, so the standby deletes
 //! those of its keys that the backup does not know. It is safe to interrupt this, and to continue with a later backup.
 
-use std::{collections::HashSet, fs::File, iter::Peekable};
+use std::{collections::HashSet, fs::File, iter::Peekable, ops::Range};
 
 use bytes::Bytes;
 use kv_backup::{BackupError, etcd::Database};
@@ -73,7 +73,10 @@ pub(super) async fn copy(
     let records = backup
         .records()
         .filter(|record| !matches!(record, Ok((at, _)) if at.main <= own));
-    let (mut records, mut parts) = (with_deletions(records, stale, compacted - 1), Parts::default());
+    let (mut records, mut parts) = (
+        with_deletions(records, stale, own + 1..compacted),
+        Parts::default(),
+    );
     let mut authors = backup
         .authors()
         .flat_map(|group| group.unwrap_or_default())
@@ -89,14 +92,14 @@ pub(super) async fn copy(
                 continue;
             };
             let authors = authors_through(&mut authors, own, at.main - 1);
-            copy(
-                Copied {
-                    records,
-                    ..Copied::default()
-                },
-                &authors,
-            )
-            .await?;
+            // Watches must not take what is left of compacted revisions for all of their events.
+            let part = Copied {
+                records,
+                revision: at.main - 1,
+                compacted: compacted.min(at.main - 1),
+                ..Copied::default()
+            };
+            copy(part, &authors).await?;
         }
     }
     let rest = Copied {
@@ -152,26 +155,55 @@ fn stale_keys(
     Ok(stale)
 }
 
-/// The records, with deletions of these keys after those of a revision.
+/// The records, with deletions of these keys spread over these revisions. A single one could not hold many.
 fn with_deletions(
     records: impl Iterator<Item = Result<(Revision, Record), BackupError>>,
     keys: Vec<Bytes>,
-    main: i64,
+    revisions: Range<i64>,
 ) -> impl Iterator<Item = Result<(Revision, Record), BackupError>> {
-    let (mut records, mut keys, mut sub) = (records.peekable(), keys.into_iter(), 0);
+    let each = keys
+        .len()
+        .div_ceil(revisions.clone().take(keys.len()).count().max(1));
+    let mains = revisions.flat_map(move |main| std::iter::repeat_n(main, each));
+    let (mut records, mut deletions) = (records.peekable(), keys.into_iter().zip(mains).peekable());
+    let mut last = Revision { main: 0, sub: 0 };
     std::iter::from_fn(move || {
-        if let Some(earlier) = records.next_if(|record| !matches!(record, Ok((at, _)) if at.main > main)) {
-            sub = earlier
-                .as_ref()
-                .ok()
-                .filter(|(at, _)| at.main == main)
-                .map_or(0, |(at, _)| at.sub + 1);
-            return Some(earlier);
-        }
-        let deletion = keys
-            .next()
-            .map(|key| Ok((Revision { main, sub }, Record::Delete { key })));
-        sub += 1;
-        deletion.or_else(|| records.next())
+        let due = deletions.peek().map_or(i64::MAX, |(_, main)| *main);
+        let earlier = records.next_if(|record| !matches!(record, Ok((at, _)) if at.main > due));
+        let next = earlier.or_else(|| {
+            let (key, main) = deletions.next()?;
+            let sub = if last.main == main { last.sub + 1 } else { 0 };
+            Some(Ok((Revision { main, sub }, Record::Delete { key })))
+        })?;
+        last = next.as_ref().map_or(last, |(at, _)| *at);
+        Some(next)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn deletions_are_spread_between_the_records(
+            places in prop::collection::btree_set((10..30_i64, 0..3_i64), 0..30),
+            keys in 0..50_usize,
+            revisions in 1..15_usize,
+        ) {
+            let record = |(main, sub)| Ok((Revision { main, sub }, Record::Delete { key: "kept".into() }));
+            let (records, window) = (places.iter().copied().map(record), 10..10 + revisions as i64);
+            let all = with_deletions(records, vec!["stale".into(); keys], window.clone());
+            let all: Vec<_> = all.map(Result::unwrap).collect();
+            prop_assert!(all.is_sorted_by(|a, b| a.0 < b.0));
+            let (stale, kept): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, record)| record.key() == "stale");
+            prop_assert!(kept.iter().map(|(at, _)| (at.main, at.sub)).eq(places));
+            prop_assert_eq!(stale.len(), keys);
+            for same in stale.chunk_by(|a, b| a.0.main == b.0.main) {
+                prop_assert!(window.contains(&same[0].0.main) && same.len() <= keys.div_ceil(revisions));
+            }
+        }
+    }
 }

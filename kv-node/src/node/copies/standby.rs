@@ -42,16 +42,15 @@ pub(crate) async fn run(node: Node, upstream: Option<Upstream>, dir: PathBuf) {
             known: Mutex::default(),
             trouble: Trouble::default(),
         };
-        let follower = term.upstream.map(|upstream| Follower {
-            node: &node,
-            term: number,
-            upstream,
-            dir: &dir,
-            cursor: Cursor::default(),
-        });
+        let lead = || {
+            term.lead(
+                term.upstream
+                    .map(|upstream| Follower::new(&node, number, upstream, &dir)),
+            )
+        };
         tokio::select! {
             () = node.while_leading(number, || term.report()) => {}
-            () = Box::pin(term.lead(follower)) => {}
+            () = term.trouble.despite_panics("follow the source", lead) => {}
         }
         node.inner.copies.lock().standby = None;
         metrics::standby(&copies::Standby::default());
@@ -212,12 +211,9 @@ impl Term<'_> {
             Err(error) if !is_forced => return self.abandon(id, error.to_string()).await,
             Err(error) => {
                 tracing::warn!(%error, revision, "taking over by force: later writes of the primary are missing");
-                revision = (revision / ERA_REVISIONS + 1) * ERA_REVISIONS;
-                let skipped = Copied {
-                    revision,
-                    compacted: revision,
-                    ..Copied::default()
-                };
+                // The cluster that has replaced this one is in the next era.
+                let skipped = Copied::era(revision / ERA_REVISIONS + 1 + i64::from(source.has_diverged()));
+                revision = skipped.revision;
                 self.change(StandbyChange::Copy(skipped)).await?;
             }
         }

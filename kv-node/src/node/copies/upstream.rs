@@ -6,9 +6,13 @@ use kv_archive::{Archive, ArchiveError, LogReader, Successor, Timeline, scratch_
 use kv_backup::etcd::Database;
 use kv_client::Client;
 use kv_core::{Changes, Position, Source, StandbyChange};
+use tokio::time::Instant;
 
 use super::CopyError;
 use crate::runtime::blocking::block_in_place;
+
+/// How often a standby looks whether its source has begun another timeline. The old one would just seem to have no more changes.
+const TIMELINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// `--standby-of`.
 #[derive(Clone)]
@@ -41,7 +45,9 @@ pub(super) enum Next {
 pub(super) struct Cursor {
     /// For a cluster: the entry of its log up to which the standby has its metadata.
     index: u64,
-    log: Option<LogReader>,
+    /// For an archive: the number of the timeline, and when that was last known to be the cluster's latest.
+    log: Option<(u32, LogReader)>,
+    looked_at: Option<Instant>,
 }
 
 impl Upstream {
@@ -90,14 +96,17 @@ impl Upstream {
                 return Ok(Next::Changes(changes.into()));
             }
         };
-        let log = match &mut cursor.log {
-            Some(log) => log,
-            none => none.insert(
-                archive
-                    .log_before(timeline_of(archive, Some(cluster_id)).await?.number, revision)
-                    .await?,
-            ),
-        };
+        if cursor
+            .looked_at
+            .is_none_or(|at| at.elapsed() >= TIMELINE_INTERVAL)
+        {
+            let number = timeline_of(archive, Some(cluster_id)).await?.number;
+            if cursor.log.as_ref().is_none_or(|(own, _)| *own != number) {
+                cursor.log = Some((number, archive.log_before(number, revision).await?));
+            }
+            cursor.looked_at = Some(Instant::now());
+        }
+        let (_, log) = cursor.log.as_mut().expect("it was opened at the first look");
         loop {
             let segment = match log.next().await {
                 // A later full backup can bridge the damage.
