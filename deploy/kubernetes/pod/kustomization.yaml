@@ -28,7 +28,8 @@ patches:
                   timeoutSeconds: 3
                   failureThreshold: 6
                 readinessProbe:
-                  httpGet: {path: /readyz, port: probes}
+                  # A standby has to be reachable, to be promoted and for a rolling update.
+                  httpGet: {path: "/readyz?exclude=standby", port: probes}
                   periodSeconds: 2
                   timeoutSeconds: 2
                   failureThreshold: 2

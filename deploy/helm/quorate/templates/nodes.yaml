@@ -78,7 +78,7 @@ spec:
             {{- end }}
           {{- include "quorate.probe" (list . "startup" "/livez") | nindent 10 }}
           {{- include "quorate.probe" (list . "liveness" "/livez") | nindent 10 }}
-          {{- include "quorate.probe" (list . "readiness" "/readyz") | nindent 10 }}
+          {{- include "quorate.probe" (list . "readiness" "/readyz?exclude=standby") | nindent 10 }}
           {{- with .Values.lifecycleHooks }}
           lifecycle: {{- include "quorate.render" (list $ .) | nindent 12 }}
           {{- else }}
