@@ -210,6 +210,7 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
     ada.fail("defrag");
     Person(&url, "").fail("get app/a --user ada:secret");
     Person(&url, "").fail("get app/a --user secret:x");
+    ada.fail("compact 2");
     root.fail("member remove 1");
     root.run("put last secret");
 
@@ -225,13 +226,14 @@ async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
         "auth authentication enabled ok",
         "ada put app/a ok",
         "ada delete app/ ok",
-        "ada undo ok",
+        "ada undo revision 3 ok",
         "ada undo revision 2 refused changed",
         "ada put other refused permission_denied",
         "ada get other refused permission_denied",
         "ada Defragment refused permission_denied",
         "ada login refused authentication_failed",
         "login refused authentication_failed",
+        "ada compact refused permission_denied",
         "root MemberRemove member 1 refused member_not_found",
         "root put last ok",
     ];

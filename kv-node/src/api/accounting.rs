@@ -20,6 +20,13 @@ pub(super) struct Account<'a> {
     pub(super) from: Source,
 }
 
+/// What a transaction is for, if the node has made it for a client.
+#[derive(Clone, Copy)]
+pub(super) struct Purpose<'a> {
+    pub(super) action: &'static str,
+    pub(super) detail: &'a str,
+}
+
 /// The name of a caller.
 pub(super) fn user_of(caller: &Caller) -> Option<&str> {
     match caller {
@@ -91,8 +98,8 @@ impl<'a> Account<'a> {
             .is_some_and(|audit| audit.has_reads() || error.is_some_and(is_denial))
     }
 
-    /// Notes a write that is about to be proposed. `action` replaces the name of the command.
-    pub(super) fn write(self, action: Option<&'static str>, command: &'a Command) -> PendingWrite<'a> {
+    /// Notes a write that is about to be proposed.
+    pub(super) fn write(self, purpose: Option<Purpose<'a>>, command: &'a Command) -> PendingWrite<'a> {
         let key = match command.bare() {
             Command::Put(put) => Some(&put.key[..]),
             Command::DeleteRange(delete) => Some(&delete.key[..]),
@@ -100,33 +107,51 @@ impl<'a> Account<'a> {
             _ => None,
         };
         self.count(key, true);
-        let action = action.unwrap_or(action_of(command));
-        PendingWrite(Some((self, action, command)))
+        PendingWrite(Some((self, purpose, command)))
     }
 }
 
 /// A write that has no line yet. If its client goes away, it may still be executed, so it gets one when this is dropped.
-pub(super) struct PendingWrite<'a>(Option<(Account<'a>, &'static str, &'a Command)>);
+pub(super) struct PendingWrite<'a>(Option<(Account<'a>, Option<Purpose<'a>>, &'a Command)>);
 
 impl PendingWrite<'_> {
     pub(super) fn end(mut self, result: Result<&(i64, Response), &ApiError>) {
-        if let Some((account, action, command)) = self.0.take() {
-            account.log(action, result.err(), |line| {
-                line.revision = result.ok().map(|(revision, _)| *revision);
-                describe(command, result.ok().map(|(_, response)| response), line);
-            });
+        let has_purpose = self.0.as_ref().is_some_and(|(_, purpose, _)| purpose.is_some());
+        match result {
+            // Its comparisons are the node's own. For the client, this is an error.
+            Ok((_, Response::Txn { succeeded: false, .. })) if has_purpose => self.log(None, None, |line| {
+                (line.outcome, line.error) = ("refused", Some("changed"));
+            }),
+            Ok((revision, response)) => {
+                self.log(None, Some(response), |line| line.revision = Some(*revision))
+            }
+            Err(error) => self.log(Some(error), None, |_| {}),
         }
+    }
+
+    fn log(
+        &mut self,
+        error: Option<&ApiError>,
+        response: Option<&Response>,
+        conclude: impl FnOnce(&mut Line<'_>),
+    ) {
+        let Some((account, purpose, command)) = self.0.take() else {
+            return;
+        };
+        let action = purpose.map_or(action_of(command), |purpose| purpose.action);
+        account.log(action, error, |line| {
+            line.detail = purpose.map(|purpose| purpose.detail.to_owned());
+            describe(command, response, line);
+            conclude(line);
+        });
     }
 }
 
 impl Drop for PendingWrite<'_> {
     fn drop(&mut self) {
-        if let Some((account, action, command)) = self.0.take() {
-            account.log(action, None, |line| {
-                (line.outcome, line.error) = ("unknown", Some("cancelled"));
-                describe(command, None, line);
-            });
-        }
+        self.log(None, None, |line| {
+            (line.outcome, line.error) = ("unknown", Some("cancelled"))
+        });
     }
 }
 

@@ -50,6 +50,8 @@ const REPORT_WITHIN: Duration = Duration::from_secs(2);
 const EVENT_WITHIN: Duration = Duration::from_secs(1);
 /// The prefix of the keys of traced writes.
 const TRACE_PREFIX: &str = "quorate/trace/";
+/// The action in the audit log, as for gRPC.
+const MOVE_LEADER: &str = "MoveLeader";
 
 /// What the routes need.
 #[derive(Clone)]
@@ -80,9 +82,10 @@ async fn allowed(session: Session) -> Result<Session, Response> {
 
 /// The part of a report that the caller may see: names of keys are for administrators.
 async fn shown(session: &Session) -> fn(ReportJson) -> Bytes {
-    match session.check(Asked::Admin).await {
-        Ok(()) => |report| report.whole,
-        Err(_) => |report| report.public,
+    // A member that has just joined gets reports of the others before it knows that authentication is enabled.
+    match session.node().is_current() && session.check(Asked::Admin).await.is_ok() {
+        true => |report| report.whole,
+        false => |report| report.public,
     }
 }
 
@@ -92,12 +95,15 @@ async fn lead(
     request: Request<Body>,
 ) -> Response {
     let session = cluster.api.session_of(request.headers(), request.extensions());
-    if let Err(refused) = session.allow_change().await {
+    if let Err(refused) = session.allow_admin(MOVE_LEADER).await {
         return Problem::from(refused).into_response();
     }
     let Some(member) = id.ok().and_then(|id| kv_process::numbers::id(&id)) else {
         return Problem::bad_request("bad_id", "expected a member ID in hexadecimal").into_response();
     };
+    session.account().log(MOVE_LEADER, None, |line| {
+        (line.outcome, line.detail) = ("allowed", Some(format!("member {member:x}")));
+    });
     match cluster.overview.lead(member).await {
         true => StatusCode::NO_CONTENT.into_response(),
         false => Problem::new(
@@ -136,7 +142,7 @@ fn no_report() -> Response {
 
 async fn usage(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
     let session = cluster.api.session_of(request.headers(), request.extensions());
-    if let Err(refused) = session.allow_as("usage", Asked::Admin).await {
+    if let Err(refused) = session.allow_admin("usage").await {
         return Problem::from(refused).into_response();
     }
     let mut reports = cluster.overview.watch();

@@ -23,7 +23,7 @@ use kv_tls::PeerCertificate;
 use tokio::time::Instant;
 
 use super::{
-    accounting::{Account, user_of},
+    accounting::{Account, Purpose, user_of},
     calls::{Api, Consistency},
     errors::ApiError,
     large_responses::{admission::Claim, returned},
@@ -230,14 +230,14 @@ impl Session {
         caller.inspect_err(|refused| self.account().read("get", keys, Some(refused)))
     }
 
-    /// Like [`Session::allow`], for changes that require the role root and are not checked again when they are made. A member that
+    /// Like [`Session::allow_as`], for actions that require the role root and are not checked again in the log. A member that
     /// has just joined does not know yet that authentication is enabled, and must not let anybody pass.
     ///
     /// # Errors
     /// Also if this node has not had a quorum since its start.
-    pub(super) async fn allow_change(&self) -> Result<(), ApiError> {
+    pub(super) async fn allow_admin(&self, action: &str) -> Result<(), ApiError> {
         self.node().since_start(self.deadline()).await?;
-        self.allow(Request::Admin).await
+        self.allow_as(action, Request::Admin).await
     }
 
     /// Like [`Session::range_for`], for a service that looks at a few keys itself.
@@ -359,15 +359,15 @@ impl Session {
             .inspect_err(|refused| self.account().write(None, command).end(Err(refused)))
     }
 
-    /// Proposes a valid command as it is. `action` is its name in the audit log, if not that of the command.
+    /// Proposes a valid command as it is. `purpose` is for the audit log.
     pub(super) async fn propose_by(
         &self,
         caller: Caller,
-        action: Option<&'static str>,
+        purpose: Option<Purpose<'_>>,
         command: Command,
     ) -> Result<(i64, Response), ApiError> {
         let command = self.node().sent(command, caller, self.from.to_address());
-        let pending = self.account().write(action, &command);
+        let pending = self.account().write(purpose, &command);
         let written = match self.node().awaits_source() && !matches!(command.bare(), Command::Standby(_)) {
             true => Err(ApiError::not_promoted()),
             false => self.api.propose_sent(&command).await,

@@ -100,7 +100,7 @@ impl KvService {
     ) -> Result<pb::CompactionResponse, ApiError> {
         // Checked here and not when the command is applied, because two releases must apply a command with the same
         // result.
-        session.allow_change().await?;
+        session.allow_admin("compact").await?;
         let physical = request.physical;
         let (revision, _) = session.propose(convert::compact(request)).await?;
         if physical && let Err(error) = self.0.swept().await {

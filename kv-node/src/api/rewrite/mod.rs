@@ -11,12 +11,12 @@ mod plan;
 mod tests;
 
 use bytes::Bytes;
-use kv_core::{Command, Request, Response};
+use kv_core::{Caller, Command, Request, Response};
 use kv_proto::rewrite::{Dump, Report};
 
-use self::draft::RewriteError;
+use self::draft::{RewriteError, Scope};
 pub(super) use self::draft::{excerpt, too_large};
-use super::{calls::Consistency, errors::ApiError, problem::Problem, session::Session};
+use super::{accounting::Purpose, calls::Consistency, errors::ApiError, problem::Problem, session::Session};
 
 /// What keys should become.
 #[derive(Debug)]
@@ -64,44 +64,32 @@ pub(super) struct Options {
 
 /// Runs a rewrite with the permissions of the caller.
 pub(super) async fn run(session: &Session, rewrite: &Rewrite, options: Options) -> Result<Report, Problem> {
-    session.wait_until_readable(Consistency::Linearizable).await?;
-    // The previous release applies the transaction correctly, but checks a lease again for each key that gets it, and stalls meanwhile.
-    // That is no reason to refuse an undo just because a member is down.
-    if session.node().releases_are_mixed() {
-        return Err(RewriteError::NotUpgraded.into());
-    }
-    let (caller, store) = (session.caller().await?, session.node().store());
-    let action = rewrite.action();
-    let refused = |error: RewriteError| {
-        let problem = Problem::from(error);
-        session.account().log(action, None, |line| {
+    let subject = rewrite.subject();
+    let purpose = Purpose {
+        action: rewrite.action(),
+        detail: &subject,
+    };
+    let prepared = prepare(session, rewrite, options).await.map_err(Problem::from);
+    let (caller, command, scope, mut report) = prepared.inspect_err(|problem| {
+        session.account().log(purpose.action, None, |line| {
             // Nothing has been proposed yet.
             (line.outcome, line.error) = ("refused", Some(problem.name()));
-            line.detail = Some(rewrite.subject());
+            line.detail = Some(subject.clone());
         });
-        problem
-    };
-    let plan = || plan::plan(store, &caller, rewrite, options.previewed);
-    let (txn, scope, mut report) = session.scan(plan).await.map_err(refused)?.finish();
-    let command = Command::Txn(txn);
-    // Applying checks this again. A preview should not promise what the caller may not do.
-    let allowed = session
-        .scan(|| store.authorize(&caller, Request::Command(&command)))
-        .await;
-    allowed.map_err(|error| refused(error.into()))?;
+    })?;
     if options.dry_run || report.changed() == 0 {
         // A preview shows values.
         session.account().read("preview", scope.range(), None);
         return Ok(report);
     }
-    match session.propose_by(caller, Some(action), command).await? {
+    match session.propose_by(caller, Some(purpose), command).await? {
         (revision, Response::Txn { succeeded: true, .. }) => {
             (report.revision, report.applied) = (revision, true);
             Ok(report)
         }
         (_, Response::Txn { .. }) => {
             let unchanged = session
-                .scan(|| plan::check_unchanged(store, &scope, report.revision))
+                .scan(|| plan::check_unchanged(session.node().store(), &scope, report.revision))
                 .await;
             Err(match unchanged {
                 Err(changed @ RewriteError::Changed { .. }) => changed.into(),
@@ -111,4 +99,27 @@ pub(super) async fn run(session: &Session, rewrite: &Rewrite, options: Options) 
         }
         _ => Err(ApiError::WrongAnswer.into()),
     }
+}
+
+/// Finds out what has to change, and whether the caller may do that.
+async fn prepare(
+    session: &Session,
+    rewrite: &Rewrite,
+    options: Options,
+) -> Result<(Caller, Command, Scope, Report), RewriteError> {
+    session.wait_until_readable(Consistency::Linearizable).await?;
+    // The previous release applies the transaction correctly, but checks a lease again for each key that gets it, and stalls meanwhile.
+    // That is no reason to refuse an undo just because a member is down.
+    if session.node().releases_are_mixed() {
+        return Err(RewriteError::NotUpgraded);
+    }
+    let (caller, store) = (session.caller().await?, session.node().store());
+    let plan = || plan::plan(store, &caller, rewrite, options.previewed);
+    let (txn, scope, report) = session.scan(plan).await?.finish();
+    let command = Command::Txn(txn);
+    // Applying checks this again. A preview should not promise what the caller may not do.
+    session
+        .scan(|| store.authorize(&caller, Request::Command(&command)))
+        .await?;
+    Ok((caller, command, scope, report))
 }
