@@ -11,6 +11,10 @@ use serde::{
 
 /// Maximum size of a [`Dump`] as JSON, in bytes.
 pub const DUMP_BYTES_MAX: usize = 48 << 20;
+/// Maximum size of a rewrite: the values that it writes, and all keys that it writes or compares. It must fit into an entry of the log.
+pub const REWRITE_BYTES_MAX: usize = 30 << 20;
+/// What each write and each comparison counts besides. Its encoding needs no more.
+pub const OPERATION_BYTES: usize = 24;
 
 /// A key or a value. In JSON, text is a string, and anything else is `{"base64": "…"}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,6 +90,14 @@ pub struct Dump {
     pub revision: Option<i64>,
     /// The keys.
     pub keys: Vec<Entry>,
+}
+
+impl Dump {
+    /// Whether one import can create all its keys, see [`REWRITE_BYTES_MAX`]. Each is compared and written.
+    pub fn fits_one_revision(&self) -> bool {
+        let bytes = |entry: &Entry| 2 * (entry.key.0.len() + OPERATION_BYTES) + entry.value.0.len();
+        self.keys.iter().map(bytes).sum::<usize>() <= REWRITE_BYTES_MAX
+    }
 }
 
 /// What a rewrite has changed, or would change.

@@ -45,6 +45,7 @@ struct ApiInner {
     core_limits: kv_core::Limits,
     scans: Semaphore,
     rewrites: Semaphore,
+    uploads: Semaphore,
     turns: Turns,
     admission: Admission,
 }
@@ -102,6 +103,7 @@ impl Api {
             },
             scans: Semaphore::new(SCANS_MAX),
             rewrites: Semaphore::new(REWRITES_MAX),
+            uploads: Semaphore::new(REWRITES_MAX),
             turns: Turns::new(),
             node,
         }))
@@ -204,7 +206,16 @@ impl Api {
 
     /// Waits until another undo, revert or import may run.
     pub(super) async fn turn_to_rewrite(&self) -> Result<SemaphorePermit<'_>, ApiError> {
-        match tokio::time::timeout_at(self.deadline(), self.0.rewrites.acquire()).await {
+        self.turn(&self.0.rewrites).await
+    }
+
+    /// Waits until another import may be read. A slow client must not hold a turn to rewrite meanwhile.
+    pub(super) async fn turn_to_upload(&self) -> Result<SemaphorePermit<'_>, ApiError> {
+        self.turn(&self.0.uploads).await
+    }
+
+    async fn turn<'a>(&self, turns: &'a Semaphore) -> Result<SemaphorePermit<'a>, ApiError> {
+        match tokio::time::timeout_at(self.deadline(), turns.acquire()).await {
             Ok(Ok(turn)) => Ok(turn),
             _ => Err(ProposeError::TooManyRequests.into()),
         }

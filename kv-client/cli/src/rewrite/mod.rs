@@ -107,7 +107,7 @@ impl Session {
         let export = self.client.export(prefix, revision).await?;
         let text = file::write(&export.dump);
         warn_of_leased(export.leased);
-        if text.len() > DUMP_BYTES_MAX {
+        if text.len() > DUMP_BYTES_MAX || !export.dump.fits_one_revision() {
             errln!("warning: this is too much for one import; export longer prefixes, or save a backup");
         }
         print(text)?;

@@ -30,9 +30,8 @@ async fn run(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
     let session = &api.session_of(&head.headers, &head.extensions);
     // Before anything is read: that can be much.
     session.allow(Asked::User).await?;
-    let _turn = api.turn_to_rewrite().await?;
     let missing = |what| Problem::bad_request("bad_query", format!("the query needs {what}"));
-    let query;
+    let (query, _upload);
     let rewrite = match head.uri.path() {
         "/v1/undo" => {
             query = Query::parse(&head.uri, &["revision", "force", "dry_run", "previewed"])?
@@ -57,6 +56,7 @@ async fn run(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
         }
         _ => {
             query = Query::parse(&head.uri, &["prune", "exact", "dry_run", "previewed"])?;
+            _upload = api.turn_to_upload().await?;
             Rewrite::Import {
                 dump: dump(session, body).await?,
                 prune: query.prune,
@@ -68,6 +68,7 @@ async fn run(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
         dry_run: query.dry_run,
         previewed: query.previewed,
     };
+    let _turn = api.turn_to_rewrite().await?;
     Ok(Json(rewrite::run(session, &rewrite, options).await?).into_response())
 }
 

@@ -5,14 +5,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use http::StatusCode;
 use kv_core::{Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, KeyValue, Op, Put, Txn};
-use kv_proto::rewrite::{Change, Data, Report};
+use kv_proto::rewrite::{Change, Data, OPERATION_BYTES, REWRITE_BYTES_MAX, Report};
 
 use crate::api::{errors::ApiError, problem::Problem};
 
-/// Maximum size of a rewrite: the values that it writes, and all keys that it writes or compares. It must fit into an entry of the log.
-pub(super) const REWRITE_BYTES_MAX: usize = 30 << 20;
-/// What each write and each comparison counts besides. Its encoding needs no more.
-pub(super) const OPERATION_BYTES: usize = 24;
 /// Maximum number of keys that a report lists …
 const REPORTED_KEYS_MAX: usize = 100;
 /// … and how much it shows of each key and value.

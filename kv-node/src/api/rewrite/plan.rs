@@ -7,12 +7,12 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{Caller, Error, KeyRange, KeyValue, Range, Request, prefix_end};
-use kv_proto::rewrite::Dump;
+use kv_proto::rewrite::{Dump, OPERATION_BYTES, REWRITE_BYTES_MAX};
 use kv_store::{History, HistoryError, HistoryLimits, Store};
 
 use super::{
     Rewrite,
-    draft::{Draft, OPERATION_BYTES, REWRITE_BYTES_MAX, RewriteError, Scope, Target, quoted},
+    draft::{Draft, RewriteError, Scope, Target, quoted},
 };
 use crate::api::errors::ApiError;
 

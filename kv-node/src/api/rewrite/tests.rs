@@ -4,14 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::{Caller, Command, DeleteRange, LeaseGrant, LeaseRevoke, Put, Range, Response, Txn};
+use kv_proto::rewrite::REWRITE_BYTES_MAX;
 use kv_store::{Options, Store};
 use proptest::{prelude::*, sample::Index, test_runner::RngSeed};
 
-use super::{
-    Rewrite,
-    draft::{REWRITE_BYTES_MAX, RewriteError},
-    plan::plan,
-};
+use super::{Rewrite, draft::RewriteError, plan::plan};
 use crate::format::types::Proposal;
 
 fn apply(store: &Store, command: Command) -> Option<Response> {
