@@ -46,6 +46,9 @@ pub struct BackupInfo {
     pub span: u64,
     /// Whether it needs a key.
     pub is_encrypted: bool,
+    /// A hash of the public keys to which it is encrypted.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    recipients: String,
 }
 
 impl BackupInfo {
@@ -107,7 +110,7 @@ impl Archive {
             Duration::from_millis(now_ms.saturating_sub(last.unix_ms)) >= INTERVAL.min(retention / 2);
         let is_behind = head.header.to.index > last.position.index;
         // After a change of the flags, everything from now on is to be protected by the new ones.
-        let is_due = (is_behind && (is_long || is_old)) || last.is_encrypted == self.recipients.is_empty();
+        let is_due = (is_behind && (is_long || is_old)) || last.recipients != self.recipients.fingerprint;
         Ok((Some(last), is_due))
     }
 
@@ -163,6 +166,7 @@ impl Archive {
             after_hash: head.hash.clone(),
             span: head.header.span,
             is_encrypted,
+            recipients: self.recipients.fingerprint.clone(),
         };
         self.create(&info.info_name(), seal(&info, &[]).0).await?;
         Ok(info)

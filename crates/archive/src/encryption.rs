@@ -1,6 +1,7 @@
 //! Encryption with [age](https://age-encryption.org), so that what a node has written can only be read with a key that it does not have.
 
 use std::{
+    collections::BTreeSet,
     fmt,
     io::{self, Read, Write},
     path::Path,
@@ -20,11 +21,15 @@ pub fn is_encrypted(head: &[u8]) -> bool {
 
 /// Public keys. Without any, nothing is encrypted.
 #[derive(Clone, Default)]
-pub struct Recipients(Vec<Arc<dyn age::Recipient + Send + Sync>>);
+pub struct Recipients {
+    keys: Vec<Arc<dyn age::Recipient + Send + Sync>>,
+    /// A hash of the keys, in any order; empty if there are none.
+    pub(crate) fingerprint: String,
+}
 
 impl fmt::Debug for Recipients {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} public keys", self.0.len())
+        write!(f, "{} public keys", self.keys.len())
     }
 }
 
@@ -49,15 +54,25 @@ impl Recipients {
             };
             Err(ArchiveError::Key(why.to_owned()))
         };
-        let keys = keys.into_iter().map(str::trim).filter(|key| !key.is_empty());
-        let recipients = Recipients(keys.map(parse).collect::<Result<_, _>>()?);
+        let keys: BTreeSet<&str> = keys
+            .into_iter()
+            .map(str::trim)
+            .filter(|key| !key.is_empty())
+            .collect();
+        if keys.is_empty() {
+            return Ok(Recipients::default());
+        }
+        let recipients = Recipients {
+            fingerprint: blake3::hash(keys.iter().copied().collect::<String>().as_bytes()).to_string(),
+            keys: keys.into_iter().map(parse).collect::<Result<_, _>>()?,
+        };
         // Some kinds of keys cannot be mixed.
         recipients.encryptor().map(|_| recipients)
     }
 
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.keys.is_empty()
     }
 
     /// Begins a file.
@@ -68,7 +83,10 @@ impl Recipients {
         if self.is_empty() {
             return Ok(Encryptor(None));
         }
-        let recipients = self.0.iter().map(|recipient| &**recipient as &dyn age::Recipient);
+        let recipients = self
+            .keys
+            .iter()
+            .map(|recipient| &**recipient as &dyn age::Recipient);
         let encryptor = age::Encryptor::with_recipients(recipients)
             .map_err(|error| ArchiveError::Key(error.to_string()))?;
         let output = Output::default();

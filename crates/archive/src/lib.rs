@@ -24,10 +24,12 @@
 //! | `ship`, `backup` | upload segments, and full backups |
 //! | `upkeep` | merging and retention |
 //! | `log`, `restore`, `reached` | read segments in order; the state at a point |
+//! | `digest` | a hash of the keys of a state |
 //! | `successor` | fencing through the archive |
 
 mod backup;
 mod bucket;
+mod digest;
 mod encryption;
 mod error;
 mod log;
@@ -43,11 +45,12 @@ mod upkeep;
 
 pub use backup::BackupInfo;
 pub use bucket::{Archive, is_url};
+pub use digest::Digest;
 pub use encryption::{Encryptor, Identities, Recipients, is_encrypted};
 pub use error::ArchiveError;
 pub use log::LogReader;
 pub use reached::Reached;
-pub use restore::{Digest, Point, Progress, Restored};
+pub use restore::{Point, Progress, Restored};
 pub use segment::{Header, Segment};
 pub use ship::{Cluster, Head, Shipped, Shipper};
 pub use spool::scratch_file;

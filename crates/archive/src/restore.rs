@@ -1,6 +1,6 @@
 //! The state at a point: a full backup, and the changes from there to the point.
 
-use std::{collections::HashMap, fs::File, io::Write, path::Path};
+use std::{fs::File, io::Write, path::Path};
 
 use kv_backup::etcd::{self, Database};
 use kv_core::{Authorship, Position, Record, Revision, SharedMetadata};
@@ -18,6 +18,8 @@ pub enum Point {
     Newest,
     /// The state just before the next revision.
     Revision(i64),
+    /// Like [`Point::Revision`], or the last point before a gap or the end of the archive.
+    UpTo(i64),
     /// The state at a time, in milliseconds since 1970. After the last change, that is the newest one.
     Time(u64),
 }
@@ -27,7 +29,7 @@ impl Point {
     fn bounds(self) -> (i64, u64) {
         match self {
             Point::Newest => (i64::MAX, u64::MAX),
-            Point::Revision(revision) => (revision, u64::MAX),
+            Point::Revision(revision) | Point::UpTo(revision) => (revision, u64::MAX),
             Point::Time(unix_ms) => (i64::MAX, unix_ms),
         }
     }
@@ -139,13 +141,15 @@ impl Archive {
         };
         let obstacle = match self.replay(timeline, &mut restored, point, progress).await {
             Err(damage @ ArchiveError::Damaged { .. }) => Some(damage.to_string()),
-            obstacle => obstacle?,
+            gap => gap?.filter(|_| !matches!(point, Point::UpTo(_))),
         };
         let obstacle = match point {
             // Only changes of leases and users can be behind it.
-            Point::Revision(revision) if revision == restored.reached.revision => None,
+            Point::Revision(revision) | Point::UpTo(revision) if revision == restored.reached.revision => {
+                None
+            }
             Point::Revision(_) => obstacle.or(Some("the archive ends before that revision".to_owned())),
-            Point::Newest | Point::Time(_) => obstacle,
+            Point::Newest | Point::Time(_) | Point::UpTo(_) => obstacle,
         };
         match obstacle {
             Some(why) => Err(ArchiveError::NoPoint(format!(
@@ -287,48 +291,5 @@ impl Restored {
             },
         )?;
         Ok(written.and_then(|()| out.flush())?)
-    }
-}
-
-/// A hash of the keys that exist, with their values, revisions and leases. It does not depend on compaction. Takes about 60 bytes of
-/// memory for each key.
-#[derive(Debug, Default)]
-pub struct Digest(HashMap<[u8; 16], u128>);
-
-impl Digest {
-    /// The digest after these records.
-    ///
-    /// # Errors
-    /// Those of the records.
-    pub fn of<E>(records: impl Iterator<Item = Result<(Revision, Record), E>>) -> Result<Digest, E> {
-        let mut digest = Digest::default();
-        for record in records {
-            digest.add(&record?.1);
-        }
-        Ok(digest)
-    }
-
-    /// Adds the next record.
-    pub fn add(&mut self, record: &Record) {
-        let short = |hash: blake3::Hash| *hash.as_bytes().first_chunk::<16>().expect("a hash has 32 bytes");
-        let key = short(blake3::hash(record.key()));
-        let Record::Put(kv) = record else {
-            self.0.remove(&key);
-            return;
-        };
-        let mut hasher = blake3::Hasher::new();
-        for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
-            hasher.update(&number.to_le_bytes());
-        }
-        let hash = hasher.update(&key).update(&kv.value).finalize();
-        self.0.insert(key, u128::from_le_bytes(short(hash)));
-    }
-
-    /// The number of keys, and the hash.
-    pub fn finish(&self) -> (usize, u128) {
-        (
-            self.0.len(),
-            self.0.values().fold(0, |sum, hash| sum.wrapping_add(*hash)),
-        )
     }
 }

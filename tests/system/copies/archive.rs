@@ -191,6 +191,34 @@ async fn damage_is_named_with_the_last_point_before_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn after_a_change_of_keys_the_new_one_restores_the_newest_point() {
+    let world = World::without_s3();
+    let (url, (_, old), (identity, new)) = (world.url("archive"), world.keys("old"), world.keys("new"));
+    let mut site = world.site("n", 1);
+    site.start(&format!("--archive={url} --encrypt-to={old}")).await;
+    site.has_archived(site.write("a", 1).await).await;
+    site.kill();
+    site.nodes[0].program().arguments.pop();
+    site.start(&format!("--encrypt-to={new}")).await;
+    site.has_archived(site.write("b", 1).await).await;
+    let kept = site.keys_at(0).await;
+    eventually("a second full backup", WITHIN, || async {
+        let listed = timelines(&world, &url);
+        (listed[0]["spans"][0]["backups"] == 2)
+            .then_some(())
+            .ok_or(format!("{listed:?}"))
+    })
+    .await;
+    site.destroy();
+    world.run(&format!(
+        "snapshot restore {url} --data-dir {} --identity {identity}",
+        world.path("n0")
+    ));
+    site.start("").await;
+    assert_eq!(site.keys_at(0).await, kept);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn backups_can_be_at_urls_and_encrypted() {
     let Some(world) = World::with_s3().await else {
         return;

@@ -85,6 +85,33 @@ impl World {
         }
     }
 
+    /// What `archive verify --all` does: no gap is an error, and none is between two backups of a span.
+    async fn drill(&self, timeline: &Timeline) {
+        let (dir, spans) = (
+            tempfile::tempdir().unwrap(),
+            self.archive.spans(timeline).await.unwrap(),
+        );
+        for pair in timeline.backups.windows(2) {
+            let (from, to) = (pair[0].position.revision, pair[1].position.revision);
+            let restored =
+                self.archive
+                    .restore_from(timeline, &pair[0], Point::UpTo(to), dir.path(), &|_, _, _| {});
+            let restored = restored.await.unwrap();
+            let reached = restored.reached.revision;
+            let is_joined = spans
+                .iter()
+                .any(|span| span.first.revision <= from && to <= span.last.revision);
+            assert!(
+                reached == to || !is_joined,
+                "{from} to {to} ends at {reached}: {spans:?}"
+            );
+            assert_eq!(
+                Digest::of(restored.records()).unwrap().finish(),
+                self.source.moments[&reached].keys
+            );
+        }
+    }
+
     /// Checks that every revision that the archive lists is restored exactly, and that the others are either that or refused.
     async fn check(&self, timelines: &[Timeline]) {
         let (dir, spans) = (
@@ -183,6 +210,7 @@ async fn simulate(seed: u64) {
         "{timelines:?}"
     );
     world.check(&timelines).await;
+    world.drill(&timelines[0]).await;
 }
 
 #[tokio::test]

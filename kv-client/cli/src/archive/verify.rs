@@ -34,20 +34,14 @@ impl Drill<'_> {
     pub(super) async fn run(&self, backups: &[BackupInfo]) -> Result<(Reached, Contents), Failure> {
         let (mut expected, mut last) = (None, None);
         for (at, backup) in backups.iter().enumerate() {
-            let point = match backups.get(at + 1) {
-                Some(next) if next.span == backup.span => Point::Revision(next.position.revision),
-                // A gap follows.
-                Some(_) => Point::Revision(backup.position.revision),
-                None => Point::Newest,
-            };
+            let next = backups.get(at + 1).map(|next| next.position.revision);
+            let point = next.map_or(Point::Newest, Point::UpTo);
             let (own, reached, contents) = self.restore(backup, point).await?;
             if let Some(expected) = expected {
                 compare(expected, own, &format!("the full backup {}", backup.name))?;
             }
-            expected = backups
-                .get(at + 1)
-                .filter(|next| next.span == backup.span)
-                .map(|_| contents);
+            // Otherwise a gap is between them.
+            expected = (next == Some(reached.revision)).then_some(contents);
             let (keys, hash, from) = (count(contents.0, "key"), contents.1, backup.position.revision);
             print(format!(
                 "Restored {reached} from the full backup of revision {from}: {keys}, hash {hash:032x}\n"

@@ -1,0 +1,48 @@
+//! Compares the keys of two states, such as those of a restore and of its cluster.
+
+use std::collections::HashMap;
+
+use kv_core::{Record, Revision};
+
+/// A hash of the keys that exist, with their values, revisions and leases. It does not depend on compaction. Takes about 60 bytes of
+/// memory for each key.
+#[derive(Debug, Default)]
+pub struct Digest(HashMap<[u8; 16], u128>);
+
+impl Digest {
+    /// The digest after these records.
+    ///
+    /// # Errors
+    /// Those of the records.
+    pub fn of<E>(records: impl Iterator<Item = Result<(Revision, Record), E>>) -> Result<Digest, E> {
+        let mut digest = Digest::default();
+        for record in records {
+            digest.add(&record?.1);
+        }
+        Ok(digest)
+    }
+
+    /// Adds the next record.
+    pub fn add(&mut self, record: &Record) {
+        let short = |hash: blake3::Hash| *hash.as_bytes().first_chunk::<16>().expect("a hash has 32 bytes");
+        let key = short(blake3::hash(record.key()));
+        let Record::Put(kv) = record else {
+            self.0.remove(&key);
+            return;
+        };
+        let mut hasher = blake3::Hasher::new();
+        for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
+            hasher.update(&number.to_le_bytes());
+        }
+        let hash = hasher.update(&key).update(&kv.value).finalize();
+        self.0.insert(key, u128::from_le_bytes(short(hash)));
+    }
+
+    /// The number of keys, and the hash.
+    pub fn finish(&self) -> (usize, u128) {
+        (
+            self.0.len(),
+            self.0.values().fold(0, |sum, hash| sum.wrapping_add(*hash)),
+        )
+    }
+}
