@@ -130,6 +130,8 @@ impl World {
                 format!("--listen-peer-urls={}", url(first + 2 * n + 1)),
                 format!("--initial-advertise-peer-urls={}", url(first + 2 * n + 1)),
                 format!("--initial-cluster={}", members.join(",")),
+                // Commands that meet an election fail, and a busy machine must not cause one.
+                "--election-timeout=3000".to_owned(),
             ];
             let mut node = Process::prepared(&name, self.dir.path(), flags.into());
             node.program().environment = self.variables();

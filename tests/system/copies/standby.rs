@@ -1,8 +1,11 @@
 use std::{collections::BTreeSet, time::Duration};
 
-use kv_client::Client;
+use futures::{StreamExt, stream};
+use kv_client::{Client, Error};
+use kv_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_client::WatchClient};
 
-use super::{Site, World, put};
+use super::{Site, WITHIN, World, put};
+use crate::harness::eventually;
 
 /// Writes until the cluster refuses because it is a standby. Returns the acknowledged keys.
 async fn write_until_fenced(client: Client, prefix: &str) -> Vec<String> {
@@ -22,6 +25,17 @@ async fn write_until_fenced(client: Client, prefix: &str) -> Vec<String> {
 /// Promotes a standby while the primary is written to, and checks that it has every acknowledged write.
 async fn hand_over(from: &Site<'_>, to: &Site<'_>, prefix: &'static str) {
     let writer = tokio::spawn(write_until_fenced(from.client.clone(), prefix));
+    // Otherwise it could be fenced before its first write.
+    let first = format!("{prefix}0");
+    let is_written = || async {
+        from.keys_at(0)
+            .await
+            .iter()
+            .any(|kv| kv.key == first)
+            .then_some(())
+            .ok_or(String::new())
+    };
+    eventually("the first write", WITHIN, is_written).await;
     let said = to.run("standby promote");
     assert!(said.starts_with("Promoted: "), "{said}");
     let acknowledged = writer.await.unwrap();
@@ -145,4 +159,64 @@ async fn without_force_a_standby_waits_for_a_primary_that_does_not_answer() {
     east.destroy();
     east.start(&format!("--standby-of={}", west.endpoints())).await;
     has_the_same(&east, &west, west.write("b", 1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_primary_renews_leases_and_keeps_watches_that_require_a_leader() {
+    let world = World::without_s3();
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    east.start("").await;
+    east.write("before", 1).await;
+    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    let lease = east.client.lease_grant(600, 0).await.unwrap().id;
+    has_the_same(&west, &east, east.write("a", 1).await).await;
+    let (renew, ask) = (
+        format!("lease keep-alive --once {lease:x}"),
+        format!("lease timetolive {lease:x}"),
+    );
+    world.fails(&west.line(&renew), &["is a standby"]);
+    let mut watches = WatchClient::connect(east.urls[0].clone()).await.unwrap();
+    let request = || {
+        let mut request = tonic::Request::new(stream::pending::<WatchRequest>());
+        request
+            .metadata_mut()
+            .insert("hasleader", "true".parse().unwrap());
+        request
+    };
+    let mut open = watches.watch(request()).await.unwrap().into_inner();
+
+    west.run("standby promote");
+    west.run(&renew);
+    world.fails(&east.line(&renew), &["is a standby"]);
+    world.fails(&east.line(&ask), &["is a standby"]);
+    let ended = tokio::time::timeout(WITHIN, open.next()).await.unwrap();
+    for error in [
+        ended.unwrap().unwrap_err(),
+        watches.watch(request()).await.unwrap_err(),
+    ] {
+        assert!(error.message().contains("is a standby"), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_on_a_standby_learns_that_compaction_has_passed_it() {
+    let world = World::without_s3();
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    east.start("").await;
+    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    has_the_same(&west, &east, east.write("a", 1).await).await;
+    west.kill();
+    east.write("a", 1).await;
+    east.write("a", 1).await;
+    east.run(&format!("compact {}", east.write("b", 1).await));
+    east.kill();
+    west.start("").await;
+    let watch = WatchCreateRequest {
+        key: "a0".into(),
+        ..WatchCreateRequest::default()
+    };
+    let mut watch = west.client.watch(watch).await.unwrap();
+    east.start("").await;
+    let first = tokio::time::timeout(WITHIN, watch.next()).await.unwrap();
+    assert!(matches!(first, Some(Err(Error::Compacted { .. }))), "{first:?}");
 }
