@@ -74,18 +74,7 @@ fn at(unix_ms: i64) -> Option<When> {
 
 fn ago(text: &str) -> Option<Duration> {
     let text = text.strip_suffix("ago").unwrap_or(text).replace(' ', "");
-    with_days(text.strip_prefix('-').unwrap_or(&text))
-}
-
-/// Like [`duration::parse`], with days as well: `7d`, `1d12h`.
-pub fn with_days(text: &str) -> Option<Duration> {
-    let Some((days, rest)) = text.split_once('d') else {
-        return duration::parse(text);
-    };
-    let rest = if rest.is_empty() { "0" } else { rest };
-    let is_number = days.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let days = duration::parse(&format!("{days}h")).filter(|_| is_number)?;
-    days.checked_mul(24)?.checked_add(duration::parse(rest)?)
+    duration::with_days(text.strip_prefix('-').unwrap_or(&text))
 }
 
 fn date_time(unix_ms: u64) -> DateTime<chrono::Utc> {

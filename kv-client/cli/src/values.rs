@@ -57,7 +57,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
 /// Reads a TTL, in seconds.
 pub(crate) fn parse_ttl(text: &str) -> Result<i64, String> {
     kv_process::duration::parse_ttl_s(text)
-        .ok_or_else(|| "expected a duration above 0, such as 30s, 10m or 24h".to_owned())
+        .ok_or_else(|| "expected a duration above 0, such as 30s, 10m, 24h or 7d".to_owned())
 }
 
 /// The longest duration that is accepted: a day. Anything longer is most likely a mistake.

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use kv_archive::{Archive, ArchiveError, Identities, Recipients};
 use kv_client::{Client, Credentials};
-use kv_process::time::with_days;
+use kv_process::duration::with_days;
 
 use super::ConfigError;
 use crate::node::copies::{CopyOptions, upstream::Upstream};

@@ -174,7 +174,7 @@ fn when(name: &str, text: &str) -> Result<When, Problem> {
 
 fn ttl_s(text: &str) -> Result<i64, Problem> {
     kv_process::duration::parse_ttl_s(text)
-        .ok_or_else(|| bad("ttl must be a duration such as 30s or 1h".into()))
+        .ok_or_else(|| bad("ttl must be a duration above 0, such as 30s, 1h or 7d".into()))
 }
 
 fn bad(message: String) -> Problem {
