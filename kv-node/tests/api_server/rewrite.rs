@@ -158,6 +158,7 @@ async fn compacted_history_is_named() {
         .unwrap();
     for target in [
         format!("undo?revision={old}"),
+        format!("undo?revision={oldest}"),
         format!("undo?revision={oldest}&force"),
         format!("revert?key=app/a&to={old}"),
     ] {

@@ -93,6 +93,10 @@ impl Planner<'_> {
         if revision > self.now {
             return Err(Error::FutureRevision.into());
         }
+        // Otherwise a conflict would suggest `force`, which cannot help.
+        if revision <= self.store.compacted() {
+            return Err(Error::Compacted.into());
+        }
         let keys = self.written_at(revision)?;
         // Before any error names a key.
         keys.iter().try_for_each(|key| self.may_read(key))?;
