@@ -42,7 +42,7 @@ pub(super) struct Contents {
 
 /// Reads the JSON of `export`, `etcdctl get -w json` or `consul kv export`.
 pub(super) fn read(text: &str) -> Result<Contents, String> {
-    let why = |error: serde_json::Error| error.to_string();
+    let why = |error: serde_json::Error| explain(&error, text);
     match text.trim_start().chars().next() {
         None => return Err("it is empty".to_owned()),
         Some('[') => return Ok(serde_json::from_str::<Rows<ConsulRow>>(text).map_err(why)?.0),
@@ -69,6 +69,35 @@ pub(super) fn read(text: &str) -> Result<Contents, String> {
     (contents.dump.prefix, contents.dump.revision) = (file.prefix, file.revision);
     contents.is_partial = file.more;
     Ok(contents)
+}
+
+/// Adds the cause to the parser's message, where the line shows it.
+fn explain(error: &serde_json::Error, text: &str) -> String {
+    let line = text
+        .lines()
+        .nth(error.line().saturating_sub(1))
+        .unwrap_or_default();
+    let rest = line.get(error.column().saturating_sub(1)..).unwrap_or_default();
+    let cause = if error.is_syntax() && ["#", "//", "/*"].iter().any(|mark| rest.starts_with(mark)) {
+        ": JSON has no comments"
+    } else if error.is_syntax() && rest.starts_with(['\'', '“', '”', '‘', '’']) {
+        ": JSON needs straight double quotes"
+    } else if !text.trim_start().starts_with(['{', '[']) {
+        ": it does not begin like JSON, with { or ["
+    } else {
+        ""
+    };
+    error
+        .to_string()
+        .replace("expected i64", "expected a whole number")
+        + cause
+}
+
+/// The first line of a file that has this key, as text or in base64.
+pub(super) fn line_of(text: &str, key: &Data) -> Option<usize> {
+    let forms = [json!(key), json!(STANDARD.encode(&key.0))].map(|form| form.to_string());
+    let has_key = |line: &str| forms.iter().any(|form| line.contains(form));
+    Some(text.lines().position(has_key)? + 1)
 }
 
 /// The fields of `export`, and those of etcdctl. Others are most likely mistyped.
@@ -236,6 +265,21 @@ mod tests {
     }
 
     #[test]
+    fn other_formats_are_named_as_not_json() {
+        for text in ["keys:\n  - key: a\n", "true", "a=1\n"] {
+            let error = read(text).unwrap_err();
+            assert!(error.contains("does not begin like JSON"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_line_of_a_key_is_found() {
+        let text = "[\n{\"key\": \"ab\"},\n{\"key\": \"a\"},\n{\"key\": \"Yw==\"}]";
+        let lines = ["a", "c", "d"].map(|key| line_of(text, &Data(key.into())));
+        assert_eq!(lines, [Some(3), Some(4), None]);
+    }
+
+    #[test]
     fn a_bad_file_is_refused_with_its_line() {
         for (row, why) in [
             (r#"{"key": "b", "value": 10}"#, "expected text in quotes"),
@@ -244,7 +288,9 @@ mod tests {
             (r#"{"key": "b", "value": {"base64": "?"}}"#, "invalid base64"),
             (r#"{"key": "a", "value": "2"}"#, "key \"a\" occurs twice"),
             (r#"{"key": "", "value": "2"}"#, "an empty key"),
-            (r#"{"key": “b”, "value": "2"}"#, "expected value"),
+            (r#"{"key": “b”, "value": "2"}"#, "straight double quotes"),
+            ("# the second key", "JSON has no comments"),
+            ("  // the second key", "JSON has no comments"),
         ] {
             let text = format!("{{\"keys\": [\n{{\"key\": \"a\", \"value\": \"1\"}},\n{row}]}}");
             let error = read(&text).unwrap_err();

@@ -24,10 +24,12 @@ use crate::{
     key_args::DelArgs,
     lines::SharedStdin,
     output::print,
+    text::quoted,
 };
 
 /// Keys that `del --dry-run` lists, as many as the preview of a rewrite.
 const LISTED_KEYS: i64 = 100;
+const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 
 impl Session {
     pub(crate) async fn rewrite_command(&self, command: &RewriteCommand) -> Outcome {
@@ -194,13 +196,15 @@ fn read_dump(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result<Dump, F
         true => kv_input::read_from(std::io::stdin().lock(), DUMP_BYTES_MAX),
         false => kv_input::read(path, DUMP_BYTES_MAX),
     };
-    let text = bytes
-        .and_then(|bytes| kv_input::decode(&bytes))
-        .map_err(|error| error.to_string());
     let hint = "import reads the JSON of `export`, `etcdctl get -w json` and `consul kv export`";
-    let mut contents = text
-        .and_then(|text| file::read(&text))
-        .map_err(|why| bad(why, hint))?;
+    let text = match bytes {
+        Ok(bytes) if bytes.starts_with(GZIP_MAGIC) => {
+            return Err(bad("it is compressed".to_owned(), "unpack it with gunzip"));
+        }
+        bytes => bytes.and_then(|bytes| kv_input::decode(&bytes)),
+    };
+    let text = text.map_err(|error| bad(error.to_string(), hint))?;
+    let mut contents = file::read(&text).map_err(|why| bad(why, hint))?;
     contents.dump.prefix = prefix.cloned().map(Data).or(contents.dump.prefix);
     if prune && contents.dump.prefix.is_none() {
         return Err(bad("it names no prefix to prune".to_owned(), "pass --prefix"));
@@ -211,8 +215,28 @@ fn read_dump(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result<Dump, F
             "read them without --limit, or do not prune",
         ));
     }
+    if prune && let Some(why) = key_outside_prefix(&contents.dump, &text) {
+        return Err(bad(why, "correct the key, or do not prune"));
+    }
     warn_of_leased(contents.leased);
     Ok(contents.dump)
+}
+
+/// The node refuses such a key as well, but cannot name its line.
+fn key_outside_prefix(dump: &Dump, text: &str) -> Option<String> {
+    let prefix = &dump.prefix.as_ref()?.0;
+    let key = &dump
+        .keys
+        .iter()
+        .find(|entry| !entry.key.0.starts_with(prefix))?
+        .key;
+    let line = file::line_of(text, key).map(|line| format!(" at line {line}"));
+    Some(format!(
+        "key {}{} does not begin with the prefix that is pruned, {}",
+        quoted(&key.0),
+        line.unwrap_or_default(),
+        quoted(prefix)
+    ))
 }
 
 fn warn_of_leased(keys: usize) {
