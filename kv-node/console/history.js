@@ -123,7 +123,7 @@ function loader(title, load) {
 const smallButton = (title, label, onclick) => h("button", { type: "button", class: "quiet small", "aria-label": label, onclick }, title);
 const restoreButton = (what, onclick) => smallButton("Restore", `Restore ${what}`, onclick);
 
-const clock = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+const clock = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "long" });
 
 function authorOf({ kind, user, lease }) {
   if (lease) return `lease ${lease} expired`;

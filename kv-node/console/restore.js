@@ -1,6 +1,6 @@
 // Undoes a revision, or makes a key or a folder what it was at an earlier one, after a preview.
 
-import { bytesOf, nameOf, percentEncoded, reason, request, text, visible } from "./api.js";
+import { bytesOf, nameOf, percentEncoded, reason, request, visible } from "./api.js";
 import { difference } from "./diff.js";
 import { command, h, keyCount, number } from "./dom.js";
 import { curl, quorate } from "./shell.js";
@@ -95,14 +95,21 @@ export async function undo(app, revision, written, force = false) {
 
 /** Shows what a request would change, and sends it once that is confirmed. Throws if the preview fails. */
 async function rewrite(app, path, { verb, name, explained, unchanged, line }) {
-  const report = await (await request("POST", `${path}&dry_run`)).json();
+  const report = await (await meanwhile("Finding out what would change …", request("POST", `${path}&dry_run`))).json();
   if (report.created + report.updated + report.deleted === 0) {
     await app.ask(`Nothing to ${verb.toLowerCase()}`, report.left_out ? preview(report) : unchanged, [], "Close");
     return false;
   }
   if (!(await app.ask(`${verb} ${name}?`, [explained, preview(report), command(line)].flat(), [], verb))) return false;
-  await app.attempt(() => request("POST", `${path}&previewed=${report.revision}`));
+  await app.attempt(() => meanwhile("Writing …", request("POST", `${path}&previewed=${report.revision}`)));
   return true;
+}
+
+/** Shows a text until a promise is settled. Many keys take seconds. */
+function meanwhile(text, promise) {
+  const note = h("p", { class: "meanwhile", role: "status" }, text);
+  document.body.append(note);
+  return promise.finally(() => note.remove());
 }
 
 /** Asks how far to go back. Only people know whether several deletions were one mistake. */
@@ -128,7 +135,7 @@ function preview({ created, updated, deleted, left_out, changes }) {
 /** The values before and after a change, compared. */
 export function compared({ before, after, cut }) {
   if (typeof before === "string" && before === after && !cut) return [h("p", { class: "soft" }, "The value is the same.")];
-  const values = [before, after].map((data) => (data === undefined ? null : text(bytesOf(data))));
+  const values = [before, after].map((data) => (data === undefined ? null : nameOf(bytesOf(data)) || "(empty)"));
   return [values.some((value) => value !== null) && difference(...values), cut && h("p", { class: "soft" }, "Only the beginning is shown.")].filter(Boolean);
 }
 
