@@ -70,7 +70,7 @@ macro_rules! found {
 found! {
     ack_before_sync 5 "that its log had reported as durable";
     vote_not_synced 234 "has lost a vote that its log had reported as durable";
-    truncate_forgotten 50 "the log is damaged";
+    truncate_forgotten 89 "the log is damaged";
     purge_beyond_durable 199 "does not respond";
     applied_point_lags 0 "the states at entry";
     membership_before_snapshot 32 "the states at entry";
@@ -82,7 +82,7 @@ found! {
     unknown_reported_as_failed 45 "transactions are strictly serializable";
     watch_skips_at_sync 0 "watches are reliable";
     watch_hides_compaction 141 "watches are reliable";
-    lease_ended_by_stale_list 12 "leases never end early";
+    lease_ended_by_stale_list 44 "leases never end early";
     lease_clock_counts_twice 0 "leases never end early";
     lease_renewed_without_quorum 40 "leases never end early";
     lease_renewed_while_expiring 103 "leases never end early";
