@@ -41,6 +41,9 @@ async fn a_destroyed_cluster_comes_back_at_a_chosen_time() {
     ));
     assert_eq!(site.keys_at(0).await.len(), 5 + 2);
     site.has_archived(last + 1).await;
+    for url in [url.clone(), format!("{url}/")] {
+        world.fails(&site.line(&format!("snapshot save {url}")), &["is an archive"]);
+    }
     let verified = site.run(&format!(
         "archive verify {url} --against-cluster --identity {identity}"
     ));

@@ -60,6 +60,17 @@ async fn save(
 /// Uploads a backup once it has been checked, in the directory for temporary files.
 async fn save_at(client: &Client, endpoint: &str, url: &str) -> Result<Checked, Failure> {
     let (object, dir) = (Archive::open(url)?, std::env::temp_dir());
+    // Credentials for backups need not allow a list, so an error does not stop the backup.
+    if object
+        .timelines()
+        .await
+        .is_ok_and(|timelines| !timelines.is_empty())
+    {
+        return Err(Failure::usage(
+            format!("{object} is an archive, which a backup of the same name would hide"),
+            "nothing was saved; choose a URL beside it, such as one that ends in .db",
+        ));
+    }
     if let Some(file) = object.local_path() {
         // The library would let everybody read it.
         return save(client, endpoint, file, progress).await;
