@@ -86,6 +86,16 @@ async fn a_destroyed_cluster_comes_back_at_a_chosen_time() {
         })
         .collect();
     assert_eq!(ends, [(false, Some(last + 1)), (true, Some(chosen + 1))]);
+
+    for (bump, is_too_small) in [(last + 1 - chosen, true), (last + 2 - chosen, false)] {
+        let dir = world.path(&format!("bumped-{bump}"));
+        let output = world.output(&format!(
+            "{restore} {dir} --identity {identity} --bump-revision {bump}"
+        ));
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{said}");
+        assert_eq!(said.contains("a larger --bump-revision"), is_too_small, "{said}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
