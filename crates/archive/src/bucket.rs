@@ -18,10 +18,12 @@ const PART_BYTES: usize = 16 << 20;
 const RANGE_BYTES: u64 = 8 << 20;
 const RANGES: usize = 3;
 
-/// Whether a command line means a URL by this, and not a file.
+/// Whether a command line means a URL by this, and not a file. Tools that normalize paths turn `s3://b` into `s3:/b`.
 pub fn is_url(text: &str) -> bool {
-    let scheme = text.trim().split_once("://").map(|(scheme, _)| scheme);
-    scheme.is_some_and(|scheme| !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+    text.trim().split_once(":/").is_some_and(|(scheme, rest)| {
+        let is_scheme = !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        (is_scheme && rest.starts_with('/')) || ["s3", "gs", "az", "file"].contains(&scheme)
+    })
 }
 
 /// A place in an object store. Clones share the connections.
@@ -261,6 +263,7 @@ mod tests {
             "/var/archive",
             "http://host/a",
             "file://var/archive",
+            "s3:/bucket/a",
             "s3://key:hunter2@bucket",
             "s3://b/a?hunter2",
             "file:///a//b",
@@ -279,5 +282,6 @@ mod tests {
             "var/my archive/0001"
         );
         assert!(is_url("s3://a") && !is_url("backup.db") && !is_url("./a://b"));
+        assert!(is_url("s3:/a") && !is_url("s3:2379") && !is_url("daily:/a"));
     }
 }
