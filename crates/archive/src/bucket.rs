@@ -26,6 +26,11 @@ pub fn is_url(text: &str) -> bool {
     })
 }
 
+/// Whether an entry of `--standby-of` means an archive, and not a member of a cluster.
+pub fn is_archive_url(text: &str) -> bool {
+    is_url(text) && !text.starts_with("http") && !text.starts_with("unix")
+}
+
 /// A place in an object store. Clones share the connections.
 #[derive(Clone)]
 pub struct Archive {

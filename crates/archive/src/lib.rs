@@ -44,7 +44,7 @@ mod timeline;
 mod upkeep;
 
 pub use backup::BackupInfo;
-pub use bucket::{Archive, is_url};
+pub use bucket::{Archive, is_archive_url, is_url};
 pub use digest::Digest;
 pub use encryption::{Encryptor, Identities, Recipients, is_encrypted};
 pub use error::ArchiveError;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kv_archive::is_archive_url;
 use kv_core::{ERA_REVISIONS, Source, StandbyChange};
 use kv_process::{errln, plain::Plain, time};
 use kv_proto::{cluster::duration, copies::Standby};
@@ -95,7 +96,7 @@ impl Session {
             })?;
         }
         if now.source.is_some() {
-            return Err(self.given_up().await?);
+            return Err(self.given_up(*force).await?);
         }
         print(match now.revision / ERA_REVISIONS > before.revision / ERA_REVISIONS {
             true => format!(
@@ -126,7 +127,7 @@ impl Session {
         Ok(report)
     }
 
-    async fn given_up(&self) -> Result<Failure, Failure> {
+    async fn given_up(&self, is_forced: bool) -> Result<Failure, Failure> {
         let report = self
             .standby_report(|report| report.promotion_error.is_some())
             .await?
@@ -135,10 +136,13 @@ impl Session {
             .promotion_error
             .as_deref()
             .unwrap_or("its leader has changed");
-        let hint = format!(
-            "run this again; if the primary is lost, add --force: {}",
-            missing(&report)
-        );
+        let hint = match is_forced {
+            true => "run this again".to_owned(),
+            false => format!(
+                "run this again; if the primary is lost, add --force: {}",
+                missing(&report)
+            ),
+        };
         Ok(Failure::new(
             Exit::Other,
             format!("not promoted: {}", Plain(why)),
@@ -157,6 +161,10 @@ fn missing(standby: &Standby) -> String {
         behind => format!("; it is known to have {behind} more"),
     };
     let since = match standby.complete_unix_ms {
+        // It has all of an archive even if the primary stopped uploading long ago.
+        _ if standby.of.as_deref().is_some_and(is_archive_url) => {
+            ". This cluster knows only what has reached the archive: `archive list` shows the time of its last change".to_owned()
+        }
         Some(unix_ms) => format!(
             ". This cluster last had all that its source had at {}, {} ago",
             time::local(unix_ms),

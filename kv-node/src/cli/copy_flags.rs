@@ -110,18 +110,16 @@ impl CopyFlags {
             .map(|url| url.trim())
             .filter(|url| !url.is_empty())
             .collect();
-        let is_archive =
-            |url: &str| kv_archive::is_url(url) && !url.starts_with("http") && !url.starts_with("unix");
         let invalid = |why: String| ConfigError::Invalid("--standby-of", why);
         match urls[..] {
             [] => Ok(None),
-            [url] if is_archive(url) => {
+            [url] if kv_archive::is_archive_url(url) => {
                 let identities = self.standby_identity.as_deref().map(Identities::load).transpose();
                 let identities = identities.map_err(of("--standby-identity"))?.unwrap_or_default();
                 let archive = Archive::open(url).map_err(of("--standby-of"))?;
                 Ok(Some(Upstream::Archive(archive.decrypting(identities))))
             }
-            _ if urls.iter().any(|url| is_archive(url)) => {
+            _ if urls.iter().any(|url| kv_archive::is_archive_url(url)) => {
                 Err(invalid("an archive must be the only URL".to_owned()))
             }
             _ => {

@@ -122,6 +122,15 @@ async fn a_standby_of_the_archive_takes_over_through_it_and_is_replaced_by_force
     has_the_same(&east, &west, last).await;
     let kept = west.keys_at(last).await;
     west.kill();
+    east.is_standby("following", last).await;
+    world.fails(
+        &east.line("standby promote --force"),
+        &[
+            &format!("after revision {last} will be missing"),
+            "only what has reached the archive",
+            "--yes",
+        ],
+    );
     let said = east.run("standby promote --force --yes");
     assert!(said.starts_with("Promoted by force"), "{said}");
     assert_eq!(east.keys_at(0).await, kept);
