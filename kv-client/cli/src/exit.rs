@@ -221,7 +221,7 @@ fn rejection_hint(code: Code, message: &str) -> &'static str {
         ),
         (
             "is a standby",
-            "it copies another cluster, or has handed over to one: see `status`; --consistency s reads what it has, and `standby promote` or `migrate --cutover` promotes it",
+            "it copies another cluster, or another one has taken over from it: see `status`; --consistency s reads what it has. If it is following, `standby promote` or `migrate --cutover` promotes it",
         ),
         (
             "corrupt cluster",
