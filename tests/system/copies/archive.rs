@@ -48,6 +48,14 @@ async fn a_destroyed_cluster_comes_back_at_a_chosen_time() {
         "archive verify {url} --against-cluster --identity {identity}"
     ));
     assert!(verified.contains("the same hash as the cluster"), "{verified}");
+    let mut other = world.site("other", 1);
+    other.start("").await;
+    for (keys, what) in [(1, "the cluster has revision"), (20, "the cluster differs")] {
+        other.write("other", keys).await;
+        let verify = format!("archive verify {url} --against-cluster --identity {identity}");
+        world.fails(&other.line(&verify), &[what, "timeline 1 is of cluster"]);
+    }
+    other.destroy();
 
     site.destroy();
     site.start("").await;

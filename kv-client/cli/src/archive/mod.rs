@@ -86,11 +86,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: &ArchiveCommand) -> Outcom
     .await?;
     if *against_cluster {
         let client = Client::new(global.config())?;
-        verify::compare(
-            contents,
-            verify::of_cluster(&client, reached.revision).await?,
-            "the cluster",
-        )?;
+        verify::compare_with_cluster(&client, timeline, reached.revision, contents).await?;
     }
     print(format!("Timeline {} can be restored.\n", timeline.number))?;
     Ok(Exit::Ok)

@@ -85,7 +85,7 @@ impl Drill<'_> {
 }
 
 /// Fails unless the restored keys are those of something else.
-pub(super) fn compare(restored: Contents, other: Contents, name: &str) -> Result<(), Failure> {
+fn compare(restored: Contents, other: Contents, name: &str) -> Result<(), Failure> {
     if restored == other {
         return print(format!("It has the same hash as {name}\n"));
     }
@@ -101,8 +101,44 @@ pub(super) fn compare(restored: Contents, other: Contents, name: &str) -> Result
     ))
 }
 
+/// Fails unless a cluster has the restored keys at that revision. One with another ID can, such as a restored one.
+pub(super) async fn compare_with_cluster(
+    client: &Client,
+    timeline: &Timeline,
+    revision: i64,
+    restored: Contents,
+) -> Result<(), Failure> {
+    let any_key = RangeRequest {
+        key: Bytes::from_static(&[0]),
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    let cluster = client.range(any_key).await?.header.unwrap_or_default();
+    let compared = match cluster.revision < revision {
+        true => Err(Failure::new(
+            Exit::Other,
+            format!(
+                "the cluster has revision {}, but the archive has {revision}",
+                cluster.revision
+            ),
+            "if the cluster was restored, wait until `status` says that its archive has a revision",
+        )),
+        false => compare(restored, of_cluster(client, revision).await?, "the cluster"),
+    };
+    compared.map_err(|failure| match timeline.cluster_id() {
+        Some(writer) if writer != cluster.cluster_id => Failure {
+            hint: format!(
+                "check --endpoints and --timeline: this is cluster {:x}, and timeline {} is of cluster {writer:x}",
+                cluster.cluster_id, timeline.number
+            ),
+            ..failure
+        },
+        _ => failure,
+    })
+}
+
 /// The contents of a cluster at a revision.
-pub(super) async fn of_cluster(client: &Client, revision: i64) -> Result<Contents, Failure> {
+async fn of_cluster(client: &Client, revision: i64) -> Result<Contents, Failure> {
     let mut page = RangeRequest {
         key: Bytes::from_static(&[0]),
         range_end: Bytes::from_static(&[0]),
