@@ -44,7 +44,7 @@ pub struct Archive {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Standby {
-    /// `seeding` while it copies a full backup, `following`, `promoting`, `fenced` if it has handed over and follows nothing, `diverged` if
+    /// `seeding` until it has copied a full backup, `following`, `promoting`, `fenced` if it has handed over and follows nothing, `diverged` if
     /// it was replaced by force, or `primary`.
     pub state: String,
     /// `--standby-of`.
@@ -84,12 +84,12 @@ impl Standby {
             "fenced" => format!("has handed over at revision {revision}, and follows nothing"),
             "diverged" => format!("was replaced by force, and has stopped at revision {revision}"),
             state => {
-                let behind = self
-                    .source_revision
-                    .map_or(0, |source| (source - revision).max(0));
+                let behind = self.source_revision.map_or(String::new(), |source| {
+                    format!(" {} behind,", (source - revision).max(0))
+                });
                 let from = if state == "following" { "" } else { " from" };
                 format!(
-                    "{state}{from} {of}: at revision {revision}, {behind} behind, lag {}",
+                    "{state}{from} {of}: at revision {revision},{behind} lag {}",
                     duration(self.lag_ms)
                 )
             }

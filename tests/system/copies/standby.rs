@@ -171,6 +171,21 @@ async fn without_force_a_standby_waits_for_a_primary_that_does_not_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_standby_that_has_never_reached_its_source_does_not_seem_to_follow() {
+    let world = World::without_s3();
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    west.reports("a failure to begin", |copies| {
+        copies.standby.as_ref().is_some_and(|standby| {
+            standby.error.is_some() && standby.state == "seeding" && !standby.in_words().contains("behind")
+        })
+    })
+    .await;
+    east.start("").await;
+    west.is_standby("following", east.write("a", 1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_the_primary_renews_leases_and_keeps_watches_that_require_a_leader() {
     let world = World::without_s3();
     let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));

@@ -81,11 +81,12 @@ impl Term<'_> {
 
     fn report(&self) {
         let (known, mut report) = (self.known.lock().clone(), copies::Standby::default());
+        let has_nothing = known.complete.is_none() && self.node.store().with_state(kv_core::State::is_unused);
         let state = match (self.source(), self.upstream) {
             (Some(source), _) if source.has_diverged() => Some("diverged"),
             (Some(source), None) => source.is_fenced().then_some("fenced"),
             (Some(source), Some(_)) if source.cutover != 0 => Some("promoting"),
-            (Some(_), Some(_)) if self.node.is_seeding() => Some("seeding"),
+            (Some(_), Some(_)) if has_nothing || self.node.is_seeding() => Some("seeding"),
             (Some(_), Some(_)) => Some("following"),
             (None, upstream) => upstream.map(|_| "primary"),
         };
