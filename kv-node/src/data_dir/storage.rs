@@ -167,9 +167,9 @@ pub fn open_store(dir: &Path, cluster_id: u64) -> Result<Store, StorageError> {
 pub(crate) fn open_store_with(dir: &Path, options: kv_store::Options) -> Result<Store, StorageError> {
     match Store::open(dir, options.clone()) {
         Ok(store) => Ok(store),
-        Err(kv_store::OpenError::Damaged { .. }) => {
+        Err(kv_store::OpenError::Damaged { reason, .. }) => {
             let aside = Store::set_aside(dir).map_err(StorageError::SetAside)?;
-            tracing::error!(kept_at = %aside.display(), "the store is damaged: setting it aside and rebuilding it");
+            tracing::error!(reason, kept_at = %aside.display(), "the store is damaged: setting it aside and rebuilding it");
             Ok(Store::open(dir, options)?)
         }
         Err(error) => Err(error.into()),
