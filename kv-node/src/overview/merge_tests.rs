@@ -378,6 +378,19 @@ fn urgent_problems_come_with_a_command_if_one_helps() {
 }
 
 #[test]
+fn a_full_quota_needs_no_defragmentation() {
+    let mut gathered = cluster();
+    gathered.alarms = vec![Alarm {
+        member: "1".to_owned(),
+        kind: "NOSPACE".to_owned(),
+    }];
+    let node = &mut gathered.members[0].latest.as_mut().unwrap().node;
+    (node.free_bytes, node.revision) = (Some(5 << 30), 70);
+    let problem = &merge(&gathered).problems[0];
+    assert_eq!(problem.command.as_deref(), Some("quorate compact 70"));
+}
+
+#[test]
 fn a_damaged_store_is_a_problem() {
     let mut gathered = cluster();
     gathered.members[1].latest.as_mut().unwrap().node.failing = vec!["damage: a wrong checksum".to_owned()];

@@ -328,8 +328,9 @@ fn of_alarm(cluster: &Cluster, alarm: &Alarm) -> Problem {
                 "{name} has used up its quota{}, which counts keys and values before compression. Writes are rejected.",
                 node.map_or(String::new(), |node| format!(" of {}", mib(node.quota_bytes)))
             ),
-            "The alarm ends automatically once there is space. Delete keys, raise --quota-backend-bytes, or discard old revisions and free their space:",
-            node.map(free_space),
+            "The alarm ends automatically once there is space. Delete keys, raise --quota-backend-bytes, or discard old revisions:",
+            // The quota does not count what a defragmentation frees.
+            node.map(|node| format!("quorate compact {}", node.revision)),
         ),
     }
 }
