@@ -10,6 +10,8 @@ mod auth;
 mod autopilot;
 #[path = "cluster/backup.rs"]
 mod backup;
+#[path = "cluster/clocks.rs"]
+mod clocks;
 #[path = "cluster/corruption.rs"]
 mod corruption;
 #[path = "cluster/damage.rs"]

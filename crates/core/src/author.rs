@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bincode::Options;
+use compact_str::CompactString;
 use serde::{Deserialize, Serialize};
 
 use crate::{Caller, Command, NESTING_MAX, Op, Outcome, Response, State, Txn};
@@ -16,16 +17,16 @@ const NAME_BYTES_MAX: usize = 256;
 /// The maximum size of encoded authors.
 const ENCODED_BYTES_MAX: u64 = 64 << 20;
 
-/// Who wrote a revision.
+/// Who wrote a revision. Every write has one on every node, so names of a usual length need no allocation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Author {
     /// A client.
     Client {
         /// Its user; empty if it has not authenticated.
-        user: String,
+        user: CompactString,
         /// Its address, as given to [`Command::sent`].
-        address: String,
+        address: CompactString,
     },
     /// Nobody: a lease has expired, and its keys were deleted.
     Expiry {
@@ -34,6 +35,15 @@ pub enum Author {
     },
     /// A node by itself, such as when it removes a client that has gone from the queue of a lock.
     Node,
+}
+
+/// When and from where a command was sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin<'a> {
+    /// Milliseconds since 1970.
+    pub unix_ms: u64,
+    /// As given to [`Command::sent`].
+    pub address: &'a str,
 }
 
 /// The time and author of a revision.
@@ -143,7 +153,7 @@ impl Command {
     }
 
     /// The time and the address that [`Command::sent`] has added.
-    pub fn origin(&self) -> Option<(u64, &str)> {
+    pub fn origin(&self) -> Option<Origin<'_>> {
         let Command::As { command, .. } = self else {
             return None;
         };
@@ -151,7 +161,10 @@ impl Command {
             Command::As {
                 caller: Caller::User { name, revision },
                 ..
-            } => Some((*revision, name)),
+            } => Some(Origin {
+                unix_ms: *revision,
+                address: name,
+            }),
             _ => None,
         }
     }
@@ -205,11 +218,13 @@ impl State {
 }
 
 impl Attribution<'_> {
-    /// Appends the authors of the revisions that the command has written, if it has an origin.
-    pub fn finish(self, outcome: &Outcome, out: &mut Vec<Authorship>) {
-        let Some((unix_ms, address)) = self.command.origin() else {
-            return;
-        };
+    /// Appends the authors of the revisions that the command has written.
+    pub fn finish(
+        self,
+        Origin { unix_ms, address }: Origin<'_>,
+        outcome: &Outcome,
+        out: &mut Vec<Authorship>,
+    ) {
         let mut revisions = self.revision + 1..=outcome.revision;
         let of = |(revision, author)| Authorship {
             revision,
@@ -236,9 +251,9 @@ impl Attribution<'_> {
     }
 }
 
-fn shortened(text: &str) -> String {
+fn shortened(text: &str) -> CompactString {
     let fits = |end: &usize| text.is_char_boundary(*end);
-    text[..(0..=text.len().min(NAME_BYTES_MAX)).rfind(fits).unwrap_or(0)].to_owned()
+    text[..(0..=text.len().min(NAME_BYTES_MAX)).rfind(fits).unwrap_or(0)].into()
 }
 
 #[cfg(test)]
@@ -261,7 +276,9 @@ mod tests {
     fn authors_of(state: &mut State, command: &Command) -> Vec<(i64, u64, Author)> {
         let (attribution, mut out) = (state.attribute(command), Vec::new());
         let outcome = state.apply(&Nothing, command, &mut Effects::default()).unwrap();
-        attribution.finish(&outcome, &mut out);
+        if let Some(origin) = command.origin() {
+            attribution.finish(origin, &outcome, &mut out);
+        }
         out.into_iter()
             .map(|one| (one.revision, one.unix_ms, one.author))
             .collect()
@@ -277,8 +294,8 @@ mod tests {
 
     fn client(user: &str) -> Author {
         Author::Client {
-            user: user.to_owned(),
-            address: "10.0.0.1".to_owned(),
+            user: user.into(),
+            address: "10.0.0.1".into(),
         }
     }
 
@@ -325,7 +342,13 @@ mod tests {
     fn an_origin_is_no_caller() {
         let mut command = put("a", 0).sent(Caller::Anonymous, 7, "root".into());
         command.set_time(8);
-        assert_eq!(command.origin(), Some((8, "root")));
+        assert_eq!(
+            command.origin(),
+            Some(Origin {
+                unix_ms: 8,
+                address: "root"
+            })
+        );
         assert_eq!(command.split(), (&Caller::Anonymous, &put("a", 0)));
     }
 

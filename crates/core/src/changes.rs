@@ -67,7 +67,7 @@ impl MetadataStep {
         });
         let step = MetadataStep {
             at,
-            unix_ms: command.origin().map_or(0, |(unix_ms, _)| unix_ms),
+            unix_ms: command.origin().map_or(0, |origin| origin.unix_ms),
             is_complete: false,
             entries: entries.collect(),
         };

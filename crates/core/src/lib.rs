@@ -86,7 +86,7 @@ pub use auth::{
     Auth, AuthCommand, AuthError, AuthMetadata, AuthMetadataKey, Caller, PasswordHash, Permission,
     PermissionKind, PermissionRange, Secret, Settings, User,
 };
-pub use author::{Attribution, Author, Authorship};
+pub use author::{Attribution, Author, Authorship, Origin};
 pub use changes::{Changes, MetadataStep, Parts, Position, SharedMetadata};
 pub use command::{
     Alarm, AlarmChange, AlarmKind, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::{
-    Authorship, Command, Effects, KeyValue, MetadataStep, Outcome, Position, Record, Revision, Values,
+    Authorship, Command, Effects, KeyValue, MetadataStep, Origin, Outcome, Position, Record, Revision, Values,
 };
 
 use crate::{
@@ -53,14 +53,33 @@ impl Values for CurrentValues<'_> {
     }
 }
 
-/// The authors of the records that a standby copies, by the index of their entry.
-pub type CopiedAuthors = BTreeMap<u64, Vec<Authorship>>;
+/// Where the authors of an entry's revisions come from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Provenance<'a> {
+    /// From [`Command::origin`]. Without one, they are unknown.
+    InCommand,
+    /// From this origin, which was taken out of a command that only writes keys.
+    Sent(Origin<'a>),
+    /// A standby has copied them with the records.
+    Copied(Vec<Authorship>),
+}
+
+impl<'a> Provenance<'a> {
+    /// The origin of the command that it belongs to.
+    pub fn origin(&self, command: &'a Command) -> Option<Origin<'a>> {
+        match self {
+            Provenance::Sent(origin) => Some(*origin),
+            Provenance::InCommand | Provenance::Copied(_) => command.origin(),
+        }
+    }
+}
 
 /// Applies entries to a generation. No other thread may do so at the same time.
 pub(crate) fn apply(
     live: &Live,
     entries: &[Entry],
-    copied: &CopiedAuthors,
+    provenances: &[Provenance<'_>],
     raft: Bytes,
 ) -> Result<Applied, StoreFault> {
     let Some(&(last, _)) = entries.last() else {
@@ -78,10 +97,9 @@ pub(crate) fn apply(
     let (mut written, mut effects) = (Effects::default(), Effects::default());
     let (mut outcomes, mut authors) = (Vec::with_capacity(entries.len()), Vec::new());
     let mut core = live.core.write();
-    for (index, command) in entries
-        .iter()
-        .filter_map(|(index, command)| Some((*index, command.as_ref()?)))
-    {
+    for (place, &(index, ref command)) in entries.iter().enumerate() {
+        let Some(command) = command else { continue };
+        let provenance = provenances.get(place).unwrap_or(&Provenance::InCommand);
         let values = CurrentValues {
             live,
             fetched: &fetched,
@@ -90,13 +108,13 @@ pub(crate) fn apply(
         let (attribution, before) = (core.state.attribute(command), core.state.revision());
         match core.state.apply(&values, command, &mut effects) {
             Ok(outcome) => {
-                attribution.finish(&outcome, &mut authors);
-                let (revision, given) = (outcome.revision, copied.get(&index).into_iter().flatten());
-                authors.extend(
-                    given
-                        .filter(|one| (before + 1..=revision).contains(&one.revision))
-                        .cloned(),
-                );
+                let revision = outcome.revision;
+                if let Provenance::Copied(given) = provenance {
+                    let is_written = |one: &&Authorship| (before + 1..=revision).contains(&one.revision);
+                    authors.extend(given.iter().filter(is_written).cloned());
+                } else if let Some(origin) = provenance.origin(command) {
+                    attribution.finish(origin, &outcome, &mut authors);
+                }
                 if let Some(step) = MetadataStep::of(Position { revision, index }, command, &effects.metadata)
                 {
                     core.journal.push(step);

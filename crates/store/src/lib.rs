@@ -54,7 +54,7 @@ mod times;
 mod upkeep;
 mod writer;
 
-pub use apply::{Applied, CopiedAuthors, Entry};
+pub use apply::{Applied, Entry, Provenance};
 pub use engine::{
     Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size, SledEngine, SledOptions, ValueLog,
 };

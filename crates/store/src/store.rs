@@ -17,7 +17,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{
     AppliedPoint, Loaded,
-    apply::{self, Applied, CopiedAuthors, CurrentValues, Entry},
+    apply::{self, Applied, CurrentValues, Entry, Provenance},
     engine::Size,
     error::{OpenError, ReadError, StoreFault},
     home::{self, Home, open_error},
@@ -254,10 +254,10 @@ impl Store {
     /// If two threads apply at once, or if the entries do not follow the last applied one: either would make
     /// this node's state differ from that of the others.
     pub fn apply(&self, entries: &[Entry], raft: Bytes) -> Result<Applied, StoreFault> {
-        self.apply_with(entries, &CopiedAuthors::new(), raft)
+        self.apply_with(entries, &[], raft)
     }
 
-    /// Like [`Store::apply`], for a standby that keeps the authors of what it copies.
+    /// Like [`Store::apply`], with the provenance of each entry.
     ///
     /// # Errors
     /// As [`Store::apply`].
@@ -267,12 +267,12 @@ impl Store {
     pub fn apply_with(
         &self,
         entries: &[Entry],
-        authors: &CopiedAuthors,
+        provenances: &[Provenance<'_>],
         raft: Bytes,
     ) -> Result<Applied, StoreFault> {
         let applier = self.inner.applier.try_lock();
         assert!(applier.is_some(), "two threads apply entries at once");
-        apply::apply(&self.live(), entries, authors, raft).inspect_err(|fault| {
+        apply::apply(&self.live(), entries, provenances, raft).inspect_err(|fault| {
             // Here, because a node applies entries while it starts: every start would end at the same one.
             if matches!(fault, StoreFault::Damaged(_)) {
                 self.distrust();

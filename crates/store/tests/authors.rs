@@ -30,8 +30,8 @@ fn expected(revisions: RangeInclusive<i64>) -> Vec<Authorship> {
         revision,
         unix_ms: START_MS + 10 * revision.cast_unsigned(),
         author: Author::Client {
-            user: String::new(),
-            address: format!("10.0.0.{}", revision % 10),
+            user: "".into(),
+            address: format!("10.0.0.{}", revision % 10).into(),
         },
     };
     revisions.map(of).collect()

@@ -107,7 +107,7 @@ impl<'a> Account<'a> {
             _ => None,
         };
         self.count(key, true);
-        PendingWrite(Some((self, purpose, command)))
+        PendingWrite(self.node.audit().map(|_| (self, purpose, command)))
     }
 }
 

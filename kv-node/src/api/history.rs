@@ -144,7 +144,7 @@ fn author(authorship: Option<Authorship>, with_addresses: bool) -> history::Auth
     let mut shown = history::Author::default();
     let kind = match authorship.map(|known| known.author) {
         Some(Author::Client { user, address }) => {
-            shown.user = Some(user).filter(|user| !user.is_empty());
+            shown.user = Some(user.into_string()).filter(|user| !user.is_empty());
             let mut addresses = address
                 .split_whitespace()
                 .filter(|_| with_addresses)

@@ -39,7 +39,7 @@ use serde::{Serialize, de::DeserializeOwned};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use frame::repaired;
 pub(crate) use frame::{FormatError, MAX_FRAME_BYTES};
-pub(crate) use put::{decode_authors, decode_command, encode_copy};
+pub(crate) use put::{decode_command, decode_whole_command, encode_copy};
 
 /// The maximum size of an entry in the log, so that it also fits into a message to a follower.
 pub(crate) const MAX_ENTRY_BYTES: usize = MAX_FRAME_BYTES / 2;

@@ -1,7 +1,8 @@
 //! Reads commands from the log, without copying the values of puts.
 
 use bytes::Bytes;
-use kv_core::{Authorship, Caller, Command, Compare, DeleteRange, Op, Put, Range, Txn};
+use kv_core::{Authorship, Caller, Command, Compare, DeleteRange, Op, Origin, Put, Range, Txn};
+use kv_store::Provenance;
 use serde::Deserialize;
 
 use super::{FormatError, Record, frame};
@@ -10,6 +11,8 @@ use super::{FormatError, Record, frame};
 const AS: u8 = 5;
 /// The version of a frame with authors before its command. Only a cluster whose members all run this release writes it.
 const WITH_AUTHORS: u8 = 2;
+/// The number of [`Caller::User`], as which an origin is encoded.
+const USER: u8 = 2;
 
 /// The first variants of [`Command`].
 #[derive(Deserialize)]
@@ -88,32 +91,47 @@ impl TxnView<'_> {
     }
 }
 
-/// Reads a command. The key and value of a put share the memory of the frame. In a transaction, they only do if the value
-/// is most of the frame: otherwise a watcher that keeps one event would keep all operations in memory.
+/// Reads a command as it is applied. The key and value of a put share the memory of the frame. In a transaction, they only do if
+/// the value is most of the frame: otherwise a watcher that keeps one event would keep all operations in memory.
+///
+/// The origin of a write stays in the frame as well. Inside the command, it would cost three allocations on every node.
 ///
 /// # Errors
 /// See [`FormatError`].
-pub(crate) fn decode_command(frame: &Bytes) -> Result<Command, FormatError> {
+pub(crate) fn decode_command(frame: &Bytes) -> Result<(Command, Provenance<'_>), FormatError> {
     let (version, body) = frame::open(frame)?;
-    let by = |caller, command| Command::As {
-        caller,
-        command: Box::new(command),
-    };
-    let shared = match (version, body) {
-        // With its origin, see `Command::sent`.
-        (1, [AS, sent @ ..]) => match frame::read::<(Caller, u8, Caller, WriteView<'_>)>(sent) {
-            Ok((caller, AS, origin, write)) => Some(by(caller, by(origin, write.into_command(frame)))),
-            _ => None,
-        },
-        (1, _) => frame::read::<WriteView<'_>>(body)
-            .ok()
-            .map(|write| write.into_command(frame)),
-        _ => None,
-    };
-    match (shared, version) {
-        (Some(command), _) => Ok(command),
-        (None, WITH_AUTHORS) => frame::read::<(Vec<Authorship>, Command)>(body).map(|(_, command)| command),
-        (None, _) => Command::from_body(version, body),
+    match (version, body) {
+        // See `Command::sent`.
+        (1, [AS, sent @ ..]) => {
+            if let Ok((caller, AS, USER, address, unix_ms, write)) =
+                frame::read::<(Caller, u8, u8, &str, u64, WriteView<'_>)>(sent)
+            {
+                let origin = Origin { unix_ms, address };
+                return Ok((write.into_command(frame).by(caller), Provenance::Sent(origin)));
+            }
+        }
+        (1, _) => {
+            if let Ok(write) = frame::read::<WriteView<'_>>(body) {
+                return Ok((write.into_command(frame), Provenance::InCommand));
+            }
+        }
+        (WITH_AUTHORS, _) => {
+            let (authors, command) = frame::read(body)?;
+            return Ok((command, Provenance::Copied(authors)));
+        }
+        _ => {}
+    }
+    Ok((Command::from_body(version, body)?, Provenance::InCommand))
+}
+
+/// Reads a command as it was encoded, with its origin inside.
+///
+/// # Errors
+/// See [`FormatError`].
+pub(crate) fn decode_whole_command(frame: &Bytes) -> Result<Command, FormatError> {
+    match decode_command(frame)? {
+        (_, Provenance::Sent(_)) => super::decode(frame),
+        (command, _) => Ok(command),
     }
 }
 
@@ -125,17 +143,6 @@ pub(crate) fn encode_copy(command: &Command, authors: &[Authorship]) -> Result<B
     frame::seal(WITH_AUTHORS, &(authors, command))
 }
 
-/// The authors that [`encode_copy`] has added to a command.
-///
-/// # Errors
-/// See [`FormatError`].
-pub(crate) fn decode_authors(frame: &Bytes) -> Result<Vec<Authorship>, FormatError> {
-    if frame.first() != Some(&WITH_AUTHORS) {
-        return Ok(Vec::new());
-    }
-    frame::read::<(Vec<Authorship>, Command)>(frame::open(frame)?.1).map(|(authors, _)| authors)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -145,9 +152,33 @@ mod tests {
     fn every_command_comes_back() {
         for (name, command) in samples::commands() {
             let frame = encode(&command).unwrap();
-            assert_eq!(decode_command(&frame).unwrap(), command, "{name}");
+            assert_eq!(decode_whole_command(&frame).unwrap(), command, "{name}");
             let sent = command.sent(Caller::Anonymous, 1 << 40, "10.0.0.1".into());
-            assert_eq!(decode_command(&encode(&sent).unwrap()).unwrap(), sent, "{name}");
+            assert_eq!(
+                decode_whole_command(&encode(&sent).unwrap()).unwrap(),
+                sent,
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_command_that_is_taken_apart_keeps_its_caller_and_origin() {
+        let ada = Caller::User {
+            name: "ada".into(),
+            revision: 3,
+        };
+        for (name, command) in samples::commands() {
+            for caller in [Caller::Anonymous, Caller::Node, ada.clone()] {
+                let sent = command.bare().clone().sent(caller, 1 << 40, "10.0.0.1".into());
+                let frame = encode(&sent).unwrap();
+                let (decoded, provenance) = decode_command(&frame).unwrap();
+                assert_eq!(decoded.split(), sent.split(), "{name}");
+                assert_eq!(provenance.origin(&decoded), sent.origin(), "{name}");
+                if matches!(sent.bare(), Command::Put(_)) {
+                    assert!(matches!(provenance, Provenance::Sent(_)), "{name}");
+                }
+            }
         }
     }
 
@@ -159,13 +190,15 @@ mod tests {
             unix_ms: 1 << 40,
             author,
         };
-        let (user, address) = ("ada".to_owned(), "10.0.0.1".to_owned());
+        let (user, address) = ("ada".into(), "10.0.0.1".into());
         let authors = [author(2, kv_core::Author::Client { user, address })];
         let frame = encode_copy(&command, &authors).unwrap();
         let kept = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/src/format/golden/copy.txt")).unwrap();
         assert_eq!(format!("{frame:x}"), String::from_utf8_lossy(&kept).trim());
-        assert_eq!(decode_command(&frame).unwrap(), command);
-        assert_eq!(decode_authors(&frame).unwrap(), authors);
+        assert_eq!(
+            decode_command(&frame).unwrap(),
+            (command, Provenance::Copied(authors.into()))
+        );
     }
 
     #[test]
@@ -189,8 +222,8 @@ mod tests {
         });
         let command = command.sent(Caller::Anonymous, 1, "10.0.0.1".into());
         let frame = encode(&command).unwrap();
-        let decoded = decode_command(&frame).unwrap();
-        assert_eq!(decoded, command);
+        let (decoded, _) = decode_command(&frame).unwrap();
+        assert_eq!(&decoded, command.bare());
         let is_shared =
             |op: &Op| matches!(op, Op::Put(put) if frame.as_ptr_range().contains(&put.value.as_ptr()));
         let Command::Txn(txn) = decoded.bare() else {

@@ -30,7 +30,7 @@ const FRAMES: [fn(&[u8]) -> bool; 15] = [
     |frame| with(frame, |_: VoteResponse<TypeConfig>| {}),
     |frame| with(frame, |_: SnapshotResponse<TypeConfig>| {}),
     |frame| with(frame, |_: Attempt| {}),
-    |frame| with_shared(frame, format::decode_command, |command| apply(&command)),
+    |frame| with_shared(frame, format::decode_whole_command, |command| apply(&command)),
     |frame| with(frame, |_: RaftPoint| {}),
     |frame| with(frame, |_: Vote| {}),
     |frame| with(frame, |_: SnapshotHeader| {}),

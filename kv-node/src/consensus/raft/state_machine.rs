@@ -7,10 +7,10 @@ use std::{io, ops::Deref, sync::Arc, time::Duration};
 
 use futures::{FutureExt, Stream, StreamExt};
 use kv_core::{Command, Record, Revision, Source, State};
-use kv_store::{CopiedAuthors, PreparedSnapshot, SnapshotView, Store, StoreFault};
+use kv_store::{PreparedSnapshot, Provenance, SnapshotView, Store, StoreFault};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
-    storage::{ApplyResponder, EntryResponder, RaftStateMachine},
+    storage::{EntryResponder, RaftStateMachine},
 };
 use tokio::{sync::watch, time::Instant};
 
@@ -146,35 +146,34 @@ impl StateMachine {
     }
 
     async fn apply_batch(&mut self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
-        let (mut entries, mut responders) =
+        let (mut entries, mut provenances) =
             (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
-        let (mut stamped, mut authors) = (None, CopiedAuthors::new());
-        for (entry, responder) in batch {
-            let command = match &entry.payload {
-                EntryPayload::Blank => None,
+        let mut stamped = None;
+        for (entry, _) in &batch {
+            let (command, provenance) = match &entry.payload {
+                EntryPayload::Blank => (None, Provenance::InCommand),
                 EntryPayload::Normal(proposal) => {
-                    let copied = format::decode_authors(&proposal.encoded)?;
-                    authors.extend((!copied.is_empty()).then_some((entry.log_id.index, copied)));
-                    Some(proposal.command()?)
+                    let (command, provenance) = format::decode_command(&proposal.encoded)?;
+                    (Some(command), provenance)
                 }
                 EntryPayload::Membership(membership) => {
                     self.point.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
-                    None
+                    (None, Provenance::InCommand)
                 }
             };
             self.point.last_applied = Some(entry.log_id);
             if command.as_ref().is_some_and(Command::is_stamped) {
                 stamped = Some(self.term());
             }
-            responders.push((responder, command.is_some()));
+            provenances.push(provenance);
             entries.push((entry.log_id.index, command));
         }
         let last = self.point.last_applied.map_or(0, |id| id.index);
         self.instruments.reached(Stage::Committed, last);
-        let kv_store::Applied { outcomes, records } = self.store_batch(&entries, &authors).await?;
+        let kv_store::Applied { outcomes, records } = self.store_batch(&entries, &provenances).await?;
         assert_eq!(
             outcomes.len(),
-            responders.iter().filter(|(_, command)| *command).count()
+            entries.iter().filter(|(_, command)| command.is_some()).count()
         );
         if let Some(term) = stamped {
             self.clock.stamped(term, self.store.with_state(State::clock_ms));
@@ -196,19 +195,19 @@ impl StateMachine {
             let keys = records.iter().map(|(_, record)| record.key().as_ref());
             self.instruments.keys().written(keys);
         }
-        respond(responders, outcomes);
+        respond(batch, outcomes);
         Ok(())
     }
 
     async fn store_batch(
         &self,
         entries: &[kv_store::Entry],
-        authors: &CopiedAuthors,
+        provenances: &[Provenance<'_>],
     ) -> io::Result<kv_store::Applied> {
         let raft = format::encode(&self.point)?;
         let began = Instant::now();
         loop {
-            let apply = || self.store.apply_with(entries, authors, raft.clone());
+            let apply = || self.store.apply_with(entries, provenances, raft.clone());
             // `block_in_place` wakes another thread, so it is only used if the store may block on the disk.
             let applied = if self.store.apply_may_block(entries) {
                 block_in_place(apply)
@@ -240,9 +239,10 @@ fn bytes_of((entry, _): &EntryResponder<TypeConfig>) -> usize {
     }
 }
 
-fn respond(responders: Vec<(Option<ApplyResponder<TypeConfig>>, bool)>, outcomes: Vec<kv_core::Outcome>) {
+fn respond(batch: Vec<EntryResponder<TypeConfig>>, outcomes: Vec<kv_core::Outcome>) {
     let mut outcomes = outcomes.into_iter();
-    for (responder, is_command) in responders {
+    for (entry, responder) in batch {
+        let is_command = matches!(entry.payload, EntryPayload::Normal(_));
         let outcome = if is_command { outcomes.next() } else { None };
         if let Some(responder) = responder {
             responder.send(EntryOutcome(outcome));

@@ -113,10 +113,10 @@ impl Proposer {
             .try_acquire()
             .map_err(|_| ProposeError::TooManyRequests)?;
         let proposal = Proposal::new(command).map_err(|_| ProposeError::TooLarge)?;
-        let proposal = &proposal;
+        let (proposal, sent_ms) = (&proposal, command.origin().map(|origin| origin.unix_ms));
         let attempt = |leader| async move {
             let attempt = match leader {
-                Leader::Here => self.here(proposal.clone(), command, deadline).await,
+                Leader::Here => self.here(proposal.clone(), command, sent_ms, deadline).await,
                 Leader::There(id, member) => {
                     self.forwarder
                         .forward(id, &member, proposal.encoded.clone(), deadline)
@@ -193,9 +193,15 @@ impl Proposer {
         }
     }
 
-    /// Proposes to this node's own Raft, which refuses unless this node leads with a quorum.
-    async fn here(&self, proposal: Proposal, command: &Command, deadline: Instant) -> Attempt {
-        let Some(proposal) = self.on_time(proposal, command).filter(Proposal::fits_log) else {
+    /// Proposes to this node's own Raft, which refuses unless this node leads with a quorum. `sent_ms` is the time in the proposal.
+    async fn here(
+        &self,
+        proposal: Proposal,
+        command: &Command,
+        sent_ms: Option<u64>,
+        deadline: Instant,
+    ) -> Attempt {
+        let Some(proposal) = self.on_time(proposal, sent_ms).filter(Proposal::fits_log) else {
             return Attempt::Failed(ProposeError::TooLarge);
         };
         if command.grows() && self.space.is_exhausted() {
@@ -224,14 +230,13 @@ impl Proposer {
         }
     }
 
-    /// The proposal of a command, with a time that agrees with this node's clock. `None` if that makes it too large.
-    fn on_time(&self, proposal: Proposal, command: &Command) -> Option<Proposal> {
+    /// The proposal, with a time that agrees with this node's clock. `None` if that makes it too large.
+    fn on_time(&self, proposal: Proposal, sent_ms: Option<u64>) -> Option<Proposal> {
         let now_ms = now_ms(&self.unix_time);
-        let is_off = |(unix_ms, _): (u64, &str)| unix_ms.abs_diff(now_ms) > TIME_TOLERANCE_MS;
-        if !command.origin().is_some_and(is_off) {
+        if sent_ms.is_none_or(|sent_ms| sent_ms.abs_diff(now_ms) <= TIME_TOLERANCE_MS) {
             return Some(proposal);
         }
-        let mut command = command.clone();
+        let mut command = proposal.command().ok()?;
         command.set_time(now_ms);
         Proposal::new(&command).ok()
     }
@@ -242,7 +247,8 @@ impl Proposer {
         }
         let term = self.leadership.own_term().ok_or(SubmitError::NotLeader)?;
         let stamp = self.clock.stamp(term).ok_or(SubmitError::NotLeader)?;
-        let mut command = command.clone();
+        // Only the proposal has the corrected time.
+        let mut command = proposal.command().map_err(|_| SubmitError::NotLeader)?;
         command.stamp(stamp);
         let proposal = Proposal::new(&command).map_err(|_| SubmitError::NotLeader)?;
         self.submitter.submit_in_term(proposal, term).await
@@ -269,15 +275,17 @@ impl Proposer {
             };
             // A command that cannot be decoded must not reach the log, because every node would stop when applying
             // it.
-            let proposal = Proposal { encoded };
-            let command = match proposal.command() {
-                Ok(command) => command,
+            let (command, sent_ms) = match format::decode_command(&encoded) {
+                Ok((command, provenance)) => {
+                    let sent_ms = provenance.origin(&command).map(|origin| origin.unix_ms);
+                    (command, sent_ms)
+                }
                 Err(error) => {
                     tracing::warn!(%error, "cannot decode a command forwarded by another node");
                     return Attempt::Failed(ProposeError::NotUnderstood);
                 }
             };
-            self.here(proposal, &command, deadline).await
+            self.here(Proposal { encoded }, &command, sent_ms, deadline).await
         });
         futures::future::join_all(attempts).await
     }

@@ -71,7 +71,7 @@ impl Proposal {
     /// If the bytes are not a command that this release knows. That is a bug, because only valid commands are
     /// proposed.
     pub fn command(&self) -> Result<Command, FormatError> {
-        format::decode_command(&self.encoded)
+        format::decode_whole_command(&self.encoded)
     }
 }
 

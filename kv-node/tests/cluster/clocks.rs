@@ -1,0 +1,51 @@
+//! The times of writes follow the leader's clock, whichever node receives them.
+
+use std::sync::Arc;
+
+use kv_core::{LeaseGrant, Position};
+
+use super::*;
+
+const LEADER_MS: u64 = 1_800_000_000_000;
+const DAY_MS: u64 = 24 * 3600 * 1000;
+
+fn stopped_at(unix_ms: u64) -> Env {
+    Env {
+        unix_time: Arc::new(move || Duration::from_millis(unix_ms)),
+        ..Env::real()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_corrects_the_time_of_a_follower() {
+    let root = tempfile::tempdir().unwrap();
+    let machines = ["n0", "n1"].map(|name| Machine::new(root.path(), name));
+    let alone = machines[0].config("n0", static_list(&machines[..1]));
+    let leader = start_in(stopped_at(LEADER_MS), alone).await;
+    let never_leads = Config {
+        election_timeout_ms: 50_000,
+        ..machines[1].config("n1", dynamic(&machines[..1], 1))
+    };
+    let follower = start_in(stopped_at(LEADER_MS + DAY_MS), never_leads).await;
+    follower.put("first", "").await;
+    let store = follower.node.store();
+    let from = Position {
+        revision: store.revision(),
+        index: store.applied().unwrap().index,
+    };
+
+    follower.put("second", "").await;
+    let grant = LeaseGrant {
+        id: 1,
+        ttl_s: 600,
+        now_ms: 0,
+    };
+    follower.ask(Command::LeaseGrant(grant)).await;
+
+    let mut changes = store.changes(from, 1 << 20).unwrap();
+    assert_eq!(changes.time_of(from.revision + 1), Some(LEADER_MS));
+    changes.end_at(i64::MAX, LEADER_MS);
+    assert_eq!(changes.metadata.len(), 1, "a restore to that time has the lease");
+    follower.stop().await;
+    leader.stop().await;
+}
