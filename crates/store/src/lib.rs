@@ -20,6 +20,7 @@ mod planted;
 mod apply;
 mod authors;
 mod block;
+mod bulk;
 mod changes;
 mod codec;
 mod compression;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv_core::{Caller, Error, KeyLookup, KeyValue, Plan, Range};
+use kv_core::{Caller, Error, KeyLookup, KeyValue, Plan, Range, Revision};
 
 use crate::{
     Store,
@@ -38,6 +38,11 @@ impl RangePieces {
     /// How much memory all pieces take together.
     pub fn memory_bytes(&self) -> usize {
         self.plan.memory_bytes()
+    }
+
+    /// Where the values are, for [`Store::puts_at`].
+    pub fn places(&self) -> &[Revision] {
+        self.plan.revisions()
     }
 
     /// Whether everything has been fetched.

@@ -16,6 +16,8 @@ use crate::{error::StoreFault, live::Live};
 
 /// Maximum number of values prefetched per call.
 const VALUES_MAX: usize = 4096;
+/// A transaction with more operations, such as that of an undo, takes more than a millisecond.
+const QUICK_OPERATIONS_MAX: usize = 2048;
 
 /// The values that `commands` will need, if they are in the engine now.
 pub(crate) fn prefetch<'a>(
@@ -76,11 +78,11 @@ fn planned<'a>(state: &State, commands: impl Iterator<Item = &'a Command>) -> Ve
     revisions
 }
 
-/// Whether a command may take long to apply, because it needs values or deletes an unknown number of keys.
+/// Whether a command may take long to apply, because it needs values, or writes many keys or an unknown number.
 pub(crate) fn may_take_long(state: &State, command: &Command) -> bool {
     match command.bare() {
         Command::DeleteRange(delete) if !delete.range_end.is_empty() => return true,
-        Command::Txn(txn) if deletes_range(txn) => return true,
+        Command::Txn(txn) if txn.success.len() > QUICK_OPERATIONS_MAX || deletes_range(txn) => return true,
         // These delete all keys of their leases.
         Command::LeaseRevoke(_) | Command::LeaseExpire(_) => return true,
         Command::Standby(_) => return true,
@@ -242,6 +244,17 @@ mod tests {
             let update = update("a", CompareTarget::Mod(revision), read);
             assert_eq!(planned(&state, [&update].into_iter()).len(), reads);
             assert_eq!(may_take_long(&state, &update), reads > 0);
+        }
+    }
+
+    #[test]
+    fn a_very_large_transaction_takes_long() {
+        for (puts, is_long) in [(128, false), (QUICK_OPERATIONS_MAX + 1, true)] {
+            let txn = Txn {
+                success: vec![Op::Put(put("a")); puts],
+                ..Txn::default()
+            };
+            assert_eq!(may_take_long(&State::new(), &Command::Txn(txn)), is_long);
         }
     }
 

@@ -4,7 +4,7 @@ mod common;
 
 use bytes::Bytes;
 use common::{command, options, sweep, transfer};
-use kv_core::{Command, KeyValue, Range, Record, Revision};
+use kv_core::{Caller, Command, KeyValue, Range, Record, Revision};
 use kv_store::{HistoryError, HistoryLimits, ReadError, Store};
 use proptest::prelude::*;
 
@@ -100,6 +100,12 @@ proptest! {
                     for ((key, main), answer) in asked.iter().zip(answers) {
                         prop_assert_eq!(answer, before(&store, key, *main), "{:?} before {}", key, main);
                     }
+                    let all = Range { key: "\0".into(), range_end: "\0".into(), revision: from, ..Range::default() };
+                    if let Ok(pieces) = store.range_pieces_by(&Caller::Node, &all) {
+                        let kvs = store.puts_at(pieces.places().to_vec(), from, bytes_max.saturating_mul(10)).expect("reads");
+                        let kvs: Vec<_> = kvs.map(|kv| kv.expect("reads")).collect();
+                        prop_assert_eq!(kvs, store.range(&all).expect("reads").result.kvs);
+                    }
                 }
                 Step::Sync => drop(store.sync().expect("syncs")),
                 Step::Sweep => sweep(&store),
@@ -116,6 +122,27 @@ proptest! {
             }
         }
     }
+}
+
+#[test]
+fn values_in_bulk_that_were_compacted_meanwhile_are_no_damage() {
+    let store = Store::in_memory(options()).expect("opens");
+    let put = Command::Put(kv_core::Put {
+        key: "k".into(),
+        ..kv_core::Put::default()
+    });
+    let compact = Command::Compact(kv_core::Compact { revision: 3 });
+    let entries: Vec<_> = (1..).zip([put.clone(), put, compact].map(Some)).collect();
+    store.apply(&entries, Bytes::new()).expect("applies");
+    sweep(&store);
+    let mut kvs = store
+        .puts_at(vec![Revision { main: 2, sub: 0 }], 2, 1 << 20)
+        .expect("reads");
+    assert!(matches!(
+        kvs.next(),
+        Some(Err(ReadError::Refused(kv_core::Error::Compacted)))
+    ));
+    assert!(store.trouble().is_none());
 }
 
 #[test]

@@ -91,12 +91,8 @@ impl Block {
         })
     }
 
-    /// The put at a revision, if it is in this block.
-    pub(crate) fn value(
-        &self,
-        at: Revision,
-        dictionaries: &Dictionaries,
-    ) -> Result<Option<KeyValue>, Damage> {
+    /// The last frame at or before a revision.
+    fn frame_of(&self, at: Revision) -> Result<Option<Frame>, Damage> {
         let mut last = None;
         for frame in self.frames() {
             let frame = frame?;
@@ -105,7 +101,16 @@ impl Block {
             }
             last = Some(frame);
         }
-        let Some(frame) = last.map(|frame| frame.within(&self.payload)) else {
+        Ok(last.map(|frame| frame.within(&self.payload)))
+    }
+
+    /// The put at a revision, if it is in this block.
+    pub(crate) fn value(
+        &self,
+        at: Revision,
+        dictionaries: &Dictionaries,
+    ) -> Result<Option<KeyValue>, Damage> {
+        let Some(frame) = self.frame_of(at)? else {
             return Ok(None);
         };
         let entries = frame.decompress(dictionaries)?;
@@ -121,6 +126,26 @@ impl Block {
             }
         }
         Ok(None)
+    }
+
+    /// The puts at the first of these ascending revisions, as far as one frame has them without a gap.
+    pub(crate) fn values(
+        &self,
+        wanted: &[Revision],
+        dictionaries: &Dictionaries,
+    ) -> Result<Vec<KeyValue>, Damage> {
+        let mut found = Vec::new();
+        let frame = wanted.first().map(|first| self.frame_of(*first)).transpose()?;
+        let Some(frame) = frame.flatten() else {
+            return Ok(found);
+        };
+        for entry in frame.decompress(dictionaries)?.iter() {
+            let (at, encoded) = entry?;
+            if wanted.get(found.len()) == Some(&at) {
+                found.extend(RecordView::decode(encoded)?.to_key_value(at));
+            }
+        }
+        Ok(found)
     }
 
     /// All its records.

@@ -229,6 +229,7 @@ impl Draft {
     }
 
     fn compare(&mut self, key: &Bytes, now: Option<&KeyValue>) -> Result<(), RewriteError> {
+        // Also without a comparison. A record is larger than its put, and a standby must fit those of a revision into its log.
         self.count(key.len())?;
         match &mut self.scope {
             Scope::Range { .. } if now.is_none() => return Ok(()),

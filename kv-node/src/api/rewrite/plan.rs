@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kv_core::{Caller, Error, KeyRange, KeyValue, Range, Request, prefix_end};
+use kv_core::{Caller, Error, KeyRange, KeyValue, Range, Request, Revision, prefix_end};
 use kv_proto::rewrite::{Dump, OPERATION_BYTES, REWRITE_BYTES_MAX};
 use kv_store::{History, HistoryError, HistoryLimits, Store};
 
@@ -15,9 +15,6 @@ use super::{
     draft::{Draft, RewriteError, Scope, Target, quoted},
 };
 use crate::api::errors::ApiError;
-
-/// Bytes of a range that are read at a time.
-const PIECE_BYTES: usize = 512 << 10;
 
 /// Compares the keys, as they are now, with what they should become.
 pub(super) fn plan(
@@ -81,6 +78,9 @@ fn history(
     })
 }
 
+/// The values of keys; `None` for one that does not exist.
+type Values = Box<dyn Iterator<Item = Result<Option<KeyValue>, RewriteError>>>;
+
 struct Planner<'a> {
     store: &'a Store,
     caller: &'a Caller,
@@ -100,20 +100,32 @@ impl Planner<'_> {
         let keys = self.written_at(revision)?;
         // Before any error names a key.
         keys.iter().try_for_each(|key| self.may_read(key))?;
+        if !force {
+            self.check_not_written_since(&keys, revision)?;
+        }
+        let (earlier, current) = (
+            self.values_at(&keys, revision - 1)?,
+            self.values_at(&keys, self.now)?,
+        );
         let mut draft = Draft::new(Scope::Keys(BTreeSet::new()), self.now);
+        for (key, (earlier, current)) in keys.iter().zip(earlier.zip(current)) {
+            draft.add(key, current?.as_ref(), self.earlier(earlier?))?;
+        }
+        Ok(draft)
+    }
+
+    fn check_not_written_since(&self, keys: &BTreeSet<Bytes>, revision: i64) -> Result<(), RewriteError> {
         for key in keys {
-            let last = self.store.with_state(|state| state.last_write(&key));
-            if let Some(at) = last.filter(|at| *at > revision && !force) {
+            let last = self.store.with_state(|state| state.last_write(key));
+            if let Some(at) = last.filter(|at| *at > revision) {
                 return Err(RewriteError::Changed {
-                    key,
+                    key: key.clone(),
                     at,
                     is_since_undone: true,
                 });
             }
-            let target = self.earlier(self.value_at(&key, revision - 1)?);
-            draft.add(&key, self.value_at(&key, self.now)?.as_ref(), target)?;
         }
-        Ok(draft)
+        Ok(())
     }
 
     fn written_at(&self, revision: i64) -> Result<BTreeSet<Bytes>, RewriteError> {
@@ -189,9 +201,10 @@ impl Planner<'_> {
             return self.merge(&range, targets.into_iter().map(Ok), surplus);
         }
         let mut draft = Draft::new(Scope::Keys(BTreeSet::new()), self.now);
-        for (key, target) in targets {
-            self.may_read(&key)?;
-            draft.add(&key, self.value_at(&key, self.now)?.as_ref(), target)?;
+        targets.keys().try_for_each(|key| self.may_read(key))?;
+        let current = self.values_at(targets.keys(), self.now)?;
+        for ((key, target), current) in targets.into_iter().zip(current) {
+            draft.add(&key, current?.as_ref(), target)?;
         }
         Ok(draft)
     }
@@ -235,7 +248,7 @@ impl Planner<'_> {
         range: &Range,
         revision: i64,
     ) -> Result<impl Iterator<Item = Result<KeyValue, RewriteError>> + use<>, RewriteError> {
-        let mut pieces = self.store.range_pieces_by(
+        let pieces = self.store.range_pieces_by(
             self.caller,
             &Range {
                 revision,
@@ -245,25 +258,32 @@ impl Planner<'_> {
         if pieces.count() > (REWRITE_BYTES_MAX / OPERATION_BYTES) as i64 {
             return Err(RewriteError::TooLarge);
         }
-        let mut piece = Vec::new().into_iter();
-        Ok(std::iter::from_fn(move || {
-            while piece.len() == 0 && !pieces.is_fetched() {
-                match pieces.next_piece(PIECE_BYTES) {
-                    Ok(kvs) => piece = kvs.into_iter(),
-                    Err(error) => return Some(Err(error.into())),
-                }
-            }
-            piece.next().map(Ok)
-        }))
+        let kvs = self
+            .store
+            .puts_at(pieces.places().to_vec(), revision, REWRITE_BYTES_MAX)?;
+        Ok(kvs.map(|kv| Ok(kv?)))
     }
 
-    fn value_at(&self, key: &[u8], revision: i64) -> Result<Option<KeyValue>, RewriteError> {
-        let value = self.store.previous([(key, revision + 1)])?.pop().flatten();
+    /// What each of these keys was at a revision.
+    fn values_at<'k>(
+        &self,
+        keys: impl IntoIterator<Item = &'k Bytes>,
+        revision: i64,
+    ) -> Result<Values, RewriteError> {
+        let after = Revision {
+            main: revision + 1,
+            sub: 0,
+        };
+        let place = |key: &Bytes| self.store.with_state(|state| state.previous(key, after));
+        let places: Vec<_> = keys.into_iter().map(place).collect();
         // Afterwards, because a compacted value looks like one that did not exist.
-        match self.store.compacted() > revision {
-            true => Err(Error::Compacted.into()),
-            false => Ok(value),
+        if self.store.compacted() > revision {
+            return Err(Error::Compacted.into());
         }
+        let existing = places.iter().flatten().copied().collect();
+        let mut kvs = self.store.puts_at(existing, revision, REWRITE_BYTES_MAX)?;
+        let value = move |place: Option<Revision>| Ok(place.and_then(|_| kvs.next()).transpose()?);
+        Ok(Box::new(places.into_iter().map(value)))
     }
 
     /// The target for a key that should be as it was. A lock whose holder is gone must not return.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::{Caller, Command, DeleteRange, LeaseGrant, LeaseRevoke, Put, Range, Response, Txn};
+use kv_core::{Caller, Command, DeleteRange, LeaseGrant, LeaseRevoke, Op, Put, Range, Response, Txn};
 use kv_proto::rewrite::REWRITE_BYTES_MAX;
 use kv_store::{Options, Store};
 use proptest::{prelude::*, sample::Index, test_runner::RngSeed};
@@ -165,4 +165,36 @@ fn the_largest_rewrite_fits_into_the_log() {
         txn_of(&store, &revert(2 + fitting as i64)),
         Err(RewriteError::TooLarge)
     ));
+}
+
+#[test]
+fn the_deletion_of_100_000_keys_with_200_bytes_each_can_be_taken_back() {
+    let value = Bytes::from(vec![0; 200]);
+    let put = |number: usize| {
+        Op::Put(Put {
+            key: format!("a{number:031}").into(),
+            value: value.clone(),
+            ..Put::default()
+        })
+    };
+    let fill = Txn {
+        success: (0..100_000).map(put).collect(),
+        ..Txn::default()
+    };
+    let delete = DeleteRange {
+        key: "a".into(),
+        range_end: "b".into(),
+        prev_kv: false,
+    };
+    let store = store_after([Command::Txn(fill.clone()), Command::DeleteRange(delete)]);
+    store.sync().unwrap();
+    let undo = Rewrite::Undo {
+        revision: 3,
+        force: false,
+    };
+    for rewrite in [revert(2), undo] {
+        let txn = txn_of(&store, &rewrite).unwrap();
+        assert!(txn.success == fill.success, "{rewrite:?}");
+        assert!(Proposal::new(&Command::Txn(txn)).unwrap().fits_log());
+    }
 }
