@@ -273,6 +273,11 @@ impl Restored {
     /// # Errors
     /// [`ArchiveError::Io`], [`ArchiveError::Backup`].
     pub fn write(&self, mut out: impl Write, progress: Progress<'_>) -> Result<(), ArchiveError> {
+        self.write_to(&mut out, progress)
+    }
+
+    /// Not generic, so that it is compiled here: the command line is optimized for size.
+    fn write_to(&self, out: &mut dyn Write, progress: Progress<'_>) -> Result<(), ArchiveError> {
         let state = etcd::State {
             compacted: self.compacted,
             applied: (self.backup.position.index, 0),

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, BufRead, BufReader, BufWriter, Read, Write},
+    io::{self, Read, Write},
     marker::PhantomData,
     os::unix::fs::FileExt,
     path::Path,
@@ -12,8 +12,6 @@ use bincode::Options;
 use kv_process::private;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::runtime::{Handle, RuntimeFlavor};
-
-const BUFFER_BYTES: usize = 256 << 10;
 
 /// A file without a name in a directory, so that nothing is left of it afterwards.
 ///
@@ -33,36 +31,46 @@ pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// A list that is written once, and can then be read several times.
-pub(crate) struct Spool<T>(BufWriter<File>, PhantomData<T>);
+/// A list that is written once, and can then be read several times. Each chunk is decoded from memory, which is much quicker than
+/// decoding from a reader.
+pub(crate) struct Spool<T> {
+    file: File,
+    /// The length of each chunk in bytes.
+    chunks: Vec<usize>,
+    items: PhantomData<T>,
+}
 
 impl<T: Serialize + DeserializeOwned> Spool<T> {
     pub(crate) fn new(dir: &Path) -> io::Result<Spool<T>> {
-        Ok(Spool(
-            BufWriter::with_capacity(BUFFER_BYTES, scratch_file(dir)?),
-            PhantomData,
-        ))
+        Ok(Spool {
+            file: scratch_file(dir)?,
+            chunks: Vec::new(),
+            items: PhantomData,
+        })
     }
 
+    /// Adds a chunk.
     pub(crate) fn extend(&mut self, items: &[T]) -> io::Result<()> {
-        for item in items {
-            bincode::options()
-                .serialize_into(&mut self.0, item)
-                .map_err(io::Error::other)?;
-        }
-        self.0.flush()
+        let mut bytes = Vec::new();
+        bincode::options()
+            .serialize_into(&mut bytes, items)
+            .map_err(io::Error::other)?;
+        self.file.write_all(&bytes)?;
+        self.chunks.push(bytes.len());
+        Ok(())
     }
 
     pub(crate) fn items(&self) -> impl Iterator<Item = io::Result<T>> {
-        let mut reader = BufReader::with_capacity(BUFFER_BYTES, FromStart(self.0.get_ref(), 0));
-        std::iter::from_fn(move || match reader.fill_buf() {
-            Ok([]) => None,
-            Ok(_) => Some(
-                bincode::options()
-                    .deserialize_from(&mut reader)
-                    .map_err(io::Error::other),
-            ),
-            Err(error) => Some(Err(error)),
+        let (mut reader, mut bytes) = (FromStart(&self.file, 0), Vec::new());
+        let mut read = move |length| -> io::Result<Vec<T>> {
+            bytes.resize(length, 0);
+            reader.read_exact(&mut bytes)?;
+            bincode::options().deserialize(&bytes).map_err(io::Error::other)
+        };
+        self.chunks.iter().flat_map(move |&length| {
+            let (items, error) =
+                read(length).map_or_else(|error| (Vec::new(), Some(error)), |items| (items, None));
+            items.into_iter().map(Ok).chain(error.map(Err))
         })
     }
 }
