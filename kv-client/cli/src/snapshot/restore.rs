@@ -135,15 +135,23 @@ async fn from_archive(
     out.sync_all().map_err(not_written)?;
     errln!("Read {} from the archive", restored.reached);
     if args.bump_revision > 0 {
-        warn_of_used_revisions(archive, restored.reached.revision + args.bump_revision).await?;
+        warn_of_used_revisions(archive, restored.reached.revision + args.bump_revision).await;
     }
     check(out, &progress("checking")).map_err(|error| unreadable(part, error))
 }
 
 /// A watcher reads everything again only if the bump passes all that it has seen, also on an earlier restore. That is no error,
 /// because the other members of this restore may already run.
-async fn warn_of_used_revisions(archive: &Archive, bumped: i64) -> Result<(), Failure> {
-    let timelines = archive.timelines().await?;
+async fn warn_of_used_revisions(archive: &Archive, bumped: i64) {
+    let timelines = match archive.timelines().await {
+        Ok(timelines) => timelines,
+        Err(error) => {
+            return errln!(
+                "warning: cannot check whether --bump-revision is large enough: {}",
+                kv_process::plain::Plain(error)
+            );
+        }
+    };
     let ends = timelines
         .iter()
         .filter_map(|timeline| Some((timeline.head.as_ref()?.to.revision, timeline.number)));
@@ -153,7 +161,6 @@ async fn warn_of_used_revisions(archive: &Archive, bumped: i64) -> Result<(), Fa
              restore all members with a larger --bump-revision"
         );
     }
-    Ok(())
 }
 
 /// Copies a single backup to `part`. `fetched` is its plain copy, if it was elsewhere or encrypted.
