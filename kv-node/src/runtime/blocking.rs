@@ -4,11 +4,13 @@
 
 use std::any::Any;
 
+use futures::future::BoxFuture;
 use kv_process::panics::as_here;
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::JoinError,
 };
+use tokio_util::sync::CancellationToken;
 
 /// Number of worker threads for a node's runtime: half of the cores. The log and the store have threads of their own, and
 /// more workers only cause more wake-ups. With three nodes on two cores, one worker each serves a third more than two.
@@ -48,4 +50,48 @@ pub(crate) async fn spawn_blocking<T: Send + 'static>(
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
     let result = tokio::task::spawn_blocking(as_here(work)).await?;
     Ok(*result.downcast().expect("the result of `work`"))
+}
+
+/// Runs a task that mixes waiting with long computations on a thread of its own, which uses the timers and sockets of this runtime.
+/// Dropping the result ends the task the next time it waits. On a runtime with one thread, it is an ordinary task.
+pub(crate) async fn on_own_thread(task: BoxFuture<'static, ()>) {
+    if is_alone() {
+        return task.await;
+    }
+    let (runtime, dropped) = (Handle::current(), CancellationToken::new());
+    // A runtime that shuts down drops its tasks, and then waits for this thread.
+    let _guard = dropped.clone().drop_guard();
+    let until_dropped = async move {
+        tokio::select! {
+            biased;
+            () = dropped.cancelled() => {}
+            () = task => {}
+        }
+    };
+    // A panic has been reported by its hook, as that of any task.
+    let _ = spawn_blocking(move || runtime.block_on(until_dropped)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::mpsc, time::Duration};
+
+    use super::*;
+
+    #[test]
+    fn a_task_on_its_own_thread_holds_up_neither_the_worker_nor_a_shutdown() {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).build().unwrap();
+        let (answered, answer) = mpsc::channel();
+        let (done, is_done) = mpsc::channel();
+        runtime.spawn(on_own_thread(Box::pin(async move {
+            tokio::spawn(async move { answered.send(()) });
+            // Blocks until the only worker has run the other task.
+            done.send(answer.recv_timeout(Duration::from_secs(60))).unwrap();
+            std::future::pending::<()>().await;
+        })));
+        assert_eq!(is_done.recv(), Ok(Ok(())));
+        drop(runtime);
+        assert_eq!(is_done.try_recv(), Err(mpsc::TryRecvError::Disconnected));
+    }
 }

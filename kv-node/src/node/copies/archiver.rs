@@ -1,7 +1,8 @@
 //! Keeps the archive up to date while this node leads.
 //!
-//! It reads what is already committed, from the store, so nothing that happens here can hold up a write. Segments, full backups, tidying
-//! up and looking for a successor each have their own loop, so that a slow one does not delay the others.
+//! It reads what is already committed, from the store, and has a thread of its own, so that no write waits for it.
+//! Segments, full backups, tidying up and looking for a successor each have their own loop, so that a slow one does not
+//! delay the others.
 
 use std::time::Duration;
 

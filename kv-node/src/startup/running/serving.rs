@@ -28,7 +28,10 @@ use crate::{
         maintenance::{alarms, compaction, corruption, format, log_size, schedule, scrub, sweep},
     },
     overview::{self, Overview},
-    runtime::{blocking::block_in_place, wall_clock::UnixClock},
+    runtime::{
+        blocking::{block_in_place, on_own_thread},
+        wall_clock::UnixClock,
+    },
 };
 
 /// What the APIs and background tasks need besides the [`Node`].
@@ -168,7 +171,9 @@ impl Running {
                 is_restored,
                 network.transfers().writes(),
             );
-            self.background(node, archiver.run());
+            // It compresses, hashes and encrypts megabytes at a time, for which requests must not wait.
+            let task = until_closed(Box::pin(archiver.run()), inner.raft.clone());
+            inner.background.spawn(on_own_thread(Box::pin(task)));
         }
         self.background(
             node,
