@@ -80,7 +80,8 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
 /// Whether a character is visible on its own. std reveals this only through its escaping, and does not escape
 /// a combining character that follows another character.
 fn is_printable(c: char) -> bool {
-    format!("a{c}").escape_debug().count() == 2
+    // It also escapes the apostrophe.
+    c == '\'' || format!("a{c}").escape_debug().count() == 2
 }
 
 /// An ID as etcdctl's tables print it.
@@ -135,6 +136,7 @@ mod tests {
     fn quotes() {
         for (bytes, expected) in [
             (&b"plain"[..], r#""plain""#),
+            (b"it's `so`", r#""it's `so`""#),
             ("Zo\u{eb} \u{1f980}".as_bytes(), "\"Zo\u{eb} \u{1f980}\""),
             (b"a\"b\\c\nd\te\x01\x7f", r#""a\"b\\c\nd\te\x01\x7f""#),
             (b"\xff\x00", r#""\xff\x00""#),
