@@ -253,6 +253,10 @@ async fn backups_can_be_at_urls_and_encrypted() {
     site.start("").await;
     site.write("a", 3).await;
     let kept = site.keys_at(0).await;
+    world.fails(
+        &format!("snapshot restore {url} --data-dir {}", world.path("missing")),
+        &["neither a backup nor an archive", &url],
+    );
     site.run(&format!("snapshot save {url}"));
     site.run(&format!("snapshot save file://{}", world.path("local")));
     assert_eq!(

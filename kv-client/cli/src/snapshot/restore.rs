@@ -126,7 +126,16 @@ async fn from_archive(
     part: &Path,
 ) -> Result<Checked, Failure> {
     let not_written = |error| unwritable(part, &error);
-    let restored = args.read.read(archive, args.to, data_dir).await?;
+    let restored = args.read.read(archive, args.to, data_dir).await;
+    // Any URL without an object was taken for an archive.
+    if restored.is_err() && archive.timelines().await.is_ok_and(|all| all.is_empty()) {
+        return Err(Failure::new(
+            Exit::Other,
+            format!("there is neither a backup nor an archive at {archive}"),
+            "give the URL of a saved backup, or the one that the nodes have as --archive",
+        ));
+    }
+    let restored = restored?;
     let (out, steps) = (private::create_new(part).map_err(not_written)?, Steps::new());
     restored.write(io::BufWriter::new(&out), &|step, bytes, total| {
         steps.show(step, bytes, total)
