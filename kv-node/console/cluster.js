@@ -113,7 +113,7 @@ const lag = (ms) => (ms < 1000 ? "up to date" : `${span(ms)} behind`);
 
 function aboutArchive(archive) {
   if (!archive) return "";
-  if (archive.revision === null) return "Archive: not in use yet";
+  if (archive.revision === null) return "Archive: has nothing from this leader yet";
   return archive.backup_unix_ms === null ? "Archive: waits for a full backup" : `Archive: ${lag(archive.lag_ms)}, at revision ${archive.revision}`;
 }
 

@@ -67,7 +67,7 @@ impl Archive {
     /// Its state in words.
     pub fn in_words(&self) -> String {
         let state = match (self.revision, self.backup_unix_ms) {
-            (None, _) => "is not in use yet".to_owned(),
+            (None, _) => "has nothing from this leader yet".to_owned(),
             (Some(_), None) => "waits for a full backup".to_owned(),
             (Some(revision), Some(_)) => format!("has revision {revision}"),
         };
