@@ -221,7 +221,9 @@ impl Restored {
         self.records.extend(&changes.records)?;
         self.authors.extend(&changes.authors)?;
         let last_ms = changes.authors.last().map(|last| last.unix_ms);
-        let complete_ms = Some(segment.header.unix_ms.min(unix_ms)).filter(|_| !is_beyond);
+        // A standby uploads a revision when it gets it, and the primary may have had later ones by then.
+        let is_complete = !is_beyond && segment.header.source.is_none();
+        let complete_ms = is_complete.then(|| segment.header.unix_ms.min(unix_ms));
         self.reached = Reached {
             revision: self.reached.revision.max(changes.to.revision),
             unix_ms: self.reached.unix_ms.max(complete_ms.or(last_ms).unwrap_or(0)),
