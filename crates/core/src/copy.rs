@@ -97,7 +97,8 @@ impl State {
 
     /// See [`StandbyChange::redirect`].
     fn redirect(&mut self, to: Source, effects: &mut Effects) -> Result<Response, Error> {
-        let cutover = match (self.source, to.is_fenced()) {
+        let stops_writes = to.awaits_successor() || to.has_diverged();
+        let cutover = match (self.source, stops_writes) {
             (None, true) => 0,
             (None, false) if self.is_unused() => 0,
             // It was meant for the standby that this cluster was until its promotion.

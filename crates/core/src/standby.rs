@@ -26,6 +26,8 @@ pub const ERA_REVISIONS: i64 = 1_000_000_000_000;
 
 /// The `backup_revision` of a cluster that has diverged.
 const DIVERGED: i64 = -1;
+/// That of a fenced cluster whose successor is known to have taken over. It is below those of all tokens.
+const SUCCEEDED: i64 = DIVERGED - 2 - u32::MAX as i64;
 /// The `cutover` of a [`StandbyChange::Begin`] that is a redirection.
 const REDIRECTED: u64 = u64::MAX;
 
@@ -43,6 +45,15 @@ impl Source {
         }
     }
 
+    /// The source of a fenced cluster once it has seen that `successor` has taken over.
+    pub fn succeeded(successor: u64) -> Source {
+        Source {
+            cluster_id: successor,
+            backup_revision: SUCCEEDED,
+            cutover: 0,
+        }
+    }
+
     /// The source of a cluster that `successor` has replaced by force. It may have writes that the successor lacks, so it cannot follow.
     pub fn diverged(successor: u64) -> Source {
         Source {
@@ -52,9 +63,14 @@ impl Source {
         }
     }
 
-    /// Whether it is [`Source::fenced`] or [`Source::diverged`].
+    /// Whether it is [`Source::fenced`], [`Source::succeeded`] or [`Source::diverged`].
     pub fn is_fenced(&self) -> bool {
         self.backup_revision < 0
+    }
+
+    /// Whether it is [`Source::fenced`]. Such a cluster may have writes that its successor still lacks.
+    pub fn awaits_successor(&self) -> bool {
+        (SUCCEEDED + 1..DIVERGED).contains(&self.backup_revision)
     }
 
     /// Whether it is [`Source::diverged`].

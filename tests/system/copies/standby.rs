@@ -2,7 +2,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures::{StreamExt, stream};
 use kv_client::{Client, Error};
-use kv_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_client::WatchClient};
+use kv_core::{Source, StandbyChange};
+use kv_proto::etcdserverpb::{
+    AuthRoleAddRequest, WatchCreateRequest, WatchRequest, watch_client::WatchClient,
+};
+use serde_json::Value;
 
 use super::{Site, WITHIN, World, put};
 use crate::harness::eventually;
@@ -47,6 +51,33 @@ async fn hand_over(from: &Site<'_>, to: &Site<'_>, prefix: &'static str) {
     );
 }
 
+/// Like [`hand_over`], with writes that make no revision.
+async fn hand_over_roles(from: &Site<'_>, to: &Site<'_>, prefix: &'static str) {
+    let client = from.client.clone();
+    let writer = tokio::spawn(async move {
+        let mut acknowledged = Vec::new();
+        for number in 0.. {
+            let name = format!("{prefix}{number}");
+            match client.role_add(AuthRoleAddRequest { name: name.clone() }).await {
+                Ok(_) => acknowledged.push(name),
+                Err(error) if error.to_string().contains("is a standby") => break,
+                Err(_) => {}
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        acknowledged
+    });
+    let is_written = || async {
+        let roles = from.run("role list");
+        roles.contains(prefix).then_some(()).ok_or(roles)
+    };
+    eventually("the first role", WITHIN, is_written).await;
+    to.run("standby promote");
+    let (acknowledged, roles) = (writer.await.unwrap(), to.run("role list"));
+    let is_lost = |name: &&String| !roles.lines().any(|role| role == *name);
+    assert_eq!(acknowledged.iter().find(is_lost), None);
+}
+
 async fn has_the_same(standby: &Site<'_>, primary: &Site<'_>, revision: i64) {
     standby.is_standby("following", revision).await;
     assert_eq!(standby.keys_at(revision).await, primary.keys_at(revision).await);
@@ -87,6 +118,104 @@ async fn a_standby_takes_over_and_hands_back_without_losing_a_write() {
 
     hand_over(&west, &east, "second").await;
     has_the_same(&west, &east, east.write("f", 5).await).await;
+}
+
+/// The primary follows its successor from the moment at which it is fenced, so a second before that has its last writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fenced_primary_takes_nothing_from_a_successor_that_is_still_behind() {
+    let world = World::without_s3();
+    let url = world.url("archive");
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    east.start(&format!("--archive={url}")).await;
+    east.write("before", 1).await;
+    east.kill();
+    east.start(&format!("--standby-of={}", west.endpoints())).await;
+    west.start(&format!("--archive={url} --standby-of={url}")).await;
+    has_the_same(&west, &east, east.write("a", 1).await).await;
+
+    hand_over_roles(&east, &west, "first").await;
+    // No revision separates this from the role's creation, which the archive still has.
+    west.run("role delete first0");
+    east.is_standby("following", 0).await;
+    hand_over_roles(&west, &east, "second").await;
+    assert!(!east.run("role list").contains("first0"));
+    has_the_same(&west, &east, east.write("c", 1).await).await;
+    assert_eq!(west.run("role list"), east.run("role list"));
+    hand_over(&east, &west, "third").await;
+    has_the_same(&east, &west, west.write("d", 1).await).await;
+    assert_eq!(west.run("role list"), east.run("role list"));
+    for log in [east.nodes[0].log(), west.nodes[0].log()] {
+        assert!(
+            !log.contains("another history") && !log.contains("is behind"),
+            "{log}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
+    let world = World::without_s3();
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    east.start("").await;
+    east.write("before", 1).await;
+    east.kill();
+    east.start(&format!("--standby-of={}", west.endpoints())).await;
+    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    has_the_same(&west, &east, east.write("a", 1).await).await;
+    // The standby has fenced the primary, and then reaches it no more.
+    west.kill();
+    west.nodes[0].program().arguments.pop();
+    west.start(&format!("--standby-of={}", world.site("down", 1).endpoints()))
+        .await;
+    east.run("role add last");
+    let successor = west
+        .client
+        .member_list(true)
+        .await
+        .unwrap()
+        .header
+        .unwrap()
+        .cluster_id;
+    let fence = StandbyChange::redirect(Source::fenced(successor, 1));
+    east.client
+        .change_standby(fence.to_bytes().unwrap().into())
+        .await
+        .unwrap();
+    east.is_standby("following", 0).await;
+
+    world.fails(
+        &east.line("standby promote"),
+        &["not promoted", "promote that one"],
+    );
+    east.run("standby promote --force --yes");
+    assert_eq!(east.run("role list"), "last\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revision_that_a_standby_has_archived_late_keeps_its_time() {
+    let world = World::without_s3();
+    let url = world.url("archive");
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    east.start(&format!("--archive={url}")).await;
+    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    let before = east.write("a", 1).await;
+    has_the_same(&west, &east, before).await;
+    east.has_archived(before).await;
+    west.run("standby promote");
+    east.kill();
+    let copied = west.write("b", 1).await;
+    east.start(&format!("--standby-of={}", west.endpoints())).await;
+    east.has_archived(copied).await;
+
+    let history: Value = serde_json::from_str(&west.run("history b0 -w json")).unwrap();
+    let time = history["revisions"][0]["time"].as_str().unwrap();
+    let dir = world.path("restored");
+    let said = world.output(&format!("snapshot restore {url} --to {copied} --data-dir {dir}"));
+    let said = String::from_utf8_lossy(&said.stderr);
+    assert!(
+        said.contains(&format!("revision {copied} of {time}")),
+        "{time} in {said}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -171,6 +171,24 @@ fn a_standby_accepts_nothing_but_copies() {
 }
 
 #[test]
+fn seeing_the_successor_take_over_stops_no_primary_and_ends_no_cutover() {
+    let (mut cluster, seen) = (Cluster::default(), StandbyChange::redirect(Source::succeeded(7)));
+    cluster.apply(put()).unwrap();
+    assert_eq!(cluster.change(seen.clone()), Err(StandbyError::NotStandby.into()));
+    for token in [0, u32::MAX] {
+        cluster
+            .change(StandbyChange::redirect(Source::fenced(7, token)))
+            .unwrap();
+        assert!(cluster.state.source().unwrap().awaits_successor());
+    }
+    cluster.change(StandbyChange::Cutover { id: ID }).unwrap();
+    cluster.change(seen).unwrap();
+    let source = cluster.state.source().unwrap();
+    assert!(source.is_fenced() && !source.awaits_successor() && !source.has_diverged());
+    assert_eq!(source.cutover, ID);
+}
+
+#[test]
 fn only_an_empty_cluster_becomes_a_standby() {
     let mut used = Cluster::default();
     used.apply(put()).unwrap();

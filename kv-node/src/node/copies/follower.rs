@@ -58,18 +58,9 @@ impl<'a> Follower<'a> {
             .with_state(|state| (state.source().copied(), state.revision()));
         let source = source.ok_or(kv_core::Error::from(kv_core::StandbyError::NotStandby))?;
         if source.cluster_id == 0 {
-            let cluster_id = self.upstream.cluster_id().await?;
-            if cluster_id == self.node.identity().cluster_id {
-                let why = "the source has the same ID as this cluster: give the standby another --initial-cluster-token";
-                return Err(CopyError::Other(why.to_owned()));
-            }
-            let to = StandbyChange::redirect(Source { cluster_id, ..source });
-            return self
-                .node
-                .change_standby(self.term, to, &[])
-                .await
-                .map(|()| Heard::default());
+            return self.identify(source).await.map(|()| Heard::default());
         }
+        let own_id = self.node.identity().cluster_id;
         // The stream may reach back to a copy that was interrupted, but lacks the leases that come at its end.
         let next = match revision < source.backup_revision {
             true => Next::Backup,
@@ -79,7 +70,16 @@ impl<'a> Follower<'a> {
                     .await?
             }
         };
-        let heard = match next {
+        let heard = match next.after(cursor.held.take()) {
+            Next::Changes(changes) if may_be_outdated(&changes, own_id, source, revision) => {
+                let heard = Heard {
+                    revision: Some(changes.newest),
+                    is_complete: changes.are_current(),
+                    source: None,
+                };
+                cursor.held = Some(changes);
+                heard
+            }
             Next::Changes(changes) => self.apply(*changes, source, revision).await?,
             Next::Nothing => Heard {
                 is_complete: true,
@@ -89,6 +89,17 @@ impl<'a> Follower<'a> {
         };
         self.cursor = cursor;
         Ok(heard)
+    }
+
+    /// Notes which cluster a new standby follows.
+    async fn identify(&self, source: Source) -> Result<(), CopyError> {
+        let cluster_id = self.upstream.cluster_id().await?;
+        if cluster_id == self.node.identity().cluster_id {
+            let why = "the source has the same ID as this cluster: give the standby another --initial-cluster-token";
+            return Err(CopyError::Other(why.to_owned()));
+        }
+        let to = StandbyChange::redirect(Source { cluster_id, ..source });
+        self.node.change_standby(self.term, to, &[]).await
     }
 
     async fn seed(&mut self, source: Source, revision: i64) -> Result<(), CopyError> {
@@ -101,14 +112,17 @@ impl<'a> Follower<'a> {
         copied.inspect_err(|_| self.seed_after = Instant::now() + SEED_PAUSE)
     }
 
-    async fn apply(&self, changes: Changes, source: Source, revision: i64) -> Result<Heard, CopyError> {
-        let store = self.node.store();
-        let own_ms = store
+    /// Fails unless the changes continue the history of this cluster.
+    fn check(&self, changes: &Changes, source: Source, revision: i64) -> Result<(), CopyError> {
+        let own_ms = self
+            .node
+            .store()
             .authors(revision..=revision, 1)
             .map_err(|fault| CopyError::Other(fault.to_string()))?;
         let is_other_write = own_ms
             .first()
-            .zip(changes.from_ms)
+            // A source that is behind gives the time of its own last revision.
+            .zip(changes.from_ms.filter(|_| changes.from.revision == revision))
             .is_some_and(|(own, theirs)| own.unix_ms != theirs);
         if changes.cluster_id != source.cluster_id || is_other_write {
             return Err(CopyError::OtherHistory);
@@ -120,6 +134,16 @@ impl<'a> Follower<'a> {
             );
             return Err(CopyError::Other(why));
         }
+        Ok(())
+    }
+
+    async fn apply(&self, changes: Changes, source: Source, revision: i64) -> Result<Heard, CopyError> {
+        self.check(&changes, source, revision)?;
+        if source.awaits_successor() {
+            let to = StandbyChange::redirect(Source::succeeded(source.cluster_id));
+            self.node.change_standby(self.term, to, &[]).await?;
+        }
+        let store = self.node.store();
         let heard = Heard {
             revision: Some(changes.newest),
             is_complete: changes.are_current(),
@@ -145,4 +169,14 @@ impl<'a> Follower<'a> {
             .await?;
         Ok(heard)
     }
+}
+
+/// Whether changes may lead to an older state than this cluster has, and must wait for later ones.
+///
+/// Leases, users and roles have no revision that would tell. An archive repeats all their changes since the last revision, and the successor
+/// of a fenced primary lacks the last ones until it is promoted. It would then copy their loss from here.
+fn may_be_outdated(changes: &Changes, own_id: u64, source: Source, revision: i64) -> bool {
+    let is_nothing_new = changes.cluster_id == source.cluster_id && changes.to.revision <= revision;
+    let follows_this = changes.source.is_some_and(|theirs| theirs.cluster_id == own_id);
+    is_nothing_new && (!changes.are_current() || (source.awaits_successor() && follows_this))
 }

@@ -4,8 +4,14 @@
 //! arrive after it. **Without force**, this cluster accepts writes only once the stream shows that the primary has stopped for this very
 //! attempt: so it has every write, and the two never accept writes at the same time. **With force**, it skips to the next era of revisions
 //! instead, by which the old primary knows that it has been replaced as soon as it sees this cluster or its archive.
+//!
+//! During a promotion, each cluster is a standby of the other. The fenced one copies nothing until it has seen the other as the primary.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use kv_core::{Copied, ERA_REVISIONS, Source, StandbyChange};
 use kv_proto::copies;
@@ -244,8 +250,7 @@ impl Term<'_> {
                 patience.as_secs()
             ))
         };
-        self.follow_until(follower, patience, |heard| heard.is_complete)
-            .await?;
+        self.catch_up(follower, patience).await?;
         if self.node.store().with_state(kv_core::State::is_unused) {
             return Ok(());
         }
@@ -271,6 +276,24 @@ impl Term<'_> {
         )
         .await;
         stopped.and(withdrawn.unwrap_or_else(|_| Err(unanswered())))
+    }
+
+    /// Follows until this cluster has everything. A fenced one takes over only from a cluster that has been the primary since: otherwise
+    /// both would be fenced, and neither could tell which has the last writes.
+    async fn catch_up(&self, follower: &mut Follower<'_>, patience: Duration) -> Result<(), CopyError> {
+        let is_successor_behind = AtomicBool::new(false);
+        let is_done = |heard: &Heard| {
+            let is_awaited = self.source().is_some_and(|source| source.awaits_successor());
+            is_successor_behind.store(heard.is_complete && is_awaited, Ordering::Relaxed);
+            heard.is_complete && !is_awaited
+        };
+        match self.follow_until(follower, patience, is_done).await {
+            Err(_) if is_successor_behind.load(Ordering::Relaxed) => Err(CopyError::Other(
+                "the other cluster has not finished taking over from this one, so promote that one"
+                    .to_owned(),
+            )),
+            caught_up => caught_up,
+        }
     }
 
     /// Follows until a step ends like this. Gives up after `patience`, except while it is catching up.

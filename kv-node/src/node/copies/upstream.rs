@@ -40,6 +40,21 @@ pub(super) enum Next {
     Backup,
 }
 
+impl Next {
+    /// Puts changes that were held back in front.
+    pub(super) fn after(self, held: Option<Box<Changes>>) -> Next {
+        match (self, held) {
+            (Next::Changes(mut changes), Some(mut held)) => {
+                held.metadata.append(&mut changes.metadata);
+                changes.metadata = held.metadata;
+                Next::Changes(changes)
+            }
+            (Next::Nothing, Some(held)) => Next::Changes(held),
+            (next, _) => next,
+        }
+    }
+}
+
 /// A place in the stream of a source. After an error, it has to be replaced.
 #[derive(Default)]
 pub(super) struct Cursor {
@@ -48,6 +63,8 @@ pub(super) struct Cursor {
     /// For an archive: the number of the timeline, and when that was last known to be the cluster's latest.
     log: Option<(u32, LogReader)>,
     looked_at: Option<Instant>,
+    /// Changes before this place that are not applied yet. They have no records.
+    pub(super) held: Option<Box<Changes>>,
 }
 
 impl Upstream {
