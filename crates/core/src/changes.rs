@@ -200,11 +200,15 @@ impl Changes {
     ) -> Result<(Copied, Vec<Authorship>), UnreadableMetadata> {
         let (leases, auth) = (own.leases(), own.auth(secret));
         own.apply(&self)?;
+        let leases_after = own.leases();
+        // A standby adds the lease of each key that it copies, even one that has begun and ended within these changes.
+        let has_ended = |(_, record): &(_, Record)| matches!(record, Record::Put(kv) if kv.lease != 0 && !leases_after.contains_key(&kv.lease));
+        let needs_leases = leases_after != leases || self.records.iter().any(has_ended);
         let copied = Copied {
             records: self.records,
             revision: self.to.revision,
             compacted: self.compacted,
-            leases: Some(own.leases()).filter(|now| *now != leases),
+            leases: needs_leases.then_some(leases_after),
             auth: Some(own.auth(secret)).filter(|now| *now != auth),
         };
         Ok((copied, self.authors))

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use kv_core::{
-    AuthMetadata, Caller, Command, Compact, Copied, Error, LeaseExpire, LeaseGrant, Put, Range, Record,
-    Response, Revision, Settings, Source, StandbyChange, StandbyError, State, User,
+    AuthMetadata, Caller, Changes, Command, Compact, Copied, Effects, Error, LeaseExpire, LeaseGrant,
+    LeaseRevoke, MetadataStep, Position, Put, Range, Record, Response, Revision, Secret, Settings,
+    SharedMetadata, Source, StandbyChange, StandbyError, State, User,
 };
 use proptest::prelude::*;
 
@@ -78,6 +79,32 @@ impl Cluster {
         standby.change(StandbyChange::Copy(last)).unwrap();
     }
 
+    /// Applies commands, and passes them on to a standby as one piece of the stream of changes.
+    fn stream_to(&mut self, standby: &mut Cluster, commands: &[Command]) {
+        let mut changes = Changes::default();
+        for command in commands {
+            let mut effects = Effects::default();
+            let outcome = self
+                .state
+                .clone()
+                .apply(&self.disk, command, &mut effects)
+                .unwrap();
+            drop(self.apply(command.clone()));
+            changes.to = Position {
+                revision: outcome.revision,
+                index: 0,
+            };
+            changes
+                .metadata
+                .extend(MetadataStep::of(changes.to, command, &effects.metadata));
+            changes.records.append(&mut effects.records);
+        }
+        changes.compacted = self.state.compacted();
+        let own = SharedMetadata::of(standby.state.metadata());
+        let (copied, _) = changes.into_copy(own, Secret([9; 32])).unwrap();
+        standby.change(StandbyChange::Copy(copied)).unwrap();
+    }
+
     /// Everything that clients can see.
     fn visible(&self) -> impl PartialEq + std::fmt::Debug {
         let all = |revision| Range {
@@ -141,6 +168,40 @@ proptest! {
         prop_assert_eq!(standby.visible(), source.visible());
         prop_assert_eq!(standby.state.source(), None);
     }
+
+    #[test]
+    fn a_standby_equals_its_source_wherever_the_stream_is_cut(steps in generate::steps(60), piece in 1..30_usize) {
+        let (mut source, mut standby) = (Cluster::default(), Cluster::default());
+        standby.change(StandbyChange::Begin(SOURCE)).unwrap();
+        let command = |step| if let Step::Apply(command) = step { Some(command) } else { None };
+        let commands: Vec<Command> = steps.into_iter().filter_map(command).collect();
+        for commands in commands.chunks(piece) {
+            source.stream_to(&mut standby, commands);
+            prop_assert_eq!(standby.visible(), source.visible());
+        }
+    }
+}
+
+#[test]
+fn a_lease_that_begins_and_ends_within_one_copy_is_gone() {
+    let (mut source, mut standby) = (Cluster::default(), Cluster::default());
+    standby.change(StandbyChange::Begin(SOURCE)).unwrap();
+    let put = Put {
+        key: "lock".into(),
+        lease: 5,
+        ..Put::default()
+    };
+    let commands = [
+        Command::LeaseGrant(LeaseGrant {
+            id: 5,
+            ttl_s: 3000,
+            now_ms: 0,
+        }),
+        Command::Put(put),
+        Command::LeaseRevoke(LeaseRevoke { id: 5 }),
+    ];
+    source.stream_to(&mut standby, &commands);
+    assert_eq!((standby.state.revision(), standby.state.leases().len()), (3, 0));
 }
 
 fn put() -> Command {
