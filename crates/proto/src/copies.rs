@@ -44,7 +44,7 @@ pub struct Archive {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Standby {
-    /// `seeding` until it has copied a full backup, `following`, `promoting`, `fenced` if it has handed over and follows nothing, `diverged` if
+    /// `seeding` until it has copied a full backup, `following`, `promoting`, `fenced` if it has handed over and does not follow yet, `diverged` if
     /// it was replaced by force, or `primary`.
     pub state: String,
     /// `--standby-of`.
@@ -81,6 +81,9 @@ impl Standby {
         let (of, revision) = (self.of.as_deref().unwrap_or("another cluster"), self.revision);
         match self.state.as_str() {
             "primary" => format!("accepts writes, and follows {of} once that takes over"),
+            "fenced" if self.of.is_some() => {
+                format!("has handed over at revision {revision}, and waits for the new primary at {of}")
+            }
             "fenced" => format!("has handed over at revision {revision}, and follows nothing"),
             "diverged" => format!("was replaced by force, and has stopped at revision {revision}"),
             state => {

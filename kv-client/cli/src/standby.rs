@@ -96,11 +96,12 @@ impl Session {
             })?;
         }
         if now.source.is_some() {
-            return Err(self.given_up(*force).await?);
+            let is_fenced = report.state == "fenced";
+            return Err(self.given_up(*force, is_fenced).await?);
         }
         print(match now.revision / ERA_REVISIONS > before.revision / ERA_REVISIONS {
             true => format!(
-                "Promoted by force: this cluster accepts writes from revision {} on. Stop the old primary, or keep its clients away from it.\n",
+                "Promoted by force: this cluster accepts writes from revision {} on. Stop the other cluster, or keep its clients away from it.\n",
                 now.revision - now.revision % ERA_REVISIONS
             ),
             false => "Promoted: this cluster accepts writes, and has all of the old primary, which rejects them now.\n".to_owned(),
@@ -127,7 +128,7 @@ impl Session {
         Ok(report)
     }
 
-    async fn given_up(&self, is_forced: bool) -> Result<Failure, Failure> {
+    async fn given_up(&self, is_forced: bool, is_fenced: bool) -> Result<Failure, Failure> {
         let report = self
             .standby_report(|report| report.promotion_error.is_some())
             .await?
@@ -138,6 +139,9 @@ impl Session {
             .unwrap_or("its leader has changed");
         let hint = match is_forced {
             true => "run this again".to_owned(),
+            false if is_fenced => {
+                "see `status` on the other cluster; if that is lost, add --force here".to_owned()
+            }
             false => format!(
                 "run this again; if the primary is lost, add --force: {}",
                 missing(&report)

@@ -113,7 +113,7 @@ pub(super) fn find(cluster: &Cluster, seen: &[MemberReport]) -> Vec<Problem> {
         problems.push(problem(
             "warning",
             STANDBY.to_owned(),
-            "When its clients can move, promote it:",
+            "When its clients can move, promote it: with `quorate standby promote` if it has --standby-of, and otherwise with:",
             Some("quorate migrate --from ETCD --endpoints THIS --cutover".to_owned()),
         ));
     }

@@ -181,14 +181,64 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
         .change_standby(fence.to_bytes().unwrap().into())
         .await
         .unwrap();
-    east.is_standby("following", 0).await;
+    east.is_standby("fenced", 0).await;
 
     world.fails(
         &east.line("standby promote"),
-        &["not promoted", "promote that one"],
+        &["not promoted", "promote that one", "add --force here"],
     );
+    east.reports("a lag since the fence", |copies| {
+        copies
+            .standby
+            .as_ref()
+            .is_some_and(|standby| standby.state == "fenced" && standby.lag_ms >= 15_000)
+    })
+    .await;
+    let status = world.output(&east.line("status"));
+    let status = String::from_utf8_lossy(&status.stdout);
+    assert!(status.contains("Neither may be accepting writes"), "{status}");
     east.run("standby promote --force --yes");
     assert_eq!(east.run("role list"), "last\n");
+}
+
+/// A cluster that is set up again with the same flags has the same ID, and so two timelines.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_promotion_has_all_of_the_newest_timeline() {
+    let world = World::without_s3();
+    let url = world.url("archive");
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    east.start(&format!("--archive={url}")).await;
+    let first = east.write("a", 1).await;
+    west.start(&format!("--archive={url} --standby-of={url}")).await;
+    has_the_same(&west, &east, first).await;
+    east.destroy();
+    west.run("standby promote --force --yes");
+    let second = west.write("b", 1).await;
+    west.has_archived(second).await;
+    east.start(&format!("--standby-of={url}")).await;
+    has_the_same(&east, &west, second).await;
+    east.run("standby promote");
+    east.has_archived(east.write("c", 10).await).await;
+    let archived = east.keys_at(0).await;
+    east.kill();
+
+    west.run("standby promote --force --yes");
+    assert_eq!(west.keys_at(0).await, archived);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_empty_clusters_that_follow_each_other_say_so() {
+    let world = World::without_s3();
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    east.start(&format!("--standby-of={}", west.endpoints())).await;
+    west.start(&format!("--standby-of={}", east.endpoints())).await;
+    for site in [&east, &west] {
+        site.reports("the way out", |copies| {
+            let error = copies.standby.as_ref().and_then(|standby| standby.error.as_ref());
+            error.is_some_and(|error| error.contains("without --standby-of"))
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -60,6 +60,10 @@ impl<'a> Follower<'a> {
         if source.cluster_id == 0 {
             return self.identify(source).await.map(|()| Heard::default());
         }
+        // The successor is about to begin a timeline, and an earlier cluster with its ID may have left one.
+        if source.awaits_successor() {
+            cursor.expect_timeline();
+        }
         let own_id = self.node.identity().cluster_id;
         // The stream may reach back to a copy that was interrupted, but lacks the leases that come at its end.
         let next = match revision < source.backup_revision {
@@ -134,6 +138,11 @@ impl<'a> Follower<'a> {
             );
             return Err(CopyError::Other(why));
         }
+        let own_id = self.node.identity().cluster_id;
+        if follows(changes, own_id) && self.node.store().with_state(kv_core::State::is_unused) {
+            let why = "both clusters are empty, and each is the standby of the other: start the primary with empty data directories and without --standby-of";
+            return Err(CopyError::Other(why.to_owned()));
+        }
         Ok(())
     }
 
@@ -177,6 +186,10 @@ impl<'a> Follower<'a> {
 /// of a fenced primary lacks the last ones until it is promoted. It would then copy their loss from here.
 fn may_be_outdated(changes: &Changes, own_id: u64, source: Source, revision: i64) -> bool {
     let is_nothing_new = changes.cluster_id == source.cluster_id && changes.to.revision <= revision;
-    let follows_this = changes.source.is_some_and(|theirs| theirs.cluster_id == own_id);
-    is_nothing_new && (!changes.are_current() || (source.awaits_successor() && follows_this))
+    is_nothing_new && (!changes.are_current() || (source.awaits_successor() && follows(changes, own_id)))
+}
+
+/// Whether the changes come from a standby of this cluster.
+fn follows(changes: &Changes, own_id: u64) -> bool {
+    changes.source.is_some_and(|theirs| theirs.cluster_id == own_id)
 }

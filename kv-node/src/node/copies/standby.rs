@@ -85,6 +85,10 @@ impl Term<'_> {
         self.node.store().with_state(|state| state.source().copied())
     }
 
+    fn awaits_successor(&self) -> bool {
+        self.source().is_some_and(|source| source.awaits_successor())
+    }
+
     fn report(&self) {
         let (known, mut report) = (self.known.lock().clone(), copies::Standby::default());
         let has_nothing = known.complete.is_none() && self.node.store().with_state(kv_core::State::is_unused);
@@ -92,6 +96,7 @@ impl Term<'_> {
             (Some(source), _) if source.has_diverged() => Some("diverged"),
             (Some(source), None) => source.is_fenced().then_some("fenced"),
             (Some(source), Some(_)) if source.cutover != 0 => Some("promoting"),
+            (Some(source), Some(_)) if source.awaits_successor() => Some("fenced"),
             (Some(_), Some(_)) if has_nothing || self.node.is_seeding() => Some("seeding"),
             (Some(_), Some(_)) => Some("following"),
             (None, upstream) => upstream.map(|_| "primary"),
@@ -105,14 +110,18 @@ impl Term<'_> {
             self.trouble.get(),
             known.promotion_error,
         );
-        if matches!(state, Some("following" | "seeding" | "promoting")) {
+        if self.upstream.is_some() && matches!(state, Some("following" | "seeding" | "promoting" | "fenced"))
+        {
             let lag = known.complete.map_or(self.began, |(at, _)| at).elapsed();
             report.lag_ms = u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
             (report.source_revision, report.complete_unix_ms) =
                 (known.source_revision, known.complete.map(|(_, unix_ms)| unix_ms));
         }
         metrics::standby(&report);
-        self.node.inner.copies.lock().standby = state.map(|_| report);
+        let before = std::mem::replace(&mut self.node.inner.copies.lock().standby, state.map(|_| report));
+        if let Some(state) = state.filter(|state| before.is_none_or(|before| before.state != *state)) {
+            tracing::info!(state, "the state as primary or standby has changed");
+        }
     }
 
     async fn change(&self, change: StandbyChange) -> Result<(), CopyError> {
@@ -154,6 +163,8 @@ impl Term<'_> {
                 (None, Some(follower)) => {
                     // A former primary can return at any time, and be fenced at any time.
                     follower.cursor = Cursor::default();
+                    // A primary lacks nothing, so its lag begins when it is fenced.
+                    self.known.lock().complete = Some((Instant::now(), self.node.unix_ms()));
                     tokio::select! {
                         kept = self.keep_fenced(follower.upstream, &mut has_replaced) => kept.map(|()| RETRY_PAUSE),
                         () = self.node.until_source(|source| source.is_some()) => Ok(Duration::ZERO),
@@ -184,7 +195,10 @@ impl Term<'_> {
         let heard = follower.step().await?;
         let mut known = self.known.lock();
         known.source_revision = heard.revision.or(known.source_revision);
-        known.complete = Some(began).filter(|_| heard.is_complete).or(known.complete);
+        // Until the successor takes over, no cluster accepts writes. The lag grows, so that the alert fires.
+        if heard.is_complete && !self.awaits_successor() {
+            known.complete = Some(began);
+        }
         Ok(heard)
     }
 
@@ -281,9 +295,10 @@ impl Term<'_> {
     /// Follows until this cluster has everything. A fenced one takes over only from a cluster that has been the primary since: otherwise
     /// both would be fenced, and neither could tell which has the last writes.
     async fn catch_up(&self, follower: &mut Follower<'_>, patience: Duration) -> Result<(), CopyError> {
+        follower.cursor.expect_timeline();
         let is_successor_behind = AtomicBool::new(false);
         let is_done = |heard: &Heard| {
-            let is_awaited = self.source().is_some_and(|source| source.awaits_successor());
+            let is_awaited = self.awaits_successor();
             is_successor_behind.store(heard.is_complete && is_awaited, Ordering::Relaxed);
             heard.is_complete && !is_awaited
         };

@@ -67,6 +67,13 @@ pub(super) struct Cursor {
     pub(super) held: Option<Box<Changes>>,
 }
 
+impl Cursor {
+    /// Makes the next step look whether the source has begun another timeline.
+    pub(super) fn expect_timeline(&mut self) {
+        self.looked_at = None;
+    }
+}
+
 impl Upstream {
     /// Timeout of a request to another cluster, which can carry several megabytes.
     pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
