@@ -65,11 +65,14 @@ fn of_standby(standby: &Standby) -> Option<(String, &'static str)> {
             "Another cluster has replaced this one by force, so it rejects writes. It may have some that the other lacks.".to_owned(),
             "Save a backup if you need those. To make it the standby, start all members with empty data directories and --standby-of.",
         )),
-        ("fenced", None) if standby.of.is_some() => Some((
-            "This cluster has handed over, and has not seen the other one take over. Neither may be accepting writes.".to_owned(),
+        ("fenced", error) if standby.of.is_some() => Some((
+            format!(
+                "This cluster has handed over, and has not seen the other one take over. Neither may be accepting writes.{}",
+                error.as_ref().map_or(String::new(), |error| format!(" It cannot follow its source: {error}"))
+            ),
             "If this lasts, run `quorate standby promote` on the other cluster; if that is lost, here with --force.",
         )),
-        ("fenced", _) if standby.of.is_none() => Some((
+        ("fenced", _) => Some((
             "Another cluster has taken over, so this one rejects writes.".to_owned(),
             "To make it the standby, restart its members with --standby-of.",
         )),

@@ -197,6 +197,13 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
     let status = world.output(&east.line("status"));
     let status = String::from_utf8_lossy(&status.stdout);
     assert!(status.contains("Neither may be accepting writes"), "{status}");
+    west.kill();
+    let says_both = || async {
+        let status = String::from_utf8_lossy(&world.output(&east.line("status")).stdout).into_owned();
+        let has_both = status.contains("Neither may be") && status.contains("cannot follow its source");
+        has_both.then_some(()).ok_or(status)
+    };
+    eventually("the warning and its cause", WITHIN, says_both).await;
     east.run("standby promote --force --yes");
     assert_eq!(east.run("role list"), "last\n");
 }
