@@ -37,6 +37,7 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
         // Membership changes are not checked again: the leader trusts the member that passes them on.
         // This node may be far behind, for example because its disk is full, and not know yet that authentication is enabled.
         let allowed = match Service::of_path(head.uri.path()) == Some(Service::Cluster) {
+            true if session.lacks_leader() => Err(ReadBarrierError::NoLeader.into()),
             true => match api.barrier().await {
                 Ok(()) => session.allow_as(action, asked).await,
                 // Unlike a timeout, this says that nothing was changed.

@@ -28,10 +28,20 @@ use super::{
     errors::ApiError,
     large_responses::{admission::Claim, returned},
 };
-use crate::{security::auth::Source, telemetry::instruments::Meter};
+use crate::{
+    consensus::read_index::ReadBarrierError, format::types::ProposeError, security::auth::Source,
+    telemetry::instruments::Meter,
+};
 
 /// The header in which gRPC clients send their token. They can also use that of HTTP clients, `authorization`.
 const TOKEN: HeaderName = HeaderName::from_static("token");
+/// The header of etcd's `WithRequireLeader`.
+const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+
+/// Whether the client prefers an error to waiting for a leader.
+pub(super) fn needs_leader(headers: &HeaderMap) -> bool {
+    headers.get(HAS_LEADER).is_some_and(|value| value == "true")
+}
 
 /// Access to the node for a single request, with the permissions of its caller.
 #[derive(Clone)]
@@ -39,6 +49,7 @@ pub(super) struct Session {
     api: Api,
     credentials: Credentials,
     from: Source,
+    needs_leader: bool,
 }
 
 /// The credentials of a request, not checked yet.
@@ -122,6 +133,7 @@ impl Api {
             api: self.clone(),
             credentials,
             from: Source::of(headers, extensions),
+            needs_leader: needs_leader(headers),
         }
     }
 }
@@ -152,6 +164,12 @@ impl Session {
             return Ok(Caller::Anonymous);
         };
         Ok(token.caller.get_or_init(|| caller).clone())
+    }
+
+    /// Whether to refuse the request at once, because its client requires a leader and this node has long had none. If the request
+    /// waited, the client's deadline could come first, and it would not learn that nothing was executed.
+    pub(super) fn lacks_leader(&self) -> bool {
+        self.needs_leader && self.node().is_leaderless()
     }
 
     /// Where the request comes from.
@@ -225,6 +243,9 @@ impl Session {
 
     /// Waits until keys can be read, and identifies the caller.
     async fn reader(&self, keys: KeyRange<'_>, consistency: Consistency) -> Result<Caller, ApiError> {
+        if consistency == Consistency::Linearizable && self.lacks_leader() {
+            return Err(ReadBarrierError::NoLeader.into());
+        }
         self.wait_until_readable(consistency).await?;
         let caller = self.caller().await;
         caller.inspect_err(|refused| self.account().read("get", keys, Some(refused)))
@@ -368,9 +389,12 @@ impl Session {
     ) -> Result<(i64, Response), ApiError> {
         let command = self.node().sent(command, caller, self.from.to_address());
         let pending = self.account().write(purpose, &command);
-        let written = match self.node().awaits_source() && !matches!(command.bare(), Command::Standby(_)) {
-            true => Err(ApiError::not_promoted()),
-            false => self.api.propose_sent(&command).await,
+        let written = if self.node().awaits_source() && !matches!(command.bare(), Command::Standby(_)) {
+            Err(ApiError::not_promoted())
+        } else if self.lacks_leader() {
+            Err(ProposeError::NoLeader.into())
+        } else {
+            self.api.propose_sent(&command).await
         };
         pending.end(written.as_ref());
         written

@@ -105,11 +105,8 @@ impl ReadIndex {
     /// # Errors
     /// See [`ReadBarrierError`].
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
-        let (index, asked) = (self.enqueue()?, Instant::now());
-        let index = tokio::time::timeout_at(deadline, index)
-            .await
-            .map_err(|_| ReadBarrierError::TimedOut)
-            .and_then(|index| index.map_err(|_| ReadBarrierError::Stopped)?);
+        let asked = Instant::now();
+        let index = self.confirmed(self.enqueue()?, deadline).await;
         if index.is_err() || asked.elapsed() > SLOW_AFTER {
             metrics::late_read_index(index.is_err());
         }
@@ -118,6 +115,24 @@ impl ReadIndex {
         self.applied(index, deadline).await?;
         self.is_current.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// The result of a read's round. Without a leader, the read waits no longer than a write. The round before its own would otherwise
+    /// double that time, and clients would give up before they learn the reason.
+    async fn confirmed(
+        &self,
+        mut index: oneshot::Receiver<Result<u64, ReadBarrierError>>,
+        deadline: Instant,
+    ) -> Result<u64, ReadBarrierError> {
+        let mut until = self.leadership.give_up().min(deadline);
+        loop {
+            match tokio::time::timeout_at(until, &mut index).await {
+                Ok(index) => return index.map_err(|_| ReadBarrierError::Stopped)?,
+                Err(_) if until == deadline => return Err(ReadBarrierError::TimedOut),
+                Err(_) if !self.leadership.is_led() => return Err(ReadBarrierError::NoLeader),
+                Err(_) => until = deadline,
+            }
+        }
     }
 
     /// Waits until this node has applied everything that it acknowledged before it was started: its store may be

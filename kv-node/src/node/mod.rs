@@ -296,6 +296,12 @@ impl Node {
         self.inner.leaderless.subscribe()
     }
 
+    /// Whether there has been no leader for longer than an election takes, and there still is none.
+    pub(crate) fn is_leaderless(&self) -> bool {
+        let was_leaderless = *self.inner.leaderless.borrow();
+        was_leaderless && self.leader().is_none()
+    }
+
     /// Resolves when the node begins to stop.
     pub(crate) fn stopping(&self) -> CancellationToken {
         self.inner.stop.clone()

@@ -227,6 +227,11 @@ impl Leadership {
         metrics.current_leader.filter(|_| !silent)
     }
 
+    /// Whether there is a leader that is not considered lost.
+    pub(crate) fn is_led(&self) -> bool {
+        self.alive(&self.all_metrics.borrow_watched()).is_some()
+    }
+
     /// Whether this node leads and a quorum responds to it.
     pub(crate) fn has_quorum(&self) -> bool {
         let metrics = self.all_metrics.borrow_watched();

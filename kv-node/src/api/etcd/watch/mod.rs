@@ -120,9 +120,7 @@ async fn serve(
 
 /// Whether the client uses etcd's `WithRequireLeader`.
 pub(super) fn needs_leader(metadata: &MetadataMap) -> bool {
-    metadata
-        .get("hasleader")
-        .is_some_and(|value| value.as_bytes() == b"true")
+    crate::api::session::needs_leader(metadata.as_ref())
 }
 
 #[tonic::async_trait]
