@@ -135,7 +135,12 @@ impl Client {
     /// [`Error::Rejected`] if it is not a voter that has caught up; [`Error::NoQuorum`], [`Error::OutcomeUnknown`].
     pub async fn make_leader(&self, member: u64) -> Result<(), Error> {
         let path = &format!("v1/cluster/leader/{member:x}");
-        let call = async |channel: Channel| send(channel, Method::POST, path, Bytes::new()).await.map(drop);
+        let call = async |channel: Channel| {
+            send(channel, Method::POST, path, Bytes::new())
+                .await
+                .map(drop)
+                .map_err(move_on)
+        };
         failover::write(self.pool(), self.limits(), call).await
     }
 }
@@ -246,8 +251,20 @@ fn refusal(status: StatusCode, body: &[u8]) -> Status {
 }
 
 /// Whether a server was unavailable, and has said that it did not execute the request.
-pub(crate) fn is_turned_away(status: &Status) -> bool {
+fn is_turned_away(status: &Status) -> bool {
     status.metadata().contains_key(TURNED_AWAY)
+}
+
+/// If a server has turned a request away, makes the error one for which the client tries the next.
+pub(crate) fn move_on(status: Status) -> Status {
+    if !is_turned_away(&status) {
+        return status;
+    }
+    let mut retried = Status::unavailable("etcdserver: no leader");
+    if let Ok(reason) = status.message().parse() {
+        retried.metadata_mut().insert("quorate-reason", reason);
+    }
+    retried
 }
 
 #[cfg(test)]

@@ -2,16 +2,22 @@
 //!
 //! A write tries one endpoint after another, and stops at the first attempt that may have been executed. A read also
 //! starts a second attempt on another endpoint when the first one is slow, and uses the first response.
+//!
+//! A node without a leader holds a request for some time before it refuses it, in case an election ends. If the deadline came
+//! first, the outcome of a write would be unknown. So a write that was refused waits for a leader with a read, which can be given up.
 
 use std::future::Future;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use kv_proto::etcdserverpb::MemberListRequest;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Code, Status};
 
 use crate::Error;
+use crate::call::Encoded;
 use crate::classify::{Failure, Kind};
 use crate::connection::{Channel, Connection};
 use crate::pool::Pool;
@@ -49,7 +55,8 @@ where
     loop {
         for index in pool.order() {
             // Without time for a response, an attempt would say nothing about the endpoint, and make the outcome unknown.
-            if record.is_over() {
+            let began = Instant::now();
+            if !record.has_time_at(began) {
                 break;
             }
             match attempt(pool, pool.connection(index), record.deadline, &call).await {
@@ -67,7 +74,7 @@ where
                             message: failure.message,
                         });
                     }
-                    record.add(index, failure);
+                    record.add(index, began, failure);
                 }
             }
         }
@@ -76,7 +83,25 @@ where
             return Err(record.into_error());
         }
         tokio::time::sleep(pause).await;
+        if record.is_any(Kind::NoLeader) {
+            if !finds_leader(pool, limits, record.deadline - record.reserve()).await {
+                return Err(record.into_error());
+            }
+            record.slowest_refusal = None;
+        }
     }
+}
+
+/// Waits until an endpoint has a leader. Also true if the servers reject the question, because the write may still be accepted.
+// Boxed, so that it does not enlarge the future of every write.
+fn finds_leader(pool: &Pool, limits: Limits, deadline: Instant) -> BoxFuture<'_, bool> {
+    // Every user may ask this, and standbys answer it, too.
+    let request = Encoded::new(&MemberListRequest { linearizable: true }, true);
+    let call = move |channel| request.clone().send(channel);
+    Box::pin(async move {
+        let answer = timeout_at(deadline, read(pool, limits, call)).await;
+        matches!(answer, Ok(Ok(_) | Err(Error::Rejected { .. })))
+    })
 }
 
 /// Runs a read. Tries other endpoints after any failure except a rejection, and also while an endpoint is slow.
@@ -93,16 +118,16 @@ where
     queue.reverse(); // taken from the end
     let mut next_launch = Instant::now();
     let mut running = FuturesUnordered::new();
-    let mut running_on: Vec<usize> = Vec::new();
+    let mut running_on: Vec<(usize, Instant)> = Vec::new();
     loop {
         tokio::select! {
             biased;
-            Some((index, result)) = running.next() => {
-                running_on.retain(|&other| other != index);
+            Some((index, began, result)) = running.next() => {
+                running_on.retain(|&(other, _)| other != index);
                 let failure: Failure = match result {
                     Ok(answer) => {
                         // Endpoints that have not responded yet would slow down the next read, too.
-                        running_on.iter().for_each(|&slow| pool.failed(slow));
+                        running_on.iter().for_each(|&(slow, _)| pool.failed(slow));
                         pool.answered(index);
                         return Ok(answer);
                     }
@@ -112,7 +137,7 @@ where
                 if failure.kind == Kind::Rejected {
                     return Err(rejected(failure));
                 }
-                record.add(index, failure);
+                record.add(index, began, failure);
                 next_launch = Instant::now();
                 if queue.is_empty() {
                     let pause = record.next_round();
@@ -121,22 +146,23 @@ where
                         return Err(record.into_error());
                     }
                     queue = pool.order();
-                    queue.retain(|index| !running_on.contains(index));
+                    queue.retain(|index| running_on.iter().all(|(other, _)| other != index));
                     queue.reverse();
                 }
             }
             () = sleep_until(next_launch), if !queue.is_empty() => {
                 if let Some(index) = queue.pop() {
                     let (connection, deadline, call) = (pool.connection(index), record.deadline, &call);
-                    running.push(async move { (index, attempt(pool, connection, deadline, call).await) });
-                    running_on.push(index);
-                    next_launch = Instant::now() + limits.request / HEDGE_AFTER_PART;
+                    let began = Instant::now();
+                    running.push(async move { (index, began, attempt(pool, connection, deadline, call).await) });
+                    running_on.push((index, began));
+                    next_launch = began + limits.request / HEDGE_AFTER_PART;
                 }
             }
             () = sleep_until(record.deadline) => {
-                for index in running_on {
+                for (index, began) in running_on {
                     pool.failed(index);
-                    record.add(index, unanswered(pool.connection(index), limits.request));
+                    record.add(index, began, unanswered(pool.connection(index), limits.request));
                 }
                 return Err(record.into_error());
             }
@@ -266,6 +292,8 @@ struct Record {
     deadline: Instant,
     rounds: u32,
     failures: Vec<(usize, Failure)>,
+    /// The longest time that an endpoint has taken to say that it has no leader.
+    slowest_refusal: Option<Duration>,
 }
 
 impl Record {
@@ -277,10 +305,19 @@ impl Record {
             deadline: started + limits.request,
             rounds: 0,
             failures: Vec::new(),
+            slowest_refusal: None,
         }
     }
 
-    fn add(&mut self, index: usize, failure: Failure) {
+    fn add(&mut self, index: usize, began: Instant, failure: Failure) {
+        if failure.code == Code::DeadlineExceeded {
+            // It had no time to be refused like the attempts before it, so those tell the reason.
+            if self.is_any(Kind::NoLeader) && !self.has_time_at(began) {
+                return;
+            }
+        } else if failure.kind == Kind::NoLeader {
+            self.slowest_refusal = self.slowest_refusal.max(Some(began.elapsed()));
+        }
         self.failures.retain(|(other, _)| *other != index);
         self.failures.push((index, failure));
     }
@@ -312,14 +349,20 @@ impl Record {
             || (only_faults && (self.is_any(Kind::Faulty) || self.is_any(Kind::Foreign)))
     }
 
-    fn is_over(&self) -> bool {
-        self.deadline <= Instant::now()
+    /// Whether an attempt that begins then can get a response before the deadline, even if it is another refusal.
+    fn has_time_at(&self, start: Instant) -> bool {
+        let needed = self.slowest_refusal.map(|refusal| refusal + self.reserve());
+        start + needed.unwrap_or_default() < self.deadline
+    }
+
+    /// The time that is kept for the last attempt.
+    fn reserve(&self) -> Duration {
+        LAST_ATTEMPT.min(self.limits.request / LAST_ATTEMPT_PART)
     }
 
     /// Whether the time left after this pause is too short for another round.
     fn is_too_late(&self, pause: Duration) -> bool {
-        let needed = LAST_ATTEMPT.min(self.limits.request / LAST_ATTEMPT_PART);
-        self.deadline <= Instant::now() + pause + needed
+        self.deadline <= Instant::now() + pause + self.reserve()
     }
 
     /// The error of a call that has stopped retrying. Writes with an unknown outcome have returned earlier.

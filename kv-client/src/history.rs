@@ -15,9 +15,9 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     Client, Error,
-    autopilot::{decode, send},
+    autopilot::{decode, move_on, send},
     failover,
-    rewrite::{move_on, percent_encoded},
+    rewrite::percent_encoded,
 };
 
 /// A revision, or a time that stands for one.

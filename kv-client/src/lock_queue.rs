@@ -98,10 +98,17 @@ async fn enter(client: &Client, lease: i64, name: &[u8], value: Bytes) -> Result
         success: vec![op(Request::RequestPut(put))],
         failure: vec![op(Request::RequestRange(get))],
     };
+    let mut may_have_entered = false;
     loop {
         let answer = match client.txn(request.clone()).await {
             Err(Error::OutcomeUnknown { message }) => {
                 tracing::debug!(message, "outcome unknown; entering the queue again");
+                may_have_entered = true;
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+            // These would tell the caller that it has no entry. The attempts end when its lease is lost.
+            Err(Error::NoQuorum { .. } | Error::Timeout { .. }) if may_have_entered => {
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }

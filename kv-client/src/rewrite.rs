@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::{
     Client, Error,
-    autopilot::{decode, is_turned_away, send},
+    autopilot::{decode, move_on, send},
     connection::Channel,
     failover,
     key_range::ZERO,
@@ -87,18 +87,6 @@ impl Rewrite {
         // The request may have been executed.
         decode(&json).map_err(|status| Status::internal(status.message()))
     }
-}
-
-/// If a server has turned a request away, makes the error one for which the client tries the next.
-pub(crate) fn move_on(status: Status) -> Status {
-    if !is_turned_away(&status) {
-        return status;
-    }
-    let mut retried = Status::unavailable("etcdserver: no leader");
-    if let Ok(reason) = status.message().parse() {
-        retried.metadata_mut().insert("quorate-reason", reason);
-    }
-    retried
 }
 
 pub(crate) fn percent_encoded(bytes: &[u8]) -> String {

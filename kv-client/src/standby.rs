@@ -4,9 +4,8 @@ use bytes::Bytes;
 use http::Method;
 use kv_proto::cluster::Standby;
 
-use crate::autopilot::{decode, exchange, send};
+use crate::autopilot::{decode, exchange, move_on, send};
 use crate::connection::Channel;
-use crate::rewrite::move_on;
 use crate::{Client, Error, failover};
 
 /// The path of both calls.
@@ -43,7 +42,7 @@ impl Client {
     pub async fn change_standby(&self, change: Bytes) -> Result<Standby, Error> {
         let call = |channel: Channel| {
             let change = change.clone();
-            async move { decode(&send(channel, Method::POST, PATH, change).await?) }
+            async move { decode(&send(channel, Method::POST, PATH, change).await.map_err(move_on)?) }
         };
         failover::write(self.pool(), self.limits(), call).await
     }

@@ -239,8 +239,12 @@ impl Session {
         }
         // Each member of Quorate can pass the request on to the leader. etcd does not know this call.
         if let Some(known) = known
-            && self.client.cluster().await.is_ok()
+            && let Ok(cluster) = self.client.cluster().await
         {
+            if cluster.leader.is_none() {
+                let message = "no quorum: there is no leader that could hand over".to_owned();
+                return Err(Error::NoQuorum { message }.into());
+            }
             self.client.make_leader(id).await?;
             return Ok(known);
         }

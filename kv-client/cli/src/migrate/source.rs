@@ -221,8 +221,10 @@ impl Source {
             alarm: alarm.into(),
         };
         match self.client.alarm(request).await {
-            // It has no effect the second time.
-            Err(Error::OutcomeUnknown { .. }) => self.client.alarm(request).await?,
+            // It has no effect the second time. If that fails, the first one may still have been executed.
+            Err(unknown @ Error::OutcomeUnknown { .. }) => {
+                self.client.alarm(request).await.or(Err(unknown))?
+            }
             done => done?,
         };
         Ok(())

@@ -2,6 +2,8 @@
 //!
 //! The guarantee under test: a write is never retried once it may have been executed.
 
+use std::time::Duration;
+
 use crate::support::{DIAL, Scripted, Step, client, impatient, persistent, refusing};
 use kv_client::{Client, Config, Error};
 use kv_proto::etcdserverpb::request_op::Request;
@@ -129,6 +131,32 @@ async fn without_a_leader_the_error_is_no_quorum() {
             "{message}"
         );
     }
+}
+
+/// Takes half of the timeout of [`client`], as with the defaults of nodes and clients.
+const SLOW_REFUSAL: Step = Step::Unled(Duration::from_secs(3));
+
+#[tokio::test]
+async fn a_write_goes_on_after_a_slow_refusal() {
+    let cut_off = Scripted::start([SLOW_REFUSAL]).await;
+    let good = Scripted::start([]).await;
+    put(&client([cut_off.endpoint(), good.endpoint()])).await.unwrap();
+    assert_eq!((cut_off.calls(), good.calls()), (1, 1));
+}
+
+#[tokio::test]
+async fn a_read_that_has_no_time_for_another_refusal_reports_the_first() {
+    let only = Scripted::start([SLOW_REFUSAL; 2]).await;
+    let result = get(&client([only.endpoint()])).await;
+    assert!(matches!(result, Err(Error::NoQuorum { .. })), "{result:?}");
+}
+
+#[tokio::test]
+async fn an_earlier_refusal_does_not_hide_an_unknown_outcome() {
+    let only = Scripted::start([NO_LEADER, Step::Hang]).await;
+    let result = put(&persistent([only.endpoint()])).await;
+    assert!(matches!(result, Err(Error::OutcomeUnknown { .. })), "{result:?}");
+    assert_eq!(only.calls(), 2);
 }
 
 /// The clock is simulated, because a connection is refused immediately.

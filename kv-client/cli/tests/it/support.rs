@@ -27,6 +27,8 @@ pub(crate) enum Step {
     Answer,
     /// Responds with an error.
     Fail(Code, &'static str),
+    /// Waits for a leader for this long, and then says that there is none.
+    Unled(Duration),
     /// Never responds.
     Hang,
     /// Cuts every connection.
@@ -143,6 +145,10 @@ impl Service {
         match step {
             Step::Answer => Ok(Response::new(T::default())),
             Step::Fail(code, message) => Err(Status::new(code, message)),
+            Step::Unled(wait) => {
+                tokio::time::sleep(wait).await;
+                Err(Status::unavailable("etcdserver: no leader"))
+            }
             Step::Hang => std::future::pending().await,
             Step::Cut => {
                 self.relay.cut();
