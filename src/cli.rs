@@ -25,7 +25,7 @@ const PROGRAM: &str = "quorate";
 /// The limit for `--config-file`. etcd's sample, with all its comments, has 4 KiB.
 const CONFIG_FILE_BYTES_MAX: usize = 1 << 20;
 
-/// Display order of the client's commands in the help, after all of ours.
+/// Display order of the client's commands in the reference, after all of ours.
 const CLIENT_COMMANDS_FROM: usize = 100;
 
 /// Replicated, strongly consistent key-value store that any etcd v3 client can use.
@@ -243,14 +243,9 @@ pub(crate) fn command() -> Command {
 pub(crate) fn whole() -> Command {
     let client = kv_cli::CommandLine::command(PROGRAM);
     let own = kv_cli::without_empty_variables(Own::command());
-    let names: Vec<&str> = client
-        .get_subcommands()
-        .map(Command::get_name)
-        .filter(|name| *name != "help" && own.find_subcommand(name).is_none())
-        .collect();
-    let about_client = |text: &str| format!("The client's commands ({}):\n\n{text}", names.join(", "));
+    let about_client =
+        |text: &str| format!("For the client's commands, such as get, put and status:\n\n{text}");
     let mut whole = own
-        .clone()
         .after_help(about_client(kv_cli::after_help()))
         .after_long_help(about_client(&kv_cli::after_long_help(PROGRAM)));
     for command in client.get_subcommands() {
@@ -262,7 +257,7 @@ pub(crate) fn whole() -> Command {
             whole = whole.subcommand(command.clone().args(globals).display_order(CLIENT_COMMANDS_FROM));
         }
     }
-    whole
+    kv_cli::internals::with_grouped_help(whole)
 }
 
 #[cfg(test)]
@@ -295,6 +290,34 @@ mod tests {
         check(Kind::Commands, &line.commands).unwrap();
         check(Kind::Flags, &line.flags).unwrap();
         check(Kind::FlagVariables, &variables.into_inner()).unwrap();
+    }
+
+    #[test]
+    fn the_help_lists_every_command_once_in_a_group() {
+        let client = kv_cli::CommandLine::parse(CLIENT, &[CLIENT.into(), "--help".into()]);
+        for (mut command, help) in [
+            (whole(), whole().render_help().to_string()),
+            (
+                kv_cli::CommandLine::command(CLIENT),
+                client.unwrap_err().to_string(),
+            ),
+        ] {
+            let (_, groups) = help.split_once("Usage:").unwrap();
+            let (groups, _) = groups.split_once("Options:").unwrap();
+            assert!(!groups.contains("Other commands:"), "add them to GROUPS: {help}");
+            assert!(groups.contains("\nKeys:\n  get "), "{help}");
+            let name = |line| str::strip_prefix(line, "  ")?.split(' ').next();
+            let mut listed: Vec<_> = groups
+                .lines()
+                .filter_map(name)
+                .filter(|name| !name.is_empty())
+                .collect();
+            listed.sort_unstable();
+            command.build();
+            let mut all: Vec<_> = command.get_subcommands().map(Command::get_name).collect();
+            all.sort_unstable();
+            assert_eq!(listed, all);
+        }
     }
 
     #[test]

@@ -23,8 +23,9 @@ mod variables;
 use std::{convert::identity, process::ExitCode};
 
 use anyhow::Context;
+use kv_cli::internals::BUILD_WARNING;
 use kv_node::cli::LogArgs;
-use kv_process::{errln, lifeline, log, log_level};
+use kv_process::{child::EXIT_WITH_PARENT, errln, lifeline, log, log_level};
 use tracing_subscriber::filter::LevelFilter;
 
 use cli::{Invocation, OwnCommand, Server};
@@ -96,10 +97,21 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
     }
     match command {
         #[cfg(feature = "demo")]
-        OwnCommand::Demo(args) => return demo::run(args, or_unread(shutdown)).await,
+        OwnCommand::Demo(args) => {
+            if let Some(warning) = BUILD_WARNING {
+                errln!("note: {warning}");
+            }
+            return demo::run(args, or_unread(shutdown)).await;
+        }
         OwnCommand::Node(args) => {
             let filter = |_| args.log_filter();
             start_log(&args.log_level, filter, &args.log, warnings)?;
+            // The demo says it once for all its children.
+            if let Some(warning) = BUILD_WARNING
+                && std::env::var_os(EXIT_WITH_PARENT).is_none()
+            {
+                tracing::warn!("{warning}");
+            }
             quorate_trace::export_from_env("quorate-node")?;
             kv_node::run(args, shutdown).await?;
         }

@@ -23,6 +23,7 @@ mod forms;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod global;
+mod groups;
 mod help;
 mod history;
 mod interrupts;
@@ -82,3 +83,10 @@ pub use tls::TlsArgs;
 pub use top::TopArgs;
 pub(crate) use values::parse_duration;
 pub use watch::WatchArgs;
+
+/// For the program `quorate`. Not part of the public interface.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::groups::with_grouped_help;
+    pub use crate::help::BUILD_WARNING;
+}

@@ -5,7 +5,7 @@ use std::{any::TypeId, ffi::OsString, path::PathBuf};
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, error::ErrorKind};
 use kv_process::{errln, settings};
 
-use super::{args::Args, command_line::CommandLine, help::command};
+use super::{args::Args, command_line::CommandLine, groups::with_grouped_help, help::command};
 
 /// Parses `arguments`, the first of which is the program. `program` is its name in help texts.
 ///
@@ -23,7 +23,10 @@ impl CommandLine {
     /// # Errors
     /// If the command line is invalid, or asks for help.
     pub fn parse(program: &str, arguments: &[OsString]) -> Result<CommandLine, clap::Error> {
-        CommandLine::of(&matches(&CommandLine::command(program), arguments)?)
+        CommandLine::of(&matches(
+            &with_grouped_help(CommandLine::command(program)),
+            arguments,
+        )?)
     }
 }
 

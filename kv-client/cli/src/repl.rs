@@ -17,6 +17,7 @@ use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
 use rustyline::{Config, Context, Editor, Helper};
 
+use super::groups::with_grouped_help;
 use super::{
     args::Command,
     command_line::{CommandLine, Other, OtherCommand},
@@ -142,7 +143,7 @@ impl Commands {
     /// Creates the commands. These flags are added to each of them.
     pub(crate) fn new(flags: Vec<OsString>) -> Commands {
         Commands {
-            parser: CommandLine::command(PROMPT).no_binary_name(true),
+            parser: with_grouped_help(CommandLine::command(PROMPT)).no_binary_name(true),
             flags,
         }
     }

@@ -15,6 +15,7 @@ use super::args::{BenchArgs, BenchCommand};
 use super::load::{self, KeyOrder, Keys, Pace, Plan, Results, Values};
 use super::report::Report;
 use super::{lease, watch};
+use crate::help::BUILD_WARNING;
 use crate::{Consistency, Exit, Failure, GlobalArgs, Interrupts, WriteOut, print};
 use kv_client::internals::Auth;
 use kv_client::internals::Endpoint;
@@ -116,10 +117,8 @@ pub(crate) async fn run(global: &GlobalArgs, command: &BenchCommand) -> Result<E
 }
 
 pub(super) fn warn_if_unoptimized() {
-    if env!("OPT_LEVEL") == "0" && std::io::stderr().is_terminal() {
-        errln!(
-            "warning: this build is not optimized and several times slower; for benchmarks, use `cargo build --release`"
-        );
+    if let Some(warning) = BUILD_WARNING {
+        errln!("warning: {warning}");
     }
 }
 

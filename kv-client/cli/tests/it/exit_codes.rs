@@ -20,7 +20,10 @@ async fn run(endpoint: &str, args: &[&str], input: &str) -> Output {
 async fn exit_code(endpoint: &str, args: &[&str], input: &str) -> i32 {
     let output = run(endpoint, args, input).await;
     let code = output.status.code().unwrap();
-    let stderr = String::from_utf8(output.stderr).unwrap();
+    let mut stderr = String::from_utf8(output.stderr).unwrap();
+    if let (["bench", ..], Some(warning)) = (args, kv_cli::internals::BUILD_WARNING) {
+        stderr = stderr.replacen(&format!("warning: {warning}\n"), "", 1);
+    }
     match code {
         0 | 4 => assert_eq!(stderr, "", "{args:?}"),
         // Errors in the arguments themselves are printed by clap, without a hint.

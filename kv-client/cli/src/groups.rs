@@ -1,0 +1,97 @@
+//! Lists the commands in the help by subject.
+//!
+//! clap has one heading for all subcommands. So each group is rendered as a command of its own, and the results become part of the help's
+//! template. The real commands stay visible, as completions and man pages need them to be.
+
+use clap::Command;
+
+/// The headings, with the commands of `quorate` and of the client. A program shows those that it has.
+const GROUPS: [(&str, &str); 9] = [
+    ("Servers", "demo node balancer web announce services"),
+    ("Keys", "get put ls del txn watch"),
+    ("History", "history undo revert compact"),
+    ("Leases and locks", "lease lock elect"),
+    (
+        "Cluster",
+        "status top health endpoint member cluster move-leader alarm defrag",
+    ),
+    (
+        "Backups and migration",
+        "snapshot archive standby export import migrate recover",
+    ),
+    ("Security", "user role auth certs"),
+    ("Testing", "bench check chaos"),
+    ("This program", "repl completion version help"),
+];
+
+/// The same program, with its commands in groups in `-h` and `--help`. Commands that are added afterwards are not listed.
+#[must_use]
+pub fn with_grouped_help(program: Command) -> Command {
+    // clap adds its own only when it parses.
+    let help = Command::new("help").about("Print this help, or that of a command");
+    let mut left: Vec<_> = program.get_subcommands().chain([&help]).collect();
+    left.retain(|command| !command.is_hide_set());
+    let width = left
+        .iter()
+        .map(|command| command.get_name().len())
+        .max()
+        .unwrap_or(0);
+    let mut groups = String::new();
+    for (heading, names) in GROUPS {
+        let take = |name| {
+            let at = left.iter().position(|command| command.get_name() == name)?;
+            Some(left.remove(at))
+        };
+        let commands: Vec<_> = names.split(' ').filter_map(take).collect();
+        groups += &section(heading, &commands, width);
+    }
+    groups += &section("Other commands", &left, width);
+    let style = *program.get_styles().get_header();
+    program.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}{style}Options:{style:#}\n{{options}}{{after-help}}"
+    ))
+}
+
+/// A heading and its commands. Names are padded to `width`, so that all sections have the same columns.
+fn section(heading: &'static str, commands: &[&Command], width: usize) -> String {
+    if commands.is_empty() {
+        return String::new();
+    }
+    let row = |command: &&Command| {
+        Command::new(format!("{:width$}", command.get_name()))
+            .about(command.get_about().cloned().unwrap_or_default())
+            .visible_aliases(command.get_visible_aliases().map(str::to_owned))
+    };
+    let mut group = Command::new("group")
+        .subcommands(commands.iter().map(row))
+        .subcommand_help_heading(heading)
+        .disable_help_flag(true)
+        .disable_help_subcommand(true)
+        .help_template("{all-args}");
+    format!("{}\n", group.render_help().ansi())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_without_a_group_is_still_listed() {
+        let program = Command::new("q").subcommands([
+            Command::new("novel").about("New"),
+            Command::new("put").about("Write"),
+            Command::new("get").about("Read"),
+            Command::new("secret").hide(true),
+        ]);
+        let help = with_grouped_help(program).render_help().to_string();
+        assert!(
+            help.contains("\n\nKeys:\n  get    Read\n  put    Write\n\n"),
+            "{help}"
+        );
+        assert!(
+            help.contains("\n\nOther commands:\n  novel  New\n\nOptions:\n"),
+            "{help}"
+        );
+        assert!(!help.contains("Servers") && !help.contains("secret"), "{help}");
+    }
+}
