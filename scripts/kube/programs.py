@@ -9,7 +9,7 @@ from .processes import ROOT, Failure, output_of, say
 
 KUBERNETES_VERSION = "1.34.3"
 HELM_VERSION = "4.2.0"
-ETCD_PACKAGE = "3.5.30-2"
+ETCD_VERSION = "3.5"
 
 
 def kubernetes() -> Path:
@@ -46,7 +46,7 @@ def quorate() -> Path:
 
 
 def etcd() -> Path:
-    return _named_by("ETCD") or Path(output_of([ROOT / "scripts/oracle", ETCD_PACKAGE]).splitlines()[-1]) / "etcd"
+    return _named_by("ETCD") or Path(output_of([ROOT / "scripts/oracle", ETCD_VERSION]).splitlines()[-1]) / "etcd"
 
 
 def version_of_etcd(program: Path) -> str:
