@@ -54,9 +54,9 @@ pub(crate) async fn deliver(
     served: &mut Option<Served>,
 ) -> Result<Response<ProxyBody>, Trouble> {
     let replay = Replay::new(body, parts.version);
-    let mut picker = pool.picker_for(parts);
-    let share = pool.admit(visitor.ip)?;
     let attempt = Attempt::new(parts, visitor, &replay, style, pool.response_timeout());
+    let mut picker = pool.picker_for(parts, attempt.is_read_only);
+    let share = pool.admit(visitor.ip)?;
     // The error to report if no further attempt succeeds.
     let mut trouble = Trouble::NotExecuted;
     let mut failed_on: Option<Arc<Backend>> = None;

@@ -50,6 +50,7 @@ mod shares;
 mod stats;
 mod tls;
 mod traced;
+mod turns;
 mod upstream;
 mod visitor;
 

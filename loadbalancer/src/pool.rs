@@ -5,29 +5,26 @@
 //! the usable backends. If there are none, the unhealthy ones are tried as well: at worst, the client gets the
 //! error that it would get anyway.
 //!
-//! Pages have a rotation of their own. In a single one, a page whose load takes an even number of requests would always come
-//! from the same one of two instances.
+//! [`Turns`] decides which requests share a rotation.
 //!
 //! Each announced path has its own pool, so that a slow path does not use up the limit or open the circuit of another.
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use http::HeaderMap;
-use http::header::UPGRADE_INSECURE_REQUESTS;
 use kv_client::Circuit;
 use kv_serve::Clients;
 
 use crate::answer::Trouble;
 use crate::backend::{Backend, Kind, Lease, Suspicion};
 use crate::budget::RetryBudget;
-use crate::headers::accepts_html;
 use crate::health::State;
 use crate::histogram::Histogram;
 use crate::shares::{Share, Shares};
+use crate::turns::Turns;
 
 /// Maximum number of backends in a pool. Discovery ignores further ones and logs a warning.
 pub(crate) const BACKENDS_MAX: usize = 64;
@@ -97,38 +94,7 @@ pub(crate) struct Pool {
     /// Milliseconds that the service may take to respond; 0 for the default.
     response_timeout_ms: AtomicU64,
     backends: ArcSwap<Vec<Arc<Backend>>>,
-    /// The next turn of each [`Rotation`].
-    next: [AtomicUsize; 3],
-}
-
-/// Requests that take turns among themselves. If pages shared their turns with what they load, a page with an odd number of
-/// pictures would always come from the same one of two instances.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Rotation {
-    /// Pictures, scripts, calls of an API and everything else.
-    Other,
-    /// The pages that browsers navigate to.
-    Page,
-    /// HTML that a script or a frame loads.
-    Fragment,
-}
-
-impl Rotation {
-    fn of(request: &HeaderMap) -> Rotation {
-        if !accepts_html(request) {
-            return Rotation::Other;
-        }
-        // Browsers name the destination only to localhost and over HTTPS.
-        let is_page = match request.get("sec-fetch-dest") {
-            Some(destination) => destination == "document",
-            None => request.contains_key(UPGRADE_INSECURE_REQUESTS),
-        };
-        if is_page {
-            Rotation::Page
-        } else {
-            Rotation::Fragment
-        }
-    }
+    turns: Turns,
 }
 
 impl Pool {
@@ -156,7 +122,7 @@ impl Pool {
             shares: Shares::default(),
             response_timeout_ms: AtomicU64::new(0),
             backends: ArcSwap::default(),
-            next: Default::default(),
+            turns: Turns::default(),
         }
     }
 
@@ -253,25 +219,21 @@ impl Pool {
 
     /// Starts to choose backends for this request.
     #[must_use]
-    pub(crate) fn picker_for(&self, request: &http::request::Parts) -> Picker<'_> {
-        self.picker_in(Rotation::of(&request.headers))
-    }
-
-    #[cfg(test)]
-    pub(crate) fn picker(&self) -> Picker<'_> {
-        self.picker_in(Rotation::Other)
-    }
-
-    fn picker_in(&self, rotation: Rotation) -> Picker<'_> {
+    pub(crate) fn picker_for(&self, request: &http::request::Parts, is_read_only: bool) -> Picker<'_> {
         self.totals.requests.fetch_add(1, Relaxed);
         self.retries.save();
         Picker {
             pool: self,
             backends: self.backends.load_full(),
-            number: self.next[rotation as usize].fetch_add(1, Relaxed),
+            number: self.turns.take(self.kind, request, is_read_only),
             passed: 0,
             on_trial: 0,
         }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn picker(&self) -> Picker<'_> {
+        self.picker_for(&http::Request::new(()).into_parts().0, true)
     }
 }
 

@@ -297,3 +297,36 @@ async fn a_reloaded_page_alternates_whatever_it_loads() {
     assert!(!shown.contains("a:a:") && !shown.contains("b:b:"), "{shown}");
     assert_eq!(apps.each_ref().map(TestBackend::count), [12, 12]);
 }
+
+#[tokio::test]
+async fn a_form_reaches_every_instance_whatever_follows_it() {
+    let mut apps = vec![TestBackend::echo("a").await];
+    for name in ["b", "c", "d"] {
+        apps.push(TestBackend::echo(name).await);
+        let rig = Rig::apps(&apps.iter().collect::<Vec<_>>()).await;
+        let navigate = async |method: &str, path: &str| {
+            let request = Request::builder()
+                .method(method)
+                .uri(path)
+                .header("host", "balancer.test")
+                .header("accept", "text/html")
+                .header("sec-fetch-dest", "document");
+            rig.http1(Kind::Web, request.body(full("")).unwrap()).await.1
+        };
+        let following = [("GET", "/cart"), ("POST", "/orders"), ("GET", "/thanks")];
+        for count in 1..=following.len() {
+            let mut reached = std::collections::BTreeSet::new();
+            for _ in &apps {
+                reached.insert(navigate("POST", "/cart").await);
+                for (method, path) in &following[..count] {
+                    navigate(method, path).await;
+                }
+            }
+            assert_eq!(
+                reached.len(),
+                apps.len(),
+                "with {count} further requests: {reached:?}"
+            );
+        }
+    }
+}

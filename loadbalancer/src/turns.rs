@@ -1,0 +1,198 @@
+//! Decides whose turn it is.
+//!
+//! Clients repeat sequences of requests: a form and the page that it redirects to, a page and its pictures, a write and a read. In a single
+//! rotation, a sequence whose length is a multiple of the number of backends sends each of its steps to the same backend every time. So
+//! requests take turns only with their like:
+//!
+//! - Writes, and the pages that browsers navigate to, have a rotation for each method and path.
+//! - A new path begins with the next turn of its pattern, in which segments with digits count as IDs: `/orders/7/pay` follows
+//!   `/orders/6/pay`. A new pattern begins with the next turn among new patterns. Paths that are used only once are thus distributed too.
+//! - Other reads, and requests for storage nodes, are most of the traffic. They only increment a counter.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use http::HeaderMap;
+use http::header::UPGRADE_INSECURE_REQUESTS;
+use http::request::Parts;
+use kv_proto::Method as Rpc;
+use parking_lot::Mutex;
+
+use crate::backend::Kind;
+use crate::headers::accepts_html;
+
+/// Maximum number of paths and patterns in a [`ByPath`], which then takes about 4 KiB. Clients choose the paths, so a full one starts over.
+/// At worst, that gives a backend two turns of a path in a row.
+const ROTATIONS_MAX: usize = 200;
+
+/// The rotations of one pool.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    pages: ByPath,
+    /// Apart from other writes, so that those cannot crowd them out.
+    forms: ByPath,
+    writes: ByPath,
+    /// HTML that a script or a frame loads.
+    fragments: AtomicUsize,
+    reads: AtomicUsize,
+    node_writes: AtomicUsize,
+    /// Of leases, which clients renew in the background.
+    renewals: AtomicUsize,
+}
+
+impl Turns {
+    /// The number of this request in its rotation.
+    pub(crate) fn take(&self, kind: Kind, request: &Parts, is_read_only: bool) -> usize {
+        let headers = &request.headers;
+        match kind {
+            Kind::Node if is_read_only => self.reads.fetch_add(1, Relaxed),
+            Kind::Node if request.uri.path() == Rpc::LeaseKeepAlive.path() => {
+                self.renewals.fetch_add(1, Relaxed)
+            }
+            Kind::Node => self.node_writes.fetch_add(1, Relaxed),
+            Kind::Web => match (navigates(headers), is_read_only) {
+                (true, true) => self.pages.take(request),
+                (true, false) => self.forms.take(request),
+                (false, false) => self.writes.take(request),
+                (false, true) if accepts_html(headers) => self.fragments.fetch_add(1, Relaxed),
+                (false, true) => self.reads.fetch_add(1, Relaxed),
+            },
+        }
+    }
+}
+
+/// Whether a browser will show the response as a page.
+fn navigates(request: &HeaderMap) -> bool {
+    // Browsers name the destination only to localhost and over HTTPS.
+    let is_document = match request.get("sec-fetch-dest") {
+        Some(destination) => destination == "document",
+        None => request.contains_key(UPGRADE_INSECURE_REQUESTS),
+    };
+    is_document && accepts_html(request)
+}
+
+/// A rotation for each method and path.
+#[derive(Debug, Default)]
+struct ByPath {
+    /// The last turn of each path and pattern, by its hash. Two with the same hash merely share a rotation.
+    last: Mutex<HashMap<u64, usize>>,
+    new_patterns: AtomicUsize,
+}
+
+impl ByPath {
+    fn take(&self, request: &Parts) -> usize {
+        let path = hash(request, [request.uri.path()]);
+        if let Some(turn) = self.last.lock().get_mut(&path) {
+            return advance(turn);
+        }
+        let is_word = |segment: &&str| !segment.bytes().any(|byte| byte.is_ascii_digit());
+        let segments = request.uri.path().split('/');
+        let pattern = hash(request, segments.map(|segment| Some(segment).filter(is_word)));
+        let mut last = self.last.lock();
+        let turn = match last.get_mut(&pattern) {
+            Some(turn) => advance(turn),
+            None => self.new_patterns.fetch_add(1, Relaxed),
+        };
+        if last.len() + 2 > ROTATIONS_MAX {
+            last.clear();
+        }
+        last.extend([(pattern, turn), (path, turn)]);
+        turn
+    }
+}
+
+fn advance(turn: &mut usize) -> usize {
+    *turn = turn.wrapping_add(1);
+    *turn
+}
+
+fn hash(request: &Parts, path: impl IntoIterator<Item = impl Hash>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    request.method.hash(&mut hasher);
+    for part in path {
+        part.hash(&mut hasher);
+    }
+    hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn request(method: &str, path: &str, destination: &str) -> Parts {
+        let request = http::Request::builder()
+            .method(method)
+            .uri(path)
+            .header("accept", "text/html")
+            .header("sec-fetch-dest", destination);
+        request.body(()).unwrap().into_parts().0
+    }
+
+    fn take(turns: &Turns, method: &str, path: &str, destination: &str) -> usize {
+        turns.take(Kind::Web, &request(method, path, destination), method == "GET")
+    }
+
+    /// `#` stands for a number that differs in each round.
+    const STEPS: [(&str, &str, &str); 12] = [
+        ("GET", "/names", "document"),
+        ("POST", "/names", "document"),
+        ("GET", "/?registered=#", "document"),
+        ("POST", "/wizard/1", "document"),
+        ("POST", "/wizard/2", "document"),
+        ("POST", "/orders/#/pay", "document"),
+        ("POST", "/orders/#/ship", "document"),
+        ("GET", "/orders/#", "document"),
+        ("POST", "/beacon", "empty"),
+        ("POST", "/api/names", "empty"),
+        ("PUT", "/drafts/#", "empty"),
+        ("DELETE", "/drafts/#", "empty"),
+    ];
+
+    proptest! {
+        /// Consecutive turns reach every backend, however many there are.
+        #[test]
+        fn each_step_of_a_sequence_gets_consecutive_turns(
+            steps in prop::sample::subsequence(STEPS.to_vec(), 1..=STEPS.len()).prop_shuffle(),
+            frames in 0..4,
+        ) {
+            let turns = Turns::default();
+            let mut first = HashMap::new();
+            for round in 0..8 {
+                for step @ (method, path, destination) in &steps {
+                    let turn = take(&turns, method, &path.replace('#', &round.to_string()), destination);
+                    prop_assert_eq!(turn, *first.entry(step).or_insert(turn) + round, "{:?}", step);
+                    for _ in 0..frames {
+                        take(&turns, "GET", "/names", "iframe");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn paths_that_never_repeat_take_turns_in_bounded_memory() {
+        let turns = Turns::default();
+        for n in 0..5 * ROTATIONS_MAX {
+            assert_eq!(take(&turns, "PUT", &format!("/{}", "a".repeat(n)), "empty"), n);
+            assert_eq!(take(&turns, "GET", &format!("/orders/{n}"), "document"), n);
+            assert_eq!(take(&turns, "POST", "/names", "document"), n);
+            assert!(turns.writes.last.lock().len() <= ROTATIONS_MAX);
+            assert!(turns.pages.last.lock().len() <= ROTATIONS_MAX);
+        }
+    }
+
+    #[test]
+    fn reads_and_renewals_do_not_take_the_turns_of_writes_to_nodes() {
+        let turns = Turns::default();
+        let write = request("PUT", "/v1/kv/a", "empty");
+        let read = request("GET", "/v1/kv/a", "empty");
+        let renewal = request("POST", "/etcdserverpb.Lease/LeaseKeepAlive", "empty");
+        for n in 0..6 {
+            assert_eq!(turns.take(Kind::Node, &renewal, false), n);
+            assert_eq!(turns.take(Kind::Node, &write, false), n);
+            assert_eq!(turns.take(Kind::Node, &read, true), n);
+        }
+    }
+}
