@@ -3,7 +3,7 @@
 //! A [`Name`] has two forms:
 //!
 //! - [`Name::shown`]: the text that the owner typed, in normalization form C, without leading and trailing white
-//!   space.
+//!   space and invisible marks, which often come along when a name is copied.
 //! - [`Name::key`]: the text that is compared. Two names are equal if their keys are. The key follows Unicode's
 //!   compatibility caseless matching (Unicode Standard, section 3.13, definition D146) in normalization form KC,
 //!   without joiners and variation selectors, and with one space for each run of white space. So `Straße`,
@@ -83,10 +83,15 @@ impl Name {
     /// [`NameError`], which says which rule of this module the text violates.
     pub(crate) fn parse(text: &str) -> Result<Name, NameError> {
         let normalised: String = text.nfc().collect();
-        let shown = normalised.trim_matches(is_blank);
-        if shown.is_empty() {
+        let marked = normalised.trim_matches(is_blank);
+        if marked.is_empty() {
             return Err(NameError::Empty);
         }
+        // A few names are valid only with their marks, such as a dot with a joiner. They may be registered, and must stay reachable.
+        Name::validate(trim(marked)).or_else(|error| Name::validate(marked).map_err(|_| error))
+    }
+
+    fn validate(shown: &str) -> Result<Name, NameError> {
         for (index, c) in shown.chars().enumerate() {
             if let Some(what) = forbidden(c) {
                 return Err(NameError::Forbidden {
@@ -138,6 +143,33 @@ impl Name {
     }
 }
 
+/// Removes everything invisible from both ends, except what changes how the first or the last character is drawn.
+fn trim(text: &str) -> &str {
+    let is_unseen = |c| is_blank(c) || is_joiner(c) || changes_direction(c) || is_invisible(c);
+    let is_zero_width = |c| matches!(c, '\u{200C}' | '\u{200D}');
+    let rest = text.trim_start_matches(is_unseen);
+    let visible = rest.trim_end_matches(is_unseen);
+    let mut before = &text[..text.len() - rest.len()];
+    if visible.starts_with(is_shaped_by_joiners) {
+        before = before.trim_end_matches(is_zero_width);
+    }
+    let is_shaped = visible.ends_with(is_shaped_by_joiners);
+    let is_plain = visible.ends_with(|c: char| c.is_ascii_alphabetic());
+    let belongs = |c| is_joiner(c) && !is_plain && (is_shaped || !is_zero_width(c));
+    let after = rest[visible.len()..].trim_start_matches(belongs);
+    &text[before.len()..text.len() - after.len()]
+}
+
+/// Whether a zero-width joiner or non-joiner can change this character even at the edge of a word, as in Persian or
+/// Malayalam. The ranges are generous, because a needless joiner does less harm than a missing one.
+fn is_shaped_by_joiners(c: char) -> bool {
+    matches!(c,
+        '\u{0600}'..='\u{1CFF}'         // Arabic, Syriac, Mongolian, scripts of South and Southeast Asia
+        | '\u{A800}'..='\u{ABFF}'       // further Brahmic scripts
+        | '\u{10000}'..='\u{1EFFF}'     // historic and recent scripts, such as Adlam
+    )
+}
+
 /// Computes the key that is compared; see the module documentation.
 fn comparison_key(text: &str) -> String {
     let folded: String = text
@@ -176,15 +208,13 @@ fn is_joiner(c: char) -> bool {
     )
 }
 
-/// Describes a character if it is forbidden in names.
-fn forbidden(c: char) -> Option<&'static str> {
-    match c {
-        c if c.is_control() => Some("a control character"),
-        '\u{2028}' | '\u{2029}' => Some("a line or paragraph separator"),
-        '\u{061C}' | '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}' => {
-            Some("a character that changes the direction of text")
-        }
-        '\u{FFFD}' => Some("the replacement character for unreadable text"),
+fn changes_direction(c: char) -> bool {
+    matches!(c, '\u{061C}' | '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Invisible characters that no spelling needs.
+fn is_invisible(c: char) -> bool {
+    matches!(c,
         '\u{00AD}'
         | '\u{115F}'
         | '\u{1160}'
@@ -202,7 +232,18 @@ fn forbidden(c: char) -> Option<&'static str> {
         | '\u{1D173}'..='\u{1D17A}'
         | '\u{E0000}'..='\u{E001F}'
         | '\u{E0080}'..='\u{E00FF}'
-        | '\u{E01F0}'..='\u{E0FFF}' => Some("an invisible character"),
+        | '\u{E01F0}'..='\u{E0FFF}'
+    )
+}
+
+/// Describes a character if it is forbidden in names.
+fn forbidden(c: char) -> Option<&'static str> {
+    match c {
+        c if c.is_control() => Some("a control character"),
+        '\u{2028}' | '\u{2029}' => Some("a line or paragraph separator"),
+        c if changes_direction(c) => Some("a character that changes the direction of text"),
+        '\u{FFFD}' => Some("the replacement character for unreadable text"),
+        c if is_invisible(c) => Some("an invisible character"),
         '\u{E000}'..='\u{F8FF}' | '\u{F0000}'..='\u{FFFFD}' | '\u{100000}'..='\u{10FFFD}' => {
             Some("a private-use character")
         }

@@ -65,6 +65,42 @@ fn emoji_keep_their_joiners() {
 }
 
 #[test]
+fn invisible_marks_around_a_name_are_trimmed() {
+    for (pasted, shown) in [
+        ("\u{202A}Ada Lovelace\u{202C}", "Ada Lovelace"),
+        ("\u{FEFF} \u{200E}Ada\u{200B} \u{2060}\r\n", "Ada"),
+        ("\u{200D}José\u{200C}", "José"),
+        ("\u{FE0F}Ada\u{FE0F}", "Ada"),
+        ("\u{2067}שרה\u{2069}\u{200F}", "שרה"),
+        ("\u{3164}민준\u{200D}\u{AD}", "민준"),
+        ("مریم \u{200C}", "مریم"),
+    ] {
+        assert_eq!(Name::parse(pasted).unwrap().shown(), shown, "{pasted:?}");
+    }
+    assert_eq!(Name::parse("\u{200B} \u{200E}"), Err(NameError::Invisible));
+}
+
+#[test]
+fn marks_that_belong_to_the_spelling_stay() {
+    for name in [
+        "❤\u{FE0F}",
+        "©\u{FE0F}",
+        "1\u{FE0F}\u{20E3}",
+        "🏃\u{200D}♀\u{FE0F}",
+        "🏴\u{E0067}\u{E0062}\u{E0077}\u{E006C}\u{E0073}\u{E007F}",
+        "രാമന്\u{200D}",
+        "علی\u{200C}رضا",
+        "\u{200D}ه\u{200D}",
+        "葛\u{E0100}",
+        "ᠠ\u{180B}",
+    ] {
+        for text in [name.to_owned(), format!("\u{200E} {name}\u{200B}")] {
+            assert_eq!(Name::parse(&text).unwrap().shown(), name, "{text:?}");
+        }
+    }
+}
+
+#[test]
 fn errors_explain_the_reason() {
     assert_eq!(why(""), "a name needs at least one character");
     assert_eq!(
@@ -92,12 +128,12 @@ fn errors_explain_the_reason() {
         "a name cannot contain a character that changes the direction of text (U+202E, character 5)"
     );
     assert_eq!(
-        why("\u{200B}"),
-        "a name cannot contain an invisible character (U+200B, character 1)"
+        why("a\u{200B}b"),
+        "a name cannot contain an invisible character (U+200B, character 2)"
     );
     assert_eq!(
-        why("\u{3164}"),
-        "a name cannot contain an invisible character (U+3164, character 1)"
+        why("a\u{3164}b"),
+        "a name cannot contain an invisible character (U+3164, character 2)"
     );
     assert_eq!(
         why("a\u{FFFD}"),
@@ -176,6 +212,14 @@ proptest! {
             prop_assert_eq!(Name::parse(name.shown()), Ok(name.clone()));
             prop_assert!(name.shown().chars().count() <= CHARS_MAX);
             prop_assert!(name.key().len() <= KEY_BYTES_MAX);
+        }
+    }
+
+    #[test]
+    fn a_name_that_was_stored_with_its_marks_keeps_its_key(text in "[a.ه❤ \u{301}\u{200C}\u{200D}\u{FE0F}]{1,5}") {
+        let normalised: String = text.nfc().collect();
+        if let Ok(stored) = Name::validate(normalised.trim_matches(is_blank)) {
+            prop_assert_eq!(key(stored.shown()), stored.key());
         }
     }
 
