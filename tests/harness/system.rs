@@ -197,9 +197,14 @@ impl System {
         format!("127.0.0.1:{}", self.ports.stats())
     }
 
+    /// The address of the web apps behind the balancer.
+    pub(crate) fn site(&self) -> String {
+        url(self.ports.http())
+    }
+
     /// A browser that connects to the balancer.
     pub(crate) fn browser(&self) -> Browser {
-        Browser::new(url(self.ports.http()))
+        Browser::new(self.site())
     }
 
     /// The number of web apps that the balancer knows, and how many of them are usable.

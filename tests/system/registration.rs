@@ -1,6 +1,9 @@
 //! End-to-end test of the main guarantee: a name that the page has confirmed is never lost.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
+
+use futures::future::join_all;
 
 use crate::harness::{Browser, Outcome, StateHash, System, eventually};
 
@@ -93,4 +96,94 @@ async fn of_two_who_register_one_name_at_once_one_wins() {
         }
         assert_eq!(won, 1, "{name}");
     }
+}
+
+/// Sends the form, and returns the final status. On a busy machine, an election can last long enough for the page that waits for the
+/// store. Its form is then sent, as its script would do.
+async fn visit(http: &reqwest::Client, site: &str, name: &str) -> u16 {
+    /// How long the app must try to settle an outcome before it may leave that to the page.
+    const SETTLING: Duration = Duration::from_secs(8);
+    let started = Instant::now();
+    let mut action = "/names".to_owned();
+    loop {
+        let form = http.post(format!("{site}{action}")).form(&[("name", name)]);
+        let answer = form.send().await.unwrap();
+        match answer.status().as_u16() {
+            503 => {}
+            504 => assert!(started.elapsed() >= SETTLING, "{name}: the app gave up early"),
+            status => return status,
+        }
+        let page = answer.text().await.unwrap();
+        assert!(started.elapsed() < 4 * FAILOVER_WITHIN, "{name}: {page}");
+        let (_, form) = page.split_once("method=\"post\" action=\"").expect(&page);
+        action = form.split_once('"').unwrap().0.replace("&#38;", "&");
+    }
+}
+
+/// Kills and restarts leaders until at least two have died, and a web app has lost a response.
+async fn kill_leaders(system: &mut System, names: &Cell<usize>) {
+    const KILLS_MAX: usize = 8;
+    let progress = async || {
+        let goal = names.get() + 20;
+        eventually("further names", 4 * FAILOVER_WITHIN, || async {
+            (names.get() >= goal)
+                .then_some(())
+                .ok_or(format!("{names:?} of {goal}"))
+        })
+        .await;
+    };
+    for kills in 1..=KILLS_MAX {
+        progress().await;
+        let leader = system.leader().await;
+        system.nodes[leader].kill();
+        progress().await;
+        system.nodes[leader].start_again();
+        system.ready().await;
+        if kills >= 2
+            && system
+                .web
+                .iter()
+                .any(|web| web.log().contains("lost the response"))
+        {
+            return;
+        }
+    }
+    panic!("no response was lost, so there was nothing to settle");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_leaders_die_each_name_has_one_winner_and_nobody_is_left_in_doubt() {
+    const PAIRS: usize = 4;
+    let mut system = System::start(3).await;
+    let site = system.site();
+    register_in_the_end(&system.browser(), "first").await;
+    let http = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
+    let http = http.no_proxy().build().unwrap();
+    let names = Cell::new(1);
+    let is_over = Cell::new(false);
+    let visitors = (0..PAIRS).map(|_| async {
+        while !is_over.get() {
+            let name = format!("visitor {}", names.replace(names.get() + 1));
+            let mut statuses = join_all([visit(&http, &site, &name), visit(&http, &site, &name)]).await;
+            statuses.sort_unstable();
+            assert_eq!(statuses, [303, 409], "{name}");
+        }
+    });
+    let faults = async {
+        kill_leaders(&mut system, &names).await;
+        is_over.set(true);
+    };
+    tokio::join!(join_all(visitors), faults);
+
+    let browser = system.browser();
+    let mut listed = eventually("the list of names", FAILOVER_WITHIN, || browser.names()).await;
+    assert_eq!(listed.len(), names.get());
+    listed.sort();
+    listed.dedup();
+    assert_eq!(listed.len(), names.get(), "a name is listed twice");
+    let lost = system
+        .web
+        .iter()
+        .map(|web| web.log().matches("lost the response").count());
+    println!("{} names, {} lost responses", names.get(), lost.sum::<usize>());
 }

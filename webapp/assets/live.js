@@ -93,6 +93,7 @@
   document.addEventListener("visibilitychange", listen);
   // A page that the browser restores from its back/forward cache has no connection.
   addEventListener("pageshow", (event) => event.persisted && listen());
+  document.addEventListener("recovered", begin);
   addEventListener("pagehide", stop);
   begin();
 })();

@@ -1,10 +1,11 @@
 //! The JSON API. It rejects unknown fields and parameters, and names them in the error message.
 
-use crate::app::App;
+use crate::app::{App, Registered};
 use crate::body;
 use crate::entry::Entry;
 use crate::keys::Cursor;
 use crate::problem::Problem;
+use crate::submission::Submission;
 use crate::urls::{fields, name_api};
 use axum::Json;
 use axum::extract::rejection::PathRejection;
@@ -71,7 +72,7 @@ pub(crate) async fn create(State(app): State<Arc<App>>, request: Request) -> Res
 async fn try_create(app: &App, request: Request) -> Result<Response, Problem> {
     let body = body::read(request, "application/json").await?;
     let new = parse_new(&body)?;
-    let (name, entry) = app.register(&new.name).await?;
+    let Registered { name, entry, .. } = app.register(&new.name, Submission::fresh()).await?;
     let mut response = (StatusCode::CREATED, Json(entry)).into_response();
     if let Ok(location) = HeaderValue::from_str(&name_api(&name)) {
         response.headers_mut().insert(header::LOCATION, location);

@@ -6,7 +6,8 @@ use crate::live::Names;
 use crate::meter::Meter;
 use crate::name::Name;
 use crate::problem::Problem;
-use crate::registry::{Registration, Registry};
+use crate::registry::{Registration, Registry, StoreError};
+use crate::submission::Submission;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -56,19 +57,37 @@ impl App {
     }
 }
 
+/// A successful registration.
+pub(crate) struct Registered {
+    pub name: Name,
+    pub entry: Entry,
+    /// The ID of the storage node that confirmed it.
+    pub node: Option<u64>,
+}
+
 /// Operations shared by the pages and the API.
 impl App {
     /// Registers a name with the current time and the name of this host.
-    pub(crate) async fn register(&self, typed: &str) -> Result<(Name, Entry), Problem> {
+    pub(crate) async fn register(&self, typed: &str, submission: Submission) -> Result<Registered, Problem> {
         let name = parse_name(typed)?;
-        let stored = StoredEntry::new(&name, self.clock.now(), &self.host, rand::random());
+        let stored = StoredEntry::new(&name, self.clock.now(), &self.host, submission.id(&name));
         match self.registry.register(&name, &stored).await {
-            Ok(Registration::Created(entry)) => Ok((name, entry)),
+            Ok(Registration::Created { entry, node }) => Ok(Registered { name, entry, node }),
             Ok(Registration::Taken(earlier)) => Err(Problem::Taken {
                 name,
                 earlier: Box::new(earlier),
             }),
-            Err(error) => Err(Problem::registering(&name, error)),
+            // That this request stored nothing says nothing about the earlier one.
+            Err(StoreError::NoQuorum(why) | StoreError::Timeout(why) | StoreError::Refused(why))
+                if submission.is_unsure =>
+            {
+                Err(Problem::registering(
+                    name,
+                    submission,
+                    StoreError::OutcomeUnknown(why),
+                ))
+            }
+            Err(error) => Err(Problem::registering(name, submission, error)),
         }
     }
 

@@ -5,7 +5,10 @@ use axum::response::IntoResponse;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 
 const STYLE: &str = include_str!("../assets/style.css");
-const SCRIPT: &str = include_str!("../assets/live.js");
+const SCRIPT: &str = concat!(
+    include_str!("../assets/live.js"),
+    include_str!("../assets/form.js")
+);
 const ICON: &str = include_str!("../assets/icon.svg");
 
 pub(crate) const STYLE_PATH: &str = "/assets/style.css";

@@ -1,7 +1,7 @@
 //! The name-registration web app: users register names and see all names with their times.
 //!
 //! If a name is registered twice, exactly one registration wins, and the other one learns when the name was taken.
-//! Confirmed names are stored by a majority, and unknown outcomes are reported as such. Everything works without
+//! Confirmed names are stored by a majority, and a lost response is settled by the app. Everything works without
 //! JavaScript, and all text is escaped. Not part of this app: storage and consensus (the store, reached through
 //! `kv_client`), distribution over several instances (the balancer), TLS, and authentication.
 //!
@@ -10,9 +10,9 @@
 //! | method and path | response |
 //! | --- | --- |
 //! | `GET /` | form and newest names; `?cursor=` selects another page; `?registered=NAME` confirms NAME if it exists |
-//! | `POST /names` (form field `name`) | 303 to `/?registered=NAME`, or a page with the reason for the failure |
+//! | `POST /names` (form field `name`) | 303 to `/?registered=NAME&node=ID`, or a page with the reason for the failure |
 //! | `GET /names?name=NAME` | 303 to the page of that name |
-//! | `GET /names/NAME` | the page of one name |
+//! | `GET /names/NAME` | the entry of that name (404 if there is none), and names that begin with it |
 //! | `POST /api/names` `{"name": NAME}` | 201 and the entry, with a `Location` header |
 //! | `GET /api/names?limit=&cursor=` | 200 `{"names": [entry…], "next": cursor or null}`; limit 1 to 100, default 20 |
 //! | `GET /api/names/NAME` | 200 and the entry |
@@ -43,7 +43,7 @@
 //! | 500 | `corrupt_entry` | another program wrote to the app's keys |
 //! | 503 | `no_quorum`, `store_refused`, `busy` | nothing was stored |
 //! | 504 | `timeout` | a read took too long; nothing has changed |
-//! | 504 | `outcome_unknown` | the name may have been stored: look it up |
+//! | 504 | `outcome_unknown` | the store failed during the write, and did not recover in time: look the name up |
 
 // `println!` and `eprintln!` panic if their output is closed: use `outln!` and `errln!`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
@@ -67,6 +67,7 @@ mod problem;
 mod registry;
 mod routes;
 mod server;
+mod submission;
 mod urls;
 
 pub use app::App;

@@ -1,6 +1,6 @@
 //! The HTML pages. They work without JavaScript, and askama escapes all text.
 
-use crate::app::{App, parse_name};
+use crate::app::{App, Registered, parse_name};
 use crate::assets::{ICON_PATH, script_link, style_link};
 use crate::clock::{ago, rfc3339};
 use crate::entry::Entry;
@@ -8,6 +8,7 @@ use crate::keys::Cursor;
 use crate::name::Name;
 use crate::problem::Problem;
 use crate::registry::{Page, StoreError};
+use crate::submission::Submission;
 use crate::urls::{encode, fields, name_page, parse_form};
 use crate::{body, clock::Clock};
 use askama::Template;
@@ -25,6 +26,7 @@ const PAGE_LEN: usize = 20;
 struct Shell<'a> {
     host: &'a str,
     style: String,
+    script: String,
     icon: &'static str,
     has_console: bool,
 }
@@ -34,6 +36,22 @@ struct Shell<'a> {
 struct Form {
     typed: String,
     error: Option<String>,
+    /// What it continues, if it has been sent before.
+    submission: Option<Submission>,
+}
+
+impl Form {
+    fn with(name: &Name) -> Form {
+        Form {
+            typed: name.shown().to_owned(),
+            ..Form::default()
+        }
+    }
+
+    fn action(&self) -> String {
+        self.submission
+            .map_or_else(|| "/names".to_owned(), Submission::action)
+    }
 }
 
 /// An entry, formatted for display.
@@ -51,8 +69,9 @@ struct ListPage<'a> {
     shell: Shell<'a>,
     form: Form,
     confirmed: Option<Row>,
+    /// The storage node that confirmed it.
+    node: Option<String>,
     is_first: bool,
-    script: String,
     revision: i64,
     total: Option<u64>,
     rows: Vec<Row>,
@@ -71,7 +90,22 @@ struct Rows {
 #[template(path = "entry.html")]
 struct EntryPage<'a> {
     shell: Shell<'a>,
-    row: Row,
+    /// What was looked up.
+    name: &'a str,
+    exact: Option<Row>,
+    /// Longer names that begin with it.
+    rows: Vec<Row>,
+    has_more: bool,
+    form: Form,
+}
+
+#[derive(Template)]
+#[template(path = "outage.html")]
+struct OutagePage<'a> {
+    shell: Shell<'a>,
+    /// The registration that waits for the store.
+    submission: Option<Submission>,
+    form: Option<Form>,
 }
 
 #[derive(Template)]
@@ -82,8 +116,6 @@ struct ProblemPage<'a> {
     text: String,
     /// The existing entry, if the name is taken.
     earlier: Option<Row>,
-    /// A name that the user should look up: its text and the link to its page.
-    look_up: Option<(String, String)>,
     /// The form for another attempt.
     form: Option<Form>,
 }
@@ -93,6 +125,7 @@ impl App {
         Shell {
             host: &self.host,
             style: style_link(),
+            script: script_link(),
             icon: ICON_PATH,
             has_console: self.console.is_some(),
         }
@@ -139,16 +172,20 @@ fn respond(app: &App, result: Result<Response, Problem>) -> Response {
 
 /// `GET /`
 pub(crate) async fn home(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    respond(&app, try_home(&app, &uri).await)
+    let page = try_home(&app, &uri).await;
+    page.unwrap_or_else(|error| problem_with(&app, &error, Some(Form::default())))
 }
 
 async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
-    let (mut cursor, mut registered) = (None, None);
+    let mut cursor = None;
+    let mut registered = None;
+    let mut node = None;
     // Other sites can add parameters to links, so unknown ones are ignored.
     for (field, value) in parse_form(uri.query().unwrap_or_default().as_bytes()).map_err(Problem::BadQuery)? {
         match field.as_str() {
             "cursor" => cursor = Some(Cursor::decode(&value)?),
-            "registered" => registered = Some(value),
+            "registered" => registered = Name::parse(&value).ok(),
+            "node" => node = u64::from_str_radix(&value, 16).ok(),
             _ => {}
         }
     }
@@ -159,28 +196,22 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
         older,
         total,
         revision,
-    } = page.map_err(|error| Problem::Store {
-        registering: None,
-        error,
-    })?;
-    // Anybody can create such a link, so the name must exist in the store.
-    let confirmed = match registered.and_then(|text| Name::parse(&text).ok()) {
-        Some(name) => app
-            .registry
-            .lookup(&name)
-            .await
-            .ok()
-            .flatten()
-            .map(|entry| app.row(entry)),
+    } = page.map_err(Problem::reading)?;
+    let confirmed = match registered {
+        Some(name) => confirm(app, &name).await?,
         None => None,
+    };
+    let node = match node {
+        Some(id) if confirmed.is_some() => Some(app.registry.node_name(id).await),
+        _ => None,
     };
     let link = |cursor: Cursor| format!("/?cursor={}", cursor.encode());
     let page = ListPage {
         shell: app.shell(),
         form: Form::default(),
         confirmed,
+        node,
         is_first: total.is_some(),
-        script: script_link(),
         revision,
         total: total.filter(|total| *total > 0),
         rows: entries.into_iter().map(|entry| app.row(entry)).collect(),
@@ -190,16 +221,27 @@ async fn try_home(app: &App, uri: &Uri) -> Result<Response, Problem> {
     Ok(render(StatusCode::OK, &page))
 }
 
+/// Anybody can create a link to a confirmation, so the name must exist in the store.
+async fn confirm(app: &App, name: &Name) -> Result<Option<Row>, Problem> {
+    match app.registry.lookup(name).await {
+        Ok(entry) => Ok(entry.map(|entry| app.row(entry))),
+        Err(error) if error.is_outage() => Err(Problem::reading(error)),
+        Err(_) => Ok(None),
+    }
+}
+
 /// `POST /names`
 pub(crate) async fn register(State(app): State<Arc<App>>, request: Request) -> Response {
     respond(&app, try_register(&app, request).await)
 }
 
 async fn try_register(app: &App, request: Request) -> Result<Response, Problem> {
+    let submission = Submission::of_query(request.uri().query().unwrap_or_default());
     let body = body::read(request, "application/x-www-form-urlencoded").await?;
     let [typed] = fields(&body, ["name"]).map_err(Problem::BadForm)?;
-    let (name, _) = app.register(&typed.unwrap_or_default()).await?;
-    Ok(Redirect::to(&format!("/?registered={}", encode(name.shown()))).into_response())
+    let Registered { name, node, .. } = app.register(&typed.unwrap_or_default(), submission).await?;
+    let node = node.map(|id| format!("&node={id:x}")).unwrap_or_default();
+    Ok(Redirect::to(&format!("/?registered={}{node}", encode(name.shown()))).into_response())
 }
 
 /// `GET /names?name=…`: the target of the lookup form.
@@ -209,7 +251,8 @@ pub(crate) async fn find(State(app): State<Arc<App>>, uri: Uri) -> Response {
 
 fn try_find(uri: &Uri) -> Result<Response, Problem> {
     let query = uri.query().unwrap_or_default().as_bytes();
-    let [typed] = fields(query, ["name"]).map_err(Problem::BadQuery)?;
+    // A form that was not accepted leaves its submission in the address bar.
+    let [typed, ..] = fields(query, ["name", "ticket", "unsure"]).map_err(Problem::BadQuery)?;
     let Some(typed) = typed else {
         return Ok(Redirect::to("/").into_response());
     };
@@ -238,66 +281,78 @@ pub(crate) async fn lookup(
 }
 
 async fn try_lookup(app: &App, name: Result<Path<String>, PathRejection>) -> Result<Response, Problem> {
-    let (_, entry) = app.look_up(&name.map_err(|_| Problem::BadPath)?).await?;
-    Ok(render(
-        StatusCode::OK,
-        &EntryPage {
-            shell: app.shell(),
-            row: app.row(entry),
-        },
-    ))
+    let name = parse_name(&name.map_err(|_| Problem::BadPath)?)?;
+    let found = app
+        .registry
+        .search(&name, PAGE_LEN)
+        .await
+        .map_err(Problem::reading)?;
+    let status = match found.exact {
+        Some(_) => StatusCode::OK,
+        None if found.longer.is_empty() => return Err(Problem::NotRegistered(name)),
+        None => StatusCode::NOT_FOUND,
+    };
+    let page = EntryPage {
+        shell: app.shell(),
+        name: name.shown(),
+        exact: found.exact.map(|entry| app.row(entry)),
+        rows: found.longer.into_iter().map(|entry| app.row(entry)).collect(),
+        has_more: found.has_more,
+        form: Form::with(&name),
+    };
+    Ok(render(status, &page))
 }
 
 /// A problem as a page.
 pub(crate) fn problem(app: &App, problem: &Problem) -> Response {
-    let (status, _) = problem.status_and_code();
-    let (title, text) = words(problem);
-    let mut page = ProblemPage {
-        shell: app.shell(),
-        title,
-        text,
-        earlier: None,
-        look_up: None,
-        form: None,
-    };
+    problem_with(app, problem, form_after(problem))
+}
+
+/// The form for another attempt, with what was typed.
+fn form_after(problem: &Problem) -> Option<Form> {
     match problem {
-        Problem::InvalidName { typed, reason } => {
-            page.form = Some(Form {
-                typed: typed.clone(),
-                error: Some(sentence(&reason.to_string())),
-            });
-        }
-        Problem::Taken { name, earlier } => {
-            page.earlier = Some(app.row((**earlier).clone()));
-            page.form = Some(Form {
-                typed: name.shown().to_owned(),
-                error: None,
-            });
-        }
-        Problem::NotRegistered(name) => {
-            page.form = Some(Form {
-                typed: name.shown().to_owned(),
-                error: None,
-            });
-        }
-        Problem::Store {
-            registering: Some(name),
-            error: StoreError::OutcomeUnknown(_),
-        } => {
-            page.look_up = Some((name.shown().to_owned(), name_page(name)));
-        }
-        Problem::Store {
-            registering: Some(name),
-            ..
-        } => {
-            page.form = Some(Form {
-                typed: name.shown().to_owned(),
-                error: None,
-            });
-        }
-        _ => {}
+        Problem::InvalidName { typed, reason } => Some(Form {
+            typed: typed.clone(),
+            error: Some(sentence(&reason.to_string())),
+            submission: None,
+        }),
+        Problem::Taken { name, .. } | Problem::NotRegistered(name) => Some(Form::with(name)),
+        Problem::Store { registering, .. } => registering.as_deref().map(|(name, submission)| Form {
+            submission: Some(*submission),
+            ..Form::with(name)
+        }),
+        _ => None,
     }
-    let mut response = render(status, &page);
+}
+
+fn problem_with(app: &App, problem: &Problem, form: Option<Form>) -> Response {
+    let (status, _) = problem.status_and_code();
+    let shell = app.shell();
+    let mut response = if matches!(problem, Problem::Store { error, .. } if error.is_outage()) {
+        let submission = form.as_ref().and_then(|form| form.submission);
+        render(
+            status,
+            &OutagePage {
+                shell,
+                submission,
+                form,
+            },
+        )
+    } else {
+        let (title, text) = words(problem);
+        let earlier = match problem {
+            Problem::Taken { earlier, .. } => Some(app.row((**earlier).clone())),
+            _ => None,
+        };
+        let page = ProblemPage {
+            shell,
+            title,
+            text,
+            earlier,
+            form,
+        };
+        render(status, &page)
+    };
     if let Some(seconds) = problem.retry_after_s() {
         response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
     }
@@ -312,20 +367,16 @@ fn words(problem: &Problem) -> (String, String) {
         Problem::Taken { name, .. } => (format!("“{}” is taken", name.shown()), String::new()),
         Problem::NotRegistered(name) => (
             format!("“{}” is not registered", name.shown()),
-            "This name is still available.".to_owned(),
+            "This name is still available, and no other name begins with it.".to_owned(),
         ),
-        Problem::Store { error: StoreError::NoQuorum(_), .. } => (
-            "Store unavailable".to_owned(),
-            "The store has no majority right now. Nothing was stored. Try again in a moment.".to_owned(),
-        ),
-        Problem::Store { error: StoreError::OutcomeUnknown(_), .. } => (
-            "Outcome unknown".to_owned(),
-            "The store did not answer in time. The name may have been stored, or may still be stored. Look it up."
-                .to_owned(),
-        ),
-        Problem::Store { error: StoreError::Timeout(_), .. } => plain("Timeout"),
-        Problem::Store { error: StoreError::Refused(_), .. } => plain("Rejected by the store"),
-        Problem::Store { error: StoreError::Corrupt(_), .. } => plain("Unreadable entry"),
+        Problem::Store {
+            error: StoreError::Refused(_),
+            ..
+        } => plain("Rejected by the store"),
+        Problem::Store {
+            error: StoreError::Corrupt(_),
+            ..
+        } => plain("Unreadable entry"),
         Problem::NoSuchPage => plain("Page not found"),
         Problem::MethodNotAllowed => plain("Method not allowed"),
         Problem::Busy => plain("Too busy"),

@@ -6,6 +6,7 @@ use crate::entry::Entry;
 use crate::keys::BadCursor;
 use crate::name::{Name, NameError};
 use crate::registry::StoreError;
+use crate::submission::Submission;
 use crate::urls::FormError;
 use http::StatusCode;
 
@@ -35,7 +36,7 @@ pub(crate) enum Problem {
     #[error("{}", store_message(.error))]
     Store {
         /// The name, if this was a registration.
-        registering: Option<Name>,
+        registering: Option<Box<(Name, Submission)>>,
         /// The error.
         error: StoreError,
     },
@@ -82,9 +83,10 @@ pub(crate) enum Problem {
 
 impl Problem {
     /// A failure of the store while registering `name`.
-    pub(crate) fn registering(name: &Name, error: StoreError) -> Problem {
+    pub(crate) fn registering(name: Name, mut submission: Submission, error: StoreError) -> Problem {
+        submission.is_unsure |= matches!(error, StoreError::OutcomeUnknown(_));
         Problem::Store {
-            registering: Some(name.clone()),
+            registering: Some(Box::new((name, submission))),
             error,
         }
     }

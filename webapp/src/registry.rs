@@ -4,11 +4,11 @@
 //! Of several registrations of one name, exactly one is [`Registration::Created`], and every other one that is
 //! answered gets the entry that won. All reads are linearizable, so they see every confirmed name.
 //!
-//! **Lost responses.** A transaction whose response was lost may have been executed. Sending it again does not
-//! help: if the name is then taken, it is not clear by which registration. Each registration therefore has a random
-//! id, and after a lost response the entry is read for a while. Its id shows which registration won, and that is
-//! final, because entries are never replaced. If there is no entry, the transaction may still be in progress. Only
-//! this case is [`StoreError::OutcomeUnknown`].
+//! **Lost responses.** A transaction whose response was lost may have been executed, or may still be, so a read that
+//! finds nothing proves nothing. The same transaction is therefore sent again until one copy is answered. Each copy
+//! writes only if the name is free, and entries are never replaced, so at most one takes effect, in whatever order
+//! they arrive. If the name is taken, the random id in its entry shows whether an earlier copy or another visitor
+//! won. Only an outage that outlasts [`REGISTER_TIMEOUT`] leaves [`StoreError::OutcomeUnknown`].
 
 use crate::entry::{BadEntry, Entry, StoredEntry};
 use crate::keys::{BY_NAME, BY_TIME, BY_TIME_ASC, Cursor, Position, prefix_end};
@@ -17,29 +17,32 @@ use kv_client::{Client, Error};
 use kv_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kv_proto::etcdserverpb::request_op::Request as Op;
 use kv_proto::etcdserverpb::response_op::Response as OpResponse;
-use kv_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
+use kv_proto::etcdserverpb::{
+    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+};
 use kv_proto::mvccpb::KeyValue;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Timeout for a call to the store, including all attempts.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for a registration, including the reads after a lost response.
+/// Timeout for a registration, including further attempts after a lost response.
 pub(crate) const REGISTER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for the store check of `/readyz`. Balancers wait 500 ms for the response. Without a quorum, every check takes this long,
 /// and they would take all instances for dead.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_millis(300);
-/// Pause between two reads after a lost response.
+/// Pause before a transaction is sent again.
 const SETTLE_PAUSE: Duration = Duration::from_millis(250);
-/// After this many reads without an entry, a registration whose response was lost is reported as unknown: most
-/// responses are lost together with the request, and the visitor should not wait for the whole time.
-const SETTLE_MISSES_MAX: u32 = 5;
 
 /// How a registration ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Registration {
     /// This request has registered the name.
-    Created(Entry),
+    Created {
+        entry: Entry,
+        /// The ID of the storage node that confirmed it.
+        node: Option<u64>,
+    },
     /// The name is taken, by this entry.
     Taken(Entry),
 }
@@ -57,6 +60,16 @@ pub(crate) struct Page {
     pub total: Option<u64>,
     /// The revision of the store at which the page was read.
     pub revision: i64,
+}
+
+/// The names that begin with a text.
+#[derive(Debug)]
+pub(crate) struct Matches {
+    /// The name that is equal to the text.
+    pub exact: Option<Entry>,
+    /// The first of the others, in the order of their keys.
+    pub longer: Vec<Entry>,
+    pub has_more: bool,
 }
 
 /// Errors of the registry.
@@ -77,6 +90,16 @@ pub(crate) enum StoreError {
     /// The store contains an entry that this app did not write.
     #[error(transparent)]
     Corrupt(#[from] BadEntry),
+}
+
+impl StoreError {
+    /// Whether the store gave no answer, so that waiting can help.
+    pub(crate) fn is_outage(&self) -> bool {
+        matches!(
+            self,
+            StoreError::NoQuorum(_) | StoreError::Timeout(_) | StoreError::OutcomeUnknown(_)
+        )
+    }
 }
 
 /// A handle to the registry. Cheap to clone.
@@ -101,27 +124,9 @@ impl Registry {
         stored: &StoredEntry,
     ) -> Result<Registration, StoreError> {
         let deadline = Instant::now() + REGISTER_TIMEOUT;
-        let lost = match timeout_at(deadline, self.client.txn(create_if_absent(name, stored))).await {
-            Ok(Ok(response)) if response.succeeded => return Ok(Registration::Created(stored.entry.clone())),
-            Ok(Ok(response)) => {
-                let earlier = response.responses.into_iter().next().and_then(|op| op.response);
-                let kv = match earlier {
-                    Some(OpResponse::ResponseRange(range)) => range.kvs.into_iter().next(),
-                    _ => None,
-                };
-                // The comparison failed, so there must be an entry. Otherwise the store is faulty.
-                let missing = || {
-                    StoreError::Refused(
-                        "the store reported that the name is taken, but returned no entry".to_owned(),
-                    )
-                };
-                return Ok(whose(
-                    stored,
-                    StoredEntry::decode(&kv.ok_or_else(missing)?.value)?,
-                ));
-            }
-            Ok(Err(Error::OutcomeUnknown { message } | Error::Timeout { message })) => message,
-            Ok(Err(error)) => return Err(of_client(error)),
+        let lost = match timeout_at(deadline, self.attempt(name, stored)).await {
+            Ok(Err(StoreError::OutcomeUnknown(reason))) => reason,
+            Ok(certain) => return certain,
             Err(_) => "no response in time".to_owned(),
         };
         tracing::warn!(
@@ -129,32 +134,73 @@ impl Registry {
             reason = lost,
             "lost the response to a registration"
         );
-        self.find_outcome(name, stored, lost, deadline).await
+        match timeout_at(deadline, self.settle(name, stored)).await {
+            Ok(settled) => Ok(settled?),
+            Err(_) => Err(StoreError::OutcomeUnknown(lost)),
+        }
     }
 
-    /// Determines the outcome of a registration whose response was lost; see the module documentation.
-    async fn find_outcome(
-        &self,
-        name: &Name,
-        stored: &StoredEntry,
-        lost: String,
-        deadline: Instant,
-    ) -> Result<Registration, StoreError> {
-        let mut misses = 0;
-        while misses < SETTLE_MISSES_MAX {
-            match timeout_at(deadline, self.find(name)).await {
-                Ok(Ok(Some(found))) => return Ok(whose(stored, found)),
-                Ok(Ok(None)) => misses += 1,
-                Ok(Err(StoreError::Corrupt(error))) => return Err(error.into()),
-                Ok(Err(error)) => tracing::debug!(%error, "cannot read the entry after a lost response"),
-                Err(_) => break,
-            }
-            if Instant::now() + SETTLE_PAUSE >= deadline {
-                break;
-            }
+    async fn attempt(&self, name: &Name, stored: &StoredEntry) -> Result<Registration, StoreError> {
+        let response = self.client.txn(create_if_absent(name, stored)).await;
+        outcome(stored, response.map_err(of_client)?)
+    }
+
+    /// Repeats a registration until its outcome is known. An attempt that fails says nothing about the earlier ones.
+    async fn settle(&self, name: &Name, stored: &StoredEntry) -> Result<Registration, BadEntry> {
+        loop {
             sleep(SETTLE_PAUSE).await;
+            match self.attempt(name, stored).await {
+                Ok(registration) => return Ok(registration),
+                Err(StoreError::Corrupt(error)) => return Err(error),
+                // A store that has become full can still be read.
+                Err(StoreError::Refused(_)) => {
+                    if let Ok(Some(found)) = self.find(name).await {
+                        return Ok(whose(stored, found, None));
+                    }
+                }
+                Err(error) => tracing::debug!(%error, "cannot settle a registration yet"),
+            }
         }
-        Err(StoreError::OutcomeUnknown(lost))
+    }
+
+    /// The name of a storage node, or its ID if the store does not tell.
+    pub(crate) async fn node_name(&self, id: u64) -> String {
+        let list = self.client.member_list(false).await;
+        let mut members = list.into_iter().flat_map(|list| list.members);
+        let member = members.find(|member| member.id == id && !member.name.is_empty());
+        member.map_or_else(|| format!("{id:x}"), |member| member.name)
+    }
+
+    /// The entry of `start`, and up to `limit` longer names that begin with it. The number of keys read depends only
+    /// on `limit`.
+    ///
+    /// # Errors
+    /// [`StoreError`], but not [`StoreError::OutcomeUnknown`].
+    pub(crate) async fn search(&self, start: &Name, limit: usize) -> Result<Matches, StoreError> {
+        let key = name_key(start);
+        let request = RangeRequest {
+            key: key.clone().into(),
+            range_end: kv_client::prefix_end(key.as_bytes()),
+            limit: at_most(limit, 1),
+            ..RangeRequest::default()
+        };
+        let answer = self.range(request).await?;
+        let (exact, longer) = match answer.kvs.as_slice() {
+            [first, rest @ ..] if first.key == key.as_bytes() => {
+                (Some(StoredEntry::decode(&first.value)?.entry), rest)
+            }
+            all => (None, all),
+        };
+        // As in the list, an entry that this app did not write must not hide the others.
+        let decoded = longer
+            .iter()
+            .take(limit)
+            .filter_map(|kv| StoredEntry::decode(&kv.value).ok());
+        Ok(Matches {
+            exact,
+            longer: decoded.map(|stored| stored.entry).collect(),
+            has_more: answer.more || longer.len() > limit,
+        })
     }
 
     /// The entry of a name, if it is registered.
@@ -305,9 +351,32 @@ fn create_if_absent(name: &Name, stored: &StoredEntry) -> TxnRequest {
     }
 }
 
-fn whose(ours: &StoredEntry, found: StoredEntry) -> Registration {
+/// Interprets the response to [`create_if_absent`].
+fn outcome(ours: &StoredEntry, response: TxnResponse) -> Result<Registration, StoreError> {
+    let node = response.header.map(|header| header.member_id);
+    if response.succeeded {
+        return Ok(Registration::Created {
+            entry: ours.entry.clone(),
+            node,
+        });
+    }
+    let earlier = match response.responses.into_iter().next().and_then(|op| op.response) {
+        Some(OpResponse::ResponseRange(range)) => range.kvs.into_iter().next(),
+        _ => None,
+    };
+    // The comparison failed, so there must be an entry. Otherwise the store is faulty.
+    let earlier = earlier.ok_or_else(|| {
+        StoreError::Refused("the store reported that the name is taken, but returned no entry".to_owned())
+    })?;
+    Ok(whose(ours, StoredEntry::decode(&earlier.value)?, node))
+}
+
+fn whose(ours: &StoredEntry, found: StoredEntry, node: Option<u64>) -> Registration {
     if found.id == ours.id {
-        Registration::Created(found.entry)
+        Registration::Created {
+            entry: found.entry,
+            node,
+        }
     } else {
         Registration::Taken(found.entry)
     }

@@ -12,6 +12,8 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use webapp::Server;
 
+const KEYS_PER_NAME: usize = 3;
+
 async fn start() -> (Store, Web) {
     let store = Store::start().await;
     let web = Web::start(&store, "web-1").await;
@@ -33,7 +35,7 @@ async fn without_a_quorum_nothing_is_stored_and_clients_get_an_error() {
     let (status, page) = read(response).await;
     assert_eq!(status, 503);
     assert!(
-        page.contains("The store has no majority right now. Nothing was stored."),
+        page.contains("A majority of the storage nodes") && page.contains("Nothing was stored"),
         "{page}"
     );
     assert!(page.contains("value=\"Ada\""), "the form keeps the name");
@@ -54,14 +56,14 @@ async fn an_unreachable_store_has_no_quorum() {
 async fn a_registration_with_a_lost_response_is_recognized() {
     let (store, web) = start().await;
     store.next_txn(Fault::LoseAnswer);
-    // The first read after it fails as well.
-    store.next_range(Fault::NoLeader);
+    // The next attempt fails as well.
+    store.next_txn(Fault::NoLeader);
     let (status, entry) = web.register("Ada").await;
     assert_eq!((status, entry["name"].as_str()), (201, Some("Ada")));
     assert_eq!(entry.get("id"), None, "the id is not public");
     store.next_txn(Fault::LoseAnswer);
     assert_eq!(web.submit("Grace").await.status(), 303);
-    assert_eq!(store.txns(), 2, "nothing was sent twice");
+    assert_eq!(store.values("").len(), 2 * KEYS_PER_NAME);
 }
 
 #[tokio::test]
@@ -84,25 +86,99 @@ async fn a_lost_registration_of_a_name_taken_since_is_a_conflict() {
 }
 
 #[tokio::test]
-async fn unknown_outcomes_are_reported_as_unknown() {
+async fn a_registration_that_is_lost_or_hangs_is_sent_again() {
     let (store, web) = start().await;
-    store.next_txn(Fault::LoseRequest);
-    assert_eq!(code(&web.register("Ada").await), (504, "outcome_unknown"));
-    store.next_txn(Fault::LoseRequest);
-    let (status, page) = read(web.submit("Ada L").await).await;
-    assert_eq!(status, 504);
-    assert!(
-        page.contains("The name may have been stored") && page.contains("href=\"/names/Ada%20L\""),
-        "{page}"
-    );
-    assert!(store.values("").is_empty());
+    for fault in [Fault::LoseRequest, Fault::Hang, Fault::LoseAnswer] {
+        store.next_txn(fault);
+    }
+    assert_eq!(web.register("Ada").await.0, 201);
+    assert_eq!(store.values("").len(), KEYS_PER_NAME);
 }
 
 #[tokio::test]
-async fn a_registration_that_hangs_times_out() {
+async fn a_first_attempt_that_commits_after_the_second_has_no_effect() {
     let (store, web) = start().await;
-    store.next_txn(Fault::Hang);
+    store.next_txn(Fault::Delay);
+    assert_eq!(web.register("Ada").await.0, 201);
+    assert!(!store.commit_delayed());
+    assert_eq!(store.values("").len(), KEYS_PER_NAME);
+}
+
+/// Both visitors have the same host, time and spelling, so only the id tells their entries apart.
+#[tokio::test]
+async fn of_a_delayed_visitor_and_another_one_the_first_to_commit_wins() {
+    for (is_overtaken, expected) in [(false, [201, 409]), (true, [409, 201])] {
+        let (store, web) = start().await;
+        store.next_txn(Fault::Delay);
+        let (delayed, go) = stuck_registration(&store, &web).await;
+        if !is_overtaken {
+            assert!(store.commit_delayed());
+        }
+        let other = web.register("Ada").await;
+        if is_overtaken {
+            assert!(!store.commit_delayed());
+        }
+        go.notify_one();
+        assert_eq!([delayed.await.unwrap().0, other.0], expected);
+        assert_eq!(store.values("").len(), KEYS_PER_NAME);
+    }
+}
+
+#[tokio::test]
+async fn a_refused_second_attempt_does_not_hide_the_first() {
+    let (store, web) = start().await;
+    store.next_txn(Fault::LoseAnswer);
+    store.next_txn(Fault::NoSpace);
+    assert_eq!(web.register("Ada").await.0, 201);
+    assert_eq!(store.txns(), 1);
+}
+
+#[tokio::test]
+async fn an_outcome_that_cannot_be_settled_is_reported_as_unknown() {
+    let (store, web) = start().await;
+    store.next_txn(Fault::LoseAnswer);
+    store.set_no_leader(true);
     assert_eq!(code(&web.register("Ada").await), (504, "outcome_unknown"));
+}
+
+#[tokio::test]
+async fn a_form_that_outlasts_an_outage_recognizes_its_entry_on_any_host() {
+    let (store, web) = start().await;
+    store.next_txn(Fault::Delay);
+    store.set_no_leader(true);
+    let mut action = "/names".to_owned();
+    // The second request is certainly not executed, but the first one still can be.
+    for _ in 0..2 {
+        let (status, page) = read(web.submit_to(&action, "Ada").await).await;
+        assert_eq!(status, 504);
+        assert!(
+            page.contains("not confirmed yet") && page.contains("value=\"Ada\""),
+            "{page}"
+        );
+        let form = page.split_once("method=\"post\" action=\"").unwrap().1;
+        action = form.split_once('"').unwrap().0.replace("&#38;", "&");
+    }
+    store.set_no_leader(false);
+    assert!(store.commit_delayed());
+    let other = Web::start(&store, "web-2").await;
+    assert_eq!(other.submit_to(&action, "Ada").await.status(), 303);
+    assert_eq!(other.submit("Ada").await.status(), 409, "another visitor");
+    // The same ticket in the same millisecond must not replace Ada in the list.
+    assert_eq!(other.submit_to(&action, "Grace").await.status(), 303);
+    assert_eq!(store.values("").len(), 2 * KEYS_PER_NAME);
+    assert_eq!(header(&other.get(&action).await, "location"), "/");
+}
+
+#[tokio::test]
+async fn pages_that_time_out_explain_it_and_reload_without_scripts() {
+    let (store, web) = start().await;
+    for path in ["/", "/names/Ada"] {
+        store.next_range(Fault::Hang);
+        let (status, page) = web.page(path).await;
+        assert_eq!(status, 504);
+        assert!(page.contains("A majority of the storage nodes"), "{page}");
+        assert!(page.contains("<noscript><meta http-equiv=\"refresh\""), "{page}");
+    }
 }
 
 #[tokio::test]

@@ -95,7 +95,7 @@ async fn an_invalid_name_stays_in_the_field() {
         "{page}"
     );
     assert!(page.contains("value=\"x&#34;&#62;&#60;script&#62;"), "{page}");
-    assert!(!page.contains("<script"));
+    assert!(!page.contains("<script>"));
     let (status, page) = read(web.submit("").await).await;
     assert_eq!(status, 422);
     assert!(page.contains("A name needs at least one character."));
@@ -173,6 +173,41 @@ async fn look_up_by_form_and_by_page() {
         "without a name, the form leads to the start page"
     );
     assert_eq!(web.get("/names?name=").await.status(), 422);
+}
+
+#[tokio::test]
+async fn the_beginning_of_a_name_finds_it() {
+    let (store, web) = start().await;
+    for name in ["Ada Lovelace", "Adam Ries", "Adb", "Ad", "Nevada"] {
+        web.submit(name).await;
+    }
+    store.put("names/by-name/ada junk", b"junk");
+    let (status, page) = web.page("/names/ADA").await;
+    assert_eq!(listed(&page), ["Ada Lovelace", "Adam Ries"]);
+    assert_eq!(status, 404, "the name itself is free");
+    assert!(page.contains("value=\"ADA\""));
+    assert_eq!(web.json("/api/names/Ada").await.0, 404);
+
+    web.submit("\u{202A}Ada\u{202C}").await;
+    let (status, page) = web.page("/names/ADA").await;
+    assert_eq!(listed(&page), ["Ada Lovelace", "Adam Ries"]);
+    assert_eq!(status, 200);
+    assert!(page.contains("<bdi>Ada</bdi></h1>") && !page.contains("still available"));
+}
+
+#[tokio::test]
+async fn a_lookup_reads_one_page_however_many_names_match() {
+    let (store, web) = start().await;
+    web.submit("Ada").await;
+    for count in 1..=25 {
+        web.submit(&format!("Ada {count}")).await;
+        for (path, longer) in [("/names/Ada", count), ("/names/Ad", count + 1)] {
+            let (_, page) = web.page(path).await;
+            assert_eq!(listed(&page).len(), usize::min(longer, 20));
+            assert_eq!(page.contains("Type more of the name"), longer > 20);
+            assert_eq!(store.take_ranges(), [usize::min(count + 1, 21)]);
+        }
+    }
 }
 
 #[tokio::test]

@@ -112,7 +112,12 @@ impl Web {
 
     /// Sends the page's form.
     pub async fn submit(&self, name: &str) -> Response {
-        self.request(Method::POST, "/names")
+        self.submit_to("/names", name).await
+    }
+
+    /// Sends a form with this action.
+    pub async fn submit_to(&self, action: &str, name: &str) -> Response {
+        self.request(Method::POST, action)
             .form(&[("name", name)])
             .send()
             .await

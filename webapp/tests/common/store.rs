@@ -31,6 +31,8 @@ pub enum Fault {
     LoseAnswer,
     /// The request is lost: it is not executed, but the caller cannot know that.
     LoseRequest,
+    /// The caller gets no answer, and the request waits for [`Store::commit_delayed`].
+    Delay,
     /// The request is lost, and another client stores this value under the compared keys.
     Overtaken(Vec<u8>),
     /// It signals `begun`, and continues after `go`.
@@ -45,6 +47,7 @@ struct State {
     revision: i64,
     txn_faults: VecDeque<Fault>,
     range_faults: VecDeque<Fault>,
+    delayed: Option<TxnRequest>,
     has_no_leader: bool,
     /// Number of keys that each range returned.
     ranges: Vec<usize>,
@@ -92,6 +95,13 @@ impl Store {
     /// Makes the next range fail.
     pub fn next_range(&self, fault: Fault) {
         self.state().range_faults.push_back(fault);
+    }
+
+    /// Executes the transaction that met [`Fault::Delay`]. Returns whether it wrote anything.
+    pub fn commit_delayed(&self) -> bool {
+        let mut state = self.state();
+        let request = state.delayed.take().expect("a delayed transaction");
+        state.txn(request).expect("a supported transaction").succeeded
     }
 
     pub fn set_no_leader(&self, has_no_leader: bool) {
@@ -283,6 +293,10 @@ impl Kv for Service {
                 ));
             }
             Some(Fault::LoseRequest) => return Err(lost()),
+            Some(Fault::Delay) => {
+                self.state().delayed = Some(request);
+                return Err(lost());
+            }
             Some(Fault::LoseAnswer) => {
                 self.state().txn(request)?;
                 return Err(lost());

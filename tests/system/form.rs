@@ -1,0 +1,124 @@
+//! The form for names, in a real browser. With `QUORATE_SCREENSHOTS=DIR`, a test also saves pictures of it for `scripts/screenshots`.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use quorate_browser::Browser;
+use serde_json::json;
+
+use crate::harness::{Outcome, System, eventually};
+
+/// Timeout for the balancer to find its backends.
+const WITHIN: Duration = Duration::from_secs(60);
+/// Size of the pictures.
+const PICTURE: (u32, u32) = (900, 784);
+const FIELD: &str = "//input[@id='name']";
+const TYPED: &str = "return document.getElementById('name').value";
+
+/// Starts three nodes, and opens the form once the balancer uses all its backends.
+async fn open() -> (System, Browser) {
+    let browser = Browser::open(PICTURE.0, true).await;
+    // On a busy machine, a backend would otherwise miss its health checks, and with them its turns.
+    let system = System::start_with_balancer_flags(3, &["--check-timeout", "60s"]).await;
+    let stats = crate::harness::Browser::new(format!("http://{}", system.stats_address()));
+    eventually("three nodes and two web apps", WITHIN, || async {
+        let (_, text) = stats.page("/stats.json").await?;
+        let report: serde_json::Value = serde_json::from_str(&text).unwrap();
+        let pools = report["pools"].as_array().unwrap();
+        let usable: u64 = pools.iter().filter_map(|pool| pool["usable"].as_u64()).sum();
+        (usable == 5).then_some(()).ok_or(text)
+    })
+    .await;
+    browser.go(&system.site()).await;
+    (system, browser)
+}
+
+/// Waits for the confirmation of a name, and returns the host and the storage node in it.
+async fn confirmation(browser: &Browser, name: &str) -> [String; 2] {
+    browser.sees(&format!("{name} is registered")).await;
+    let named = "return [...document.querySelectorAll('[role=status] > bdi')].map((it) => it.textContent)";
+    serde_json::from_value(browser.run(named).await).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn names_go_through_every_host_and_node_and_are_found() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let (_system, browser) = open().await;
+    let mut used = BTreeSet::new();
+    for name in [
+        "Leslie Lamport",
+        "Barbara Liskov",
+        "Kurt Gödel",
+        "Grace Hopper",
+        "Alan Turing",
+        "Ada Lovelace",
+    ] {
+        browser.fill("Your name", &[("name", name)]).await;
+        used.extend(confirmation(&browser, name).await);
+    }
+    assert_eq!(Vec::from_iter(used), ["n1", "n2", "n3", "web1", "web2"]);
+    if let Some(dir) = std::env::var_os("QUORATE_SCREENSHOTS").map(PathBuf::from) {
+        browser
+            .run("document.documentElement.style.overflow = 'hidden'")
+            .await;
+        browser.resize(PICTURE.0, PICTURE.1).await;
+        for (file, is_dark) in [("form-light.png", false), ("form-dark.png", true)] {
+            browser.darken(is_dark).await;
+            browser.photograph(&dir.join(file)).await;
+        }
+    }
+
+    browser.fill("Look up a name", &[("name", "Ada")]).await;
+    browser.sees("Names that begin with “Ada”").await;
+    browser.finds("//td[.='Ada Lovelace']").await;
+
+    // As with a double click: the form is sent, but the browser does not show the first response.
+    let unseen = "return new Promise((done) => {
+        const form = document.querySelector('.register');
+        addEventListener('submit', (event) => {
+            event.preventDefault();
+            fetch(form.action, { method: 'POST', body: new URLSearchParams(new FormData(form)) }).then((it) => done(it.redirected));
+        }, { once: true });
+        form.requestSubmit();
+    })";
+    assert_eq!(browser.run(unseen).await, true);
+    browser.press("Register").await;
+    confirmation(&browser, "Ada").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let (mut system, browser) = open().await;
+    // The leader survives, so it may append the name to its log, and commit it after the outage.
+    let leader = system.leader().await;
+    let follower = (leader + 1) % 3;
+    browser.act(FIELD, "value", json!({"text": "Ada Lovelace"})).await;
+    system.nodes[(leader + 2) % 3].kill();
+    system.nodes[follower].kill();
+    browser.press("Register").await;
+    browser.sees("A majority of the storage nodes").await;
+    assert_eq!(browser.run(TYPED).await, "Ada Lovelace");
+    system.nodes[follower].start_again();
+    confirmation(&browser, "Ada Lovelace").await;
+
+    // A visitor who arrives during an outage can go on typing when it ends.
+    system.nodes[follower].kill();
+    browser.go(&system.site()).await;
+    browser.sees("A majority of the storage nodes").await;
+    browser.act(FIELD, "value", json!({"text": "Grace"})).await;
+    system.nodes[follower].start_again();
+    browser.finds("//td[.='Ada Lovelace']").await;
+    browser.type_keys(" Hopper").await;
+    assert_eq!(browser.run(TYPED).await, "Grace Hopper");
+
+    let other = system.browser();
+    assert_eq!(other.register("Alan Turing").await, Outcome::Registered);
+    browser.finds("//td[.='Alan Turing']").await;
+    assert_eq!(other.names().await.unwrap(), ["Alan Turing", "Ada Lovelace"]);
+}

@@ -1,0 +1,55 @@
+//! Recognizes a form that is sent more than once, after an outage or by a second click, so that visitors are not told that their own
+//! name is taken.
+//!
+//! This state travels in the query of the form's address, which instances of earlier releases ignore. They would reject a hidden field.
+
+use crate::name::Name;
+use crate::urls::parse_form;
+
+/// One visitor's wish to register a name, however many requests that takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Submission {
+    /// Random, and the same in all those requests.
+    ticket: u128,
+    /// Whether one of them may have stored the name.
+    pub is_unsure: bool,
+}
+
+impl Submission {
+    pub(crate) fn fresh() -> Submission {
+        Submission {
+            ticket: rand::random(),
+            is_unsure: false,
+        }
+    }
+
+    /// Reads the query of [`Submission::action`]. Without a valid ticket, the submission is a new one.
+    pub(crate) fn of_query(query: &str) -> Submission {
+        let mut submission = Submission::fresh();
+        for (field, value) in parse_form(query.as_bytes()).unwrap_or_default() {
+            match field.as_str() {
+                "ticket" => submission.ticket = u128::from_str_radix(&value, 16).unwrap_or(submission.ticket),
+                "unsure" => submission.is_unsure = true,
+                _ => {}
+            }
+        }
+        submission
+    }
+
+    /// The address of a form that continues this submission.
+    pub(crate) fn action(self) -> String {
+        let unsure = if self.is_unsure { "&unsure=1" } else { "" };
+        format!("/names?ticket={:032x}{unsure}", self.ticket)
+    }
+
+    /// The id of the registration. Ids are part of the keys of the list, so they must differ even if a client uses one ticket for two names.
+    pub(crate) fn id(self, name: &Name) -> u128 {
+        let mut id = [0; 16];
+        blake3::Hasher::new()
+            .update(&self.ticket.to_be_bytes())
+            .update(name.key().as_bytes())
+            .finalize_xof()
+            .fill(&mut id);
+        u128::from_be_bytes(id)
+    }
+}
