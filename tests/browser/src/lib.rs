@@ -10,7 +10,7 @@
 )]
 
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The key Enter, as the protocol writes it.
 pub const ENTER: &str = "\u{e007}";
 /// The key Tab.
-const TAB: &str = "\u{e004}";
+pub const TAB: &str = "\u{e004}";
 /// More elements than any page has.
 const TABS_MAX: usize = 200;
 /// Longest that a browser may take to end.
@@ -42,8 +42,13 @@ pub struct Browser {
     _dir: TempDir,
 }
 
-/// Where Debian has the driver.
-const DRIVER: &str = "/usr/bin/chromedriver";
+/// The driver in `PATH`, or else where Debian has it.
+fn find_driver() -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let dirs = std::env::split_paths(&path).chain(["/usr/bin".into()]);
+    dirs.map(|dir| dir.join("chromedriver"))
+        .find(|file| file.is_file())
+}
 
 /// Whether there is a browser. If not, the test counts as skipped, and should return.
 #[must_use]
@@ -52,7 +57,7 @@ pub fn exists() -> bool {
         what: "Chromium and its driver",
         cure: "install the Debian packages chromium and chromium-driver",
     };
-    need.is_met(Path::new(DRIVER).exists())
+    need.is_met(find_driver().is_some())
 }
 
 impl Browser {
@@ -61,7 +66,7 @@ impl Browser {
         let dir = tempfile::tempdir().unwrap();
         let port = kv_process::ports::reserve(1).unwrap();
         let driver = Program {
-            binary: DRIVER.into(),
+            binary: find_driver().expect("chromedriver is installed"),
             arguments: vec![format!("--port={port}")],
             ..Program::default()
         };
@@ -264,7 +269,11 @@ impl Browser {
             .await
             .is_err()
         {
-            assert!(started.elapsed() < WITHIN, "the page never contains {path}");
+            assert!(
+                started.elapsed() < WITHIN,
+                "the page never contains {path}. It shows: {}",
+                self.run("return document.body.innerText").await
+            );
             tokio::time::sleep(PAUSE).await;
         }
     }
