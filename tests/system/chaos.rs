@@ -1,5 +1,7 @@
 //! Short runs of `quorate chaos` on real processes. The same command with more rounds gives a longer test.
 
+mod scripts;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 

@@ -1,0 +1,79 @@
+//! Which program `scripts/chaos/run` chooses, in a tree whose builds only print their names.
+
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
+
+const SOURCE: &str = "crates/chaos/src/lib.rs";
+
+/// Writes an executable file that was last changed at this time.
+fn write(path: &Path, text: &str, unix_s: u64) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+    fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
+    File::open(path)
+        .unwrap()
+        .set_modified(UNIX_EPOCH + Duration::from_secs(unix_s))
+        .unwrap();
+}
+
+fn build(root: &Path, dir: &str, unix_s: u64) {
+    let program = root.join(dir).join("quorate");
+    write(&program, &format!("#!/bin/sh\necho {dir} \"$@\""), unix_s);
+    let escaped = |path: &Path| path.to_str().unwrap().replace(' ', "\\ ");
+    let rule = format!("{}: {}\n", escaped(&program), escaped(&root.join(SOURCE)));
+    write(&program.with_extension("d"), &rule, unix_s);
+}
+
+#[test]
+fn the_scripts_use_a_current_build_or_the_one_that_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = &dir.path().canonicalize().unwrap().join("Ada's tree");
+    let script = root.join("scripts/chaos/run");
+    write(&script, include_str!("../../../scripts/chaos/run"), 1);
+    write(&root.join("scripts/build"), "#!/bin/sh\necho new/quorate", 1);
+    for file in [SOURCE, "Cargo.toml", "Cargo.lock"] {
+        write(&root.join(file), "", 1);
+    }
+    let run = |variables: &[(&str, &str)]| {
+        let mut command = Command::new(&script);
+        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        command
+            .envs(variables.iter().copied())
+            .current_dir(root)
+            .arg("pause")
+            .output()
+            .unwrap()
+    };
+    let chooses = |dir: &str, variables: &[(&str, &str)]| {
+        let output = run(variables);
+        assert_eq!(
+            output.stdout,
+            format!("{dir} chaos pause\n").as_bytes(),
+            "{dir}: {output:?}"
+        );
+    };
+    for (dir, unix_s) in [
+        ("new", 50),
+        ("target/debug", 40),
+        ("target/dist", 30),
+        ("target/release", 20),
+    ] {
+        build(root, dir, unix_s);
+        chooses(dir, &[]);
+    }
+    build(root, "other/debug", 20);
+    chooses("other/debug", &[("CARGO_TARGET_DIR", "other")]);
+    chooses("other/debug", &[("QUORATE_BINARY", "other/debug/quorate")]);
+    chooses("other/debug", &[("QUORATE", "other/debug/quorate")]);
+    write(&root.join(SOURCE), "", 25);
+    chooses("target/dist", &[]);
+    write(&root.join("Cargo.lock"), "", 35);
+    chooses("target/debug", &[]);
+    fs::remove_file(root.join(SOURCE)).unwrap();
+    chooses("new", &[]);
+    write(&root.join("scripts/build"), "#!/bin/sh\nexit 1", 1);
+    assert_eq!(run(&[]).status.code(), Some(2));
+}
