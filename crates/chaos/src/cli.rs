@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use futures::future::{BoxFuture, LocalBoxFuture};
 use kv_client::LoginArgs;
 use kv_process::{errln, outln};
@@ -40,6 +40,8 @@ const UPGRADE_SNAPSHOT_COUNT: u64 = 200;
 const BUSY_S: u64 = 40;
 /// The parent directory of runs without `--out`.
 const FOLDER: &str = "quorate-chaos";
+/// Precedes the reason why a run does not begin on the user's cluster.
+const UNTOUCHED: &str = "no fault was injected";
 
 /// Arguments of `quorate chaos`.
 #[derive(Debug, clap::Args)]
@@ -191,10 +193,15 @@ async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -
         seed,
     };
     let mut shutdown = pin!(shutdown);
-    let run = run::run(&mut cluster, &schedule, load, shutdown.as_mut()).await?;
+    let demo_ended = cluster.demo_ended();
+    let run = tokio::select! {
+        run = run::run(&mut cluster, &schedule, load, shutdown.as_mut()) => run?,
+        () = demo_ended => bail!("the demo was stopped"),
+    };
     let strangers = !cluster.is_own();
-    if strangers && let Err(error) = cluster.delete_load().await {
-        errln!("Could not delete the keys of this run, chaos/…, from the cluster: {error:#}");
+    let prefix = run.recorder.prefix();
+    if strangers && let Err(error) = cluster.delete_load(prefix).await {
+        errln!("Could not delete the keys of this run, {prefix}…, from the cluster: {error:#}");
     }
     cluster.end().await?;
     let history = run.recorder.into_history();
@@ -290,10 +297,10 @@ async fn cluster(args: &Args, abilities: Abilities, dir: &Path) -> anyhow::Resul
         ask_as(args.login.credentials()?);
     }
     if args.compose {
-        return Cluster::compose().await;
+        return Cluster::compose().await.context(UNTOUCHED);
     }
-    if let Some(dir) = &args.demo {
-        return Cluster::demo(dir).await;
+    if let Some(data) = &args.demo {
+        return Cluster::demo(data, dir).await.context(UNTOUCHED);
     }
     if is_in_memory(dir)? {
         ensure!(
@@ -347,12 +354,12 @@ fn abilities(fault: Kind, args: &Args) -> anyhow::Result<(Abilities, Vec<String>
         return Ok((containers, Vec::new()));
     }
     if args.demo.is_some() {
-        ensure!(
-            Abilities::default().cover(needs),
-            "{} is not supported with --demo",
-            fault.name()
-        );
-        return Ok((Abilities::default(), Vec::new()));
+        let demo = Abilities {
+            members: true,
+            ..Abilities::default()
+        };
+        ensure!(demo.cover(needs), "{} is not supported with --demo", fault.name());
+        return Ok((demo, Vec::new()));
     }
     let (possible, refusals) = sandbox::abilities();
     if fault == Kind::Soak {

@@ -18,6 +18,8 @@ const STROBE: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_secs(1);
 /// Interval between progress messages during long faults.
 const PROGRESS: Duration = Duration::from_secs(15);
+/// In a smaller cluster, a guest is not made a voter: if the run were killed, the quorum could go with it.
+const NODES_FOR_VOTING_GUEST_MIN: usize = 3;
 
 /// The node affected by a fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +60,9 @@ pub(crate) enum What {
     AddNode,
     /// A member is removed, and an empty one is added.
     RemoveNode(Victim),
+    /// Takes the place of `RemoveNode` in the user's cluster: a guest is added, becomes a voter, and is removed.
+    #[serde(rename = "remove-node", skip_deserializing)]
+    RemoveGuest(Victim),
     /// Packets between some nodes are dropped.
     Partition {
         /// A description of the partition.
@@ -152,6 +157,19 @@ pub(crate) struct Course {
 }
 
 impl Fault {
+    /// This fault for a cluster of the user with this many nodes, none of which may be removed.
+    pub(crate) fn sparing_members(self, nodes: usize) -> Fault {
+        let what = match self.what {
+            What::RemoveNode(_) if nodes < NODES_FOR_VOTING_GUEST_MIN => What::AddNode,
+            What::RemoveNode(Victim { leads, .. }) => What::RemoveGuest(Victim {
+                node: "guest".to_owned(),
+                leads,
+            }),
+            what => what,
+        };
+        Fault { what, ..self }
+    }
+
     /// Injects the fault, undoes it, and waits until every node serves requests again. The fault `Busy` ends early
     /// if the run is interrupted.
     pub(crate) async fn run(
@@ -172,6 +190,12 @@ impl Fault {
                 tokio::time::sleep(hold).await;
                 cluster.set_paused(&victim.node, false)?;
             }
+            What::AddNode if !cluster.is_own() => {
+                cluster.add_guest(false).await?;
+                tokio::time::sleep(hold).await;
+                cluster.remove_guest().await?;
+            }
+            What::RemoveGuest(victim) => remove_voting_guest(cluster, victim.leads, hold).await?,
             What::AddNode => {
                 let added = cluster.add_node(Build::First).await?;
                 cluster.serves().await?;
@@ -258,6 +282,15 @@ impl Fault {
         cluster.is_whole().await?;
         Ok(course)
     }
+}
+
+async fn remove_voting_guest(cluster: &mut Cluster, leads: bool, hold: Duration) -> anyhow::Result<()> {
+    let name = cluster.add_guest(true).await?;
+    if leads {
+        cluster.hand_over_to(&name).await?;
+    }
+    tokio::time::sleep(hold).await;
+    cluster.remove_guest().await
 }
 
 async fn pause_archive(cluster: &mut Cluster, leader: Option<&Victim>, hold: Duration) -> anyhow::Result<()> {
@@ -356,6 +389,10 @@ impl fmt::Display for Fault {
             What::Pause(victim) => write!(f, "{victim} frozen for {seconds}"),
             What::AddNode => write!(f, "a node added and removed again"),
             What::RemoveNode(victim) => write!(f, "{victim} replaced by an empty node"),
+            What::RemoveGuest(victim) => {
+                let role = if victim.leads { "the leader" } else { "a voter" };
+                write!(f, "a node added, made {role}, and removed")
+            }
             What::Partition { shape, .. } => write!(f, "{shape} for {seconds}"),
             What::Disconnect(victim) => write!(
                 f,

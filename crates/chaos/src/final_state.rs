@@ -15,29 +15,34 @@ const AGREE_WITHIN: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The names of all members, with learners marked. In a cluster that is not our own, names can change, so every
-/// member is called "a node".
-pub(crate) async fn members(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
-    let members = cluster.members().await.context("cannot list the members")?;
-    let words = |member: Member| {
-        let name = if cluster.is_own() {
-            member.name
-        } else {
-            "a node".to_owned()
-        };
-        if member.is_learner {
-            format!("{name} (learner)")
-        } else {
-            name
-        }
+/// The members of the cluster.
+pub(crate) async fn members(cluster: &Cluster) -> anyhow::Result<Vec<Member>> {
+    cluster.members().await.context("cannot list the members")
+}
+
+/// The names of the members, with learners marked.
+fn names(members: &[Member]) -> Vec<String> {
+    let name = |member: &Member| {
+        let mark = if member.is_learner { " (learner)" } else { "" };
+        format!("{}{mark}", member.name)
     };
-    let mut members: Vec<String> = members.into_iter().map(words).collect();
-    members.sort();
-    Ok(members)
+    let mut names: Vec<String> = members.iter().map(name).collect();
+    names.sort();
+    names
+}
+
+/// Whether the user's cluster is as large as before, and survives as many failures. Nothing more is promised there: containers
+/// can swap their data, and autopilot promotes a spare learner when another node comes or goes.
+fn is_as_strong(before: &[Member], now: &[Member]) -> bool {
+    let tolerance = |members: &[Member]| {
+        let voters = members.iter().filter(|member| !member.is_learner).count();
+        voters.saturating_sub(1) / 2
+    };
+    now.len() == before.len() && tolerance(now) >= tolerance(before)
 }
 
 /// Checks the members and the hashes.
-pub(crate) async fn check(cluster: &Cluster, before: &[String]) -> [Check; 2] {
+pub(crate) async fn check(cluster: &Cluster, before: &[Member]) -> [Check; 2] {
     let members = members_are(cluster, before).await;
     let hashes = hashes_agree(cluster).await;
     [
@@ -56,15 +61,18 @@ pub(crate) async fn check(cluster: &Cluster, before: &[String]) -> [Check; 2] {
     ]
 }
 
-async fn members_are(cluster: &Cluster, before: &[String]) -> anyhow::Result<()> {
+async fn members_are(cluster: &Cluster, before: &[Member]) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
         let now = members(cluster).await;
         match now {
-            Ok(now) if now == before => return Ok(()),
+            Ok(now) if names(&now) == names(before) => return Ok(()),
+            Ok(now) if !cluster.is_own() && is_as_strong(before, &now) => return Ok(()),
             Ok(now) => ensure!(
                 started.elapsed() < AGREE_WITHIN,
-                "they were {before:?} before the run and are {now:?} now"
+                "they were {:?} before the run and are {:?} now",
+                names(before),
+                names(&now)
             ),
             Err(error) => ensure!(started.elapsed() < AGREE_WITHIN, "{error:#}"),
         }
@@ -150,4 +158,25 @@ fn words(hashes: &[Hash]) -> String {
         .iter()
         .map(|(name, revision, hash)| format!("{name} {hash:08x} at revision {revision}"));
     each.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_promoted_learner_is_no_loss_but_a_missing_vote_is() {
+        let cluster = |voters: usize, learners: usize| -> Vec<Member> {
+            let member = |at| Member {
+                is_learner: at >= voters,
+                ..Member::default()
+            };
+            (0..voters + learners).map(member).collect()
+        };
+        assert!(is_as_strong(&cluster(3, 1), &cluster(4, 0)));
+        assert!(is_as_strong(&cluster(4, 0), &cluster(3, 1)));
+        assert!(!is_as_strong(&cluster(3, 0), &cluster(2, 1)));
+        assert!(!is_as_strong(&cluster(3, 0), &cluster(3, 1)));
+        assert!(!is_as_strong(&cluster(3, 1), &cluster(3, 0)));
+    }
 }

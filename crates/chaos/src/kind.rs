@@ -33,7 +33,7 @@ pub(crate) enum Kind {
     KillRandom,
     /// Add a node to the cluster, and remove it again
     AddNode,
-    /// Remove a node from the cluster, and add an empty one in its place
+    /// Remove a node from the cluster, and add an empty one in its place; with --compose or --demo, add a voter and remove that one
     RemoveNode,
     /// Freeze the leader (SIGSTOP), and let it continue
     Pause,

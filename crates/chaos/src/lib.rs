@@ -24,3 +24,9 @@ mod run;
 mod sandbox;
 mod steadiness;
 mod workload;
+
+/// For `quorate demo`. Not a public API.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::cluster::guest_list::remove_left_guests;
+}

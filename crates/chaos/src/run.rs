@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use kv_process::outln;
+use kv_process::{errln, outln};
 use quorate_checkers::Check;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -13,7 +13,7 @@ use crate::{
     cluster::Cluster,
     fault::{Fault, Injected, View},
     final_state,
-    finding::finding,
+    finding::{Obstacle, finding},
     kind::{Kind, Wishes},
     loss::{self, Loss},
     observer::{Observer, Reign},
@@ -93,13 +93,16 @@ pub(crate) async fn run(
         outcome = faults_in_turn(cluster, schedule, &recorder, &interrupted, &mut faults) => outcome,
         () = asked_to_end => Ok(()),
     };
+    let is_obstructed = came_back.as_ref().is_err_and(anyhow::Error::is::<Obstacle>);
     let mut checks = vec![finding(
         "every node recovered after every fault",
         faults.len(),
         "faults",
         came_back,
     )];
-    let (load_ended_ns, loss) = if schedule.kind == Kind::LoseCluster {
+    let (load_ended_ns, loss) = if is_obstructed {
+        (give_up(cluster, workload, &recorder).await?, None)
+    } else if schedule.kind == Kind::LoseCluster {
         let lost = loss::lose(cluster, workload, &recorder, &mut faults).await;
         let loss = lost.as_ref().ok().copied();
         checks.push(finding(
@@ -113,7 +116,9 @@ pub(crate) async fn run(
         (heal(cluster, workload, &recorder, &mut checks).await?, None)
     };
     let reigns = observer.stop().await?;
-    checks.extend(final_state::check(cluster, &before).await);
+    if !is_obstructed {
+        checks.extend(final_state::check(cluster, &before).await);
+    }
     Ok(Run {
         recorder,
         load_ended_ns,
@@ -125,6 +130,17 @@ pub(crate) async fn run(
     })
 }
 
+/// Ends a run whose fault has met an [`Obstacle`]. The history still counts, but the cluster is not to blame for the state that it
+/// is left in. Returns when the clients were stopped.
+async fn give_up(cluster: &mut Cluster, workload: Workload, recorder: &Recorder) -> anyhow::Result<u64> {
+    if let Err(error) = cluster.undo_all().and(cluster.remove_guest().await) {
+        errln!("Could not undo the fault: {error:#}");
+    }
+    let load_ended_ns = recorder.now_ns();
+    workload.stop().await?;
+    Ok(load_ended_ns)
+}
+
 /// Undoes all faults, and ends the workload with a read of what must not be lost. Returns when the clients were stopped.
 async fn heal(
     cluster: &mut Cluster,
@@ -134,6 +150,7 @@ async fn heal(
 ) -> anyhow::Result<u64> {
     let healed = async {
         cluster.undo_all()?;
+        cluster.remove_guest().await?;
         cluster.serves().await
     };
     let healed = healed.await;
@@ -173,9 +190,12 @@ async fn faults_in_turn(
             nodes: cluster.names(),
             leader: cluster.leader().await?,
         };
-        let fault = schedule
+        let mut fault = schedule
             .kind
             .decide(&view, schedule.abilities, schedule.wishes, &mut rng);
+        if !cluster.is_own() {
+            fault = fault.sparing_members(view.nodes.len());
+        }
         one(cluster, fault, recorder, interrupted, faults).await?;
         tokio::time::sleep(schedule.pause).await;
     }

@@ -14,7 +14,7 @@ impl Cluster {
     pub(crate) fn archive(&self) -> anyhow::Result<&Minio> {
         match &self.home {
             Home::Own(site) => site.archive(),
-            Home::Compose(_) | Home::Demo => None,
+            Home::Compose(_) | Home::Demo(_) => None,
         }
         .context("the cluster has no archive")
     }

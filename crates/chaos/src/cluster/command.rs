@@ -1,8 +1,11 @@
 //! Runs system tools.
 
+use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+
+use crate::finding::Obstacle;
 
 /// Runs a program, waits until it exits, and returns its standard output.
 ///
@@ -12,14 +15,18 @@ pub(crate) fn run(line: &[&str]) -> anyhow::Result<String> {
     let (program, arguments) = line.split_first().context("an empty command")?;
     let output = Command::new(program)
         .args(arguments)
+        // Ctrl-C in the terminal must not end it halfway: the current fault is completed first.
+        .process_group(0)
         .output()
-        .with_context(|| format!("cannot run {program}: is it installed?"))?;
+        .with_context(|| Obstacle(format!("cannot run {program}: is it installed?")))?;
     ensure!(
         output.status.success(),
-        "`{}` failed with {}: {}",
-        line.join(" "),
-        output.status,
-        String::from_utf8_lossy(&output.stderr).trim()
+        Obstacle(format!(
+            "`{}` failed with {}: {}",
+            line.join(" "),
+            output.status,
+            String::from_utf8_lossy(&output.stderr).trim()
+        ))
     );
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
@@ -27,4 +34,23 @@ pub(crate) fn run(line: &[&str]) -> anyhow::Result<String> {
 /// Like [`run`], for a command line whose arguments contain no spaces.
 pub(crate) fn run_line(line: &str) -> anyhow::Result<String> {
     run(&line.split(' ').collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_checkers::Verdict;
+
+    use super::*;
+    use crate::finding::finding;
+
+    #[test]
+    fn a_tool_that_fails_is_no_violation() {
+        let verdict = |found: anyhow::Result<()>| finding("", 1, "", found.context("cannot stop n1")).verdict;
+        for tool in ["false", "/no/such/tool"] {
+            let found = verdict(run(&[tool]).map(drop));
+            assert!(matches!(found, Verdict::Undecided { .. }), "{found:?}");
+        }
+        let found = verdict(Err(anyhow::anyhow!("it exited with code 1")));
+        assert!(matches!(found, Verdict::Violation { .. }), "{found:?}");
+    }
 }

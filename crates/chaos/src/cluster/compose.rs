@@ -3,15 +3,20 @@
 //! The nodes find each other by name, so adding a node only means scaling the service up. Clients use the
 //! addresses of the containers, which can change when a container is restarted or reconnected.
 
-use anyhow::{Context, bail, ensure};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
 
 use super::command::run;
 use super::node::{Body, Node, State, asker};
+use crate::finding::Obstacle;
 
 /// The Compose service of the nodes.
 const SERVICE: &str = "kv-node";
 /// The client port in a container.
 const CLIENT_PORT: u16 = 2379;
+/// Pause between two checks whether a container has stopped.
+const EXIT_POLL: Duration = Duration::from_millis(100);
 
 /// A Compose project.
 pub(crate) struct Project {
@@ -42,23 +47,35 @@ impl Project {
         run(&[line.as_slice(), arguments].concat())
     }
 
-    /// The containers of all nodes. It is an error if there are none.
-    pub(crate) fn containers(&self) -> anyhow::Result<Vec<Container>> {
-        let ids = self.compose(&["ps", "-q", SERVICE])?;
-        let of = |id: &str| Container {
-            id: id.to_owned(),
-            left: Vec::new(),
-        };
-        let containers: Vec<Container> = ids.lines().map(of).collect();
-        if containers.is_empty() {
-            bail!("no {SERVICE} is running: start the cluster here with `docker compose up -d`");
+    /// The containers of the service, running or not, without those of `docker compose run`.
+    fn containers(&self) -> anyhow::Result<Vec<Container>> {
+        let mut containers = Vec::new();
+        for id in self.compose(&["ps", "--all", "-q", SERVICE])?.lines() {
+            let container = Container {
+                id: id.to_owned(),
+                left: Vec::new(),
+            };
+            if container.inspect(r#"{{index .Config.Labels "com.docker.compose.oneoff"}}"#)? != "True" {
+                containers.push(container);
+            }
         }
         Ok(containers)
     }
 
-    /// Starts one more node in addition to `nodes`.
-    pub(crate) fn add(&self, nodes: &[Node]) -> anyhow::Result<Node> {
-        let scale = format!("{SERVICE}={}", nodes.len() + 1);
+    /// The containers of all nodes. It is an error if there are none, or if one does not run.
+    pub(crate) fn all_running(&self) -> anyhow::Result<Vec<Container>> {
+        let containers = self.containers()?;
+        let none = format!("no {SERVICE} is running: start the cluster here with `docker compose up -d`");
+        ensure!(!containers.is_empty(), Obstacle(none));
+        containers.iter().try_for_each(Container::check_running)?;
+        Ok(containers)
+    }
+
+    /// Starts a node in a new container.
+    pub(crate) fn add(&self) -> anyhow::Result<Node> {
+        // Compose would start a stopped container again, or the new one would continue with its data.
+        let before = self.all_running()?;
+        let scale = format!("{SERVICE}={}", before.len() + 1);
         self.compose(&[
             "up",
             "-d",
@@ -68,16 +85,9 @@ impl Project {
             &scale,
             SERVICE,
         ])?;
-        let is_known = |container: &Container| {
-            nodes
-                .iter()
-                .any(|node| matches!(&node.body, Body::Container(known) if known.id == container.id))
-        };
-        let new = self
-            .containers()?
-            .into_iter()
-            .find(|container| !is_known(container));
-        node(new.context("Compose did not start another node")?)
+        let is_new = |container: &Container| before.iter().all(|known| known.id != container.id);
+        let new = self.containers()?.into_iter().find(is_new);
+        node(new.context(Obstacle("Compose did not start another node".to_owned()))?)
     }
 }
 
@@ -97,6 +107,40 @@ pub(crate) fn node(container: Container) -> anyhow::Result<Node> {
 impl Container {
     fn inspect(&self, format: &str) -> anyhow::Result<String> {
         run(&["docker", "inspect", "--format", format, &self.id])
+    }
+
+    fn check_running(&self) -> anyhow::Result<()> {
+        let status = self.inspect("{{.State.Status}}")?;
+        let verb = match status.as_str() {
+            "running" => return Ok(()),
+            "paused" => "unpause",
+            _ => "start",
+        };
+        let name = self.inspect("{{.Name}}")?;
+        let name = name.trim_start_matches('/');
+        Err(Obstacle(format!(
+            "{name} is not running ({status}): run `docker {verb} {name}` first"
+        ))
+        .into())
+    }
+
+    /// Keeps Docker from restarting the container when its node exits.
+    pub(crate) fn disable_restarts(&self) -> anyhow::Result<()> {
+        run(&["docker", "update", "--restart=no", &self.id]).map(drop)
+    }
+
+    /// Waits until the container has stopped by itself.
+    pub(crate) async fn wait(&self, within: Duration) -> anyhow::Result<()> {
+        let started = Instant::now();
+        while self.inspect("{{.State.Running}}")? == "true" {
+            ensure!(
+                started.elapsed() < within,
+                "it is still running after {} s",
+                within.as_secs()
+            );
+            tokio::time::sleep(EXIT_POLL).await;
+        }
+        Ok(())
     }
 
     /// The client URL, `http://…`.

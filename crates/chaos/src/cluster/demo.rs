@@ -1,19 +1,38 @@
 //! The cluster of a running `quorate demo` on this machine. The nodes are child processes of the demo, which
 //! restarts them when they exit. They are identified by their command line.
+//!
+//! A guest is a child of this process instead, so the demo neither restarts it nor keeps its data.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use kv_process::errln;
+use kv_process::child::{Program, Restartable};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
-use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
+use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System, UpdateKind};
 
-use super::node::{Body, Node, State, asker};
+use super::guest_list;
+use super::node::{Body, Node, Own, State, asker};
+use super::own::this_program;
+use crate::finding::Obstacle;
 
 /// Pause between two checks whether a node has exited. There is no portable way to wait for a process that is not a child.
 const EXIT_POLL: Duration = Duration::from_millis(2);
+/// Pause between two checks whether the demo still runs.
+const END_POLL: Duration = Duration::from_millis(200);
+
+/// A running demo.
+pub(crate) struct Demo {
+    /// Its data directory.
+    pub(crate) dir: PathBuf,
+    /// The directory of the run, for the data and logs of guests.
+    out: PathBuf,
+    /// The first of the two ports of a guest.
+    port: u16,
+    process: sysinfo::Pid,
+    shared_flags: Vec<String>,
+}
 
 /// A node of the demo. Its process changes with every restart.
 pub(crate) struct Child {
@@ -33,10 +52,12 @@ struct DemoNode {
     name: String,
     client_url: String,
     data_dir: PathBuf,
+    /// The flags that a guest needs as well, to serve the console and to continue the archive if it leads.
+    shared_flags: Vec<String>,
 }
 
-/// The nodes of the demo whose data is in `dir`.
-pub(crate) fn nodes(dir: &Path) -> anyhow::Result<Vec<Node>> {
+/// The demo whose data is in `dir`, and its nodes, all of which must run. `out` is the directory of the run.
+pub(crate) fn find(dir: &Path, out: &Path) -> anyhow::Result<(Demo, Vec<Node>)> {
     let dir = dir.canonicalize().with_context(|| no_demo(dir))?;
     let mut found = running();
     found.retain(|node| node.data_dir.parent() == Some(&dir));
@@ -51,12 +72,21 @@ pub(crate) fn nodes(dir: &Path) -> anyhow::Result<Vec<Node>> {
     );
     let has_data = |name: &String| dir.join(name).join("identity.json").exists();
     for name in (1..).map(|number| format!("n{number}")).take_while(has_data) {
-        if found.iter().all(|node| node.name != name) {
-            errln!(
-                "warning: {name} is not running, so a fault may cost the cluster its quorum. If you killed it in the console, start it there."
-            );
-        }
+        ensure!(
+            found.iter().any(|node| node.name == name),
+            "{name} is not running: if you killed it in the console, start it there first"
+        );
     }
+    let first = sysinfo::Pid::from_u32(found[0].pid.as_raw_pid().cast_unsigned());
+    let demo = Demo {
+        process: inspect(first, sysinfo::Process::parent)
+            .flatten()
+            .with_context(|| no_demo(&dir))?,
+        shared_flags: found[0].shared_flags.clone(),
+        port: kv_process::ports::reserve(2)?,
+        out: out.to_owned(),
+        dir,
+    };
     let node = |found: DemoNode| {
         Ok(Node {
             client: asker(&found.client_url)?,
@@ -68,7 +98,77 @@ pub(crate) fn nodes(dir: &Path) -> anyhow::Result<Vec<Node>> {
             state: State::Up,
         })
     };
-    found.into_iter().map(node).collect()
+    Ok((demo, found.into_iter().map(node).collect::<anyhow::Result<_>>()?))
+}
+
+/// A property of a process, if that exists.
+fn inspect<T>(pid: sysinfo::Pid, property: fn(&sysinfo::Process) -> T) -> Option<T> {
+    let mut system = System::new();
+    let nothing = ProcessRefreshKind::nothing().without_tasks();
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, nothing);
+    system.process(pid).map(property)
+}
+
+impl Demo {
+    /// Completes when the demo has ended.
+    pub(crate) fn ended(&self) -> impl Future<Output = ()> + use<> {
+        let process = self.process;
+        async move {
+            while inspect(process, sysinfo::Process::status)
+                .is_some_and(|status| status != ProcessStatus::Zombie)
+            {
+                tokio::time::sleep(END_POLL).await;
+            }
+        }
+    }
+
+    /// Starts a node that joins the members with these peer URLs.
+    pub(crate) fn add(&self, peers: &[String]) -> anyhow::Result<Node> {
+        let name = guest_list::add(&self.dir)?;
+        let [client_url, peer_url] =
+            [self.port, self.port + 1].map(|port| format!("http://127.0.0.1:{port}"));
+        let data_dir = self.out.join("data").join(&name);
+        let mut arguments = vec![
+            "node".to_owned(),
+            format!("--name={name}"),
+            format!("--data-dir={}", data_dir.display()),
+            format!("--listen-client-urls={client_url}"),
+            format!("--advertise-client-urls={client_url}"),
+            format!("--listen-peer-urls={peer_url}"),
+            format!("--initial-advertise-peer-urls={peer_url}"),
+            format!("--join={}", peers.join(",")),
+            // As a leader, it must remove nobody.
+            "--reap-after=0".to_owned(),
+            // If this process is killed, the node stops, and gives up its membership by itself.
+            "--leave-on-terminate".to_owned(),
+        ];
+        arguments.extend_from_slice(&self.shared_flags);
+        let mut process = Restartable {
+            program: Program {
+                binary: this_program()?,
+                arguments,
+                ..Program::default()
+            },
+            log: self.out.join(format!("{name}.log")),
+            running: None,
+        };
+        process.start()?;
+        let own = Own {
+            number: 0,
+            peer_url,
+            data_dir,
+            disk: None,
+            clock: None,
+            process,
+        };
+        Ok(Node {
+            client: asker(&client_url)?,
+            client_url,
+            name,
+            body: Body::Process(Box::new(own)),
+            state: State::Up,
+        })
+    }
 }
 
 impl Child {
@@ -104,10 +204,10 @@ impl Child {
     fn process(&self) -> anyhow::Result<Pid> {
         let found = running().into_iter().find(|node| node.data_dir == self.data_dir);
         found.map(|node| node.pid).with_context(|| {
-            format!(
+            Obstacle(format!(
                 "no node is running with the data directory {}",
                 self.data_dir.display()
-            )
+            ))
         })
     }
 }
@@ -134,7 +234,14 @@ fn found(pid: Pid, line: &[OsString]) -> Option<DemoNode> {
     if words.get(1) != Some(&"node") {
         return None;
     }
+    let is_shared = |word: &&str| *word == "--demo" || word.starts_with("--archive");
     Some(DemoNode {
+        shared_flags: words
+            .iter()
+            .copied()
+            .filter(is_shared)
+            .map(str::to_owned)
+            .collect(),
         pid,
         name: value("--name")?,
         client_url: value("--advertise-client-urls")?,

@@ -1,28 +1,23 @@
 //! Membership changes.
 
-use std::time::Instant;
-
 use anyhow::{Context, bail, ensure};
 use kv_proto::etcdserverpb::{Member, MemberAddRequest};
 
-use super::{Body, Build, CHANGE_WITHIN, Cluster, Home, PAUSE, STOP_WITHIN};
+use super::change::{change_members, remove_member};
+use super::{Body, Build, Cluster, Home, STOP_WITHIN};
 
 impl Cluster {
-    /// Adds a member and starts its node; `build` only matters for a cluster of our own. The member may still be a
-    /// learner afterwards. Returns its name.
+    /// Adds a member to a cluster of our own, and starts its node. The member may still be a learner afterwards.
+    /// Returns its name.
     pub(crate) async fn add_node(&mut self, build: Build) -> anyhow::Result<String> {
-        let node = match &mut self.home {
-            Home::Own(site) => {
-                let mut node = site.further_node(&self.nodes, build)?;
-                self.announce(&node.own()?.peer_url.clone()).await?;
-                if let Home::Own(site) = &self.home {
-                    site.start_beside(&mut node, &self.nodes)?;
-                }
-                node
-            }
-            Home::Compose(project) => project.add(&self.nodes)?,
-            Home::Demo => bail!("nodes cannot be added to a demo"),
+        let Home::Own(site) = &mut self.home else {
+            bail!("only guests can be added to the user's cluster");
         };
+        let mut node = site.further_node(&self.nodes, build)?;
+        self.announce(&node.own()?.peer_url.clone()).await?;
+        if let Home::Own(site) = &self.home {
+            site.start_beside(&mut node, &self.nodes)?;
+        }
         let name = node.name.clone();
         self.nodes.push(node);
         self.publish();
@@ -32,7 +27,7 @@ impl Cluster {
     /// Adds a member with this peer URL, with retries.
     async fn announce(&self, peer_url: &str) -> anyhow::Result<()> {
         let client = self.client()?;
-        self.change_members(|| async {
+        change_members(|| async {
             if self
                 .members()
                 .await?
@@ -51,42 +46,45 @@ impl Cluster {
         .with_context(|| format!("cannot add the member at {peer_url}"))
     }
 
-    /// Removes a member, waits until its node has stopped, and deletes the data.
+    /// Removes a member from a cluster of our own, with its node and its data.
     pub(crate) async fn remove_node(&mut self, name: &str) -> anyhow::Result<()> {
-        let client = self.client()?;
-        self.change_members(|| async {
-            match self.members().await?.iter().find(|member| member.name == name) {
-                None => Ok(()),
-                Some(member) => Ok(client.member_remove(member.id).await.map(drop)?),
-            }
-        })
-        .await
-        .with_context(|| format!("cannot remove the member {name}"))?;
+        ensure!(
+            self.is_own(),
+            "only guests can be removed from the user's cluster"
+        );
+        remove_member(&self.client()?, name, &[]).await?;
+        self.discard(name).await
+    }
+
+    /// Waits until the node of a removed member has stopped, and deletes what is left of it.
+    pub(super) async fn discard(&mut self, name: &str) -> anyhow::Result<()> {
         let index = self.nodes.iter().position(|node| node.name == name);
         let mut node = self
             .nodes
             .remove(index.with_context(|| format!("there is no node {name}"))?);
         self.publish();
+        let still_runs = || format!("{name} did not stop after it was removed from the cluster");
         match &mut node.body {
             Body::Process(own) => {
                 if own.process.running.is_some() {
-                    let ended = own.process.wait(STOP_WITHIN).await;
-                    ended.with_context(|| {
-                        format!("{name} did not stop after it was removed from the cluster")
-                    })?;
+                    own.process.wait(STOP_WITHIN).await.with_context(still_runs)?;
                 }
                 std::fs::remove_dir_all(&own.data_dir)
                     .with_context(|| format!("cannot remove {}", own.data_dir.display()))
             }
-            // Compose would restart it again and again.
-            Body::Container(container) => container.remove(),
+            Body::Container(container) => {
+                // It first marks its data as removed. Otherwise the next container would try to continue with it.
+                let stopped = container.wait(STOP_WITHIN).await;
+                container.remove()?;
+                stopped.with_context(still_runs)
+            }
             Body::Demo(_) => Ok(()),
         }
     }
 
     /// Transfers the leadership to a node.
     pub(crate) async fn hand_over_to(&self, name: &str) -> anyhow::Result<()> {
-        self.change_members(|| async {
+        change_members(|| async {
             let leader = self.leader().await?;
             if leader == name {
                 return Ok(());
@@ -102,21 +100,6 @@ impl Cluster {
         .with_context(|| format!("cannot transfer the leadership to {name}"))
     }
 
-    /// Retries a membership change until it succeeds, because it can be rejected while another one is in progress.
-    async fn change_members<F>(&self, attempt: impl Fn() -> F) -> anyhow::Result<()>
-    where
-        F: Future<Output = anyhow::Result<()>>,
-    {
-        let started = Instant::now();
-        loop {
-            match attempt().await {
-                Ok(()) => return Ok(()),
-                Err(refusal) if started.elapsed() > CHANGE_WITHIN => return Err(refusal),
-                Err(_) => tokio::time::sleep(PAUSE).await,
-            }
-        }
-    }
-
     /// Waits until every node serves requests and, in a cluster of our own, is a voter. So each fault hits a
     /// healthy cluster.
     pub(crate) async fn is_whole(&mut self) -> anyhow::Result<()> {
@@ -124,7 +107,7 @@ impl Cluster {
         if !self.is_own() {
             return Ok(());
         }
-        self.change_members(|| async {
+        change_members(|| async {
             let members = self.members().await?;
             let learners = members.iter().filter(|member| member.is_learner).count();
             ensure!(

@@ -4,12 +4,15 @@
 //! and log file.
 
 mod archive;
+mod change;
 mod clock;
 mod command;
 mod compose;
 mod damage;
 mod demo;
 mod disk;
+mod guest;
+pub(crate) mod guest_list;
 mod layout;
 mod members;
 mod metrics;
@@ -23,6 +26,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use futures::future::Either;
 use kv_client::{Client, prefix_end};
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use tokio::sync::watch;
@@ -43,8 +47,6 @@ pub(crate) const LOAD_PREFIX: &str = "chaos/";
 const SERVES_WITHIN: Duration = Duration::from_secs(60);
 /// Timeout for a node to stop after SIGTERM or its removal.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
-/// Timeout for a membership change, including retries.
-const CHANGE_WITHIN: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -52,6 +54,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
     home: Home,
+    guest: Option<guest::Guest>,
     endpoints: watch::Sender<Vec<Endpoint>>,
 }
 
@@ -62,7 +65,7 @@ enum Home {
     /// Docker Compose.
     Compose(Project),
     /// `quorate demo`.
-    Demo,
+    Demo(demo::Demo),
 }
 
 /// The address of a node for clients.
@@ -85,24 +88,37 @@ impl Cluster {
     /// Uses the cluster that Docker Compose runs in the current directory.
     pub(crate) async fn compose() -> anyhow::Result<Cluster> {
         let project = Project::here()?;
-        let nodes = project.containers()?.into_iter().map(compose::node);
+        let nodes = project.all_running()?.into_iter().map(compose::node);
         let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
         Cluster::of(nodes, Home::Compose(project)).await
     }
 
-    /// Uses the cluster that `quorate demo` runs with this data directory.
-    pub(crate) async fn demo(dir: &Path) -> anyhow::Result<Cluster> {
-        Cluster::of(demo::nodes(dir)?, Home::Demo).await
+    /// Uses the cluster that `quorate demo` runs with this data directory. `out` is the directory of the run.
+    pub(crate) async fn demo(dir: &Path, out: &Path) -> anyhow::Result<Cluster> {
+        let (demo, nodes) = demo::find(dir, out)?;
+        Cluster::of(nodes, Home::Demo(demo)).await
+    }
+
+    /// Completes if this is the cluster of a demo, and the demo ends.
+    pub(crate) fn demo_ended(&self) -> impl Future<Output = ()> + use<> {
+        match &self.home {
+            Home::Demo(demo) => Either::Left(demo.ended()),
+            Home::Own(_) | Home::Compose(_) => Either::Right(std::future::pending()),
+        }
     }
 
     async fn of(nodes: Vec<Node>, home: Home) -> anyhow::Result<Cluster> {
         let mut cluster = Cluster {
             nodes,
             home,
+            guest: None,
             endpoints: watch::Sender::new(Vec::new()),
         };
         cluster.publish();
         cluster.serves().await?;
+        if !cluster.is_own() {
+            cluster.check_members_run().await?;
+        }
         Ok(cluster)
     }
 
@@ -134,15 +150,15 @@ impl Cluster {
     /// A client with all nodes as endpoints.
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         let mut config = config(self.nodes.iter().map(|node| &node.client_url));
-        config.request_timeout = CHANGE_WITHIN / 3;
+        config.request_timeout = change::CHANGE_WITHIN / 3;
         Ok(Client::new(config)?)
     }
 
-    /// Deletes the keys written by the load.
-    pub(crate) async fn delete_load(&self) -> anyhow::Result<()> {
+    /// Deletes the keys of one run. Others below [`LOAD_PREFIX`] may belong to the user, or to the checker of the console.
+    pub(crate) async fn delete_load(&self, prefix: &str) -> anyhow::Result<()> {
         let all = DeleteRangeRequest {
-            key: LOAD_PREFIX.into(),
-            range_end: prefix_end(LOAD_PREFIX.as_bytes()),
+            key: prefix.to_owned().into(),
+            range_end: prefix_end(prefix.as_bytes()),
             ..DeleteRangeRequest::default()
         };
         self.client()?.delete_range(all).await?;
@@ -186,7 +202,7 @@ impl Cluster {
         for index in 0..self.nodes.len() {
             loop {
                 self.check_alive()?;
-                match self.nodes[index].serves().await {
+                match self.nodes[index].serves(started.elapsed()).await {
                     Ok(()) => break,
                     Err(refusal) if started.elapsed() > SERVES_WITHIN => {
                         bail!(

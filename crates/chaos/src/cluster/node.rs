@@ -16,6 +16,8 @@ use super::disk::Disk;
 
 /// Timeout for requests about a node's state.
 const ASK_WITHIN: Duration = Duration::from_secs(1);
+/// After a wait this long, a node also gets this long for each answer. On an overloaded machine, it may be slow without having failed.
+const PATIENCE: Duration = Duration::from_secs(10);
 /// Timeout for a hash, for which a node reads its whole store.
 const HASH_WITHIN: Duration = Duration::from_secs(120);
 
@@ -42,7 +44,7 @@ pub(crate) enum Body {
 
 /// A child process and its resources.
 pub(crate) struct Own {
-    /// The number of the node, starting at 1. It determines the addresses.
+    /// The number of the node, starting at 1. It determines the addresses. The guest of a demo has 0.
     pub(crate) number: u16,
     /// The peer URL, `http://…`.
     pub(crate) peer_url: String,
@@ -96,7 +98,7 @@ pub(crate) fn asker(endpoint: &str) -> anyhow::Result<Client> {
 fn asker_within(timeout: Duration, endpoint: &str) -> anyhow::Result<Client> {
     let mut config = config([&endpoint.to_owned()]);
     config.request_timeout = timeout;
-    config.dial_timeout = ASK_WITHIN;
+    config.dial_timeout = timeout.min(PATIENCE);
     Ok(Client::new(config)?)
 }
 
@@ -121,16 +123,26 @@ impl Node {
 
     /// The status of the node, if it responds.
     pub(crate) async fn status(&self) -> Option<StatusResponse> {
-        self.client.status(&self.client_url).await.ok()
+        if let Ok(status) = self.client.status(&self.client_url).await {
+            return Some(status);
+        }
+        let patient = asker_within(PATIENCE, &self.client_url).ok()?;
+        patient.status(&self.client_url).await.ok()
     }
 
-    /// Checks that the node serves linearizable reads, so it is connected to the quorum and up to date.
-    pub(crate) async fn serves(&self) -> Result<(), String> {
+    /// Checks that the node serves linearizable reads, so it is connected to the quorum and up to date. `waited` is how long
+    /// the caller has been trying.
+    pub(crate) async fn serves(&self, waited: Duration) -> Result<(), String> {
+        let client = if waited < PATIENCE {
+            self.client.clone()
+        } else {
+            asker_within(PATIENCE, &self.client_url).map_err(|error| error.to_string())?
+        };
         let request = RangeRequest {
             key: "chaos/ready".into(),
             ..RangeRequest::default()
         };
-        let answer = self.client.range(request).await;
+        let answer = client.range(request).await;
         answer
             .map(drop)
             .map_err(|error| format!("{}: {error}", self.name))

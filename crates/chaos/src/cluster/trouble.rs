@@ -201,7 +201,7 @@ impl Cluster {
                 self.add_node(Build::First).await?;
                 return Ok("it rejected its files and was replaced by an empty node".to_owned());
             }
-            match node.serves().await {
+            match node.serves(started.elapsed()).await {
                 Ok(()) => break,
                 Err(refusal) if started.elapsed() > SERVES_WITHIN => {
                     bail!("it neither rejected its files nor served requests: {refusal}")

@@ -1,0 +1,42 @@
+//! Requests that change the members, with retries.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use kv_client::Client;
+
+/// Timeout for a membership change, including retries.
+pub(super) const CHANGE_WITHIN: Duration = Duration::from_secs(30);
+/// Pause between two attempts.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Removes the member with this name, if there is one and its ID is not among those to spare.
+pub(super) async fn remove_member(client: &Client, name: &str, spared: &[u64]) -> anyhow::Result<()> {
+    change_members(|| async {
+        let members = client.member_list(true).await?.members;
+        if let Some(member) = members
+            .iter()
+            .find(|member| member.name == name && !spared.contains(&member.id))
+        {
+            client.member_remove(member.id).await?;
+        }
+        Ok(())
+    })
+    .await
+    .with_context(|| format!("cannot remove the member {name}"))
+}
+
+/// Retries a membership change until it succeeds, because it can be rejected while another one is in progress.
+pub(super) async fn change_members<F>(attempt: impl Fn() -> F) -> anyhow::Result<()>
+where
+    F: Future<Output = anyhow::Result<()>>,
+{
+    let started = Instant::now();
+    loop {
+        match attempt().await {
+            Ok(()) => return Ok(()),
+            Err(refusal) if started.elapsed() > CHANGE_WITHIN => return Err(refusal),
+            Err(_) => tokio::time::sleep(PAUSE).await,
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The guests of a demo, each as an empty file in its data directory.
+//!
+//! If the demo stops during a run, nobody can remove the guest from the cluster. The demo does that at its next start.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use kv_client::{Client, Config, Credentials};
+
+use super::change::remove_member;
+
+/// The demo regards files with this prefix as its own.
+const FILE_PREFIX: &str = "demo.";
+const NAME_PREFIX: &str = "guest-";
+
+fn file(dir: &Path, name: &str) -> PathBuf {
+    dir.join(format!("{FILE_PREFIX}{name}"))
+}
+
+/// Records a new guest before it joins, and returns its name.
+pub(super) fn add(dir: &Path) -> anyhow::Result<String> {
+    let name = format!("{NAME_PREFIX}{:04x}", rand::random::<u16>());
+    let file = file(dir, &name);
+    kv_process::private::create_new(&file).with_context(|| format!("cannot create {}", file.display()))?;
+    Ok(name)
+}
+
+/// Forgets a guest that is no member any more.
+pub(super) fn forget(dir: &Path, name: &str) -> anyhow::Result<()> {
+    let file = file(dir, name);
+    fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))
+}
+
+/// Removes the members that chaos runs have left in the demo with this data directory and these client URLs.
+///
+/// # Errors
+/// If the directory cannot be read, or the cluster refuses.
+pub async fn remove_left_guests(
+    dir: &Path,
+    urls: &[String],
+    credentials: Option<Credentials>,
+) -> anyhow::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let file = entry?.file_name();
+        let name = file.to_str().and_then(|file| file.strip_prefix(FILE_PREFIX));
+        let Some(name) = name.filter(|name| name.starts_with(NAME_PREFIX)) else {
+            continue;
+        };
+        let client = Client::new(Config {
+            credentials: credentials.clone(),
+            ..Config::new(urls)
+        })?;
+        remove_member(&client, name, &[]).await?;
+        forget(dir, name)?;
+    }
+    Ok(())
+}

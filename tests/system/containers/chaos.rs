@@ -1,0 +1,64 @@
+//! `quorate chaos --compose` removes only what it has added.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::{Compose, Project, ROOT, docker};
+
+/// Injects a fault once, and checks the exit code and the output.
+fn chaos(project: &Project, fault: &str, code: i32, words: &str) {
+    let out = tempfile::tempdir().unwrap();
+    let compose = project.command(&[]);
+    // So that it finds the same Compose.
+    let mut path = std::env::var("PATH").unwrap();
+    if let Some(dir) = Path::new(compose.get_program())
+        .parent()
+        .filter(|dir| dir.is_absolute())
+    {
+        path = format!("{}:{path}", dir.display());
+    }
+    let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
+        .args([
+            "chaos",
+            fault,
+            "--compose",
+            "--rounds=1",
+            "--seed=7",
+            "--rate=100",
+            "--clients=3",
+            "--out",
+        ])
+        .arg(out.path())
+        .current_dir(ROOT)
+        .envs(compose.get_envs().map(|(name, value)| (name, value.unwrap())))
+        .env("COMPOSE_PROJECT_NAME", &project.name)
+        .env("PATH", path)
+        .output()
+        .unwrap();
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(
+        output.status.code() == Some(code) && said.contains(words),
+        "{said}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn chaos_keeps_the_members_even_if_one_is_stopped() {
+    let Some(project) = Project::up(Compose::Current, "", "Dockerfile", &["quorate"]) else {
+        return;
+    };
+    project.healthy("kv-node", 3).await;
+    let nodes = project.nodes();
+    let containers = project.containers("kv-node");
+    for fault in ["add-node", "remove-node"] {
+        chaos(&project, fault, 0, "PASSED");
+    }
+    docker(&["kill", &containers[0]]);
+    docker(&["wait", &containers[0]]);
+    chaos(&project, "add-node", 2, "run `docker start ");
+    assert_eq!(project.containers("kv-node"), containers);
+    // A new container would now continue as that member.
+    docker(&["rm", &containers[0]]);
+    chaos(&project, "add-node", 2, "is not among the running nodes");
+    project.voters_are(&nodes).await;
+}
