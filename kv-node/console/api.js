@@ -50,6 +50,9 @@ export const reason = (error) => (error instanceof Refused ? (MEANINGS[error.mes
 /** Whether the same request may succeed later, without a change by anybody. */
 export const isTemporary = (error) => !(error instanceof Refused) || error.status >= 500 || error.status === 429;
 
+/** Whether a change may have been made despite this error. */
+export const isUnknown = (error) => !(error instanceof Refused) || error.isUnknown;
+
 /** Whether an error means that a login is needed. */
 export const isAboutLogin = (refused) =>
   refused instanceof Refused && (refused.status === 401 || (refused.status === 400 && /user name is empty/.test(refused.message)));

@@ -1,7 +1,7 @@
 // The frame of the console: pages, the stream of reports, login, and the lock in front of changes.
 
-import { allowLogin, events, isAboutLogin, isLoggedIn, logOut, onLogin, reason, Refused, request } from "./api.js";
-import { h, keep, put, say } from "./dom.js";
+import { allowLogin, events, isAboutLogin, isLoggedIn, isUnknown, logOut, onLogin, reason, request } from "./api.js";
+import { h, keep, put, say, sentence } from "./dom.js";
 import * as backups from "./backups.js";
 import * as cluster from "./cluster.js";
 import * as holders from "./holders.js";
@@ -103,8 +103,6 @@ async function follow() {
     if (!ending.signal.aborted) await new Promise((done) => setTimeout(done, RETRY_MS));
   }
 }
-
-const sentence = (text) => text[0].toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? "" : ".");
 
 const isLedElsewhere = () =>
   request("GET", "/v1/cluster", { signal: AbortSignal.timeout(ELSEWHERE_MS) }).then((response) => response.json()).then((report) => report.leader !== null, () => false);
@@ -269,10 +267,9 @@ async function attempt(change) {
     await change();
     return true;
   } catch (error) {
-    const isUnknown = !(error instanceof Refused) || error.isUnknown;
     const text = reason(error);
     const hint = "The change may have been made nevertheless. Check before you try again.";
-    await ask(isUnknown ? "The outcome is unknown" : "The change failed", isUnknown ? [text, hint] : text, [], "Close");
+    await ask(isUnknown(error) ? "The outcome is unknown" : "The change failed", isUnknown(error) ? [text, hint] : text, [], "Close");
     return false;
   }
 }

@@ -1,7 +1,7 @@
 // Takes a backup and saves it on this computer.
 
 import { decodeBytes, reason, Refused, stream } from "./api.js";
-import { bytes, command, h, number, put, say } from "./dom.js";
+import { bytes, command, h, number, put, say, setBusy } from "./dom.js";
 
 /** Larger backups do not fit into the memory of a page. */
 const BYTES_MAX = 1 << 30;
@@ -20,7 +20,7 @@ export function open(root, app) {
   );
 
   async function save() {
-    button.disabled = true;
+    setBusy(button, true);
     const parts = [];
     let length = 0;
     let missing = 1;
@@ -44,7 +44,7 @@ export function open(root, app) {
     } catch (error) {
       say(state, reason(error));
     } finally {
-      button.disabled = false;
+      setBusy(button, false);
     }
   }
 

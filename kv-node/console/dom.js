@@ -43,6 +43,25 @@ export function put(element, name, value) {
   value === null ? element.removeAttribute(name) : element.setAttribute(name, value);
 }
 
+function ignore(event) {
+  event.preventDefault();
+  event.stopImmediatePropagation();
+}
+
+/** Lets a button ignore clicks while its action runs. With `disabled`, it would lose the keyboard's focus. */
+export function setBusy(button, isBusy) {
+  put(button, "aria-disabled", isBusy ? "true" : null);
+  if (isBusy) button.addEventListener("click", ignore, true);
+  else button.removeEventListener("click", ignore, true);
+}
+
+/** Calls `change`. If that removes, hides or disables the element with the focus, `fallback` gets the focus. */
+export function keepFocus(fallback, change) {
+  const focused = document.activeElement;
+  change();
+  if (!focused.isConnected || focused.disabled || focused.closest("[hidden]")) fallback.focus({ preventScroll: true });
+}
+
 /** The elements that `keep` has created in each parent, by key. */
 const kept = new WeakMap();
 
@@ -84,6 +103,9 @@ export const number = (value) => (value < 10 ? tenths : whole).format(value);
 
 /** `1 key`, `12,345 keys` */
 export const keyCount = (count) => `${number(count)} ${count === 1 ? "key" : "keys"}`;
+
+/** A message with a capital letter and a full stop. */
+export const sentence = (text) => text[0].toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? "" : ".");
 
 /** `12 MiB` */
 export function bytes(value) {

@@ -1,7 +1,7 @@
 // Who changed a key or a folder and when, and keys that were deleted. All of that is kept until it is compacted.
 
 import { bytesOf, decodeBytes, encode, encodeBytes, etcd, nameOf, reason, Refused, request, stream, visible } from "./api.js";
-import { h, keyCount, number, put, say } from "./dom.js";
+import { h, keyCount, number, put, say, setBusy } from "./dom.js";
 import { compared, moment, MOMENTS, scope, titleOf } from "./restore.js";
 
 /** Number of revisions that are shown at a time. */
@@ -104,7 +104,7 @@ function loader(title, load) {
   const note = h("p", { class: "soft", role: "status" });
   const button = h("button", { type: "button", class: "quiet", onclick: press }, title);
   async function press() {
-    button.disabled = true;
+    setBusy(button, true);
     say(note, "Loading …");
     try {
       const [remark, hasMore] = await load();
@@ -115,7 +115,7 @@ function loader(title, load) {
       if (error.name === "AbortError") return;
       say(note, reason(error));
     }
-    button.disabled = false;
+    setBusy(button, false);
   }
   return { press, elements: [note, button] };
 }

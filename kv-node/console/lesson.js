@@ -4,7 +4,8 @@
 // deployment has one.
 
 import { events, isLoggedIn } from "./api.js";
-import { ago, duration, h, keep, number, put, say, span } from "./dom.js";
+import { ago, duration, h, keep, keepFocus, number, put, say, setBusy, span } from "./dom.js";
+import { nameForm } from "./register.js";
 
 const RETRY_MS = 1000;
 /** Without a leader or a new operation for this long, the checker waits. Elections take less. */
@@ -48,8 +49,8 @@ export function start(changed) {
   }
   const [port, token] = (sessionStorage.getItem("demo") ?? "").split(".");
   if (!token) return { panel: () => null, update: () => {}, fault: () => "" };
-  const ask = (method, path, signal) =>
-    fetch(`http://127.0.0.1:${port}${path}`, { method, signal, headers: { authorization: `Bearer ${token}` } });
+  const ask = (method, path, signal, body) =>
+    fetch(`http://127.0.0.1:${port}${path}`, { method, signal, body, headers: { authorization: `Bearer ${token}` } });
   const lesson = { demo: null, trouble: "", reads: null, act, ask, panel: (app) => panel(lesson, app), update: (element, member) => buttons(lesson, element, member), fault: (member) => FAULTS[stateOf(lesson, member)] ?? "", isExplained: () => false };
 
   async function act(path) {
@@ -154,7 +155,8 @@ function current(reads) {
 const STEPS = [
   {
     title: "A cluster agrees on everything",
-    todo: "Each node below has a copy of all data. One of them leads: it puts every write into a log, and the others copy it. A small program writes and reads all the time, and checks every answer. Press Next.",
+    todo: "Each node below has a copy of all data. One of them leads: it puts every write into a log, and the others copy it. A small program writes and reads all the time, and checks every answer.",
+    asksForName: true,
   },
   {
     title: "Kill the leader, and watch",
@@ -193,10 +195,20 @@ const STEPS = [
   },
 ];
 
+/** What the first step says in a demo with web apps, before and after a name is registered. */
+function aboutName(entry) {
+  if (!entry) return "Add a write of your own: register a name.";
+  return `The balancer sent “${entry.name}” to the web app ${entry.host}, which confirmed it once a majority of the nodes had it on disk. Register another name, or press Next.`;
+}
+
 function panel(lesson, app) {
   const verdict = h("p", { class: "verdict", role: "status" });
   const title = h("h2", {});
-  const text = h("p", { role: "status" });
+  // It gets the focus from a button that goes away, so Tab leads to the next one, and a second Enter kills no node.
+  const text = h("p", { role: "status", tabIndex: -1 });
+  const naming = h("p", { role: "status" });
+  const form = nameForm((json) => lesson.ask("POST", "/names", null, json), registered);
+  const lookUp = h("a", { target: "_blank" });
   const offered = h("div", { class: "buttons" });
   const next = h("button", { type: "button", onclick: () => go(tour.step + 1) });
   const again = h("button", { type: "button", class: "quiet", onclick: () => go(0) }, "Start over");
@@ -210,7 +222,7 @@ function panel(lesson, app) {
   const reads = h("div", { class: "scroll", role: "status" });
   // Visitors who press a button further down see there that the tour goes on. The page itself does not move.
   const back = h("button", { type: "button", class: "back", hidden: true, onclick: () => root.focus() }, "The tour goes on ↑");
-  const root = h("section", { class: "card lesson", tabIndex: -1 }, h("div", {}, dots, title, text, offered, h("div", { class: "buttons" }, next, again)), h("div", {}, verdict, pause, h("div", { class: "buttons" }, add, comparison()), joining, about, trouble, reads), back);
+  const root = h("section", { class: "card lesson", tabIndex: -1 }, h("div", {}, dots, title, text, naming, form, offered, h("div", { class: "buttons" }, next, again), h("p", {}, lookUp)), h("div", {}, verdict, pause, h("div", { class: "buttons" }, add, comparison()), joining, about, trouble, reads), back);
   // It outlives this page, so that the tour goes on after a look at another one, or after a reload.
   let tour = JSON.parse(sessionStorage.getItem("tour")) ?? { step: 0, begin: {}, done: false };
   let shown = null;
@@ -219,7 +231,7 @@ function panel(lesson, app) {
   new IntersectionObserver(([{ isIntersecting }]) => ((isSeen = isIntersecting), showBack()), { rootMargin: "-60px 0px 0px", threshold: 0.5 }).observe(text);
 
   function go(step) {
-    tour = { step, begin: {}, done: false };
+    tour = { step, begin: {}, done: false, entry: step > 0 ? tour.entry : null };
     // After the last step, nothing else does this.
     remember();
     lesson.reads = null;
@@ -237,6 +249,25 @@ function panel(lesson, app) {
   };
   const offer = (wanted) => keep(offered, wanted, ([name, [, action]]) => `${action} ${name}`, offerOne, () => {});
 
+  function registered({ name, host }) {
+    tour.entry = { name, host };
+    remember();
+    draw();
+  }
+
+  /** The form of the first step. Later steps link to the name, to show whether the cluster still serves it. */
+  function drawName(isAsked) {
+    const site = lesson.demo?.form;
+    form.hidden = !site || !isAsked;
+    naming.hidden = form.hidden;
+    say(naming, aboutName(tour.entry));
+    put(next, "class", form.hidden || tour.entry ? null : "quiet");
+    lookUp.parentNode.hidden = !site || !tour.entry;
+    if (lookUp.parentNode.hidden) return;
+    put(lookUp, "href", `${site}/names/${encodeURIComponent(tour.entry.name)}`);
+    say(lookUp, `Look up “${tour.entry.name}” in the web app`);
+  }
+
   function addNode() {
     if (app.report?.leader) return lesson.act("/nodes");
     lesson.trouble = "A node cannot be added now: like every write, that needs a leader and a majority.";
@@ -244,16 +275,18 @@ function panel(lesson, app) {
   }
 
   async function compareReads({ target }) {
-    target.disabled = true;
+    setBusy(target, true);
     try {
       lesson.reads = await (await lesson.ask("POST", "/reads")).json();
       draw();
     } finally {
-      target.disabled = false;
+      setBusy(target, false);
     }
   }
 
-  function draw() {
+  const draw = () => keepFocus(text, drawStep);
+
+  function drawStep() {
     const { step: at, begin } = tour;
     const step = STEPS[at];
     say(trouble, lesson.trouble);
@@ -263,6 +296,7 @@ function panel(lesson, app) {
     again.hidden = at === 0;
     next.hidden = !step;
     showBack();
+    drawName(step?.asksForName && lesson.demo?.nodes.length >= NODES_MIN);
     if (lesson.demo && lesson.demo.nodes.length < NODES_MIN) {
       say(title, "A cluster that cannot lose a node");
       say(text, "For a guided tour, start the demo with three nodes.");
@@ -304,7 +338,7 @@ function panel(lesson, app) {
     const absent = demo?.nodes.find(({ name }) => app.report?.members.every((member) => member.name !== name));
     joining.hidden = !absent;
     say(joining, absent ? `${absent.name} is starting, and has not joined yet. If that takes long, the terminal of the demo says why.` : "");
-    add.hidden = !demo || demo.nodes.length >= demo.nodes_max;
+    keepFocus(text, () => (add.hidden = !demo || demo.nodes.length >= demo.nodes_max));
     draw();
   };
   lesson.draw();

@@ -1,12 +1,15 @@
 // Undoes a revision, or makes a key or a folder what it was at an earlier one, after a preview.
 
-import { bytesOf, nameOf, percentEncoded, reason, request, visible } from "./api.js";
+import { bytesOf, isTemporary, isUnknown, nameOf, percentEncoded, reason, request, visible } from "./api.js";
 import { difference } from "./diff.js";
 import { command, h, keyCount, number } from "./dom.js";
 import { curl, quorate } from "./shell.js";
 
 const ACTIONS = { create: "bring back", update: "change", delete: "delete", leave_out: "leave out" };
 const TONES = { create: "good", update: "warn", delete: "bad", leave_out: "soft" };
+/** How often a confirmed change is sent while the cluster does not answer, and the pause in between. */
+const ATTEMPTS_MAX = 5;
+const RETRY_MS = 1000;
 
 /** Examples for a field that takes a revision or a time. */
 export const MOMENTS = "1433, 10m or 2026-03-01 14:30";
@@ -78,6 +81,7 @@ export async function undo(app, revision, written, force = false) {
   try {
     return await rewrite(app, `/v1/undo?revision=${revision}${force ? "&force" : ""}`, {
       verb: "Undo",
+      comparison: `/v1/undo?revision=${revision}&force`,
       name,
       explained: [h("p", { class: "soft" }, written), "All keys that it wrote, in any folder, become what they were before it, in one new revision."],
       unchanged: "Its keys already are what they were before it.",
@@ -94,15 +98,42 @@ export async function undo(app, revision, written, force = false) {
 }
 
 /** Shows what a request would change, and sends it once that is confirmed. Throws if the preview fails. */
-async function rewrite(app, path, { verb, name, explained, unchanged, line }) {
-  const report = await (await meanwhile("Finding out what would change …", request("POST", `${path}&dry_run`))).json();
-  if (report.created + report.updated + report.deleted === 0) {
+async function rewrite(app, path, { verb, name, explained, unchanged, line, comparison = path }) {
+  const report = await meanwhile("Finding out what would change …", dryRun(path));
+  if (changesNothing(report)) {
     await app.ask(`Nothing to ${verb.toLowerCase()}`, report.left_out ? preview(report) : unchanged, [], "Close");
     return false;
   }
   if (!(await app.ask(`${verb} ${name}?`, [explained, preview(report), command(line)].flat(), [], verb))) return false;
-  await app.attempt(() => meanwhile("Writing …", request("POST", `${path}&previewed=${report.revision}`)));
+  await app.attempt(() => meanwhile("Writing …", write(`${path}&previewed=${report.revision}`, comparison)));
   return true;
+}
+
+const dryRun = async (path) => (await request("POST", `${path}&dry_run`)).json();
+const changesNothing = ({ created, updated, deleted }) => created + updated + deleted === 0;
+
+/**
+ * Sends a confirmed change until its outcome is known: on a busy cluster, many keys can take longer than a request may. It cannot take
+ * effect twice, because `path` is refused once a key has changed since the preview. A dry run of `comparison` then tells whether
+ * the keys are what they should be.
+ */
+async function write(path, comparison) {
+  let unknown = null;
+  let isRefused = false;
+  for (let attempt = 1; ; attempt++) {
+    try {
+      if (!isRefused) return await request("POST", path);
+      if (changesNothing(await dryRun(comparison))) return;
+      break;
+    } catch (error) {
+      if (isUnknown(error)) unknown ??= error;
+      // The refusal of a later attempt does not mean that an earlier one has failed.
+      if (unknown && !isRefused && error.name === "changed") isRefused = true;
+      else if (!isTemporary(error) || attempt >= ATTEMPTS_MAX) throw unknown ?? error;
+      else await new Promise((done) => setTimeout(done, RETRY_MS));
+    }
+  }
+  throw unknown;
 }
 
 /** Shows a text until a promise is settled. Many keys take seconds. */

@@ -3,7 +3,7 @@
 // quorate/trace/, and is deleted again.
 
 import { reason, request } from "./api.js";
-import { duration, h, say } from "./dom.js";
+import { duration, h, say, setBusy } from "./dom.js";
 
 const STAGES = {
   sent: "request sent",
@@ -26,14 +26,14 @@ export function panel(leader) {
   const button = h("button", { type: "button", onclick: follow }, "Write a test key");
   const text = h("p", { class: "soft" }, "See how a write travels from your browser to a majority of the disks and back.");
   async function follow() {
-    button.disabled = true;
+    setBusy(button, true);
     try {
       const response = await request("POST", "/v1/cluster/trace");
       draw(result, await response.json(), await network(), leader());
     } catch (error) {
       result.replaceChildren(h("p", { class: "bad" }, reason(error)));
     } finally {
-      button.disabled = false;
+      setBusy(button, false);
       say(button, "Write another one");
     }
   }

@@ -8,6 +8,7 @@
 //! | `GET /events` | the state of the nodes and of the checker, as server-sent events. The load runs while somebody listens |
 //! | `POST /nodes/NAME/ACTION` | `kill`, `start`, `pause`, `continue`, `cut-off`, `reconnect`, `slow-disk` or `fast-disk` |
 //! | `POST /nodes` | adds a node |
+//! | `POST /names` | registers a name: `POST /api/names` of the web apps, through the balancer |
 //! | `POST /reads` | writes the time, and reads it on each node: linearizable and serializable |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use axum::extract::{Path, Request, State};
+use axum::extract::{DefaultBodyLimit, Path, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
@@ -32,8 +33,8 @@ use tokio::sync::{Notify, mpsc, watch};
 use webapp::Server;
 
 use super::child::Order;
-use super::clock;
 use super::plan::{NODES_ADDED_UP_TO, NodePorts, store_url};
+use super::{clock, names};
 use crate::http_get::put_json;
 
 /// Interval of the events.
@@ -56,6 +57,8 @@ struct ControlInner {
     token: String,
     /// The origin of the console.
     origin: HeaderValue,
+    /// The address of the web apps, if the demo has any.
+    form: Option<String>,
     nodes: Mutex<BTreeMap<String, Controlled>>,
     /// Names and client URLs, for the load.
     clients: watch::Sender<Vec<(String, String)>>,
@@ -101,6 +104,7 @@ impl Condition {
 struct Report {
     nodes: Vec<NodeReport>,
     nodes_max: u16,
+    form: Option<String>,
     faults: u64,
     timeline: VecDeque<Done>,
     #[serde(flatten)]
@@ -122,13 +126,19 @@ struct NodeReport {
 }
 
 impl Control {
-    /// Opens the port. The console is at `console_port`; `newcomers` gets a message when a node is to be added.
-    pub(crate) async fn open(console_port: u16, newcomers: mpsc::Sender<()>) -> anyhow::Result<Control> {
+    /// Opens the port. The console is at `console_port`, and the web apps at `form`.
+    /// `newcomers` gets a message when a node is to be added.
+    pub(crate) async fn open(
+        console_port: u16,
+        form: Option<String>,
+        newcomers: mpsc::Sender<()>,
+    ) -> anyhow::Result<Control> {
         let server = Server::bind("127.0.0.1:0").await?;
         let control = Control(Arc::new(ControlInner {
             port: server.local_addr()?.port(),
             token: format!("{:032x}", rand::random::<u128>()),
             origin: HeaderValue::try_from(store_url(console_port, None))?,
+            form,
             nodes: Mutex::default(),
             clients: watch::Sender::new(Vec::new()),
             faults: AtomicU64::new(0),
@@ -141,6 +151,10 @@ impl Control {
             .route("/events", get(events))
             .route("/nodes", post(add))
             .route("/nodes/{name}/{action}", post(act))
+            .route(
+                "/names",
+                post(register).layer(DefaultBodyLimit::max(names::BYTES_MAX)),
+            )
             .route("/reads", post(compare_reads))
             .layer(from_fn_with_state(control.clone(), guard))
             .with_state(control.clone());
@@ -238,6 +252,7 @@ impl Control {
         Report {
             nodes: nodes.iter().map(report).collect(),
             nodes_max: NODES_ADDED_UP_TO,
+            form: self.0.form.clone(),
             faults: self.0.faults.load(Ordering::Relaxed),
             timeline: self.0.timeline.lock().clone(),
             proof: self.0.proof.borrow().clone(),
@@ -288,6 +303,14 @@ async fn add(State(control): State<Control>) -> StatusCode {
         Ok(()) => StatusCode::ACCEPTED,
         Err(_) => StatusCode::CONFLICT,
     }
+}
+
+async fn register(State(control): State<Control>, json: String) -> Response {
+    let Some(form) = &control.0.form else {
+        return (StatusCode::NOT_FOUND, "this demo has no web apps\n").into_response();
+    };
+    let response = names::register(form, json).await;
+    response.unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, format!("{error:#}\n")).into_response())
 }
 
 async fn compare_reads(State(control): State<Control>) -> Json<Vec<clock::Reads>> {
@@ -434,7 +457,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn only_the_console_with_the_token_is_heard() {
         let (newcomers, mut wanted) = mpsc::channel(1);
-        let control = Control::open(2379, newcomers).await.unwrap();
+        let control = Control::open(2379, None, newcomers).await.unwrap();
         let token = &*control.0.token;
         for (origin, token) in [
             ("http://evil.example", token),
@@ -452,7 +475,7 @@ mod tests {
     /// The console comes from a node.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_last_node_goes_on() {
-        let control = Control::open(2379, mpsc::channel(1).0).await.unwrap();
+        let control = Control::open(2379, None, mpsc::channel(1).0).await.unwrap();
         let (orders, _taken) = mpsc::channel(9);
         for name in ["n1", "n2"] {
             control.know(name, NodePorts { client: 1, peer: 1 }, orders.clone());

@@ -10,6 +10,7 @@ mod child;
 mod clock;
 mod control;
 mod data;
+mod names;
 mod plan;
 mod ports;
 mod report;
@@ -24,6 +25,7 @@ use http::StatusCode;
 use kv_client::{Credentials, LoginArgs};
 use kv_process::{errln, outln, private};
 use kv_tls::ClientTls;
+use quorate_chaos::internals::remove_left_guests;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout_at;
@@ -122,9 +124,11 @@ pub(crate) async fn run(
     let (newcomers, wanted) = mpsc::channel(1);
     // The load and the faults of the console need a cluster without TLS and users.
     let has_user = args.login.user.as_deref().is_some_and(|user| !user.is_empty());
-    let control = match args.tls || has_user {
-        true => None,
-        false => Some(Control::open(ports.kv, newcomers).await?),
+    let form = (!args.no_web_apps).then(|| plan::store_url(ports.http, None));
+    let control = if args.tls || has_user {
+        None
+    } else {
+        Some(Control::open(ports.kv, form, newcomers).await?)
     };
     let mut demo = Demo::start(
         ports,
@@ -366,6 +370,7 @@ impl Demo {
             let ready = timeout_at(deadline.into(), self.until_ready()).await;
             ready.map_err(|_| self.not_ready())??;
         }
+        self.remove_guests().await;
         self.announced = true;
         let after = self.started.elapsed();
         report::ready(self, after).await;
@@ -378,6 +383,15 @@ impl Demo {
                     }
                 }
             }
+        }
+    }
+
+    /// Removes the member that `quorate chaos` had added when the demo was last stopped, if there is one.
+    async fn remove_guests(&self) {
+        let url = |node: &plan::NodePorts| plan::store_url(node.client, None);
+        let urls: Vec<String> = self.ports.nodes.iter().map(url).collect();
+        if let Err(error) = remove_left_guests(self.data.path(), &urls, self.starter.login.clone()).await {
+            errln!("warning: cannot clean up after `quorate chaos`: {error:#}");
         }
     }
 

@@ -1,6 +1,9 @@
 //! The console of `quorate demo`, in a real browser. With `QUORATE_SCREENSHOTS=DIR`, the tests also save pictures of it:
 //! `scripts/screenshots` does that for the documentation.
 
+mod tour;
+mod undo;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -106,8 +109,12 @@ struct Console {
 impl Console {
     /// With the lesson, the load of the demo runs as well.
     async fn open(with_lesson: bool) -> Console {
+        Console::open_with(with_lesson, &["--ephemeral", "--no-web-apps"]).await
+    }
+
+    async fn open_with(with_lesson: bool, flags: &[&str]) -> Console {
         let dir = tempfile::tempdir().unwrap();
-        let mut demo = Demo::start(dir.path(), free_ports(PORTS), &["--ephemeral", "--no-web-apps"]);
+        let mut demo = Demo::start(dir.path(), free_ports(PORTS), flags);
         let line = demo.line(&["see the cluster"]).await;
         demo.line(&["Ctrl-C"]).await;
         let browser = Browser::open(PICTURE.0, true).await;

@@ -1,5 +1,7 @@
 //! `quorate demo`: it becomes ready, reports and restarts processes that die, and leaves no processes behind.
 
+mod guests;
+
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
@@ -328,10 +330,10 @@ async fn a_running_demo_can_be_broken() {
             "{output:?}"
         );
     }
-    let refused = chaos("add-node").output().await.unwrap();
+    let refused = chaos("corrupt").output().await.unwrap();
     let reason = String::from_utf8_lossy(&refused.stderr);
     assert!(
-        reason.starts_with("error: add-node is not supported with --demo\n"),
+        reason.starts_with("error: corrupt is not supported with --demo\n"),
         "{reason}"
     );
     assert_eq!(refused.status.code(), Some(2));

@@ -51,6 +51,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "backups.js": "text/javascript",
     "trace.js": "text/javascript",
     "lesson.js": "text/javascript",
+    "register.js": "text/javascript",
 ];
 
 /// The routes. A browser that opens `/` is sent to the console.

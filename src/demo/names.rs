@@ -1,0 +1,28 @@
+//! Passes the name that is typed in the tour on to the web apps. The console cannot ask them itself: they have another origin.
+
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::response::Response;
+use http::{Request, header};
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+
+/// Maximum size of a request and of its response, each of which contains one name.
+pub(super) const BYTES_MAX: usize = 16 << 10;
+/// Longer than a web app waits for the store, so that its own explanation arrives.
+const WITHIN: Duration = Duration::from_secs(60);
+
+/// Sends JSON to `POST /api/names` of the site at `form`, and returns the response.
+pub(super) async fn register(form: &str, json: String) -> anyhow::Result<Response> {
+    let client = Client::builder(TokioExecutor::new()).build_http::<String>();
+    let request = Request::post(format!("{form}/api/names"))
+        .header(header::CONTENT_TYPE, "application/json")
+        .body(json)?;
+    let exchange = async {
+        let (head, body) = client.request(request).await?.into_parts();
+        let body = to_bytes(Body::new(body), BYTES_MAX).await?;
+        Ok(Response::builder().status(head.status).body(body.into())?)
+    };
+    tokio::time::timeout(WITHIN, exchange).await?
+}

@@ -1,0 +1,80 @@
+//! The tour of a demo with web apps, for somebody without a mouse.
+
+use quorate_browser::{Browser, ENTER, TAB};
+use serde_json::json;
+
+use super::{Console, FOCUSED};
+
+/// Presses the button of the tour that begins with a text. The focus must be in the tour before, and never leave it.
+async fn press(browser: &Browser, text: &str) {
+    let tour = "//section[contains(@class, 'lesson')]/div[1]";
+    browser
+        .finds(&format!(
+            "{tour}//button[starts-with(., '{text}')][not(@disabled)]"
+        ))
+        .await;
+    loop {
+        let focused = browser.run(FOCUSED).await;
+        let is_inside = browser
+            .run("return document.activeElement.matches('.lesson *')")
+            .await;
+        assert_eq!(
+            is_inside,
+            json!(true),
+            "on the way to {text}, the focus is on {focused}"
+        );
+        if focused.as_str().unwrap().starts_with(text) {
+            return browser.type_keys(ENTER).await;
+        }
+        browser.type_keys(TAB).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_tour_registers_a_name_and_keeps_the_focus() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open_with(true, &["--ephemeral"]).await;
+    let browser = &console.browser;
+    browser.finds("//form[@class='register'][not(@hidden)]").await;
+    browser.tab_to("Name").await;
+    for answer in ["sent “<i>Ada” to the web app web", "The name is taken."] {
+        browser.type_keys(&format!("<i>Ada{ENTER}")).await;
+        browser.sees(answer).await;
+    }
+    for (buttons, result) in [
+        (&["Next", "Kill n"][..], "got the votes of a majority"),
+        (&["Next", "Start n"], "It asked the leader for everything"),
+        (&["Next", "Kill n1"], "Take away the majority"),
+        (&["Kill n2"], "nobody can lead"),
+        (&["Next", "Start n1"], "Cut the leader off"),
+        (&["Start n2"], "can lose 1 node"),
+        (&["Cut off n"], "leads now. Press Compare reads"),
+        (&["Compare reads"], "The old leader still runs"),
+        (&["Reconnect n"], "can lose 1 node"),
+        (&["Finish"], "That is all there is to it"),
+    ] {
+        for button in buttons {
+            press(browser, button).await;
+        }
+        browser.sees(result).await;
+        // Each of these buttons goes away.
+        console
+            .shows(
+                "return document.activeElement.matches('.lesson h2 + p')",
+                json!(true),
+            )
+            .await;
+    }
+    let link = browser
+        .run("return document.querySelector('.lesson a').href")
+        .await;
+    press(browser, "Start over").await;
+    press(browser, "Next").await;
+    browser.go(link.as_str().unwrap()).await;
+    browser.sees("<i>Ada").await;
+    let site = crate::harness::Browser::new(format!("http://127.0.0.1:{}", console.demo.base_port + 1));
+    assert_eq!(site.names().await.unwrap(), ["<i>Ada"]);
+    console.end().await;
+}

@@ -1,0 +1,66 @@
+//! An undo whose request times out.
+
+use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+use serde_json::json;
+
+use super::{Console, write_folders};
+
+/// Answers the next confirmed change as a node does at its deadline, after MEANWHILE has happened. A real timeout would leave
+/// that to chance.
+const TIME_OUT: &str = "
+    const send = window.fetch;
+    window.fetch = async (path, options) => {
+        if (!path.includes('previewed=')) return send(path, options);
+        window.fetch = send;
+        MEANWHILE;
+        return Response.json({ message: 'etcdserver: request timed out', outcome: 'unknown' }, { status: 504 });
+    };";
+const APPLIED: &str = "await send(path, options)";
+const OVERTAKEN: &str = "await send('/v1/kv/many/0000000/x', { method: 'PUT', body: 'other' })";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open(false).await;
+    let browser = &console.browser;
+    let client = console.client();
+    let key = "many/0000000/x";
+    write_folders(&client, 1).await;
+    for (meanwhile, shown, value) in [
+        (APPLIED, "//a[.='many/']", "1"),
+        ("", "//a[.='many/']", "1"),
+        (OVERTAKEN, "//dialog//h2[.='The outcome is unknown']", "other"),
+    ] {
+        let delete = DeleteRangeRequest {
+            key: key.into(),
+            ..DeleteRangeRequest::default()
+        };
+        let deleted_at = client
+            .delete_range(delete)
+            .await
+            .unwrap()
+            .header
+            .unwrap()
+            .revision;
+        // Another page, so that the console is loaded again.
+        browser.go("about:blank").await;
+        browser.go(&console.url("keys")).await;
+        browser.run(&TIME_OUT.replace("MEANWHILE", meanwhile)).await;
+        let newest = "//ol[@class='revisions']/li[1]//button[.='Undo']";
+        browser.act(newest, "click", json!({})).await;
+        browser.press("Allow changes").await;
+        browser
+            .act("//dialog//button[.='Undo']", "click", json!({}))
+            .await;
+        browser.finds(shown).await;
+        let read = RangeRequest {
+            key: key.into(),
+            ..RangeRequest::default()
+        };
+        let kv = client.range(read).await.unwrap().kvs.remove(0);
+        assert_eq!((kv.value, kv.mod_revision), (value.into(), deleted_at + 1));
+    }
+    console.end().await;
+}
