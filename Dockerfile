@@ -1,15 +1,18 @@
 # One image for every part of the system. It contains the binary `quorate`, whose subcommand selects the part. It also
-# runs as `etcd` and `etcdctl`.
+# runs as `kv-client`, `kv-node`, `loadbalancer`, `webapp`, `etcd` and `etcdctl`.
 #
 #   docker build -t quorate .                     compiles in the builder stage
+#   base=$(scripts/base-images for DIR/quorate)
 #   docker build -t quorate -f Dockerfile \
-#     --build-arg BUILDER=debian:bookworm-slim --build-arg PREBUILT=quorate DIR
+#     --build-arg BUILDER=$base --build-arg RUNTIME=$base --build-arg PREBUILT=quorate DIR
 #                                                 uses the existing binary DIR/quorate, as the tests do
 #
 # If no registry is available, scripts/base-images builds both base images from Debian packages. BuildKit is not
 # required.
 
 ARG BUILDER=rust:1-bookworm
+# Its C library must be at least as new as the one that the binary was linked with.
+ARG RUNTIME=debian:bookworm-slim
 
 FROM ${BUILDER} AS builder
 ARG PREBUILT=
@@ -17,13 +20,12 @@ ARG PREBUILT=
 LABEL quorate-builder=${PREBUILT:-source}
 WORKDIR /build
 COPY . .
-# A prebuilt binary must run with the C library of the runtime image: build it on Debian 12 or older.
 RUN mkdir -p /out/data \
     && if [ -n "$PREBUILT" ]; then cp "$PREBUILT" /out/quorate; \
-       else cargo build --profile dist --locked --bin quorate && cp target/dist/quorate /out/quorate; fi \
+       else cargo build --release --locked --bin quorate && cp target/release/quorate /out/quorate; fi \
     && chmod 0755 /out/quorate
 
-FROM debian:bookworm-slim
+FROM ${RUNTIME}
 # For https URLs with public certificates. Debian's image lacks the package; that of scripts/base-images has it.
 RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
     || { apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*; }
@@ -32,9 +34,10 @@ COPY --from=builder /out/quorate /usr/local/bin/quorate
 # runs. Its defaults are variables, because flags would override the container's ETCD_… and QUORATE_… variables.
 # Data in /var/lib/quorate wins: earlier images stored it there whatever the variables said.
 # The script is written here, because the context of a prebuilt binary has no other file.
-RUN cd /usr/local/bin && ln -s quorate etcd && ln -s quorate etcdctl \
+RUN cd /usr/local/bin \
+    && for link in kv-client kv-node loadbalancer webapp etcd etcdctl; do ln -s quorate $link; done \
     && printf '%s\n' '#!/bin/sh' \
-        'case ${1:-} in etcd | etcdctl | quorate | /usr/local/bin/*) exec "$@" ;; esac' \
+        'case ${1:-} in quorate | kv-client | kv-node | loadbalancer | webapp | etcd | etcdctl | /usr/local/bin/*) exec "$@" ;; esac' \
         '[ $# = 0 ] || exec quorate "$@"' \
         'export ETCD_DATA_DIR="${ETCD_DATA_DIR:-/var/lib/quorate}"' \
         'export ETCD_LISTEN_CLIENT_URLS="${ETCD_LISTEN_CLIENT_URLS:-http://0.0.0.0:2379}"' \

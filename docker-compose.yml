@@ -1,9 +1,10 @@
 # The whole system on a container network: nodes, a balancer in front, and web apps. Only the balancer is published, and
 # only on localhost: QUORATE_BIND=0.0.0.0 opens it to other machines.
 #
-#   docker compose up                       three nodes; prints the address of the console once it works
+#   docker compose up                       three nodes; prints the addresses of the form and the console once they work
 #   docker compose up --scale kv-node=5     two more: they find the cluster and join it
 #   docker compose up --scale kv-node=3     two fewer: they leave it
+#   docker compose exec kv-node kv-client status    the client, in one of the nodes
 #   docker compose stop / down / up         the data stays, in one volume for all nodes
 #   docker compose down -v                  removes everything, including the data
 #   QUORATE_HEALTH=livez docker stack deploy -c docker-compose.yml quorate    on Swarm, see docs/operating/docker.md
@@ -105,6 +106,8 @@ services:
       - >-
         trap "exit 0" TERM;
         until quorate health http://loadbalancer:8404/readyz > /dev/null 2>&1; do sleep 1; done;
+        until quorate health http://loadbalancer:8080/ > /dev/null 2>&1; do sleep 1; done;
+        echo "Register a name: http://127.0.0.1:${QUORATE_HTTP_PORT:-8080}/";
         echo "See the cluster: http://127.0.0.1:${QUORATE_KV_PORT:-2379}/console/";
         sleep infinity & wait
     depends_on: [webapp]

@@ -1,9 +1,10 @@
-# One image for both examples and everything that they need: the programs `quorate`, `shop` and `library`, and the library's page.
+# One image for both examples and everything that they need: the programs `quorate`, `kv-client`, `shop` and `library`, and the library's page.
 #
 #   docker build -t quorate-examples -f examples/Dockerfile .
 #
-# BUILDER and PREBUILT are explained in the Dockerfile of Quorate itself.
+# BUILDER, RUNTIME and PREBUILT are explained in the Dockerfile of Quorate itself.
 ARG BUILDER=rust:1-bookworm
+ARG RUNTIME=debian:bookworm-slim
 
 FROM ${BUILDER} AS builder
 ARG PREBUILT=
@@ -12,12 +13,13 @@ WORKDIR /build
 COPY . .
 # `shop setup` writes the password of each service into a folder of its own, which is a volume.
 RUN mkdir -p /out/bin /out/data /out/secrets \
+    && ln -s quorate /out/bin/kv-client \
     && (cd /out/secrets && mkdir balancer storefront admin catalogue catalogue-admin accounts orders payments) \
     && if [ -n "$PREBUILT" ]; then cp quorate shop library /out/bin/; \
-       else cargo build --release --locked -p quorate -p example-shop -p example-library \
+       else cargo build --release --locked -p quorate -p example-shop -p example-library --bin quorate --bin shop --bin library \
             && cp target/release/quorate target/release/shop target/release/library /out/bin/; fi
 
-FROM debian:bookworm-slim
+FROM ${RUNTIME}
 # For https URLs with public certificates. Debian's image lacks the package; that of scripts/base-images has it.
 RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
     || { apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*; }

@@ -2,9 +2,14 @@
 //!
 //! The images contain the binaries under test, so that nothing is compiled twice. With QUORATE_CONTAINER_BUILD=source,
 //! they are compiled in the builder stage instead, as with `docker compose up --build`.
+//!
+//! Where both a current Compose and 1.29 are installed, the tests share the work between them instead of running twice.
+
+mod chaos;
 
 use std::collections::BTreeSet;
-use std::fs::File;
+use std::fs::{File, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -51,18 +56,44 @@ fn succeeds(program: &str, args: &[&str]) -> bool {
         .is_ok_and(|output| output.status.success())
 }
 
-/// The command of Docker Compose, if it can run on this machine. QUORATE_COMPOSE selects another command.
-fn compose() -> Option<Vec<String>> {
-    if !succeeds("docker", &["version"]) {
-        return None;
+/// The two implementations of Compose.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Compose {
+    /// Version 2 or later.
+    Current,
+    /// Version 1.29, which Debian 12 has.
+    Legacy,
+}
+
+impl Compose {
+    /// Its command, if it is installed.
+    fn installed(self) -> Option<Vec<String>> {
+        let fetched = format!("{ROOT}/target/compose/bin/docker-compose");
+        let commands: [&[&str]; 3] = [&["docker", "compose"], &[&fetched], &["docker-compose"]];
+        let is_it = |words: &&[&str]| {
+            let version = Command::new(words[0])
+                .args(&words[1..])
+                .args(["version", "--short"])
+                .output();
+            version.is_ok_and(|it| {
+                it.status.success() && it.stdout.starts_with(b"1.") == (self == Compose::Legacy)
+            })
+        };
+        let words = commands.into_iter().find(is_it)?;
+        Some(words.iter().map(ToString::to_string).collect())
     }
-    if let Ok(named) = std::env::var("QUORATE_COMPOSE") {
-        return Some(named.split_whitespace().map(str::to_owned).collect());
+
+    /// Its command, or else that of the other one. QUORATE_COMPOSE selects one command for everything.
+    fn preferred(self) -> Option<Vec<String>> {
+        if let Ok(named) = std::env::var("QUORATE_COMPOSE") {
+            return Some(named.split_whitespace().map(str::to_owned).collect());
+        }
+        let command = [self, Compose::Current, Compose::Legacy]
+            .into_iter()
+            .find_map(Compose::installed)?;
+        println!("using {}", command.join(" "));
+        Some(command)
     }
-    if succeeds("docker", &["compose", "version"]) {
-        return Some(vec!["docker".to_owned(), "compose".to_owned()]);
-    }
-    succeeds("docker-compose", &["version"]).then(|| vec!["docker-compose".to_owned()])
 }
 
 /// A Compose project with a unique name, image and ports. Dropping it removes everything, including volumes and image.
@@ -78,12 +109,12 @@ struct Project {
 
 impl Project {
     /// Builds an image with these binaries, and starts the containers of a folder. None if the test must be skipped.
-    fn up(folder: &'static str, dockerfile: &str, binaries: &[&str]) -> Option<Project> {
+    fn up(compose: Compose, folder: &'static str, dockerfile: &str, binaries: &[&str]) -> Option<Project> {
         let need = Need {
             what: "Docker with Compose",
             cure: "install the Debian packages docker.io and docker-compose, and start the daemon",
         };
-        let compose = compose();
+        let compose = compose.preferred().filter(|_| succeeds("docker", &["version"]));
         if !need.is_met(compose.is_some()) {
             return None;
         }
@@ -218,6 +249,22 @@ impl Project {
         .await;
     }
 
+    /// Waits until Compose has told where the form and the console are.
+    async fn prints_its_addresses(&self) {
+        let form = format!("Register a name: http://127.0.0.1:{}/\n", self.http_port);
+        let console = format!(
+            "See the cluster: http://127.0.0.1:{}/console/",
+            self.http_port + 1
+        );
+        eventually("the addresses of the form and the console", WITHIN, || async {
+            let logs = self.compose(&["logs", "--no-color", "console"]);
+            (logs.contains(&form) && logs.ends_with(&console))
+                .then_some(())
+                .ok_or(logs)
+        })
+        .await;
+    }
+
     async fn leader(&self) -> String {
         let nodes = self.nodes();
         let client = Client::new(Config::new(nodes.iter().map(|(_, endpoint)| endpoint.clone()))).unwrap();
@@ -299,58 +346,69 @@ fn address(id: &str) -> String {
 
 /// Builds the image, from the sources or around the binaries under test.
 fn build(image: &str, dockerfile: &str, binaries: &[&str]) {
-    let source = std::env::var("QUORATE_CONTAINER_BUILD").is_ok_and(|how| how == "source");
-    step(
-        if source {
-            "base images, and the image from the sources"
-        } else {
-            "base image, and the image"
-        },
-        || {
-            run(
-                Command::new(Path::new(ROOT).join("scripts/base-images")).arg(if source {
-                    "both"
-                } else {
-                    "runtime"
-                }),
-            );
-            if source {
-                let dockerfile = format!("{ROOT}/{dockerfile}");
-                docker(&["build", "-q", "-t", image, "-f", &dockerfile, ROOT]);
-                return;
-            }
-            let context = tempfile::tempdir().unwrap();
-            for binary in binaries {
-                let built = programs::beside(Path::new(env!("CARGO_BIN_EXE_quorate")), binary);
-                let place = context.path().join(binary);
-                std::fs::copy(built, &place).unwrap();
-                // Most of the binary is debug information. If strip is not installed, the image is only larger.
-                let _ = Command::new("strip").arg("--strip-debug").arg(&place).output();
-            }
-            std::fs::copy(
-                Path::new(ROOT).join(dockerfile),
-                context.path().join("Dockerfile"),
-            )
-            .unwrap();
-            // The image of the examples also contains the library's page.
-            run(Command::new("cp")
-                .current_dir(ROOT)
-                .args(["-r", "--parents", "examples/library/public"])
-                .arg(context.path()));
-            let arguments = [
-                "--build-arg",
-                "BUILDER=debian:bookworm-slim",
-                "--build-arg",
-                "PREBUILT=quorate",
-            ];
-            run(Command::new("docker")
-                .args(["build", "-q", "-t", image])
-                .args(arguments)
-                .arg(context.path()));
-            docker(&["run", "--rm", "--entrypoint", "quorate", image, "--version"]);
-            has_ca_certificates(image);
-        },
-    );
+    if std::env::var("QUORATE_CONTAINER_BUILD").is_ok_and(|how| how == "source") {
+        step("base images, and the image from the sources", || {
+            run(&mut base_images());
+            docker(&[
+                "build",
+                "-q",
+                "-t",
+                image,
+                "-f",
+                &format!("{ROOT}/{dockerfile}"),
+                ROOT,
+            ]);
+        });
+    } else {
+        step("base image, and the image", || {
+            build_around(image, dockerfile, binaries)
+        });
+    }
+    let version = docker(&["run", "--rm", image, "kv-client", "--version"]);
+    assert_eq!(version, concat!("kv-client ", env!("CARGO_PKG_VERSION")));
+    has_ca_certificates(image);
+}
+
+fn base_images() -> Command {
+    Command::new(Path::new(ROOT).join("scripts/base-images"))
+}
+
+/// Builds the image around the binaries under test, on a Debian whose C library can run them.
+fn build_around(image: &str, dockerfile: &str, binaries: &[&str]) {
+    let context = tempfile::tempdir().unwrap();
+    let place = |file: &str| context.path().join(file);
+    for binary in binaries {
+        let built = programs::beside(Path::new(env!("CARGO_BIN_EXE_quorate")), binary);
+        std::fs::copy(built, place(binary)).unwrap();
+        // Most of the binary is debug information. If strip is not installed, the image is only larger.
+        let _ = Command::new("strip")
+            .arg("--strip-debug")
+            .arg(place(binary))
+            .output();
+    }
+    std::fs::copy(Path::new(ROOT).join(dockerfile), place("Dockerfile")).unwrap();
+    // The image of the examples also contains the library's page.
+    run(Command::new("cp")
+        .current_dir(ROOT)
+        .args(["-r", "--parents", "examples/library/public"])
+        .arg(context.path()));
+    let base = run(base_images().arg("for").args(binaries.iter().copied().map(place)));
+    run(Command::new("docker")
+        .args(["build", "-q", "-t", image, "--build-arg=PREBUILT=quorate"])
+        .args(["BUILDER", "RUNTIME"].map(|stage| format!("--build-arg={stage}={base}")))
+        .arg(context.path()));
+}
+
+/// The servers run under the names that they have in the Debian package.
+fn has_the_links_of_the_package(image: &str) {
+    for (link, flag) in [
+        ("kv-node", "--listen-peer-urls"),
+        ("loadbalancer", "--listen-stats"),
+        ("webapp", "--host-name"),
+    ] {
+        let help = docker(&["run", "--rm", "--network=none", image, link, "--help"]);
+        assert!(help.contains(flag), "{link}: {help}");
+    }
 }
 
 /// The program finds the CAs of the system: it only fails afterwards, because no server runs in the container.
@@ -442,24 +500,28 @@ async fn register_in_the_end(browser: &Browser, name: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_keep_names_through_kill_scale_and_restart() {
-    let Some(project) = Project::up("", "Dockerfile", &["quorate"]) else {
+    let Some(mut project) = Project::up(Compose::Current, "", "Dockerfile", &["quorate"]) else {
         return;
     };
     the_image_replaces_that_of_etcd(&project.image).await;
+    has_the_links_of_the_package(&project.image);
     project.healthy("kv-node", 3).await;
     project.healthy("loadbalancer", 1).await;
     project.healthy("webapp", 2).await;
-    let console = format!("http://127.0.0.1:{}/console/", project.http_port + 1);
-    eventually("the address of the console", WITHIN, || async {
-        let logs = project.compose(&["logs", "--no-color", "console"]);
-        match logs.trim_end().ends_with(&console) {
-            true => Ok(()),
-            false => Err(logs),
-        }
-    })
-    .await;
+    project.prints_its_addresses().await;
     let browser = Browser::new(format!("http://127.0.0.1:{}", project.http_port));
     register_in_the_end(&browser, "Ada").await;
+    let stored = project.compose(&[
+        "exec",
+        "-T",
+        "kv-node",
+        "kv-client",
+        "get",
+        "",
+        "--prefix",
+        "--command-timeout=60s",
+    ]);
+    assert!(stored.contains("Ada"), "{stored}");
 
     let leader = project.leader().await;
     docker(&["kill", &leader]);
@@ -483,7 +545,9 @@ async fn containers_keep_names_through_kill_scale_and_restart() {
 
     // Restarts everything. All containers get new names and addresses.
     project.compose(&["down", "-t", "20"]);
+    project.compose = Compose::Legacy.preferred().unwrap();
     project.compose(&["up", "-d", "--no-build"]);
+    project.prints_its_addresses().await;
     project.healthy("kv-node", 3).await;
     let names = eventually("the names", WITHIN, || browser.names()).await;
     assert_eq!(names, ["Hedy", "Barbara", "Grace", "Ada"], "newest first");
@@ -520,7 +584,7 @@ async fn answer(project: &Project, status: u16, path: &str, token: &str, body: O
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_shop_sells_in_containers() {
-    let Some(shop) = Project::up("examples/shop", "examples/Dockerfile", EXAMPLES) else {
+    let Some(shop) = Project::up(Compose::Current, "examples/shop", "examples/Dockerfile", EXAMPLES) else {
         return;
     };
     answer(&shop, 200, "/", "", None).await;
@@ -586,7 +650,12 @@ async fn the_shop_sells_in_containers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_library_lends_in_containers() {
-    let Some(library) = Project::up("examples/library", "examples/Dockerfile", EXAMPLES) else {
+    let Some(library) = Project::up(
+        Compose::Legacy,
+        "examples/library",
+        "examples/Dockerfile",
+        EXAMPLES,
+    ) else {
         return;
     };
     answer(&library, 200, "/", "", None).await;
@@ -595,6 +664,58 @@ async fn the_library_lends_in_containers() {
     let book = answer(&library, 201, "/books", "", Some(&book)).await;
     let loan = json!({"user_id": ada["user_id"], "book_id": book["book_id"]});
     answer(&library, 201, "/loans", "", Some(&loan)).await;
+}
+
+/// Also reports a machine on which the other tests have only used Compose 1.29.
+#[test]
+fn each_compose_accepts_every_file() {
+    let need = Need {
+        what: "Compose 2 or later",
+        cure: "install Docker's Compose plugin, or run scripts/compose",
+    };
+    let current = Compose::Current.installed();
+    if !need.is_met(current.is_some()) {
+        return;
+    }
+    for words in current.into_iter().chain(Compose::Legacy.installed()) {
+        for folder in ["", "examples/shop", "examples/library"] {
+            let services = run(Command::new(&words[0])
+                .args(&words[1..])
+                .args(["config", "--services"])
+                .current_dir(Path::new(ROOT).join(folder)));
+            assert!(
+                services.contains("balancer"),
+                "{words:?} in {folder:?}: {services}"
+            );
+        }
+    }
+}
+
+/// Ubuntu 22.04 has glibc 2.35, and 24.04 has 2.39.
+#[test]
+fn the_base_image_has_the_c_library_that_a_program_needs() {
+    let dir = tempfile::tempdir().unwrap();
+    // A Docker that has every image, so that none is downloaded.
+    let docker = dir.path().join("docker");
+    std::fs::write(&docker, "#!/bin/sh\n").unwrap();
+    std::fs::set_permissions(&docker, Permissions::from_mode(0o755)).unwrap();
+    let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
+    let program = dir.path().join("program");
+    for (minor, suite) in [
+        (35, "bookworm"),
+        (36, "bookworm"),
+        (39, "trixie"),
+        (41, "trixie"),
+        (42, "sid"),
+    ] {
+        std::fs::write(&program, format!("\0GLIBC_2.2.5\0GLIBC_2.{minor}\0GLIBC_2.9\0")).unwrap();
+        let base = run(base_images()
+            .arg("for")
+            .arg(&program)
+            .env("PATH", &path)
+            .env_remove("DEBIAN_SUITE"));
+        assert_eq!(base, format!("debian:{suite}-slim"));
+    }
 }
 
 /// Concurrent builds of one image collide.
