@@ -13,11 +13,11 @@
 
 use std::{
     path::PathBuf,
-    pin::Pin,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use kv_process::{stop::Deadline, words::with_causes};
 use kv_serve::Listener;
 use kv_store::{EngineError, StoreFault};
@@ -100,7 +100,25 @@ pub(crate) async fn run_as(
     env: Env,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), RunError> {
-    tokio::pin!(shutdown);
+    boxed_run(config, flags, env, Box::pin(shutdown)).await
+}
+
+/// A future is compiled in the crate that polls it. Without the box, each program would compile the node again.
+fn boxed_run(
+    config: Config,
+    flags: FromFlags,
+    env: Env,
+    shutdown: BoxFuture<'_, ()>,
+) -> BoxFuture<'_, Result<(), RunError>> {
+    Box::pin(run_with_restarts(config, flags, env, shutdown))
+}
+
+async fn run_with_restarts(
+    config: Config,
+    flags: FromFlags,
+    env: Env,
+    mut shutdown: BoxFuture<'_, ()>,
+) -> Result<(), RunError> {
     let mut has_run = false;
     let mut repaired: Option<Instant> = None;
     loop {
@@ -108,7 +126,7 @@ pub(crate) async fn run_as(
             config.clone(),
             flags.clone(),
             env.clone(),
-            shutdown.as_mut(),
+            &mut shutdown,
         ))
         .await
         {
@@ -161,7 +179,7 @@ async fn run_once(
     config: Config,
     flags: FromFlags,
     env: Env,
-    mut shutdown: Pin<&mut (impl Future<Output = ()> + Send)>,
+    mut shutdown: &mut BoxFuture<'_, ()>,
 ) -> Result<Ended, RunError> {
     let mut running = Box::pin(Running::open_ports(config, flags)).await?;
     let node = tokio::select! {
@@ -253,8 +271,12 @@ impl Running {
     /// # Errors
     /// When the data directory cannot be used, or a port cannot be opened.
     pub async fn open(config: Config) -> Result<Running, RunError> {
-        // This future contains the configuration several times.
-        Box::pin(Running::open_ports(config, FromFlags::default())).await
+        Running::boxed_open(config).await
+    }
+
+    /// See [`boxed_run`].
+    fn boxed_open(config: Config) -> BoxFuture<'static, Result<Running, RunError>> {
+        Box::pin(Running::open_ports(config, FromFlags::default()))
     }
 
     async fn open_ports(mut config: Config, flags: FromFlags) -> Result<Running, RunError> {
@@ -399,6 +421,15 @@ impl Running {
     /// # Errors
     /// When the log or the store cannot be used, or the node cannot become a member.
     pub async fn start(&mut self, env: Env) -> Result<Node, RunError> {
+        self.boxed_start(env).await
+    }
+
+    /// See [`boxed_run`]. This future instantiates all of openraft.
+    fn boxed_start(&mut self, env: Env) -> BoxFuture<'_, Result<Node, RunError>> {
+        Box::pin(self.join_and_serve(env))
+    }
+
+    async fn join_and_serve(&mut self, env: Env) -> Result<Node, RunError> {
         let client = ControlClient::new(env.dial.clone(), self.dial.clone());
         let authenticator = Authenticator::new(&self.config.auth, env.unix_time.clone())?;
         let identity = self.local.lock().identity().clone();
