@@ -1,7 +1,5 @@
-//! The `kv-client` command, implemented in [`kv_cli`]. Only tests run this program: releases contain a link to
-//! `quorate` instead.
-//!
-//! It exists because cargo gives tests only the programs of their own package.
+//! The `kv-client` command without the servers, for `cargo build -p kv-cli`. It is implemented in [`kv_cli`]. Every other
+//! `kv-client` runs `quorate`.
 
 use std::process::ExitCode;
 

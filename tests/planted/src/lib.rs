@@ -1,7 +1,8 @@
 //! Deliberate bugs in consensus, log, store and APIs. They show that the tests find such mistakes.
 //!
 //! Their code is behind the cargo feature `planted`, which only `quorate-sim` and `kv-node-tests` enable. `cargo build`
-//! therefore omits it. With `--workspace`, cargo includes it, but a mistake is only active after a call to [`plant`].
+//! therefore omits it. With `--workspace`, as in `scripts/build`, cargo includes it,
+//! but a mistake is only active after a call to [`plant`].
 
 use std::sync::OnceLock;
 

@@ -6,6 +6,7 @@ mod bench_kube;
 mod commands;
 mod exit_codes;
 mod formats;
+mod launcher;
 mod oracle;
 mod process;
 mod recover;

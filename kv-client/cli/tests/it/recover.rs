@@ -9,7 +9,7 @@ async fn the_error_names_the_missing_program() {
     // A copy could fail to start (ETXTBSY) if another test forks while it is open for writing.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let alone = dir.path().join("kv-client");
-    fs::hard_link(env!("CARGO_BIN_EXE_kv-client"), &alone).unwrap();
+    fs::hard_link(env!("CARGO_BIN_EXE_quorate"), &alone).unwrap();
     let mut command = tokio::process::Command::new(alone);
     command.args(["recover", "data/n1"]).env("PATH", dir.path());
     let output = output(&mut command, "").await;

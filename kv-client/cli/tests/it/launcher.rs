@@ -1,0 +1,34 @@
+//! The `kv-client` of `cargo install` runs the `quorate` beside it. All other tests of the command line go through it, too.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use tokio::process::Command;
+
+use crate::process::output;
+
+#[tokio::test]
+async fn it_works_through_a_link_with_another_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let link = dir.path().join("kv");
+    symlink(env!("CARGO_BIN_EXE_kv-client"), &link).unwrap();
+    let output = output(Command::new(link).arg("--help"), "").await;
+    let help = String::from_utf8(output.stdout).unwrap();
+    assert!(help.contains("kv-client put greeting hello"), "{help}");
+}
+
+#[tokio::test]
+async fn without_quorate_it_says_what_is_missing() {
+    for (name, cause) in [
+        ("kv-client", "quorate: No such file"),
+        ("quorate", "quorate is kv-client under another name"),
+    ] {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let alone = dir.path().join(name);
+        fs::hard_link(env!("CARGO_BIN_EXE_kv-client"), &alone).unwrap();
+        let output = output(Command::new(alone).arg("--help"), "").await;
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{said}");
+        assert!(said.contains(cause), "{said}");
+    }
+}

@@ -1,0 +1,38 @@
+//! `kv-client` for `cargo build` and `cargo install`, which cannot make links: runs the `quorate` beside it under this name.
+//!
+//! A client of its own would take minutes to link.
+
+use std::env;
+use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+
+fn main() -> ExitCode {
+    // There is no other place to report to if standard error is closed.
+    let _ = writeln!(
+        io::stderr(),
+        "error: {}\nhint: keep kv-client and quorate in one folder; in a checkout, scripts/build makes both",
+        become_quorate()
+    );
+    ExitCode::FAILURE
+}
+
+/// Replaces this process, so that signals and the exit code need no forwarding. Returns only the reason for a failure.
+fn become_quorate() -> String {
+    let own = match env::current_exe().and_then(|own| own.canonicalize()) {
+        Ok(own) => own,
+        Err(error) => return format!("cannot find the path of this program: {error}"),
+    };
+    let quorate = own.with_file_name("quorate");
+    if quorate.canonicalize().is_ok_and(|quorate| quorate == own) {
+        return format!("{} is kv-client under another name", quorate.display());
+    }
+    // Hints repeat the path as it was typed.
+    let called = PathBuf::from(env::args_os().next().unwrap_or_default());
+    let error = Command::new(&quorate)
+        .arg0(called.with_file_name("kv-client"))
+        .args(env::args_os().skip(1))
+        .exec();
+    format!("cannot run {}: {error}", quorate.display())
+}
