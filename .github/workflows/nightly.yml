@@ -1,4 +1,4 @@
-# What can fail although the code has not changed: new seeds, new security advisories, and runs that are too long for each push.
+# What can fail although the code has not changed: new seeds, new lints, new security advisories, and runs that are too long for each push.
 name: nightly
 on:
   schedule:
@@ -13,14 +13,18 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
       - run: cargo run --release --locked -p quorate-sim -- simulate --from $((RUN * 10000)) --seeds 1000 --seconds 60 --jobs 4
 
   etcd:
     runs-on: ubuntu-24.04
+    # Debian, whose archive has the etcd to compare with.
+    container: rust:1-trixie
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
-      - run: scripts/oracle
+      - uses: Swatinem/rust-cache@v2
+      - run: etcd=$(scripts/oracle 3.5) && echo "ETCD=$etcd/etcd" >>"$GITHUB_ENV"
       - run: QUORATE_SEED=$RUN QUORATE_SEQUENCES=5000 cargo test --profile ci --locked -p kv-node-tests --test api_server the_same_answers
 
   kubernetes:
@@ -33,6 +37,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: Swatinem/rust-cache@v2
       - run: scripts/kubernetes >>"$GITHUB_STEP_SUMMARY"
       - if: failure()
         uses: actions/upload-artifact@v4
@@ -40,11 +45,15 @@ jobs:
           name: kubernetes-logs
           path: target/kubernetes-logs
 
-  without-demo:
+  # Shows what to change before the job lint of test.yml gets a later Rust.
+  newest-lints:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+      - run: rustup update stable
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo clippy --locked --workspace --all-targets -- -D warnings
       - run: cargo clippy --locked -p quorate --no-default-features -- -D warnings
 
   advisories:

@@ -15,6 +15,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     steps:
       - uses: actions/checkout@v4
+      # Without a cache, so that a release is built from its sources alone.
       - run: scripts/release
       - run: scripts/try-demo target/dist/quorate
       - uses: actions/upload-artifact@v4

@@ -1,9 +1,35 @@
 # All checks, for forks on GitHub.
 name: test
-on: [push, pull_request]
+on:
+  push:
+    branches: [main]
+  pull_request:
 jobs:
+  # README's test command, as a new user runs it: without root and without other tools.
+  quick:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
+        with:
+          shared-key: tests
+      - run: scripts/test quick
+
+  lint:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    env:
+      # Lints and rustdoc's JSON change with each release. scripts/test reads this line.
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy
+      - uses: Swatinem/rust-cache@v2
+      - run: scripts/test fmt lint clippy surface
+
   # The script installs what it needs, which takes root.
-  test:
+  rest:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     env:
@@ -18,7 +44,12 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" "DEBIAN_MIRROR=$DEBIAN_MIRROR" .ci/run
+      # The job quick saves this cache, because here the files belong to root.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          shared-key: tests
+          save-if: false
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/test setup structure licences deploy long kubernetes docs manual
 
   # Not every dependency states which Rust it needs.
   oldest-rust:
@@ -29,7 +60,9 @@ jobs:
       - run: |
           oldest=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
           rustup toolchain install "$oldest" --profile minimal
-          cargo "+$oldest" check --workspace --locked
+          rustup default "$oldest"
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo check --workspace --locked
 
   # Most tests need Linux. These are the tests of what touches the disk, and README's first steps.
   macos:
@@ -37,6 +70,6 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - run: cargo build --release --locked
-      - run: scripts/try-demo target/release/quorate
+      - uses: Swatinem/rust-cache@v2
+      - run: scripts/try-demo "$(scripts/build)"
       - run: cargo test --locked --lib -p kv-wal -p kv-store -p kv-backup

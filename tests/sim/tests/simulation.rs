@@ -1,5 +1,6 @@
 //! Short runs of the simulation, through its command line.
 
+use std::ops::Range;
 use std::process::Command;
 
 use quorate_sim::Outcome;
@@ -45,9 +46,19 @@ fn the_same_seed_gives_the_same_trace() {
     assert_ne!(run(1, 5).trace, run(2, 5).trace);
 }
 
+/// For `scripts/test quick`.
+#[test]
+fn a_few_seeds_hold() {
+    hold(20..23);
+}
+
 #[test]
 fn seeds_hold() {
-    for seed in 20..30 {
+    hold(23..30);
+}
+
+fn hold(seeds: Range<u64>) {
+    for seed in seeds {
         let outcome = run(seed, 20);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }

@@ -8,6 +8,7 @@
 use std::fs;
 use std::process::Command;
 
+use quorate_needs::Need;
 use quorate_surface::{Entries, items};
 
 const LIBRARY: &str = "
@@ -24,7 +25,7 @@ const LIBRARY: &str = "
     pub mod keys { pub fn first() -> crate::Key { todo!() } }
 ";
 
-fn entries(source: &str) -> Entries {
+fn read(source: &str) -> anyhow::Result<Entries> {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("sample.rs"), source).unwrap();
     let rustdoc = Command::new("rustdoc")
@@ -38,7 +39,20 @@ fn entries(source: &str) -> Entries {
         .env("RUSTC_BOOTSTRAP", "1")
         .status();
     assert!(rustdoc.unwrap().success(), "{source}");
-    items::of_library(&dir.path().join("sample.json")).unwrap()
+    items::of_library(&dir.path().join("sample.json"))
+}
+
+fn entries(source: &str) -> Entries {
+    read(source).unwrap()
+}
+
+fn format_is_known() -> bool {
+    let need = Need {
+        what: "a format of rustdoc that public-api reads",
+        cure: "use the Rust of the job lint in .github/workflows/test.yml",
+    };
+    let is_unknown = read(LIBRARY).is_err_and(|error| error.to_string().contains("rustdoc-types"));
+    need.is_met(!is_unknown)
 }
 
 /// The entries that disappear with these replacements in the source.
@@ -54,6 +68,9 @@ fn lost_by(replacements: &[(&str, &str)]) -> Vec<String> {
 
 #[test]
 fn harmless_changes_lose_nothing() {
+    if !format_is_known() {
+        return;
+    }
     let lost = lost_by(&[
         ("old", "moved"),
         ("name: &str) -> Key", "text: &str) -> Self"),
@@ -72,6 +89,9 @@ fn harmless_changes_lose_nothing() {
 
 #[test]
 fn breaking_changes_lose_their_entries() {
+    if !format_is_known() {
+        return;
+    }
     let lost = lost_by(&[
         ("name: &str", "name: String"),
         ("pub name", "name"),

@@ -6,9 +6,8 @@ use anyhow::{Context, bail};
 use public_api::{Builder, PublicApi};
 use serde::Deserialize;
 
-/// The format for which our version of `public-api` was written, and a version of Rust that writes it.
+/// The format for which our version of `public-api` was written.
 const FORMAT: u32 = 57;
-const RUST: &str = "1.95";
 
 #[derive(Deserialize)]
 struct Head {
@@ -23,8 +22,8 @@ pub(super) fn read(json: &Path) -> anyhow::Result<PublicApi> {
         && let Some(format) = format_of(json).filter(|format| *format != FORMAT)
     {
         bail!(
-            "{} has format {format} of rustdoc's JSON, but the crate public-api reads format {FORMAT}. Either use Rust {RUST} \
-             (RUSTUP_TOOLCHAIN={RUST}), or choose the version of public-api that depends on rustdoc-types 0.{format} in \
+            "{} has format {format} of rustdoc's JSON, but the crate public-api reads format {FORMAT}. Either use the Rust of the \
+             job lint in .github/workflows/test.yml, or choose the version of public-api that depends on rustdoc-types 0.{format} in \
              tests/surface/Cargo.toml, and update FORMAT in tests/surface/src/items/rustdoc.rs",
             json.display()
         );
