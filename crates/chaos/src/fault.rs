@@ -157,13 +157,14 @@ pub(crate) struct Course {
 }
 
 impl Fault {
-    /// This fault for a cluster of the user with this many nodes, none of which may be removed.
-    pub(crate) fn sparing_members(self, nodes: usize) -> Fault {
+    /// This fault for a cluster of the user with this many nodes, none of which may be removed. A guest that is removed
+    /// leads in every second round.
+    pub(crate) fn sparing_members(self, nodes: usize, round: usize) -> Fault {
         let what = match self.what {
             What::RemoveNode(_) if nodes < NODES_FOR_VOTING_GUEST_MIN => What::AddNode,
-            What::RemoveNode(Victim { leads, .. }) => What::RemoveGuest(Victim {
+            What::RemoveNode(_) => What::RemoveGuest(Victim {
                 node: "guest".to_owned(),
-                leads,
+                leads: round % 2 == 1,
             }),
             what => what,
         };

@@ -194,7 +194,7 @@ async fn faults_in_turn(
             .kind
             .decide(&view, schedule.abilities, schedule.wishes, &mut rng);
         if !cluster.is_own() {
-            fault = fault.sparing_members(view.nodes.len());
+            fault = fault.sparing_members(view.nodes.len(), faults.len());
         }
         one(cluster, fault, recorder, interrupted, faults).await?;
         tokio::time::sleep(schedule.pause).await;
