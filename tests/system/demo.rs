@@ -363,7 +363,10 @@ async fn taken_ports_are_reported_before_anything_starts() {
         base_port + 21,
         base_port + 1,
     );
-    assert_eq!(String::from_utf8_lossy(&output.stderr), expected);
+    let said = String::from_utf8_lossy(&output.stderr);
+    let is_about_ports = |line: &&str| !line.starts_with("note: this build is not optimized");
+    let lines = said.split_inclusive('\n').filter(is_about_ports);
+    assert_eq!(lines.collect::<String>(), expected);
     assert!(!output.status.success());
     assert!(!dir.path().join("quorate-data").exists(), "no data were written");
 }
