@@ -12,8 +12,6 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: Swatinem/rust-cache@v2
-        with:
-          shared-key: tests
       - run: scripts/test quick
 
   lint:
@@ -44,12 +42,10 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      # The job quick saves this cache, because here the files belong to root.
       - uses: Swatinem/rust-cache@v2
-        with:
-          shared-key: tests
-          save-if: false
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/test setup structure licences deploy long kubernetes docs manual
+      # Otherwise the cache could not be saved.
+      - run: sudo chown -R "$USER" target ~/.cargo
 
   # Not every dependency states which Rust it needs.
   oldest-rust:

@@ -1,5 +1,5 @@
 //! Checks that the libraries still have the public items of all releases. Reads what `scripts/lint-rustc` has written during
-//! `scripts/test clippy`.
+//! `scripts/test build`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -12,7 +12,7 @@ use serde::Deserialize;
 /// They replace dependencies of openraft, in this release or an earlier one, and are not for anybody else.
 const STAND_INS: [&str; 2] = ["base2histogram", "chrono_tz"];
 
-/// Check that the libraries still have the public items of all releases. Run `scripts/test clippy` first.
+/// Check that the libraries still have the public items of all releases. Run `scripts/test build` first.
 #[derive(Parser)]
 struct Args {
     /// The checkout whose libraries are checked
@@ -50,7 +50,7 @@ fn main() -> anyhow::Result<()> {
         let json = args.json.join(format!("{name}.json"));
         ensure!(
             json.exists(),
-            "{} is missing. It is written when the library is compiled: touch {} && scripts/test clippy",
+            "{} is missing. It is written when the library is compiled: touch {} && scripts/test build",
             json.display(),
             src_path.display()
         );
