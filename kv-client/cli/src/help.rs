@@ -8,14 +8,6 @@ use super::args::Args;
 use super::command_line::CommandLine;
 use super::program::OWN_NAME;
 
-/// What a build that is not optimized says where speed matters. The optimization level of this crate would not tell: releases
-/// optimize only what is run often.
-pub const BUILD_WARNING: Option<&str> = if cfg!(debug_assertions) {
-    Some("this build is not optimized and several times slower than that of `cargo build --release`")
-} else {
-    None
-};
-
 /// The exit codes in short, for `-h`.
 const EXIT_CODES_SHORT: &str = "\
 Exit codes: 0 done, 1 rejected or other, 2 usage, 3 not found,

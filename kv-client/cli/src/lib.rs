@@ -50,6 +50,7 @@ mod standby;
 mod text;
 mod tls;
 mod top;
+mod unoptimized;
 mod values;
 mod watch;
 mod when;
@@ -88,5 +89,5 @@ pub use watch::WatchArgs;
 #[doc(hidden)]
 pub mod internals {
     pub use crate::groups::with_grouped_help;
-    pub use crate::help::BUILD_WARNING;
+    pub use crate::unoptimized::BUILD_WARNING;
 }

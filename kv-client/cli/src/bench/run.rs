@@ -15,7 +15,7 @@ use super::args::{BenchArgs, BenchCommand};
 use super::load::{self, KeyOrder, Keys, Pace, Plan, Results, Values};
 use super::report::Report;
 use super::{lease, watch};
-use crate::help::BUILD_WARNING;
+use crate::unoptimized::BUILD_WARNING;
 use crate::{Consistency, Exit, Failure, GlobalArgs, Interrupts, WriteOut, print};
 use kv_client::internals::Auth;
 use kv_client::internals::Endpoint;
