@@ -50,6 +50,19 @@ fn find_driver() -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
+/// The variables that load `no_netlink.c` into the browser, once it is compiled in this directory.
+fn ignoring_address_changes(dir: &Path) -> Vec<(String, String)> {
+    if !cfg!(target_os = "linux") {
+        return Vec::new();
+    }
+    let library = dir.join("no_netlink.so");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/no_netlink.c");
+    let mut compiler = std::process::Command::new("cc");
+    compiler.args(["-Wall", "-Werror", "-shared", "-fPIC", source, "-o"]);
+    assert!(compiler.arg(&library).status().unwrap().success());
+    vec![("LD_PRELOAD".to_owned(), library.display().to_string())]
+}
+
 /// Whether there is a browser. If not, the test counts as skipped, and should return.
 #[must_use]
 pub fn exists() -> bool {
@@ -68,6 +81,7 @@ impl Browser {
         let driver = Program {
             binary: find_driver().expect("chromedriver is installed"),
             arguments: vec![format!("--port={port}")],
+            environment: ignoring_address_changes(dir.path()),
             ..Program::default()
         };
         let driver = driver
@@ -271,8 +285,9 @@ impl Browser {
         {
             assert!(
                 started.elapsed() < WITHIN,
-                "the page never contains {path}. It shows: {}",
-                self.run("return document.body.innerText").await
+                "the page never contains {path}. It shows: {}. The browser's log: {:?}",
+                self.run("return document.body.innerText").await,
+                self.command("se/log", json!({"type": "browser"})).await
             );
             tokio::time::sleep(PAUSE).await;
         }
