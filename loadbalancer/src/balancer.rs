@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::backend::Kind;
-use crate::config::{Config, Options};
+use crate::config::Settings;
 use crate::pool::Pool;
 use crate::proxy::Proxy;
 use crate::redirect::to_https;
@@ -91,34 +91,22 @@ pub struct Balancer {
     tasks: TaskTracker,
 }
 
-impl Balancer {
+impl Settings {
     /// Binds all listeners and starts the balancer.
     ///
     /// # Errors
     /// [`StartError::Bind`] if a listener cannot be bound. In that case, nothing is started.
-    pub async fn start(config: Config, resolver: Arc<dyn Resolve>) -> Result<Balancer, StartError> {
-        Balancer::start_with(config, &Options::default(), resolver).await
-    }
-
-    /// Like [`Balancer::start`], with further settings.
-    ///
-    /// # Errors
-    /// [`StartError::Bind`] if a listener cannot be bound. In that case, nothing is started.
-    pub async fn start_with(
-        config: Config,
-        options: &Options,
-        resolver: Arc<dyn Resolve>,
-    ) -> Result<Balancer, StartError> {
+    pub async fn start(self, resolver: Arc<dyn Resolve>) -> Result<Balancer, StartError> {
         let mut bound = Vec::new();
-        for (kind, pool) in [(Kind::Node, &config.nodes), (Kind::Web, &config.web)] {
+        for (kind, pool) in [(Kind::Node, &self.nodes), (Kind::Web, &self.web)] {
             if let Some(pool) = pool {
                 let (listener, addr) = bind(pool.flag, pool.listen).await?;
                 bound.push((kind, pool.clone(), listener, addr));
             }
         }
-        let (stats_listener, stats_addr) = bind("--listen-stats", config.stats).await?;
+        let (stats_listener, stats_addr) = bind("--listen-stats", self.stats).await?;
         let mut own: Vec<SocketAddr> = bound.iter().map(|(.., addr)| *addr).chain([stats_addr]).collect();
-        let redirect = match config.redirect {
+        let redirect = match self.redirect {
             Some(redirect) => Some((
                 bind("--redirect-http", redirect.listen).await?,
                 redirect.https_port,
@@ -129,12 +117,12 @@ impl Balancer {
 
         let (stop_clients, stop) = (CancellationToken::new(), CancellationToken::new());
         let search = Search {
-            config: Arc::new(config),
+            settings: Arc::new(self),
             own,
             resolver,
             tasks: TaskTracker::new(),
         };
-        let port = |tls: Option<ServerTls>| port(&search.config, tls, &stop_clients);
+        let port = |tls: Option<ServerTls>| port(&search.settings, tls, &stop_clients);
         let mut clients = Vec::new();
         let mut pools = Vec::new();
         for (kind, found_by, listener, listen) in bound {
@@ -154,9 +142,9 @@ impl Balancer {
                 routes: Arc::clone(&routes),
                 is_secure,
             });
-            let proxy = Proxy::new(kind, routes, search.config.access_log.clone(), is_secure)
-                .with_cache(!options.no_cache)
-                .behind(options.trusted_proxies.clone());
+            let proxy = Proxy::new(kind, routes, search.settings.access_log.clone(), is_secure)
+                .with_cache(search.settings.has_cache)
+                .behind(search.settings.trusted_proxies.clone());
             clients.push(serve_clients(port, listener, Arc::new(proxy)));
             tracing::info!(%listen, kind = kind.as_str(), "listening");
         }
@@ -193,7 +181,9 @@ impl Balancer {
             tasks: search.tasks,
         })
     }
+}
 
+impl Balancer {
     /// Address of the client listener for this kind of backend.
     #[must_use]
     pub fn listen_addr(&self, kind: Kind) -> Option<SocketAddr> {
@@ -246,21 +236,21 @@ fn serve_clients(port: Port, listener: TcpListener, proxy: Arc<Proxy>) -> JoinHa
 }
 
 /// The settings of a listener, with the limits from the configuration.
-fn port(config: &Config, tls: Option<ServerTls>, stop: &CancellationToken) -> Port {
+fn port(settings: &Settings, tls: Option<ServerTls>, stop: &CancellationToken) -> Port {
     let connections_max = kv_serve::raise_open_files() / FILES_PER_CONNECTION;
     Port {
         security: tls.map_or(Security::Plain, Security::Tls),
         clients: Clients::new(
-            config.listener.connections_max.min(connections_max).max(1),
-            config.limits.in_flight_max,
+            settings.listener.connections_max.min(connections_max).max(1),
+            settings.limits.in_flight_max,
         ),
         timing: Timing {
-            first: config.listener.first_timeout,
+            first: settings.listener.first_timeout,
             ..Timing::default()
         },
         window_bytes: WINDOW_BYTES,
         stop: stop.clone(),
-        drain_timeout: config.drain_timeout,
+        drain_timeout: settings.drain_timeout,
     }
 }
 

@@ -1,6 +1,6 @@
 //! The settings of a balancer.
 //!
-//! Users construct [`Config`] and `cli::Args`, so those cannot grow. New settings go into [`Options`], which is non-exhaustive.
+//! New ones go into [`Settings`]. The other structs here are released, and users construct them, so they cannot grow.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -68,9 +68,9 @@ pub struct Redirect {
     pub https_port: u16,
 }
 
-/// Configuration of a balancer.
+/// Everything that a balancer is started with.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct Settings {
     /// Storage nodes. `None`: no listener for them.
     pub nodes: Option<PoolConfig>,
     /// Web apps. `None`: no listener for them.
@@ -101,22 +101,8 @@ pub struct Config {
     pub store: Option<Client>,
     /// Credentials for querying nodes.
     pub login: Arc<Login>,
-}
-
-/// Settings of a balancer besides its [`Config`]. Start from the default, which is what [`Balancer::start`](crate::Balancer::start) uses.
-#[derive(Debug, Clone, Default, clap::Args)]
-#[non_exhaustive]
-pub struct Options {
-    /// Proxies in front of the balancer, such as an ingress: comma-separated addresses or ranges, such as 10.0.0.0/8. Their
-    /// X-Forwarded-* and Forwarded headers are passed on and name the client. Those of other clients are replaced.
-    #[arg(
-        long,
-        value_name = "ADDR[/BITS]",
-        value_delimiter = ',',
-        env = "QUORATE_TRUSTED_PROXIES"
-    )]
+    /// Proxies whose headers name the client.
     pub trusted_proxies: Vec<AddressRange>,
-    /// On --listen-http, forward every request, instead of keeping responses that allow it with Cache-Control: s-maxage.
-    #[arg(long, env = "QUORATE_NO_CACHE")]
-    pub no_cache: bool,
+    /// Whether the web listener keeps responses that allow it.
+    pub has_cache: bool,
 }

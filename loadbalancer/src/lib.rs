@@ -14,18 +14,20 @@
 
 mod access_log;
 mod answer;
+mod args;
 mod backend;
 mod balancer;
 mod body;
 mod budget;
 mod cache;
 mod check;
-pub mod cli;
 mod cluster;
 pub mod commands;
+mod compat;
 mod config;
 mod discovery;
 mod files;
+mod flags;
 mod forward;
 mod grpc_status;
 mod headers;
@@ -54,13 +56,13 @@ mod turns;
 mod upstream;
 mod visitor;
 
-use futures::future::BoxFuture;
-
 pub use access_log::{AccessLog, Format};
+pub use args::Options;
 pub use backend::Kind;
 pub use balancer::{Balancer, StartError};
 pub use check::CheckTiming;
-pub use config::{Config, ListenerLimits, Options, PoolConfig, Redirect};
+pub use compat::{Config, run};
+pub use config::{ListenerLimits, PoolConfig, Redirect};
 pub use files::Files;
 pub use health::{State, Thresholds};
 pub use login::Login;
@@ -71,10 +73,16 @@ pub use tls::TlsArgs;
 pub use upstream::Limits;
 pub use visitor::{AddressRange, InvalidRange};
 
-/// Runs a balancer until `shutdown` resolves, then drains it. [`cli::Flags::run`] does that with [`Options`].
-///
-/// # Errors
-/// If a file, a password or a listening address cannot be used; the error names the flag.
-pub fn run(args: cli::Args, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
-    cli::Flags::from(args).run(shutdown)
+/// The command line of `quorate balancer`.
+pub mod cli {
+    pub use crate::args::{Args, Options};
+    pub use crate::compat::Flags;
+    pub use crate::visitor::{AddressRange, InvalidRange};
+}
+
+/// For the program `quorate`, and for tests. Not part of the public interface.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::config::Settings;
+    pub use crate::flags::AllFlags;
 }

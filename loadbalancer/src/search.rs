@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::check::Checks;
-use crate::config::{Config, PoolConfig};
+use crate::config::{PoolConfig, Settings};
 use crate::discovery::{Discovery, DiscoveryConfig};
 use crate::pool::Pool;
 use crate::resolve::Resolve;
@@ -24,7 +24,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Starts the tasks that find the backends of pools.
 #[derive(Clone)]
 pub(crate) struct Search {
-    pub config: Arc<Config>,
+    pub settings: Arc<Settings>,
     /// The balancer's own listeners.
     pub own: Vec<SocketAddr>,
     pub resolver: Arc<dyn Resolve>,
@@ -47,7 +47,7 @@ impl Search {
         stop: &CancellationToken,
     ) {
         let shared = Shared {
-            checks: Checks::new(pool.kind, self.config.check),
+            checks: Checks::new(pool.kind, self.settings.check),
             rejections: Arc::clone(routes.rejections()),
         };
         let (all, instances) = watch::channel(Announced::new());
@@ -71,7 +71,7 @@ impl Search {
         stop: &CancellationToken,
     ) -> mpsc::Receiver<Vec<Change>> {
         let (found, changes) = mpsc::channel(1);
-        if let Some(client) = self.config.store.clone() {
+        if let Some(client) = self.settings.store.clone() {
             let follow = services::follow(client, prefix, Arc::clone(&shared.rejections), found);
             self.tasks.spawn(stop.clone().run_until_cancelled_owned(follow));
         }
@@ -81,7 +81,7 @@ impl Search {
     /// Returns the function that creates pools for services with a path.
     fn opener(self, shared: Shared) -> Open {
         Box::new(move |stop| {
-            let pool = Arc::new(Pool::of_service(self.config.route_in_flight_max));
+            let pool = Arc::new(Pool::of_service(self.settings.route_in_flight_max));
             let (announced, found) = watch::channel(Announced::new());
             self.keep(&pool, Vec::new(), found, &shared, &stop);
             (pool, announced)
@@ -99,15 +99,15 @@ impl Search {
     ) {
         let config = DiscoveryConfig {
             seeds,
-            interval: self.config.discovery_interval,
-            drain_timeout: self.config.drain_timeout,
+            interval: self.settings.discovery_interval,
+            drain_timeout: self.settings.drain_timeout,
             checks: Arc::clone(&shared.checks),
             rejections: Arc::clone(&shared.rejections),
-            thresholds: self.config.thresholds,
-            limits: self.config.limits,
+            thresholds: self.settings.thresholds,
+            limits: self.settings.limits,
             instances,
-            tls: self.config.backend_tls.clone(),
-            login: Arc::clone(&self.config.login),
+            tls: self.settings.backend_tls.clone(),
+            login: Arc::clone(&self.settings.login),
             own: self.own.clone(),
         };
         let discovery = Discovery::new(config, Arc::clone(pool), Arc::clone(&self.resolver));

@@ -1,28 +1,18 @@
-//! The command line of `quorate balancer`.
+//! The flags that were released as public structs. New ones go into `flags.rs`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use kv_client::{Client, Credentials, LoginArgs};
+use kv_client::LoginArgs;
 use kv_tls::address::AddressError;
 
-use crate::access_log::{AccessLog, Format};
-use crate::balancer::{Balancer, StartError};
-use crate::check::CheckTiming;
-pub use crate::config::Options;
-use crate::config::{Config, ListenerLimits, PoolConfig, Redirect};
+use crate::access_log::Format;
 use crate::files::Files;
-use crate::health::Thresholds;
-use crate::login::Login;
-use crate::resolve::SystemResolver;
 use crate::seed::Seed;
 use crate::services::is_name;
 use crate::tls::TlsArgs;
-use crate::upstream::Limits;
-pub use crate::visitor::{AddressRange, InvalidRange};
+use crate::visitor::AddressRange;
 
 /// Default port of storage nodes in `--seed`.
 const NODE_PORT: u16 = 2379;
@@ -182,135 +172,22 @@ pub struct Args {
     pub tls: TlsArgs,
 }
 
-/// All flags of `quorate balancer`.
-#[derive(Debug, Clone, clap::Args)]
+/// Settings of a balancer besides its [`Config`](crate::Config). Start from the default, which is what [`Balancer::start`](crate::Balancer::start) uses.
+#[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
-pub struct Flags {
-    /// Those that make up the [`Config`].
-    #[command(flatten)]
-    pub args: Args,
-    /// The others.
-    #[command(flatten)]
-    pub options: Options,
-}
-
-impl From<Args> for Flags {
-    fn from(args: Args) -> Flags {
-        let options = Options::default();
-        Flags { args, options }
-    }
-}
-
-impl Flags {
-    /// Runs a balancer until `shutdown` resolves, then drains it.
-    ///
-    /// # Errors
-    /// If a file, a password or a listening address cannot be used; the error names the flag.
-    pub fn run(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
-        Box::pin(async move {
-            let config = self.args.into_config()?;
-            let balancer = Balancer::start_with(config, &self.options, Arc::new(SystemResolver)).await?;
-            shutdown.await;
-            tracing::info!("draining");
-            balancer.shutdown().await;
-            Ok(())
-        })
-    }
-}
-
-impl Args {
-    /// Converts the arguments into a configuration.
-    ///
-    /// # Errors
-    /// If the certificates, the password or the access log cannot be used; the error names the flag and the file.
-    pub fn into_config(self) -> Result<Config, StartError> {
-        let backend_tls = self.tls.backends(&self.seed, &self.web_seed)?;
-        let [nodes_tls, web_tls] = self.tls.listeners()?;
-        let credentials = self.login.credentials()?;
-        let has_user = credentials.is_some();
-        let reads_store = has_user || self.web_service.is_some() || self.web_routes;
-        let is_client = !self.seed.is_empty() && reads_store;
-        let store = is_client.then(|| self.store(credentials)).transpose()?;
-        let open_log = |file: &PathBuf| {
-            let log = AccessLog::open(file, self.access_log_format);
-            log.map_err(|source| StartError::AccessLog {
-                file: file.clone(),
-                source,
-            })
-        };
-        let access_log = self.access_log.as_ref().map(open_log).transpose()?;
-        let nodes = PoolConfig {
-            flag: "--listen-client",
-            listen: self.listen_client,
-            seeds: self.seed,
-            service: None,
-            has_routes: false,
-            tls: nodes_tls,
-            files: Vec::new(),
-        };
-        let web = PoolConfig {
-            flag: "--listen-http",
-            listen: self.listen_http,
-            seeds: self.web_seed,
-            service: self.web_service,
-            has_routes: self.web_routes,
-            tls: web_tls,
-            files: self.web_files,
-        };
-        Ok(Config {
-            nodes: Some(nodes).filter(PoolConfig::is_wanted),
-            web: Some(web).filter(PoolConfig::is_wanted),
-            stats: self.listen_stats,
-            redirect: self.redirect_http.map(|listen| Redirect {
-                listen,
-                https_port: self.https_port.unwrap_or(self.listen_http.port()),
-            }),
-            discovery_interval: self.discovery_interval,
-            drain_timeout: self.drain_timeout,
-            check: CheckTiming {
-                interval: self.check_interval,
-                timeout: self.check_timeout,
-            },
-            thresholds: Thresholds {
-                rise: self.rise,
-                fall: self.fall,
-                eject_after: self.eject_after,
-                eject_base: self.eject_time,
-                ..Thresholds::default()
-            },
-            limits: Limits {
-                http2_connections: self.node_connections as usize,
-                in_flight_max: self.max_in_flight as usize,
-                connect_timeout: self.connect_timeout,
-                response_timeout: self.response_timeout,
-                ..Limits::default()
-            },
-            listener: ListenerLimits {
-                connections_max: self.max_connections as usize,
-                first_timeout: self.header_timeout,
-            },
-            route_in_flight_max: self.max_in_flight_per_route as usize,
-            access_log: access_log.map(Arc::new),
-            backend_tls,
-            login: Arc::new(Login::new(store.clone().filter(|_| has_user))),
-            store,
-        })
-    }
-
-    /// A client with which the balancer itself logs in and reads the store.
-    fn store(&self, credentials: Option<Credentials>) -> Result<Client, kv_client::Error> {
-        let scheme = |seed: &Seed| if seed.tls { "" } else { "http://" };
-        let mut config =
-            kv_client::Config::new(self.seed.iter().map(|seed| format!("{}{seed}", scheme(seed))));
-        config.credentials = credentials;
-        config.tls = kv_client::Tls {
-            ca: self.tls.backend_cacert.clone(),
-            cert: self.tls.backend_cert.clone(),
-            key: self.tls.backend_key.clone(),
-            insecure_skip_verify: false,
-        };
-        Client::new(config)
-    }
+pub struct Options {
+    /// Proxies in front of the balancer, such as an ingress: comma-separated addresses or ranges, such as 10.0.0.0/8. Their
+    /// X-Forwarded-* and Forwarded headers are passed on and name the client. Those of other clients are replaced.
+    #[arg(
+        long,
+        value_name = "ADDR[/BITS]",
+        value_delimiter = ',',
+        env = "QUORATE_TRUSTED_PROXIES"
+    )]
+    pub trusted_proxies: Vec<AddressRange>,
+    /// On --listen-http, forward every request, instead of keeping responses that allow it with Cache-Control: s-maxage.
+    #[arg(long, env = "QUORATE_NO_CACHE")]
+    pub no_cache: bool,
 }
 
 fn parse_service(text: &str) -> Result<String, String> {
@@ -336,75 +213,5 @@ fn parse_time(text: &str) -> Result<Duration, String> {
     match kv_process::duration::parse(text) {
         Some(time) if !time.is_zero() && time <= TIME_MAX => Ok(time),
         _ => Err("expected a duration such as 500ms, 2s or 1m".into()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use clap::Parser;
-
-    #[derive(Debug, Parser)]
-    struct Cli {
-        #[command(flatten)]
-        flags: Flags,
-    }
-
-    fn parse(args: &[&str]) -> Result<Args, String> {
-        let all = std::iter::once("loadbalancer").chain(args.iter().copied());
-        Cli::try_parse_from(all)
-            .map(|cli| cli.flags.args)
-            .map_err(|e| e.to_string())
-    }
-
-    #[test]
-    fn defaults_and_seeds() {
-        let args = parse(&["--seed", "kv-node,10.0.0.2:12379", "--web-seed", "webapp"]).unwrap();
-        let shown: Vec<String> = args
-            .seed
-            .iter()
-            .chain(&args.web_seed)
-            .map(ToString::to_string)
-            .collect();
-        assert_eq!(shown, ["kv-node:2379", "10.0.0.2:12379", "webapp:3000"]);
-        assert_eq!(args.check_interval, Duration::from_millis(500));
-        let config = args.into_config().unwrap();
-        assert_eq!(config.nodes.unwrap().listen.port(), 2379);
-    }
-
-    #[test]
-    fn a_listener_without_seeds_is_not_configured() {
-        let config = parse(&["--web-seed", "webapp"]).unwrap().into_config().unwrap();
-        assert!(config.nodes.is_none() && config.web.is_some());
-    }
-
-    #[test]
-    fn a_service_replaces_seeds() {
-        let args = parse(&["--seed", "kv-node", "--web-service", "webapp"]).unwrap();
-        let web = args.into_config().unwrap().web.unwrap();
-        assert_eq!((web.seeds.len(), web.service.as_deref()), (0, Some("webapp")));
-    }
-
-    #[test]
-    fn errors_name_the_flag() {
-        for (args, flag) in [
-            (&[][..], "--seed"),
-            (&["--seed", "a", "--check-interval", "5"], "--check-interval"),
-            (&["--seed", "a", "--check-interval", "0s"], "--check-interval"),
-            (&["--seed", "a", "--listen-http", "8080"], "--listen-http"),
-            (&["--seed", "https://:1"], "--seed"),
-            (&["--seed", "a", "--rise", "0"], "--rise"),
-            (&["--web-seed", "a", "--web-service", "webapp"], "--seed"),
-            (&["--web-seed", "a", "--web-routes"], "--seed"),
-            (&["--seed", "a", "--web-service", "a/b"], "--web-service"),
-            (
-                &["--seed", "a", "--trusted-proxies", "10.0.0.0/8,ingress"],
-                "--trusted-proxies",
-            ),
-            (&["--seed", "a", "--sead", "b"], "--sead"),
-        ] {
-            let error = parse(args).unwrap_err();
-            assert!(error.contains(flag), "{error}");
-        }
     }
 }

@@ -1,0 +1,208 @@
+//! The command line of `quorate balancer`, and the settings that it results in.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use kv_client::{Client, Credentials};
+
+use crate::access_log::AccessLog;
+use crate::args::{Args, Options};
+use crate::balancer::StartError;
+use crate::check::CheckTiming;
+use crate::config::{ListenerLimits, PoolConfig, Redirect, Settings};
+use crate::health::Thresholds;
+use crate::login::Login;
+use crate::resolve::SystemResolver;
+use crate::seed::Seed;
+use crate::upstream::Limits;
+
+/// All flags of the balancer. A new one is a field here, beside the released ones.
+#[derive(Debug, Clone, clap::Args)]
+pub struct AllFlags {
+    #[command(flatten)]
+    pub(crate) args: Args,
+    #[command(flatten)]
+    pub(crate) options: Options,
+}
+
+impl AllFlags {
+    /// Runs a balancer until `shutdown` resolves, then drains it.
+    ///
+    /// # Errors
+    /// If a file, a password or a listening address cannot be used; the error names the flag.
+    pub fn run(self, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(async move {
+            let balancer = self.into_settings()?.start(Arc::new(SystemResolver)).await?;
+            shutdown.await;
+            tracing::info!("draining");
+            balancer.shutdown().await;
+            Ok(())
+        })
+    }
+
+    /// Reads the certificates and the password, and opens the access log.
+    pub(crate) fn into_settings(self) -> Result<Settings, StartError> {
+        let AllFlags { args, options } = self;
+        let backend_tls = args.tls.backends(&args.seed, &args.web_seed)?;
+        let [nodes_tls, web_tls] = args.tls.listeners()?;
+        let credentials = args.login.credentials()?;
+        let has_user = credentials.is_some();
+        let reads_store = has_user || args.web_service.is_some() || args.web_routes;
+        let is_client = !args.seed.is_empty() && reads_store;
+        let store = is_client.then(|| store(&args, credentials)).transpose()?;
+        let open_log = |file: &PathBuf| {
+            let log = AccessLog::open(file, args.access_log_format);
+            log.map_err(|source| StartError::AccessLog {
+                file: file.clone(),
+                source,
+            })
+        };
+        let access_log = args.access_log.as_ref().map(open_log).transpose()?;
+        let nodes = PoolConfig {
+            flag: "--listen-client",
+            listen: args.listen_client,
+            seeds: args.seed,
+            service: None,
+            has_routes: false,
+            tls: nodes_tls,
+            files: Vec::new(),
+        };
+        let web = PoolConfig {
+            flag: "--listen-http",
+            listen: args.listen_http,
+            seeds: args.web_seed,
+            service: args.web_service,
+            has_routes: args.web_routes,
+            tls: web_tls,
+            files: args.web_files,
+        };
+        Ok(Settings {
+            nodes: Some(nodes).filter(PoolConfig::is_wanted),
+            web: Some(web).filter(PoolConfig::is_wanted),
+            stats: args.listen_stats,
+            redirect: args.redirect_http.map(|listen| Redirect {
+                listen,
+                https_port: args.https_port.unwrap_or(args.listen_http.port()),
+            }),
+            discovery_interval: args.discovery_interval,
+            drain_timeout: args.drain_timeout,
+            check: CheckTiming {
+                interval: args.check_interval,
+                timeout: args.check_timeout,
+            },
+            thresholds: Thresholds {
+                rise: args.rise,
+                fall: args.fall,
+                eject_after: args.eject_after,
+                eject_base: args.eject_time,
+                ..Thresholds::default()
+            },
+            limits: Limits {
+                http2_connections: args.node_connections as usize,
+                in_flight_max: args.max_in_flight as usize,
+                connect_timeout: args.connect_timeout,
+                response_timeout: args.response_timeout,
+                ..Limits::default()
+            },
+            listener: ListenerLimits {
+                connections_max: args.max_connections as usize,
+                first_timeout: args.header_timeout,
+            },
+            route_in_flight_max: args.max_in_flight_per_route as usize,
+            access_log: access_log.map(Arc::new),
+            backend_tls,
+            login: Arc::new(Login::new(store.clone().filter(|_| has_user))),
+            store,
+            trusted_proxies: options.trusted_proxies,
+            has_cache: !options.no_cache,
+        })
+    }
+}
+
+/// A client with which the balancer itself logs in and reads the store.
+fn store(args: &Args, credentials: Option<Credentials>) -> Result<Client, kv_client::Error> {
+    let scheme = |seed: &Seed| if seed.tls { "" } else { "http://" };
+    let mut config = kv_client::Config::new(args.seed.iter().map(|seed| format!("{}{seed}", scheme(seed))));
+    config.credentials = credentials;
+    config.tls = kv_client::Tls {
+        ca: args.tls.backend_cacert.clone(),
+        cert: args.tls.backend_cert.clone(),
+        key: args.tls.backend_key.clone(),
+        insecure_skip_verify: false,
+    };
+    Client::new(config)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Debug, Parser)]
+    struct Cli {
+        #[command(flatten)]
+        flags: AllFlags,
+    }
+
+    fn parse(args: &[&str]) -> Result<AllFlags, String> {
+        let all = std::iter::once("loadbalancer").chain(args.iter().copied());
+        Cli::try_parse_from(all)
+            .map(|cli| cli.flags)
+            .map_err(|e| e.to_string())
+    }
+
+    #[test]
+    fn defaults_and_seeds() {
+        let flags = parse(&["--seed", "kv-node,10.0.0.2:12379", "--web-seed", "webapp"]).unwrap();
+        let args = &flags.args;
+        let shown: Vec<String> = args
+            .seed
+            .iter()
+            .chain(&args.web_seed)
+            .map(ToString::to_string)
+            .collect();
+        assert_eq!(shown, ["kv-node:2379", "10.0.0.2:12379", "webapp:3000"]);
+        assert_eq!(args.check_interval, Duration::from_millis(500));
+        let config = flags.into_settings().unwrap();
+        assert_eq!(config.nodes.unwrap().listen.port(), 2379);
+    }
+
+    #[test]
+    fn a_listener_without_seeds_is_not_configured() {
+        let config = parse(&["--web-seed", "webapp"]).unwrap().into_settings().unwrap();
+        assert!(config.nodes.is_none() && config.web.is_some());
+    }
+
+    #[test]
+    fn a_service_replaces_seeds() {
+        let flags = parse(&["--seed", "kv-node", "--web-service", "webapp"]).unwrap();
+        let web = flags.into_settings().unwrap().web.unwrap();
+        assert_eq!((web.seeds.len(), web.service.as_deref()), (0, Some("webapp")));
+    }
+
+    #[test]
+    fn errors_name_the_flag() {
+        for (args, flag) in [
+            (&[][..], "--seed"),
+            (&["--seed", "a", "--check-interval", "5"], "--check-interval"),
+            (&["--seed", "a", "--check-interval", "0s"], "--check-interval"),
+            (&["--seed", "a", "--listen-http", "8080"], "--listen-http"),
+            (&["--seed", "https://:1"], "--seed"),
+            (&["--seed", "a", "--rise", "0"], "--rise"),
+            (&["--web-seed", "a", "--web-service", "webapp"], "--seed"),
+            (&["--web-seed", "a", "--web-routes"], "--seed"),
+            (&["--seed", "a", "--web-service", "a/b"], "--web-service"),
+            (
+                &["--seed", "a", "--trusted-proxies", "10.0.0.0/8,ingress"],
+                "--trusted-proxies",
+            ),
+            (&["--seed", "a", "--sead", "b"], "--sead"),
+        ] {
+            let error = parse(args).unwrap_err();
+            assert!(error.contains(flag), "{error}");
+        }
+    }
+}
