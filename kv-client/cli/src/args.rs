@@ -1,54 +1,87 @@
 //! The command-line arguments of all commands.
+//!
+//! The types that are defined here can grow. Those that the crate exports, such as [`PutArgs`] and [`LeaseCommand`], are released and
+//! cannot. So a new flag goes beside the released ones, as in [`Action::Put`], and so does a new subcommand, as in [`BenchAction`]. To change
+//! a released subcommand, give its group an enum here, such as [`EndpointAction`].
 
 use clap::{Parser, Subcommand};
+use kv_client::When;
 
 use super::accounts::{AuthCommand, RoleCommand, UserCommand};
+use super::archive::ArchiveCommand;
 use super::autopilot::ClusterCommand;
+use super::bench::{BenchCommand, KubeArgs};
 use super::check::CheckCommand;
-use super::endpoints::{EndpointArgs, EndpointCommand};
-use super::global::GlobalArgs;
-use super::key_args::{CompactArgs, DelArgs, GetArgs, LsArgs, PutArgs, TxnArgs};
+use super::endpoints::{EndpointArgs, HEALTH_HELP};
+use super::global::Global;
+use super::history::HistoryArgs;
+use super::key_args::{DelArgs, GetArgs, LsArgs, PutArgs, TxnArgs};
 use super::lease::LeaseCommand;
 use super::lock::{ElectArgs, LOCK_HELP, LockArgs};
 use super::members::{AlarmCommand, DEFRAG_HELP, MemberCommand, parse_member};
 use super::migrate::{MIGRATE_HELP, MigrateArgs};
 use super::recover::RecoverArgs;
+use super::rewrite::RewriteCommand;
 use super::snapshot::SnapshotCommand;
+use super::standby::StandbyCommand;
 use super::top::TopArgs;
+use super::values::parse_ttl;
 use super::watch::{WATCH_HELP, WatchArgs};
-use crate::bench::BenchCommand;
+use super::when::{RevOrTime, or_time};
+use super::when_text;
 
 /// Command-line client of Quorate, and of any etcd v3 server.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "kv-client", version)]
-pub struct Args {
+pub struct Cli {
     /// Flags of every command.
     #[command(flatten)]
-    pub global: GlobalArgs,
+    pub(crate) global: Global,
     /// The command; `None` starts a prompt.
     #[command(subcommand)]
-    pub command: Option<Command>,
+    pub(crate) action: Option<Action>,
 }
 
 /// The commands.
 #[derive(Clone, Debug, Subcommand)]
-pub enum Command {
+pub(crate) enum Action {
     /// Print a key, or a range of keys
     #[command(after_help = "Exit code 3 if a single KEY does not exist. An empty range is not an error.")]
-    Get(GetArgs),
+    #[command(mut_arg("rev", |rev| rev.visible_alias("at")))]
+    Get(RevOrTime<GetArgs>),
     /// Write a key
     #[command(after_help = PUT_HELP, visible_alias = "set")]
-    Put(PutArgs),
+    Put {
+        #[command(flatten)]
+        args: PutArgs,
+        /// Delete the key after this time, such as 30s: it gets a lease of its own
+        #[arg(id = "ttl", long, value_name = "TIME", value_parser = parse_ttl)]
+        #[arg(conflicts_with_all = ["lease", "ignore_lease"])]
+        ttl_s: Option<i64>,
+    },
     /// List keys
     Ls(LsArgs),
     /// Delete a key, or a range of keys, and print how many were deleted
-    Del(DelArgs),
+    Del {
+        #[command(flatten)]
+        args: DelArgs,
+        /// Only show what would be deleted
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Run a transaction read from standard input
     #[command(after_help = TXN_HELP)]
     Txn(TxnArgs),
     /// Compact the history: discard revisions older than the given one
     #[command(visible_alias = "compaction")]
-    Compact(CompactArgs),
+    Compact {
+        /// Wait until the space has been freed
+        #[arg(long)]
+        physical: bool,
+        #[arg(help = or_time("The oldest revision that can still be read afterwards"))]
+        #[arg(value_name = "REV", value_parser = when_text::parse, allow_negative_numbers = true)]
+        revision: When,
+    },
     /// Show the cluster's health and how to fix problems
     #[command(after_help = STATUS_HELP)]
     Status(EndpointArgs),
@@ -57,10 +90,10 @@ pub enum Command {
     Top(TopArgs),
     /// Check endpoints one by one
     #[command(subcommand)]
-    Endpoint(EndpointCommand),
+    Endpoint(EndpointAction),
     /// Follow changes to a key, or to a range of keys
     #[command(after_help = WATCH_HELP)]
-    Watch(WatchArgs),
+    Watch(RevOrTime<WatchArgs>),
     /// Grant leases, keep them alive, and revoke them
     #[command(subcommand)]
     Lease(LeaseCommand),
@@ -113,7 +146,7 @@ pub enum Command {
     Recover(RecoverArgs),
     /// Measure throughput and latency
     #[command(subcommand)]
-    Bench(BenchCommand),
+    Bench(BenchAction),
     /// Print the versions of this program and of the etcd API
     Version,
     /// Print a completion script for a shell
@@ -121,28 +154,62 @@ pub enum Command {
         /// The shell
         shell: clap_complete::Shell,
     },
+    History(HistoryArgs),
+    #[command(flatten)]
+    Rewrite(RewriteCommand),
+    #[command(subcommand)]
+    Archive(ArchiveCommand),
+    #[command(subcommand)]
+    Standby(StandbyCommand),
 }
 
-const STATUS_HELP: &str = "\
+/// The subcommands of `endpoint`.
+#[derive(Clone, Copy, Debug, Subcommand)]
+pub(crate) enum EndpointAction {
+    /// Show the status of every endpoint
+    Status(EndpointArgs),
+    /// Check whether every endpoint can serve reads, and how long they take
+    #[command(after_help = HEALTH_HELP)]
+    Health(EndpointArgs),
+    /// Print every endpoint's hash of all keys at a revision; the hashes must be equal
+    #[command(name = "hashkv")]
+    HashKv {
+        #[command(flatten, next_display_order = 1)]
+        endpoints: EndpointArgs,
+        #[arg(help = or_time("The revision; 0 for the current one"), display_order = 0)]
+        #[arg(long, default_value = "0", value_parser = when_text::parse_or_zero)]
+        rev: When,
+    },
+}
+
+/// The subcommands of `bench`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum BenchAction {
+    #[command(flatten)]
+    Basic(BenchCommand),
+    Kube(KubeArgs),
+}
+
+pub(crate) const STATUS_HELP: &str = "\
 Any node knows the whole cluster, so one endpoint is enough, and it can be a balancer's. Exit code 5 if there is no leader. \
 With etcd, prints the status of each endpoint, as `endpoint status` does.";
 
-const TOP_HELP: &str = "\
+pub(crate) const TOP_HELP: &str = "\
 Keys: up and down select a member, L makes it the leader, P makes a learner a voter, D removes it, A adds a member, \
 U shows who loads the store, F defragments all members, B saves a backup, C disarms alarms, Q quits.";
 
-const REPL_HELP: &str = "\
+pub(crate) const REPL_HELP: &str = "\
 Each line is a command without the program's name, quoted as in a shell; JSON needs no quotes around it. Flags of \
 repl apply to every line. Tab completes, the arrow keys browse the history, Ctrl-C interrupts the running command, and Ctrl-D, exit or quit \
 leaves the prompt. Lines with passwords, and those that begin with a space, are not saved in the history \
 ($XDG_STATE_HOME/quorate/history). Without a terminal, runs the lines of standard input; the exit code is that of \
 the last command that failed.";
 
-const PUT_HELP: &str = "\
+pub(crate) const PUT_HELP: &str = "\
 A VALUE that begins with '-' goes after '--':   kv-client put KEY -- -1
 The contents of a file as the value:            kv-client put KEY < FILE";
 
-const TXN_HELP: &str = r#"Three parts, each ended by an empty line (the last parts can be omitted):
+pub(crate) const TXN_HELP: &str = r#"Three parts, each ended by an empty line (the last parts can be omitted):
 
   mod("key1") > "0"          compares: version, create, mod, value, lease; = != > <
 

@@ -9,7 +9,7 @@ use super::{
     commands::{Outcome, Session},
     endpoints::EndpointArgs,
     exit::{Exit, Failure},
-    global::{GlobalArgs, WriteOut},
+    global::{Global, WriteOut},
     json,
     output::{print, table},
     values::parse_duration,
@@ -91,7 +91,7 @@ const LATENCY_MAX: Duration = Duration::from_millis(500);
 /// The largest acceptable standard deviation of the latency.
 const DEVIATION_MAX: Duration = Duration::from_millis(100);
 
-pub(super) async fn run(global: &GlobalArgs, command: &CheckCommand) -> Outcome {
+pub(super) async fn run(global: &Global, command: &CheckCommand) -> Outcome {
     let CheckCommand::Perf(args) = command;
     let session = Session::new(global)?;
     let (key, range_end) = (args.prefix.clone(), prefix_end(args.prefix.as_bytes()));

@@ -10,9 +10,9 @@ use super::{
     exit::{Exit, Failure},
     fields,
     forms::Forms,
-    global::{GlobalArgs, WriteOut},
+    global::{Global, WriteOut},
     json,
-    key_args::{CompactArgs, DelArgs, GetArgs, PutArgs, TxnArgs},
+    key_args::{DelArgs, GetArgs, PutArgs, TxnArgs},
     lines::{self, INPUT_BYTES_MAX, SharedStdin},
     output::{self, RangeView, print},
     program::NODE_PROGRAM,
@@ -32,7 +32,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(global: &GlobalArgs) -> Result<Session, Failure> {
+    pub(super) fn new(global: &Global) -> Result<Session, Failure> {
         let config = global.config();
         Ok(Session {
             client: Client::new(config.clone())?,
@@ -166,15 +166,12 @@ impl Session {
         })
     }
 
-    pub(super) async fn compact(&self, args: CompactArgs) -> Outcome {
-        let request = CompactionRequest {
-            revision: args.revision,
-            physical: args.physical,
-        };
+    pub(super) async fn compact(&self, revision: i64, physical: bool) -> Outcome {
+        let request = CompactionRequest { revision, physical };
         let answer = self.client.compact(request).await?;
         self.show(Forms::new(
             || json::bare(answer.header.as_ref()),
-            || format!("compacted revision {}\n", args.revision),
+            || format!("compacted revision {revision}\n"),
         ))
     }
 }

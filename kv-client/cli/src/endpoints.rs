@@ -1,6 +1,5 @@
 //! `status`, and `endpoint status|health|hashkv`: the state of each endpoint.
 
-use clap::Subcommand;
 use futures::future::join_all;
 use kv_process::plain::{Plain, plain};
 use kv_proto::etcdserverpb::{AlarmRequest, RangeRequest};
@@ -26,25 +25,7 @@ pub struct EndpointArgs {
     pub cluster: bool,
 }
 
-/// Commands about endpoints.
-#[derive(Clone, Copy, Debug, Subcommand)]
-pub enum EndpointCommand {
-    /// Show the status of every endpoint
-    Status(EndpointArgs),
-    /// Check whether every endpoint can serve reads, and how long they take
-    #[command(after_help = "Exit code 1, 5 or 6 if an endpoint is unhealthy.")]
-    Health(EndpointArgs),
-    /// Print every endpoint's hash of all keys at a revision; the hashes must be equal
-    #[command(name = "hashkv")]
-    HashKv {
-        /// The revision; 0 for the current one
-        #[arg(long, default_value_t = 0, value_parser = super::values::parse_not_negative)]
-        rev: i64,
-        /// The endpoints to ask.
-        #[command(flatten)]
-        endpoints: EndpointArgs,
-    },
-}
+pub(super) const HEALTH_HELP: &str = "Exit code 1, 5 or 6 if an endpoint is unhealthy.";
 
 /// The response of one endpoint.
 struct Answer<T> {
@@ -61,14 +42,6 @@ impl<T> Answer<T> {
 }
 
 impl Session {
-    pub(super) async fn endpoint(&self, command: EndpointCommand) -> Outcome {
-        match command {
-            EndpointCommand::Status(args) => self.status(args, WriteOut::Simple).await,
-            EndpointCommand::Health(args) => self.health(args).await,
-            EndpointCommand::HashKv { rev, endpoints } => self.hash_kv(endpoints, rev).await,
-        }
-    }
-
     pub(super) async fn status(&self, args: EndpointArgs, default: WriteOut) -> Outcome {
         let client = &self.client;
         let answers = ask(&self.endpoints(args).await?, |endpoint| async move {
@@ -98,7 +71,7 @@ impl Session {
         Ok(Exit::Ok)
     }
 
-    async fn health(&self, args: EndpointArgs) -> Outcome {
+    pub(super) async fn health(&self, args: EndpointArgs) -> Outcome {
         let config = &self.config;
         let answers = ask(&self.endpoints(args).await?, |endpoint| async move {
             healthy(config, endpoint).await
@@ -149,7 +122,7 @@ impl Session {
         verdict(&answers, "check that those nodes are running and reachable")
     }
 
-    async fn hash_kv(&self, args: EndpointArgs, revision: i64) -> Outcome {
+    pub(super) async fn hash_kv(&self, args: EndpointArgs, revision: i64) -> Outcome {
         let client = &self.client;
         let answers = ask(&self.endpoints(args).await?, |endpoint| async move {
             client.hash_kv(&endpoint, revision).await

@@ -1,7 +1,7 @@
 //! A fuzz target for everything that parses user input. It also runs as a test.
 
 use super::{
-    args::Args,
+    args::Cli,
     lines::InMemory,
     program::OWN_NAME,
     repl::{Commands, Line, Words},
@@ -22,12 +22,12 @@ pub fn line(input: &[u8]) {
         Line::Wrong(why) => assert!(!why.is_empty()),
         Line::Command(_) | Line::Empty | Line::Leave => {}
     }
-    for candidate in Words(crate::CommandLine::command(OWN_NAME)).candidates(&text) {
+    for candidate in Words(Cli::parser(OWN_NAME)).candidates(&text) {
         let last = text.rsplit(char::is_whitespace).next().unwrap_or_default();
         assert!(candidate.starts_with(last), "{candidate} for {last}");
     }
     let words = text.split_whitespace();
-    if let Err(error) = Args::try_parse_from(["kv-client"].into_iter().chain(words)) {
+    if let Err(error) = Cli::try_parse_from(["kv-client"].into_iter().chain(words)) {
         said(&error);
     }
     match script::read(&mut InMemory::new(input), None) {

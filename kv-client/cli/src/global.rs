@@ -1,5 +1,6 @@
 //! The global flags: connection and output.
 
+use std::ops::Deref;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -9,6 +10,35 @@ use super::password;
 use super::tls::TlsArgs;
 use super::values::parse_duration;
 use kv_client::{Config, Credentials};
+
+/// All global flags. A new one is a field here, because [`GlobalArgs`] is released and cannot grow.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Global {
+    #[command(flatten)]
+    pub(crate) released: GlobalArgs,
+}
+
+/// Commands need not know in which of the two structs a flag is.
+impl Deref for Global {
+    type Target = GlobalArgs;
+
+    fn deref(&self) -> &GlobalArgs {
+        &self.released
+    }
+}
+
+impl Global {
+    /// Prompts for the password if there is a user without one.
+    pub(crate) fn ask_password(&mut self) -> Result<(), Failure> {
+        match &self.user {
+            Some(user) if self.password.is_none() && !user.contains(':') => {
+                self.released.password = Some(password::ask(&format!("Password of {user}: "))?);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
 
 /// Global flags, allowed before and after the command's name.
 #[derive(Clone, Debug, clap::Args)]
@@ -59,23 +89,10 @@ impl GlobalArgs {
             tls: self.tls.config(),
         }
     }
-}
 
-impl GlobalArgs {
     fn credentials(&self) -> Option<Credentials> {
         let user = self.user.as_ref()?;
         Some(Credentials::new(user, self.password.as_deref()))
-    }
-
-    /// Prompts for the password if there is a user without one.
-    pub(crate) fn ask_password(&mut self) -> Result<(), Failure> {
-        match &self.user {
-            Some(user) if self.password.is_none() && !user.contains(':') => {
-                self.password = Some(password::ask(&format!("Password of {user}: "))?);
-            }
-            _ => {}
-        }
-        Ok(())
     }
 }
 

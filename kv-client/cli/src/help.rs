@@ -4,8 +4,7 @@
 
 use clap::{Arg, Command, CommandFactory};
 
-use super::args::Args;
-use super::command_line::CommandLine;
+use super::args::Cli;
 use super::program::OWN_NAME;
 
 /// The exit codes in short, for `-h`.
@@ -69,24 +68,16 @@ fn of_program(text: &str, program: &str) -> String {
     text.replace(OWN_NAME, program)
 }
 
-/// The parser of [`Args`] under a program's name, with the full help for every command. As with etcdctl,
-/// empty environment variables are ignored.
-///
-/// It has no flags that `Args` would drop, or `del --dry-run` would delete.
-#[must_use]
-pub fn command(program: &str) -> Command {
-    named(Args::command(), program)
-}
-
-impl CommandLine {
-    /// The same as [`command`], with all commands and flags.
+impl Cli {
+    /// The parser under a program's name.
     #[must_use]
-    pub fn command(program: &str) -> Command {
-        named(CommandLine::parser(), program)
+    pub fn parser(program: &str) -> Command {
+        named(Cli::command(), program)
     }
 }
 
-fn named(parser: Command, program: &str) -> Command {
+/// Gives a parser a program's name, and the full help for every command. As with etcdctl, empty environment variables are ignored.
+pub(super) fn named(parser: Command, program: &str) -> Command {
     without_empty_variables(parser)
         .name(program.to_owned())
         .bin_name(program.to_owned())
@@ -133,7 +124,7 @@ fn with_help(command: Command, program: &str) -> Command {
 mod tests {
     use clap::Command;
 
-    use super::CommandLine;
+    use super::Cli;
 
     fn check(command: &mut Command) {
         let name = command.get_name().to_owned();
@@ -162,7 +153,7 @@ mod tests {
 
     #[test]
     fn every_help_has_the_exit_codes_and_the_programs_own_name() {
-        let mut whole = CommandLine::command("quorate");
+        let mut whole = Cli::parser("quorate");
         whole.build();
         whole.clone().debug_assert();
         check(&mut whole);

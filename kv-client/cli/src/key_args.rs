@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use clap::ValueEnum;
 
-use super::values::{bytes_parser, parse_lease, parse_not_negative, parse_positive, range_end_parser};
+use super::values::{bytes_parser, parse_lease, parse_not_negative, range_end_parser};
 
 /// Arguments of `get`.
 #[derive(Clone, Debug, clap::Args)]
@@ -175,15 +175,4 @@ pub struct TxnArgs {
     /// Prompt for each part, even if standard input is not a terminal
     #[arg(short, long)]
     pub interactive: bool,
-}
-
-/// Arguments of `compact`.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub struct CompactArgs {
-    /// The oldest revision that can still be read afterwards
-    #[arg(value_name = "REV", value_parser = parse_positive, allow_negative_numbers = true)]
-    pub revision: i64,
-    /// Wait until the space has been freed
-    #[arg(long)]
-    pub physical: bool,
 }

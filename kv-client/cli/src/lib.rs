@@ -1,6 +1,6 @@
 //! The command line, with etcdctl's commands and additional ones.
 //!
-//! [`CommandLine`], [`Args`], their parsers and [`run()`] are public so that the `quorate` binary can provide the same commands.
+//! [`CommandLine`], [`Args`], their parsers and [`run()`] are public so that other programs can provide the same commands.
 //! Flags and environment variables have etcdctl's names. The default output is for people; scripts can rely on exit
 //! codes ([`Exit`]).
 
@@ -13,9 +13,10 @@ mod args;
 mod autopilot;
 pub mod bench;
 mod check;
-mod command_line;
 mod commands;
+mod compat;
 mod endpoints;
+mod etcdctl;
 mod exit;
 pub mod extension;
 mod fields;
@@ -58,27 +59,26 @@ mod when_text;
 mod words;
 
 pub use accounts::{Access, AuthCommand, KeysArgs, RoleCommand, UserCommand};
-pub use args::{Args, Command};
 pub use autopilot::ClusterCommand;
 pub use check::{CheckCommand, LoadSize, PerfArgs};
-pub use command_line::{CommandLine, OtherCommand};
-pub use endpoints::{EndpointArgs, EndpointCommand};
+pub use compat::{
+    Args, Command, CommandLine, CompactArgs, EndpointCommand, OtherCommand, command, parse, run,
+};
+pub use endpoints::EndpointArgs;
 pub use exit::Exit;
 pub(crate) use exit::Failure;
+pub(crate) use global::Global;
 pub use global::{GlobalArgs, WriteOut};
-pub use help::{after_help, after_long_help, command, without_empty_variables};
+pub use help::{after_help, after_long_help, without_empty_variables};
 pub(crate) use interrupts::Interrupts;
-pub use key_args::{
-    CompactArgs, Consistency, DelArgs, GetArgs, LsArgs, Order, PutArgs, RangeArgs, SortBy, TxnArgs,
-};
+pub use key_args::{Consistency, DelArgs, GetArgs, LsArgs, Order, PutArgs, RangeArgs, SortBy, TxnArgs};
 pub use lease::LeaseCommand;
 pub use lock::{ElectArgs, LockArgs};
 pub use members::{AlarmCommand, MemberCommand};
 pub use migrate::MigrateArgs;
 pub(crate) use output::{print, table};
-pub use parse::parse;
 pub use recover::RecoverArgs;
-pub use run::{print_completion, run};
+pub use run::print_completion;
 pub use snapshot::SnapshotCommand;
 pub use tls::TlsArgs;
 pub use top::TopArgs;
@@ -88,6 +88,8 @@ pub use watch::WatchArgs;
 /// For the program `quorate`. Not part of the public interface.
 #[doc(hidden)]
 pub mod internals {
+    pub use crate::args::Cli;
+    pub use crate::global::Global;
     pub use crate::groups::with_grouped_help;
     pub use crate::unoptimized::BUILD_WARNING;
 }

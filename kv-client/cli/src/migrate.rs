@@ -25,7 +25,7 @@ use super::{
     Interrupts,
     commands::Outcome,
     exit::{Exit, Failure},
-    global::GlobalArgs,
+    global::Global,
     output::print,
     snapshot,
 };
@@ -69,7 +69,7 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
 const RESPONSES_MAX: usize = 1024;
 
 /// Runs the command.
-pub(super) async fn run(global: &GlobalArgs, args: &MigrateArgs) -> Outcome {
+pub(super) async fn run(global: &Global, args: &MigrateArgs) -> Outcome {
     let mut interrupts = Interrupts::listen()?;
     let copying = async {
         let mut migration = Migration::begin(global, args).await?;
@@ -129,7 +129,7 @@ const NEW_CLUSTER_LOST: &str = "start its nodes again, and run this with --aband
 
 impl Migration {
     /// Copies a backup, unless that was done before.
-    async fn begin(global: &GlobalArgs, args: &MigrateArgs) -> Result<Migration, Failure> {
+    async fn begin(global: &Global, args: &MigrateArgs) -> Result<Migration, Failure> {
         let source = Source::connect(global, &args.from, args.from_user.as_deref()).await?;
         let mut config = global.config();
         // The new cluster has no users of its own, but those of etcd once they are copied.

@@ -5,32 +5,21 @@ use std::{any::TypeId, ffi::OsString, path::PathBuf};
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, error::ErrorKind};
 use kv_process::{errln, settings};
 
-use super::{args::Args, command_line::CommandLine, groups::with_grouped_help, help::command};
+use super::{args::Cli, groups::with_grouped_help};
 
-/// Parses `arguments`, the first of which is the program. `program` is its name in help texts.
-///
-/// As with etcdutl, the flags of `snapshot restore` can come before these words; Kubernetes' guide puts `--data-dir` there.
-///
-/// # Errors
-/// If the command line is invalid, or asks for help.
-pub fn parse(program: &str, arguments: &[OsString]) -> Result<Args, clap::Error> {
-    Args::from_arg_matches(&matches(&command(program), arguments)?)
-}
-
-impl CommandLine {
-    /// The same as [`parse()`], with all commands.
+impl Cli {
+    /// Parses `arguments`, the first of which is the program. `program` is its name in help texts, and `--version` prints `version`.
     ///
     /// # Errors
     /// If the command line is invalid, or asks for help.
-    pub fn parse(program: &str, arguments: &[OsString]) -> Result<CommandLine, clap::Error> {
-        CommandLine::of(&matches(
-            &with_grouped_help(CommandLine::command(program)),
-            arguments,
-        )?)
+    pub fn read(program: &str, version: &str, arguments: &[OsString]) -> Result<Cli, clap::Error> {
+        let parser = with_grouped_help(Cli::parser(program)).version(version.to_owned());
+        Cli::from_arg_matches(&matches(&parser, arguments)?)
     }
 }
 
-fn matches(parser: &clap::Command, arguments: &[OsString]) -> Result<ArgMatches, clap::Error> {
+/// As with etcdutl, the flags of `snapshot restore` can come before these words; Kubernetes' guide puts `--data-dir` there.
+pub(super) fn matches(parser: &clap::Command, arguments: &[OsString]) -> Result<ArgMatches, clap::Error> {
     let mut warnings = misspelled_variables();
     let mut matches = |arguments: &[OsString]| {
         settings::matches(parser.clone(), arguments, is_setting, &mut |warning| {
@@ -58,7 +47,7 @@ fn misspelled_variables() -> Vec<String> {
     if set.is_empty() {
         return Vec::new();
     }
-    let command = Args::command();
+    let command = Cli::command();
     let known = command.get_arguments().filter_map(|arg| arg.get_env()?.to_str());
     let known: Vec<_> = known.map(str::to_owned).collect();
     let warning = |name: &String| {
@@ -82,7 +71,7 @@ mod tests {
 
     fn parsed(line: &str) -> Result<String, ErrorKind> {
         let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        let args = parse("q", &arguments).map_err(|error| error.kind())?;
+        let args = Cli::read("q", "1", &arguments).map_err(|error| error.kind())?;
         Ok(format!("{args:?}"))
     }
 
@@ -93,16 +82,6 @@ mod tests {
         assert!(parsed("q -w json put snapshot restore").unwrap().contains("Put"));
         for wrong in ["q --data-dir d defrag", "q --unknown snapshot restore file"] {
             assert_eq!(parsed(wrong), Err(ErrorKind::UnknownArgument), "{wrong}");
-        }
-    }
-
-    #[test]
-    fn args_never_drop_a_flag_that_they_cannot_hold() {
-        for line in ["kv-client del a --dry-run", "kv-client put a b --ttl 5s"] {
-            let words: Vec<_> = line.split(' ').map(std::ffi::OsString::from).collect();
-            assert!(super::parse("kv-client", &words).is_err(), "{line}");
-            let parsed = crate::CommandLine::parse("kv-client", &words).unwrap();
-            assert!(matches!(parsed, crate::CommandLine::Other(..)), "{line}");
         }
     }
 }

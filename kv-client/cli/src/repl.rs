@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::ffi::OsString;
 use std::io::IsTerminal;
 
-use clap::ArgMatches;
+use clap::FromArgMatches;
 use futures::future::LocalBoxFuture;
 use kv_process::{errln, output::is_closed};
 use rustyline::completion::{Completer, Pair};
@@ -19,11 +19,10 @@ use rustyline::{Config, Context, Editor, Helper};
 
 use super::groups::with_grouped_help;
 use super::{
-    args::Command,
-    command_line::{CommandLine, Other, OtherCommand},
+    args::{Action, BenchAction, Cli},
     commands::Outcome,
     exit::{Exit, Failure},
-    global::GlobalArgs,
+    global::Global,
     lines::{Lines, SharedStdin},
     words::{self, shell},
 };
@@ -34,10 +33,10 @@ const PROMPT: &str = "kv>";
 const DOUBTFUL: &str = "the value would lose quotes or backslashes: put all of it in single quotes to keep them, or leave them out";
 
 /// Runs a command, and prints its error, if any.
-pub(super) type Execute = fn(CommandLine) -> LocalBoxFuture<'static, Exit>;
+pub(super) type Execute = fn(Cli) -> LocalBoxFuture<'static, Exit>;
 
 /// Reads and runs commands until the end of the input.
-pub(super) async fn run(global: &GlobalArgs, execute: Execute) -> Outcome {
+pub(super) async fn run(global: &Global, execute: Execute) -> Outcome {
     let commands = Commands::new(own_flags(std::env::args_os().skip(1)));
     match std::io::stdin().is_terminal() {
         true => prompt(&commands, global, execute).await,
@@ -46,7 +45,7 @@ pub(super) async fn run(global: &GlobalArgs, execute: Execute) -> Outcome {
 }
 
 /// Runs what is typed. The exit code is 0, because all errors have been seen.
-async fn prompt(commands: &Commands, global: &GlobalArgs, execute: Execute) -> Outcome {
+async fn prompt(commands: &Commands, global: &Global, execute: Execute) -> Outcome {
     let config = Config::builder()
         .max_history_size(history::LINES_MAX)
         .and_then(|builder| builder.history_ignore_dups(true))
@@ -81,7 +80,7 @@ async fn prompt(commands: &Commands, global: &GlobalArgs, execute: Execute) -> O
 }
 
 /// Runs the lines of a file or pipe. The exit code is that of the last command that failed.
-async fn script(commands: &Commands, global: &GlobalArgs, execute: Execute) -> Outcome {
+async fn script(commands: &Commands, global: &Global, execute: Execute) -> Outcome {
     let stopped =
         |what: String| Failure::usage(what, "the commands before it have run, those after it have not");
     let (mut lines, mut exit) = (SharedStdin::for_commands(), Exit::Ok);
@@ -107,7 +106,7 @@ async fn script(commands: &Commands, global: &GlobalArgs, execute: Execute) -> O
 /// Whether a line is the command `txn`, or an invalid attempt at it.
 fn is_transaction(commands: &Commands, line: &str) -> bool {
     match commands.read(line) {
-        Line::Command(line) => matches!(line.as_command(), Some(Command::Txn(_))),
+        Line::Command(line) => matches!(line.action, Some(Action::Txn(_))),
         _ => line.split_whitespace().next() == Some("txn"),
     }
 }
@@ -132,7 +131,7 @@ pub(crate) enum Line {
     /// `exit` or `quit`.
     Leave,
     /// A command.
-    Command(Box<CommandLine>),
+    Command(Box<Cli>),
     /// Not a command, and why.
     Wrong(String),
     /// Output of clap: an error, or the requested help.
@@ -143,7 +142,7 @@ impl Commands {
     /// Creates the commands. These flags are added to each of them.
     pub(crate) fn new(flags: Vec<OsString>) -> Commands {
         Commands {
-            parser: with_grouped_help(CommandLine::command(PROMPT)).no_binary_name(true),
+            parser: with_grouped_help(Cli::parser(PROMPT)).no_binary_name(true),
             flags,
         }
     }
@@ -164,16 +163,18 @@ impl Commands {
             .parser
             .clone()
             .try_get_matches_from(self.flags.iter().cloned().chain(texts))
-            .and_then(|matches: ArgMatches| CommandLine::of(&matches));
+            .and_then(|matches| Cli::from_arg_matches(&matches));
         match parsed {
             Ok(line) if has_doubtful_value(&line, &words) => Line::Wrong(DOUBTFUL.to_owned()),
-            Ok(CommandLine::BenchKube(..)) => Line::Wrong("bench kube does not run at the prompt".to_owned()),
+            Ok(line) if matches!(line.action, Some(Action::Bench(BenchAction::Kube(_)))) => {
+                Line::Wrong("bench kube does not run at the prompt".to_owned())
+            }
             Ok(line) => Line::Command(Box::new(line)),
             Err(error) => Line::Usage(error),
         }
     }
 
-    async fn run(&self, line: &str, global: &GlobalArgs, execute: Execute) -> LineResult {
+    async fn run(&self, line: &str, global: &Global, execute: Execute) -> LineResult {
         match self.read(line) {
             Line::Empty => LineResult::Ran(Exit::Ok),
             Line::Leave => LineResult::Left,
@@ -195,11 +196,10 @@ impl Commands {
 }
 
 /// Whether a command would store a value such as `name="x"`, which is one text for a shell and another for `txn`.
-fn has_doubtful_value(line: &CommandLine, words: &[shell::Word]) -> bool {
-    let value = match (line, line.as_command()) {
-        (CommandLine::Other(_, OtherCommand(Other::PutWithTtl(put, _))), _)
-        | (_, Some(Command::Put(put))) => &put.value,
-        (_, Some(Command::Elect(elect))) => &elect.proposal,
+fn has_doubtful_value(line: &Cli, words: &[shell::Word]) -> bool {
+    let value = match &line.action {
+        Some(Action::Put { args, .. }) => &args.value,
+        Some(Action::Elect(elect)) => &elect.proposal,
         _ => &None,
     };
     let mut doubtful = words.iter().filter(|word| word.is_doubtful);
@@ -207,15 +207,15 @@ fn has_doubtful_value(line: &CommandLine, words: &[shell::Word]) -> bool {
 }
 
 /// Runs one command. An interrupt ends it, unless the command has to clean up and handles interrupts itself.
-async fn one(mut line: CommandLine, global: &GlobalArgs, execute: Execute) -> Exit {
-    let own = line.global();
+async fn one(mut line: Cli, global: &Global, execute: Execute) -> Exit {
+    let own = &mut line.global.released;
     if own.password.is_none() && own.user == global.user {
         own.password.clone_from(&global.password);
     }
     // Clients of etcd could not write until the next attempt if a move ended halfway.
     let listens_itself = matches!(
-        line.as_command(),
-        Some(Command::Lock(_) | Command::Elect(_) | Command::Migrate(_))
+        line.action,
+        Some(Action::Lock(_) | Action::Elect(_) | Action::Migrate(_))
     );
     let command = execute(line);
     if listens_itself {
@@ -309,11 +309,11 @@ impl Helper for Words {}
 #[cfg(test)]
 mod tests {
     use super::{Words, own_flags};
-    use crate::CommandLine;
+    use crate::args::Cli;
 
     #[test]
     fn completes_commands_and_flags() {
-        let words = Words(CommandLine::command("kv-client"));
+        let words = Words(Cli::parser("kv-client"));
         assert_eq!(words.candidates("ge"), ["get"]);
         assert_eq!(words.candidates("lease gr"), ["grant"]);
         assert_eq!(words.candidates("get k --pre"), ["--prefix"]);

@@ -4,34 +4,31 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use futures::future::LocalBoxFuture;
+use kv_client::{Client, Error};
 use kv_process::errln;
 
 use super::{
     accounts::{AuthCommand, UserCommand},
-    args::{Args, Command},
+    archive,
+    args::{Action, BenchAction, Cli, EndpointAction},
     check,
-    command_line::{CommandLine, Other},
     commands::{Outcome, Session},
     exit::{Exit, Failure},
-    global::{GlobalArgs, WriteOut},
+    global::{Global, WriteOut},
     lease::LeaseCommand,
     members::MemberCommand,
     migrate, output,
     program::OWN_NAME,
     recover, repl,
     snapshot::{self, SnapshotCommand},
+    when::RevOrTime,
 };
 use crate::bench;
 
-/// Runs a command. Its response goes to standard output, errors go to standard error.
-///
-/// Requires a multi-threaded tokio runtime with I/O and time; `bench` uses all of its threads.
-pub fn run(args: Args) -> LocalBoxFuture<'static, ExitCode> {
-    CommandLine::Args(args).run()
-}
-
-impl CommandLine {
-    /// The same as [`run()`], for all commands.
+impl Cli {
+    /// Runs a command. Its response goes to standard output, errors go to standard error.
+    ///
+    /// Requires a multi-threaded tokio runtime with I/O and time; `bench` uses all of its threads.
     pub fn run(self) -> LocalBoxFuture<'static, ExitCode> {
         Box::pin(async { report(self).await.into() })
     }
@@ -47,37 +44,35 @@ pub fn print_completion(shell: clap_complete::Shell, mut command: clap::Command)
 }
 
 /// Runs a command and prints its error, if any.
-fn report(mut line: CommandLine) -> LocalBoxFuture<'static, Exit> {
+fn report(Cli { mut global, action }: Cli) -> LocalBoxFuture<'static, Exit> {
     Box::pin(async move {
-        let outcome = match (line.global().ask_password(), &line) {
-            (Err(failure), _) => Err(failure),
-            (Ok(()), CommandLine::Args(args)) => dispatch(&args.global, args.command.as_ref()).await,
-            (Ok(()), CommandLine::BenchKube(global, args)) => bench::run_kube(global, args).await,
-            (Ok(()), CommandLine::Other(global, command)) => dispatch_other(global, &command.0).await,
+        let outcome = match global.ask_password() {
+            Ok(()) => dispatch(&global, action.as_ref()).await,
+            Err(failure) => Err(failure),
         };
-        outcome.unwrap_or_else(|failure| explain(line.global(), failure))
+        outcome.unwrap_or_else(|failure| explain(&global, failure))
     })
 }
 
-async fn dispatch_other(global: &GlobalArgs, command: &Other) -> Outcome {
-    let session = Session::new(global)?;
-    match command {
-        Other::PutWithTtl(args, ttl_s) => session.put(args, Some(*ttl_s)).await,
-        Other::PreviewDel(args) => session.preview_del(args).await,
-        Other::Rewrite(command) => Box::pin(session.rewrite_command(command)).await,
-        Other::Archive(command) => Box::pin(crate::archive::run(global, command)).await,
-        Other::Standby(command) => Box::pin(session.standby_command(command)).await,
-        Other::History(args) => Box::pin(session.history(args)).await,
-        Other::At(command, time) => {
-            let command = session.at((**command).clone(), *time).await?;
-            check_form(global.write_out, &command)?;
-            Box::pin(in_session(&session, &command)).await
-        }
+/// For commands in other crates that should connect and fail like those of the client.
+impl Global {
+    /// The client that the flags describe. Prompts for a missing password.
+    ///
+    /// # Errors
+    /// The exit code. The reason has been printed.
+    pub fn client(&mut self) -> Result<Client, Exit> {
+        self.ask_password().map_err(|failure| explain(self, failure))?;
+        Client::new(self.config()).map_err(|error| self.report(error))
+    }
+
+    /// Prints an error with a hint, and returns its exit code.
+    pub fn report(&self, error: Error) -> Exit {
+        explain(self, error.into())
     }
 }
 
 /// Prints a failure, and returns its exit code.
-pub(super) fn explain(global: &GlobalArgs, mut failure: Failure) -> Exit {
+fn explain(global: &Global, mut failure: Failure) -> Exit {
     // The commands that the hints name log in as well.
     if failure.exit == Exit::NoQuorum && global.user.is_some() {
         failure.hint += "; --user needs a majority to log in, but a user certificate (--cert) does not";
@@ -87,7 +82,7 @@ pub(super) fn explain(global: &GlobalArgs, mut failure: Failure) -> Exit {
     failure.exit
 }
 
-async fn dispatch(global: &GlobalArgs, command: Option<&Command>) -> Outcome {
+async fn dispatch(global: &Global, command: Option<&Action>) -> Outcome {
     if let Some(command) = command {
         check_form(global.write_out, command)?;
     }
@@ -97,64 +92,97 @@ async fn dispatch(global: &GlobalArgs, command: Option<&Command>) -> Outcome {
             "no command given",
             "--help lists the commands, and repl reads them from standard input",
         )),
-        Some(Command::Repl) => Box::pin(repl::run(global, report)).await,
-        Some(Command::Completion { shell }) => {
-            print_completion(*shell, CommandLine::command(OWN_NAME));
+        Some(Action::Repl) => Box::pin(repl::run(global, report)).await,
+        Some(Action::Completion { shell }) => {
+            print_completion(*shell, Cli::parser(OWN_NAME));
             Ok(Exit::Ok)
         }
-        Some(Command::Version) => {
+        Some(Action::Version) => {
             output::print(format!(
                 "version: {}\nAPI version: 3.5\n",
                 env!("CARGO_PKG_VERSION")
             ))?;
             Ok(Exit::Ok)
         }
-        Some(Command::Recover(args)) => recover::run(args).await,
-        Some(Command::Bench(command)) => bench::run(global, command).await,
-        Some(Command::Check(command)) => check::run(global, command).await,
-        Some(Command::Snapshot(command)) => Box::pin(snapshot::run(global, command)).await,
-        Some(Command::Migrate(args)) => Box::pin(migrate::run(global, args)).await,
-        Some(command) => in_session(&Session::new(global)?, command).await,
+        Some(Action::Recover(args)) => recover::run(args).await,
+        Some(Action::Bench(BenchAction::Kube(args))) => Box::pin(bench::run_kube(global, args)).await,
+        Some(Action::Bench(BenchAction::Basic(command))) => bench::run(global, command).await,
+        Some(Action::Check(command)) => check::run(global, command).await,
+        Some(Action::Snapshot(command)) => Box::pin(snapshot::run(global, command)).await,
+        Some(Action::Migrate(args)) => Box::pin(migrate::run(global, args)).await,
+        Some(command) => Box::pin(in_session(global, command)).await,
     }
 }
 
 /// Runs the commands that need only a few calls.
-async fn in_session(session: &Session, command: &Command) -> Outcome {
+async fn in_session(global: &Global, command: &Action) -> Outcome {
+    let session = Session::new(global)?;
     match command {
-        Command::Get(args) => session.get(args).await,
-        Command::Put(args) => session.put(args, None).await,
-        Command::Ls(args) => session.get(&args.get()).await,
-        Command::Del(args) => session.del(args).await,
-        Command::Txn(args) => session.txn(*args).await,
-        Command::Compact(args) => session.compact(*args).await,
-        Command::Status(args) => session.overview(*args).await,
-        Command::Top(args) => Box::pin(session.top(*args)).await,
-        Command::Endpoint(command) => session.endpoint(*command).await,
-        Command::Watch(args) => session.watch(args).await,
-        Command::Lease(command) => session.lease(*command).await,
-        Command::Lock(args) => Box::pin(session.lock(args)).await,
-        Command::Elect(args) => Box::pin(session.elect(args)).await,
-        Command::Member(command) => session.member(command).await,
-        Command::Cluster(command) => session.cluster(*command).await,
-        Command::MoveLeader { id } => session.move_leader(*id).await,
-        Command::Defrag(args) => session.defrag(*args).await,
-        Command::Alarm(command) => session.alarm(*command).await,
-        Command::User(command) => session.user(command).await,
-        Command::Role(command) => session.role(command).await,
-        Command::Auth(command) => session.auth(*command).await,
-        Command::Completion { .. }
-        | Command::Version
-        | Command::Recover(_)
-        | Command::Bench(_)
-        | Command::Check(_)
-        | Command::Snapshot(_)
-        | Command::Migrate(_)
-        | Command::Repl => unreachable!("handled by dispatch"),
+        Action::Get(RevOrTime { args, time }) => {
+            let mut args = args.clone();
+            if let Some(time) = time {
+                args.range.rev = session.revision_at(*time).await?;
+            }
+            session.get(&args).await
+        }
+        Action::Put { args, ttl_s } => session.put(args, *ttl_s).await,
+        Action::Ls(args) => session.get(&args.get()).await,
+        Action::Del { args, dry_run: true } => session.preview_del(args).await,
+        Action::Del { args, dry_run: false } => session.del(args).await,
+        Action::Txn(args) => session.txn(*args).await,
+        Action::Compact { revision, physical } => {
+            session
+                .compact(session.revision_at(*revision).await?, *physical)
+                .await
+        }
+        Action::Status(args) => session.overview(*args).await,
+        Action::Top(args) => Box::pin(session.top(*args)).await,
+        Action::Endpoint(command) => endpoint(&session, *command).await,
+        Action::Watch(RevOrTime { args, time }) => {
+            let mut args = args.clone();
+            if let Some(time) = time {
+                args.rev = session.revision_at(*time).await? + 1;
+            }
+            session.watch(&args).await
+        }
+        Action::Lease(command) => session.lease(*command).await,
+        Action::Lock(args) => Box::pin(session.lock(args)).await,
+        Action::Elect(args) => Box::pin(session.elect(args)).await,
+        Action::Member(command) => session.member(command).await,
+        Action::Cluster(command) => session.cluster(*command).await,
+        Action::MoveLeader { id } => session.move_leader(*id).await,
+        Action::Defrag(args) => session.defrag(*args).await,
+        Action::Alarm(command) => session.alarm(*command).await,
+        Action::User(command) => session.user(command).await,
+        Action::Role(command) => session.role(command).await,
+        Action::Auth(command) => session.auth(*command).await,
+        Action::History(args) => Box::pin(session.history(args)).await,
+        Action::Rewrite(command) => Box::pin(session.rewrite_command(command)).await,
+        Action::Archive(command) => Box::pin(archive::run(global, command)).await,
+        Action::Standby(command) => Box::pin(session.standby_command(command)).await,
+        Action::Completion { .. }
+        | Action::Version
+        | Action::Recover(_)
+        | Action::Bench(_)
+        | Action::Check(_)
+        | Action::Snapshot(_)
+        | Action::Migrate(_)
+        | Action::Repl => unreachable!("handled by dispatch"),
+    }
+}
+
+async fn endpoint(session: &Session, command: EndpointAction) -> Outcome {
+    match command {
+        EndpointAction::Status(args) => session.status(args, WriteOut::Simple).await,
+        EndpointAction::Health(args) => session.health(args).await,
+        EndpointAction::HashKv { rev, endpoints } => {
+            session.hash_kv(endpoints, session.revision_at(rev).await?).await
+        }
     }
 }
 
 /// Rejects output formats that etcdctl does not support, with the same message, but before anything is sent.
-fn check_form(write_out: Option<WriteOut>, command: &Command) -> Result<(), Failure> {
+fn check_form(write_out: Option<WriteOut>, command: &Action) -> Result<(), Failure> {
     let name = match write_out {
         Some(WriteOut::Fields) if lacks_fields(command) => "fields",
         Some(WriteOut::Protobuf) if lacks_protobuf(command) => "protobuf",
@@ -166,23 +194,23 @@ fn check_form(write_out: Option<WriteOut>, command: &Command) -> Result<(), Fail
     ))
 }
 
-fn lacks_fields(command: &Command) -> bool {
+fn lacks_fields(command: &Action) -> bool {
     match command {
-        Command::Member(command) => !matches!(command, MemberCommand::List),
-        Command::User(UserCommand::Get { detail, .. }) => !detail,
-        Command::User(UserCommand::List)
-        | Command::Auth(AuthCommand::Status)
-        | Command::MoveLeader { .. } => true,
+        Action::Member(command) => !matches!(command, MemberCommand::List),
+        Action::User(UserCommand::Get { detail, .. }) => !detail,
+        Action::User(UserCommand::List) | Action::Auth(AuthCommand::Status) | Action::MoveLeader { .. } => {
+            true
+        }
         _ => false,
     }
 }
 
-fn lacks_protobuf(command: &Command) -> bool {
+fn lacks_protobuf(command: &Action) -> bool {
     matches!(
         command,
-        Command::Status(_)
-            | Command::Endpoint(_)
-            | Command::Lease(LeaseCommand::Revoke { .. })
-            | Command::Snapshot(SnapshotCommand::Status { .. })
+        Action::Status(_)
+            | Action::Endpoint(_)
+            | Action::Lease(LeaseCommand::Revoke { .. })
+            | Action::Snapshot(SnapshotCommand::Status { .. })
     )
 }

@@ -19,7 +19,7 @@ use kv_backup::BackupError;
 use super::{
     commands::Outcome,
     exit::{Exit, Failure},
-    global::GlobalArgs,
+    global::Global,
 };
 use restore::{RESTORE_HELP, Restore};
 pub(super) use save::{download, save_silently};
@@ -47,7 +47,7 @@ pub enum SnapshotCommand {
 }
 
 /// Runs one of the commands.
-pub(super) async fn run(global: &GlobalArgs, command: &SnapshotCommand) -> Outcome {
+pub(super) async fn run(global: &Global, command: &SnapshotCommand) -> Outcome {
     match command {
         SnapshotCommand::Save { file } => save::run(global, file).await,
         SnapshotCommand::Status { file } => status::run(global, file).await,

@@ -1,54 +1,68 @@
 //! Times in place of revisions.
-//!
-//! The arguments of commands have numbers for revisions, and programs construct them. So a time stays beside its command, and is
-//! replaced by its revision before the command runs.
 
-use clap::{Arg, ArgMatches};
+use std::fmt::Display;
+
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 use kv_client::When;
 
-use crate::{
-    Command, EndpointCommand,
-    commands::Session,
-    exit::Failure,
-    when_text::{parse, parse_or_zero},
-};
+use crate::{commands::Session, exit::Failure, when_text::parse_or_zero};
 
-/// What the help of an argument adds.
-const OR_TIME: &str = "; or a time, such as 10m (ago) or 2026-03-01T14:30:00Z";
+/// The help of an argument with a revision that also accepts a time.
+pub(crate) fn or_time(help: impl Display) -> String {
+    format!("{help}; or a time, such as 10m (ago) or 2026-03-01T14:30:00Z")
+}
 
-/// Lets the argument with the revision accept a time as well, if the command has one.
-pub(crate) fn accept_times(command: clap::Command) -> clap::Command {
-    // The number of a time is never used.
-    let number = |when| match when {
-        When::Revision(revision) => revision,
-        _ => 1,
-    };
-    let widen = move |arg: Arg, parse: fn(&str) -> Result<When, String>| {
-        let help = format!(
-            "{}{OR_TIME}",
-            arg.get_help().map(ToString::to_string).unwrap_or_default()
-        );
-        arg.value_parser(move |text: &str| parse(text).map(number))
-            .help(help)
-    };
-    match command.get_name() {
-        "get" => command.mut_arg("rev", |arg| widen(arg, parse_or_zero).visible_alias("at")),
-        "watch" | "hashkv" => command.mut_arg("rev", |arg| widen(arg, parse_or_zero)),
-        "compact" => command.mut_arg("revision", |arg| widen(arg, parse)),
-        "endpoint" => command.mut_subcommands(accept_times),
-        _ => command,
+/// Arguments whose `--rev` also accepts a time.
+///
+/// `get` and `watch` share their arguments with the lines of `txn` and `watch -i`, which accept only numbers. Other commands have a
+/// field of the type [`When`] instead.
+#[derive(Clone, Debug)]
+pub(crate) struct RevOrTime<A> {
+    pub(crate) args: A,
+    /// Takes the place of the revision in `args`, which is then 0.
+    pub(crate) time: Option<When>,
+}
+
+const REV: &str = "rev";
+
+impl<A: Args> Args for RevOrTime<A> {
+    fn augment_args(command: Command) -> Command {
+        accept_time(A::augment_args(command))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        accept_time(A::augment_args_for_update(command))
     }
 }
 
-/// The time that such a command was given.
-pub(crate) fn time_of(matches: &ArgMatches) -> Option<When> {
-    let raw = match matches.subcommand()? {
-        ("get" | "watch" | "hashkv", own) => own.get_raw("rev"),
-        ("compact", own) => own.get_raw("revision"),
-        ("endpoint", own) => return time_of(own),
-        _ => None,
+impl<A: FromArgMatches> FromArgMatches for RevOrTime<A> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        Ok(RevOrTime {
+            args: A::from_arg_matches(matches)?,
+            time: time_of(matches),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.time = time_of(matches);
+        self.args.update_from_arg_matches(matches)
+    }
+}
+
+fn accept_time(command: Command) -> Command {
+    let number = |when| match when {
+        When::Revision(revision) => revision,
+        _ => 0,
     };
-    let when = parse_or_zero(raw?.next_back()?.to_str()?).ok()?;
+    command.mut_arg(REV, |rev| {
+        let help = or_time(rev.get_help().cloned().unwrap_or_default());
+        rev.value_parser(move |text: &str| parse_or_zero(text).map(number))
+            .help(help)
+    })
+}
+
+fn time_of(matches: &ArgMatches) -> Option<When> {
+    let when = parse_or_zero(matches.get_raw(REV)?.next_back()?.to_str()?).ok()?;
     (!matches!(when, When::Revision(_))).then_some(when)
 }
 
@@ -65,18 +79,5 @@ impl Session {
                 Ok(revision)
             }
         }
-    }
-
-    /// The command with the revision of a time.
-    pub(crate) async fn at(&self, mut command: Command, time: When) -> Result<Command, Failure> {
-        let revision = self.revision_at(time).await?;
-        match &mut command {
-            Command::Get(args) => args.range.rev = revision,
-            Command::Watch(args) => args.rev = revision + 1,
-            Command::Compact(args) => args.revision = revision,
-            Command::Endpoint(EndpointCommand::HashKv { rev, .. }) => *rev = revision,
-            _ => unreachable!("only these commands accept a time"),
-        }
-        Ok(command)
     }
 }

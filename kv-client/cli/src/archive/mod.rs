@@ -18,7 +18,7 @@ use self::verify::Drill;
 use crate::{
     commands::Outcome,
     exit::{Exit, Failure},
-    global::{GlobalArgs, WriteOut},
+    global::{Global, WriteOut},
     output::{print, table},
     text::size,
 };
@@ -55,7 +55,7 @@ pub(crate) enum ArchiveCommand {
     },
 }
 
-pub(crate) async fn run(global: &GlobalArgs, command: &ArchiveCommand) -> Outcome {
+pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
     let (url, all, against_cluster, scratch, read) = match command {
         ArchiveCommand::List { url } => return list(global, url).await,
         ArchiveCommand::Verify {
@@ -92,7 +92,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: &ArchiveCommand) -> Outcom
     Ok(Exit::Ok)
 }
 
-async fn list(global: &GlobalArgs, url: &str) -> Outcome {
+async fn list(global: &Global, url: &str) -> Outcome {
     let (read, mut listed) = (ReadFlags::default(), Vec::new());
     let archive = read.open(url)?;
     let timelines = read.timelines(&archive).await?;

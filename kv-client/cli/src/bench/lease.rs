@@ -15,7 +15,7 @@ use super::args::LeaseBenchArgs;
 use super::load::{Latencies, Results, within};
 use super::report::{Sheet, row};
 use super::run::{PROGRESS_INTERVAL, bar, connect, verdict};
-use crate::{Exit, Failure, GlobalArgs, WriteOut, print};
+use crate::{Exit, Failure, Global, WriteOut, print};
 use kv_client::internals::Auth;
 use kv_client::internals::{Channel, Connection};
 
@@ -38,7 +38,7 @@ struct Shared {
     renewals: u64,
 }
 
-pub(super) async fn run(global: &GlobalArgs, args: &LeaseBenchArgs) -> Result<Exit, Failure> {
+pub(super) async fn run(global: &Global, args: &LeaseBenchArgs) -> Result<Exit, Failure> {
     let connections = connect(global, args.conns).await?;
     let shared = Arc::new(Shared {
         auth: Auth::new(global.config().credentials),

@@ -16,7 +16,7 @@ use super::load::{self, KeyOrder, Keys, Pace, Plan, Results, Values};
 use super::report::Report;
 use super::{lease, watch};
 use crate::unoptimized::BUILD_WARNING;
-use crate::{Consistency, Exit, Failure, GlobalArgs, Interrupts, WriteOut, print};
+use crate::{Consistency, Exit, Failure, Global, Interrupts, WriteOut, print};
 use kv_client::internals::Auth;
 use kv_client::internals::Endpoint;
 use kv_client::internals::{Connection, Dialer};
@@ -28,7 +28,7 @@ pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const FILL_CLIENTS: u32 = 128;
 
 /// Runs one load and prints its report.
-pub(crate) async fn run(global: &GlobalArgs, command: &BenchCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &Global, command: &BenchCommand) -> Result<Exit, Failure> {
     warn_if_unoptimized();
     let (name, args, consistency, write_percent) = match command {
         BenchCommand::Put(args) => ("put", args, Consistency::Linearizable, 100),
@@ -161,7 +161,7 @@ const DEMAND_VALUE_SIZE: usize = 1_024;
 const DEMAND_CONNECTIONS: u32 = 50;
 
 /// Runs a load, with progress on a terminal.
-pub(crate) async fn perform(global: &GlobalArgs, demand: &Demand) -> Result<Performance, Failure> {
+pub(crate) async fn perform(global: &Global, demand: &Demand) -> Result<Performance, Failure> {
     let keys = Keys::new(&demand.prefix, DEMAND_KEY_SIZE, DEMAND_KEYS)
         .ok_or_else(|| Failure::usage("the prefix is too long", "choose a shorter --prefix"))?;
     let connections = connect(global, demand.clients.min(DEMAND_CONNECTIONS)).await?;
@@ -200,7 +200,7 @@ fn keys(args: &BenchArgs) -> Result<Keys, Failure> {
 
 /// Opens all connections before the clock starts. Fails if one cannot be opened, because the load would not
 /// be the requested one.
-pub(super) async fn connect(global: &GlobalArgs, count: u32) -> Result<Vec<Arc<Connection>>, Failure> {
+pub(super) async fn connect(global: &Global, count: u32) -> Result<Vec<Arc<Connection>>, Failure> {
     let dialer = Dialer::new(&global.config())?;
     let mut connections = Vec::new();
     for text in global.endpoints.iter().cycle().take(count as usize) {
@@ -274,7 +274,7 @@ pub(super) fn bar(name: &'static str, total: Option<u64>) -> ProgressBar {
 }
 
 /// Deletes `count` keys that the load has written, starting with this number. Their prefix may also be that of real data.
-pub(super) async fn clean(global: &GlobalArgs, keys: &Keys, first: u64, count: u64) -> Result<(), Failure> {
+pub(super) async fn clean(global: &Global, keys: &Keys, first: u64, count: u64) -> Result<(), Failure> {
     let client = Client::new(global.config())?;
     for (key, range_end) in keys.ranges(first, count) {
         let request = DeleteRangeRequest {

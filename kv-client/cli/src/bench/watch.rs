@@ -17,7 +17,7 @@ use super::args::WatchBenchArgs;
 use super::load::{Keys, Latencies, Pace, Results};
 use super::report::{Sheet, row};
 use super::run::{PROGRESS_INTERVAL, bar, clean, verdict};
-use crate::{Exit, Failure, GlobalArgs, WriteOut, print};
+use crate::{Exit, Failure, Global, WriteOut, print};
 use kv_client::{Client, Config, Error, Watch, WatchItem, prefix_end};
 
 /// The length of the timestamp at the beginning of a value.
@@ -42,7 +42,7 @@ struct WatchBench {
     events: AtomicU64,
 }
 
-pub(super) async fn run(global: &GlobalArgs, args: &WatchBenchArgs) -> Result<Exit, Failure> {
+pub(super) async fn run(global: &Global, args: &WatchBenchArgs) -> Result<Exit, Failure> {
     let keys = Keys::new(&args.prefix, args.prefix.len() + DIGITS, args.key_count)
         .ok_or_else(|| Failure::usage("too many keys", "make --key-count smaller"))?;
     let clients = clients(global, args.conns)?;
@@ -102,7 +102,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &WatchBenchArgs) -> Result<Ex
 }
 
 /// Creates one client per connection. Each starts with another endpoint.
-pub(super) fn clients(global: &GlobalArgs, count: u32) -> Result<Vec<Client>, Failure> {
+pub(super) fn clients(global: &Global, count: u32) -> Result<Vec<Client>, Failure> {
     let config = global.config();
     let client = |number: usize| {
         let mut endpoints = config.endpoints.clone();

@@ -14,7 +14,7 @@ use kv_proto::etcdserverpb::{
 use kv_proto::mvccpb::{Event, event::EventType};
 
 use super::is_compacted;
-use crate::{Exit, Failure, GlobalArgs, snapshot};
+use crate::{Exit, Failure, Global, snapshot};
 
 /// Leases whose TTLs are requested at the same time.
 const LEASES_MAX: usize = 64;
@@ -31,7 +31,7 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) async fn connect(
-        global: &GlobalArgs,
+        global: &Global,
         from: &[String],
         user: Option<&str>,
     ) -> Result<Source, Failure> {

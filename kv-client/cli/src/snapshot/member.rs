@@ -34,7 +34,7 @@ impl MemberFlags {
         self.name.as_deref().unwrap_or(DEFAULT_NAME)
     }
 
-    /// Whether flags are given that mean nothing without `--initial-cluster`. Earlier releases accepted that, so it is no error.
+    /// Whether flags are given that mean nothing without `--initial-cluster`. Release 0.1.1 accepted that, so it is no error.
     pub(super) fn lack_list(&self) -> bool {
         let others = [
             &self.name,

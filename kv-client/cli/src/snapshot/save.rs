@@ -11,9 +11,9 @@ use kv_process::{errln, private};
 
 use super::status::{Checked, check, show};
 use super::{beside, progress, put_in_place, remote, unreadable, unwritable};
-use crate::{commands::Outcome, exit::Failure, global::GlobalArgs};
+use crate::{commands::Outcome, exit::Failure, global::Global};
 
-pub(super) async fn run(global: &GlobalArgs, file: &Path) -> Outcome {
+pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
     let client = Client::new(global.config())?;
     let endpoint = global.endpoints.first().map_or("", String::as_str);
     let checked = match remote::url_of(file) {

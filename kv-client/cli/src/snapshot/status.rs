@@ -21,7 +21,7 @@ use crate::{
     commands::Outcome,
     exit::{Exit, Failure},
     fields::Fields,
-    global::{GlobalArgs, WriteOut},
+    global::{Global, WriteOut},
     output::{print, table},
     text::size,
 };
@@ -41,7 +41,7 @@ pub(super) struct Checked {
     not_for_etcd: Vec<String>,
 }
 
-pub(super) async fn run(global: &GlobalArgs, file: &Path) -> Outcome {
+pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
     let read = ReadFlags {
         identity: std::env::var_os("QUORATE_IDENTITY")
             .filter(|file| !file.is_empty())
@@ -114,7 +114,7 @@ pub(super) fn check(mut file: File, progress: &ProgressBar) -> Result<Checked, B
     }
 }
 
-pub(super) fn show(global: &GlobalArgs, checked: &Checked) -> Outcome {
+pub(super) fn show(global: &Global, checked: &Checked) -> Outcome {
     let Checked {
         hash,
         revision,

@@ -22,10 +22,10 @@ use self::{args::Phase, pods::Pods, reads::Reader, watchers::Watchers, writes::W
 use super::load::{Latencies, Pace, Results};
 use super::report::{Row, Sheet, row};
 use super::run::{PROGRESS_INTERVAL, bar, connect, verdict, warn_if_unoptimized};
-use crate::{Exit, Failure, GlobalArgs, Interrupts, WriteOut, print};
+use crate::{Exit, Failure, Global, Interrupts, WriteOut, print};
 
 /// Runs the phases, and prints the results of each when it ends.
-pub(crate) async fn run(global: &GlobalArgs, args: &KubeArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(global: &Global, args: &KubeArgs) -> Result<Exit, Failure> {
     if args.existing > args.pods {
         return Err(Failure::new(
             Exit::Usage,
@@ -60,7 +60,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: &KubeArgs) -> Result<Exit, Fa
 }
 
 struct Load<'a> {
-    global: &'a GlobalArgs,
+    global: &'a Global,
     args: &'a KubeArgs,
     pods: Arc<Pods>,
     client: &'a Client,

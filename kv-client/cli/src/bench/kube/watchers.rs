@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::args::KubeArgs;
 use crate::bench::load::Results;
 use crate::bench::watch::{SILENCE_MAX, clients, open};
-use crate::{Failure, GlobalArgs};
+use crate::{Failure, Global};
 
 pub(super) struct Watchers {
     tasks: JoinSet<Followed>,
@@ -27,7 +27,7 @@ struct Followed {
 
 impl Watchers {
     /// Opens the watches, each on a connection of its own.
-    pub(super) async fn start(global: &GlobalArgs, args: &KubeArgs) -> Result<Watchers, Failure> {
+    pub(super) async fn start(global: &Global, args: &KubeArgs) -> Result<Watchers, Failure> {
         let request = WatchCreateRequest {
             key: args.prefix.clone().into(),
             range_end: prefix_end(args.prefix.as_bytes()),

@@ -1,0 +1,176 @@
+//! The released ways to parse and run commands. They convert into [`Cli`], and nothing else in the crate uses them.
+//!
+//! A new command needs nothing here. A new flag of a released command, or a global one, does not compile until it is given the value that
+//! it has when it is omitted. With any other value, the command line is [`CommandLine::Other`], so that no flag is ever dropped.
+
+#[cfg(test)]
+mod tests;
+mod types;
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::{CommandFactory, FromArgMatches};
+use futures::future::LocalBoxFuture;
+use kv_client::{Client, Error, When};
+
+pub use self::types::{Args, Command, CommandLine, CompactArgs, EndpointCommand, OtherCommand};
+use crate::args::{Action, BenchAction, Cli, EndpointAction};
+use crate::exit::Exit;
+use crate::global::{Global, GlobalArgs};
+use crate::help::named;
+use crate::parse::matches;
+use crate::when::RevOrTime;
+
+/// Converts between [`Command`] and [`Action`]. Each side of a row is both a pattern and an expression, so the directions cannot disagree.
+macro_rules! equivalents {
+    ($([$($command:tt)+] = [$($action:tt)+])+) => {
+        fn action_of(command: Command) -> Action {
+            match command {
+                $(Command::$($command)+ => Action::$($action)+,)+
+            }
+        }
+
+        fn command_of(action: Action) -> Option<Command> {
+            match action {
+                $(Action::$($action)+ => Some(Command::$($command)+),)+
+                _ => None,
+            }
+        }
+    };
+}
+
+equivalents! {
+    [Get(args)] = [Get(RevOrTime { args, time: None })]
+    [Put(args)] = [Put { args, ttl_s: None }]
+    [Ls(args)] = [Ls(args)]
+    [Del(args)] = [Del { args, dry_run: false }]
+    [Txn(args)] = [Txn(args)]
+    [Compact(CompactArgs { revision, physical })]
+        = [Compact { revision: When::Revision(revision), physical }]
+    [Status(args)] = [Status(args)]
+    [Top(args)] = [Top(args)]
+    [Endpoint(EndpointCommand::Status(args))] = [Endpoint(EndpointAction::Status(args))]
+    [Endpoint(EndpointCommand::Health(args))] = [Endpoint(EndpointAction::Health(args))]
+    [Endpoint(EndpointCommand::HashKv { rev, endpoints })]
+        = [Endpoint(EndpointAction::HashKv { rev: When::Revision(rev), endpoints })]
+    [Watch(args)] = [Watch(RevOrTime { args, time: None })]
+    [Lease(command)] = [Lease(command)]
+    [Lock(args)] = [Lock(args)]
+    [Elect(args)] = [Elect(args)]
+    [Member(command)] = [Member(command)]
+    [Cluster(command)] = [Cluster(command)]
+    [MoveLeader { id }] = [MoveLeader { id }]
+    [Defrag(args)] = [Defrag(args)]
+    [Alarm(command)] = [Alarm(command)]
+    [User(command)] = [User(command)]
+    [Role(command)] = [Role(command)]
+    [Auth(command)] = [Auth(command)]
+    [Check(command)] = [Check(command)]
+    [Repl] = [Repl]
+    [Snapshot(command)] = [Snapshot(command)]
+    [Migrate(args)] = [Migrate(args)]
+    [Recover(args)] = [Recover(args)]
+    [Bench(command)] = [Bench(BenchAction::Basic(command))]
+    [Version] = [Version]
+    [Completion { shell }] = [Completion { shell }]
+}
+
+fn global_of(released: GlobalArgs) -> Global {
+    Global { released }
+}
+
+/// The command line in public fields, if those can express all of it.
+fn with_public_fields(cli: Cli) -> Option<CommandLine> {
+    let Global { released: global } = cli.global;
+    let command = match cli.action {
+        Some(Action::Bench(BenchAction::Kube(args))) => return Some(CommandLine::BenchKube(global, args)),
+        Some(action) => Some(command_of(action)?),
+        None => None,
+    };
+    Some(CommandLine::Args(Args { global, command }))
+}
+
+impl CommandLine {
+    /// The same as [`command`], with all commands and flags.
+    #[must_use]
+    pub fn command(program: &str) -> clap::Command {
+        Cli::parser(program)
+    }
+
+    /// The same as [`parse()`], with all commands.
+    ///
+    /// # Errors
+    /// If the command line is invalid, or asks for help.
+    pub fn parse(program: &str, arguments: &[OsString]) -> Result<CommandLine, clap::Error> {
+        let cli = Cli::read(program, env!("CARGO_PKG_VERSION"), arguments)?;
+        Ok(with_public_fields(cli.clone())
+            .unwrap_or_else(|| CommandLine::Other(cli.global.released.clone(), OtherCommand(cli))))
+    }
+
+    /// The same as [`run()`], for all commands.
+    pub fn run(self) -> LocalBoxFuture<'static, ExitCode> {
+        self.into_cli().run()
+    }
+
+    fn into_cli(self) -> Cli {
+        match self {
+            CommandLine::Args(Args { global, command }) => Cli {
+                global: global_of(global),
+                action: command.map(action_of),
+            },
+            CommandLine::BenchKube(global, args) => Cli {
+                global: global_of(global),
+                action: Some(Action::Bench(BenchAction::Kube(args))),
+            },
+            CommandLine::Other(global, OtherCommand(mut cli)) => {
+                // The caller may have changed them.
+                cli.global.released = global;
+                cli
+            }
+        }
+    }
+}
+
+/// The parser of [`Args`] under a program's name, with the full help for every command. As with etcdctl,
+/// empty environment variables are ignored.
+///
+/// It has no flags that `Args` would drop, or `del --dry-run` would delete.
+#[must_use]
+pub fn command(program: &str) -> clap::Command {
+    named(Args::command(), program)
+}
+
+/// Parses `arguments`, the first of which is the program. `program` is its name in help texts.
+///
+/// As with etcdutl, the flags of `snapshot restore` can come before these words; Kubernetes' guide puts `--data-dir` there.
+///
+/// # Errors
+/// If the command line is invalid, or asks for help.
+pub fn parse(program: &str, arguments: &[OsString]) -> Result<Args, clap::Error> {
+    Args::from_arg_matches(&matches(&command(program), arguments)?)
+}
+
+/// Runs a command. Its response goes to standard output, errors go to standard error.
+///
+/// Requires a multi-threaded tokio runtime with I/O and time; `bench` uses all of its threads.
+pub fn run(args: Args) -> LocalBoxFuture<'static, ExitCode> {
+    CommandLine::Args(args).run()
+}
+
+/// The client that the flags describe. Prompts for a missing password.
+///
+/// # Errors
+/// The exit code. The reason has been printed.
+pub fn client(global: &mut GlobalArgs) -> Result<Client, Exit> {
+    let mut all = global_of(global.clone());
+    let client = all.client();
+    // The caller keeps the password that was typed.
+    *global = all.released;
+    client
+}
+
+/// Prints an error with a hint, and returns its exit code.
+pub fn report(global: &GlobalArgs, error: Error) -> Exit {
+    global_of(global.clone()).report(error)
+}

@@ -1,0 +1,84 @@
+use std::collections::BTreeSet;
+
+use super::*;
+
+/// What [`Args`] can express, with every one of its commands.
+const RELEASED: &str = "\
+    get k --rev 7 --prefix; put k v --lease 1f; ls p; del a z --prev-kv; txn -i; compact 5 --physical; status --cluster; top; \
+    endpoint status; endpoint health --cluster; endpoint hashkv; endpoint hashkv --rev 3; watch k --rev 2 -- true; lease grant 5; \
+    lock l; elect e v; member list; cluster autopilot; move-leader 1f; defrag; alarm list; user list; role list; auth status; \
+    check perf; repl; snapshot save f; migrate --from a:1; recover x; bench put; version; completion bash";
+
+const ADDED: &str = "\
+    del a --dry-run; put a b --ttl 5s; get k --at 10m; watch k --rev 10m; compact 1h; endpoint hashkv --rev 1h; history k; undo 3; \
+    archive list folder; standby promote";
+
+fn words(line: &str) -> Vec<OsString> {
+    let line = format!("q --endpoints a:1 -w json {line}");
+    line.split_whitespace().map(OsString::from).collect()
+}
+
+#[track_caller]
+fn assert_runs_as(released: CommandLine, line: &str) {
+    let own = Cli::read("q", "1", &words(line)).unwrap();
+    assert_eq!(format!("{:?}", released.into_cli()), format!("{own:?}"));
+}
+
+#[test]
+fn released_commands_are_the_same_through_every_parser() {
+    for line in RELEASED
+        .split("; ")
+        .chain(["", "--data-dir d snapshot restore f"])
+    {
+        let args = CommandLine::Args(parse("q", &words(line)).expect(line));
+        let parsed = CommandLine::parse("q", &words(line)).unwrap();
+        assert_eq!(format!("{parsed:?}"), format!("{args:?}"));
+        assert_runs_as(args, line);
+    }
+    let tried: BTreeSet<_> = RELEASED
+        .split("; ")
+        .filter_map(|line| line.split(' ').next())
+        .collect();
+    assert_eq!(
+        tried,
+        command("q")
+            .get_subcommands()
+            .map(clap::Command::get_name)
+            .collect()
+    );
+}
+
+#[test]
+fn args_never_drop_a_flag_that_they_cannot_hold() {
+    for line in ADDED.split("; ") {
+        assert!(parse("q", &words(line)).is_err(), "{line}");
+        let parsed = CommandLine::parse("q", &words(line)).expect(line);
+        assert!(matches!(parsed, CommandLine::Other(..)), "{line}");
+        assert_runs_as(parsed, line);
+    }
+}
+
+#[test]
+fn bench_kube_keeps_its_variant() {
+    let parsed = CommandLine::parse("q", &words("bench kube")).unwrap();
+    assert!(matches!(parsed, CommandLine::BenchKube(..)));
+    assert_runs_as(parsed, "bench kube");
+}
+
+#[test]
+fn global_flags_can_be_changed_after_parsing() {
+    let Ok(CommandLine::Other(mut global, other)) = CommandLine::parse("q", &words("undo 3")) else {
+        panic!("Args has no undo");
+    };
+    global.user = Some("alice".to_owned());
+    assert_runs_as(CommandLine::Other(global, other), "undo 3 --user alice");
+}
+
+#[tokio::test]
+async fn released_functions_return_the_exit_codes() {
+    let mut args = parse("q", &words("get k --print-value-only")).unwrap();
+    assert_eq!(run(args.clone()).await, Exit::Usage.into());
+    assert!(client(&mut args.global).is_ok());
+    args.global.endpoints = vec!["a:port".to_owned()];
+    assert_eq!(client(&mut args.global).err(), Some(Exit::Usage));
+}

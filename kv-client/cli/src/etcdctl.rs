@@ -1,0 +1,31 @@
+//! The client, when it is called as `etcdctl`. Probes and scripts that were written for etcd then get etcdctl's exit codes,
+//! and lines where we would print a table.
+
+use std::process::ExitCode;
+
+use crate::args::{Action, Cli};
+use crate::when::RevOrTime;
+use crate::{Exit, LeaseCommand, MemberCommand, SnapshotCommand, WriteOut};
+
+impl Cli {
+    /// Like [`Cli::run`], as etcdctl would.
+    pub async fn run_as_etcdctl(mut self) -> ExitCode {
+        if let Some(Action::Member(MemberCommand::List) | Action::Snapshot(SnapshotCommand::Status { .. })) =
+            self.action
+        {
+            self.global.released.write_out.get_or_insert(WriteOut::Simple);
+        }
+        // For etcdctl, these are answers. `etcdctl get KEY` is a common probe, although the key does not exist.
+        let no_failure = match self.action {
+            Some(
+                Action::Get(RevOrTime { time: None, .. }) | Action::Lease(LeaseCommand::TimeToLive { .. }),
+            ) => Exit::NotFound,
+            Some(Action::Txn(_)) => Exit::CompareFailed,
+            _ => Exit::Ok,
+        };
+        match self.run().await {
+            code if code == no_failure.into() => ExitCode::SUCCESS,
+            code => code,
+        }
+    }
+}
