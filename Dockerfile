@@ -20,6 +20,8 @@ ARG PREBUILT=
 LABEL quorate-builder=${PREBUILT:-source}
 WORKDIR /build
 COPY . .
+# For `quorate --version`, since the context has no .git: --build-arg QUORATE_COMMIT=$(git rev-parse HEAD)
+ARG QUORATE_COMMIT=
 RUN mkdir -p /out/data \
     && if [ -n "$PREBUILT" ]; then cp "$PREBUILT" /out/quorate; \
        else cargo build --release --locked --bin quorate && cp target/release/quorate /out/quorate; fi \

@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::{Arg, Command, CommandFactory, Parser, Subcommand};
+use kv_cli::internals::Cli;
 use kv_node::cli::like_etcd;
 use kv_process::{errln, outln, settings};
 use loadbalancer::commands;
@@ -16,7 +17,7 @@ use crate::{
     certs, health,
     services::{self, WithClient},
     usage::{self, Usage},
-    variables,
+    variables, version,
 };
 
 /// The name of this program in help texts.
@@ -30,7 +31,7 @@ const CLIENT_COMMANDS_FROM: usize = 100;
 
 /// Replicated, strongly consistent key-value store that any etcd v3 client can use.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, arg_required_else_help = true)]
+#[command(name = "quorate", version = version::text(), arg_required_else_help = true)]
 struct Own {
     #[command(subcommand)]
     command: OwnCommand,
@@ -49,7 +50,7 @@ pub(crate) enum OwnCommand {
     /// Create a new cluster from the data of a cluster that lost its quorum
     Recover(kv_node::recover::Args),
     /// Run the load balancer
-    Balancer(Server<loadbalancer::cli::Flags>),
+    Balancer(Server<loadbalancer::internals::AllFlags>),
     /// Run any HTTP or gRPC server, and announce it to the balancers
     #[command(after_help = services::ANNOUNCE_HELP, mut_arg("write_out", |flag| flag.hide(true)))]
     Announce(Server<WithClient<commands::announce::Args>>),
@@ -110,7 +111,7 @@ fn arguments() -> Vec<OsString> {
 
 /// Whether this program was called through a link named `etcdctl`.
 pub(crate) fn is_etcdctl() -> bool {
-    is_called(&arguments(), crate::etcdctl::NAME)
+    is_called(&arguments(), "etcdctl")
 }
 
 fn is_called(arguments: &[OsString], name: &str) -> bool {
@@ -125,12 +126,16 @@ pub(crate) enum Invocation {
     /// One of our own commands, and warnings about its command line, for the log.
     Own(Box<OwnCommand>, Vec<String>),
     /// One of the client's commands.
-    Client(Box<kv_cli::CommandLine>),
+    Client(Box<Cli>),
 }
 
 /// Parses this process's arguments. Prints help and errors, and then exits.
 pub(crate) fn parse() -> Invocation {
     let mut arguments = arguments();
+    if let Some(link) = link_asked_for_version(&arguments) {
+        outln!("{link} {}", version::text());
+        std::process::exit(0);
+    }
     let is_client = is_called(&arguments, CLIENT);
     if !is_client {
         put_command_first(&mut arguments);
@@ -140,7 +145,8 @@ pub(crate) fn parse() -> Invocation {
         let command = parse_own(&arguments, &mut warnings);
         return Invocation::Own(Box::new(command), warnings);
     }
-    match kv_cli::CommandLine::parse(if is_client { CLIENT } else { PROGRAM }, &arguments) {
+    let program = if is_client { CLIENT } else { PROGRAM };
+    match Cli::read(program, &version::text(), &arguments) {
         Ok(line) => Invocation::Client(Box::new(line)),
         // Unknown words are compared with all commands, so that the hint names the most similar one.
         Err(error) if error.kind() == clap::error::ErrorKind::InvalidSubcommand && !is_client => {
@@ -153,12 +159,19 @@ pub(crate) fn parse() -> Invocation {
     }
 }
 
+/// The name of the link, if it is asked for its version. Its subcommand has no such flag, except for a node, which answers like etcd.
+fn link_asked_for_version(arguments: &[OsString]) -> Option<&'static str> {
+    let (name, command) = LINKS.into_iter().find(|(name, _)| is_called(arguments, name))?;
+    let flag = arguments.get(2)?;
+    (command != NODE && (flag == "--version" || flag == "-V")).then_some(name)
+}
+
 /// Moves a command of [`WITH_CLIENT_FLAGS`] to the front. As with the client's commands, these flags can come before it.
 fn put_command_first(arguments: &mut [OsString]) {
     let is_command = |at: &usize| {
         WITH_CLIENT_FLAGS.iter().any(|name| arguments[*at] == *name)
             // The word could also be a value, or a key.
-            && kv_cli::CommandLine::command(PROGRAM)
+            && Cli::parser(PROGRAM)
                 .try_get_matches_from(&arguments[..*at])
                 .is_ok_and(|before| before.subcommand().is_none())
     };
@@ -184,6 +197,9 @@ fn node_arguments(arguments: &[OsString], warnings: &mut Vec<String>) -> anyhow:
         .any(|word| word == "--version" || word == "-version")
     {
         outln!("{}", like_etcd::version().trim_end());
+        if let Some(commit) = version::COMMIT {
+            outln!("Git SHA: {commit}");
+        }
         std::process::exit(0);
     }
     variables::check_those_of_etcd(&command(), warnings)?;
@@ -213,7 +229,7 @@ fn parse_own(arguments: &[OsString], warnings: &mut Vec<String>) -> OwnCommand {
         },
         false => arguments.to_vec(),
     };
-    // A node needs its name as it is written, to find the directory that an earlier release has named after it.
+    // A node needs its name as it is written, to find the directory that a release before 0.1.2 has named after it.
     let is_setting = |arg: &Arg| !(is_node && arg.get_id() == "name");
     // Parses with all commands, so that the help contains the client's. Only ours can get here.
     let matches = match settings::matches(whole(), &arguments, is_setting, &mut |warning| {
@@ -241,7 +257,7 @@ pub(crate) fn command() -> Command {
 
 /// Our command with the client's subcommands, each of which has the client's global options.
 pub(crate) fn whole() -> Command {
-    let client = kv_cli::CommandLine::command(PROGRAM);
+    let client = Cli::parser(PROGRAM);
     let own = kv_cli::without_empty_variables(Own::command());
     let about_client =
         |text: &str| format!("For the client's commands, such as get, put and status:\n\n{text}");
@@ -294,13 +310,10 @@ mod tests {
 
     #[test]
     fn the_help_lists_every_command_once_in_a_group() {
-        let client = kv_cli::CommandLine::parse(CLIENT, &[CLIENT.into(), "--help".into()]);
+        let client = Cli::read(CLIENT, "1", &[CLIENT.into(), "--help".into()]);
         for (mut command, help) in [
             (whole(), whole().render_help().to_string()),
-            (
-                kv_cli::CommandLine::command(CLIENT),
-                client.unwrap_err().to_string(),
-            ),
+            (Cli::parser(CLIENT), client.unwrap_err().to_string()),
         ] {
             let (_, groups) = help.split_once("Usage:").unwrap();
             let (groups, _) = groups.split_once("Options:").unwrap();
@@ -350,6 +363,15 @@ mod tests {
         ] {
             assert_eq!(moved(line), line);
         }
+    }
+
+    #[test]
+    fn links_to_servers_have_a_version() {
+        let asked = |words: [&str; 3]| link_asked_for_version(&words.map(OsString::from));
+        assert_eq!(asked(["/bin/webapp", "web", "--version"]), Some("webapp"));
+        assert_eq!(asked(["loadbalancer", "balancer", "-V"]), Some("loadbalancer"));
+        assert_eq!(asked(["loadbalancer", "balancer", "-h"]), None);
+        assert_eq!(asked(["etcd", "node", "--version"]), None);
     }
 
     #[test]

@@ -10,7 +10,6 @@ mod certs;
 mod cli;
 #[cfg(feature = "demo")]
 mod demo;
-mod etcdctl;
 mod health;
 mod http_get;
 mod logging;
@@ -19,6 +18,7 @@ mod reference;
 mod services;
 mod usage;
 mod variables;
+mod version;
 
 use std::{convert::identity, process::ExitCode};
 
@@ -68,9 +68,10 @@ async fn execute(invocation: Invocation) -> anyhow::Result<ExitCode> {
     match invocation {
         Invocation::Client(line) => {
             log(kv_process::log_filter_of_env(LevelFilter::ERROR));
-            Ok(match *line {
-                kv_cli::CommandLine::Args(args) if cli::is_etcdctl() => etcdctl::run(args).await,
-                line => line.run().await,
+            Ok(if cli::is_etcdctl() {
+                line.run_as_etcdctl().await
+            } else {
+                line.run().await
             })
         }
         Invocation::Own(command, warnings) => Box::pin(run(*command, warnings)).await,

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
-use kv_cli::{GlobalArgs, WriteOut, extension};
+use kv_cli::{WriteOut, extension, internals::Global};
 use kv_process::{errln, output::print, plain};
 use loadbalancer::commands::announce::{self, Announcer, Failure};
 use loadbalancer::commands::services::{self, KEYS_MAX, Listing, Problem, Service};
@@ -34,20 +34,20 @@ pub(crate) struct WithClient<A: clap::Args> {
     #[command(flatten)]
     args: A,
     #[command(flatten)]
-    global: GlobalArgs,
+    global: Global,
 }
 
 pub(crate) async fn announce(
     WithClient { args, mut global }: WithClient<announce::Args>,
 ) -> anyhow::Result<ExitCode> {
     let announcer = Announcer::new(args).map_err(|error| Usage(error.into()))?;
-    let client = match extension::client(&mut global) {
+    let client = match global.client() {
         Ok(client) => client,
         Err(exit) => return Ok(exit.into()),
     };
     match Box::pin(announcer.run(client)).await {
         Ok(code) => Ok(code.into()),
-        Err(Failure::Refused(error)) => Ok(extension::report(&global, error).into()),
+        Err(Failure::Refused(error)) => Ok(global.report(error).into()),
         Err(failure) => Err(failure.into()),
     }
 }
@@ -57,13 +57,13 @@ pub(crate) async fn list(WithClient { args, mut global }: WithClient<ProbeArgs>)
         return Err(Usage(anyhow!("--write-out: this command supports table and json")).into());
     }
     let probe = Probe::new(args).map_err(|error| Usage(error.into()))?;
-    let client = match extension::client(&mut global) {
+    let client = match global.client() {
         Ok(client) => client,
         Err(exit) => return Ok(exit.into()),
     };
     let listing = match Box::pin(services::list(&client, &probe)).await {
         Ok(listing) => listing,
-        Err(error) => return Ok(extension::report(&global, error).into()),
+        Err(error) => return Ok(global.report(error).into()),
     };
     let text = match global.write_out {
         Some(WriteOut::Json) => plain::json(&serde_json::to_string(&listing)?) + "\n",

@@ -5,8 +5,13 @@ use clap::Command;
 use kv_node::cli::like_etcd;
 use kv_process::{child::EXIT_WITH_PARENT, settings};
 
-/// Our variables that belong to no flag.
-const WITHOUT_FLAG: [&str; 3] = [EXIT_WITH_PARENT, "QUORATE_READ_MEMORY_BYTES", "QUORATE_BACKUP"];
+/// Our variables that belong to no flag. The last one is for the build, whose environment `cargo run` passes on.
+const WITHOUT_FLAG: [&str; 4] = [
+    EXIT_WITH_PARENT,
+    "QUORATE_READ_MEMORY_BYTES",
+    "QUORATE_BACKUP",
+    "QUORATE_COMMIT",
+];
 
 /// A warning about `QUORATE_…` variables that no subcommand of `whole` reads, if `running` has such variables. Those of other
 /// subcommands are in order, because programs can share an env file.

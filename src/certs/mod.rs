@@ -502,7 +502,7 @@ mod tests {
         let programs = [
             (kv_node::cli::Args::augment_args(Command::new("node")), NODE),
             (
-                loadbalancer::cli::Flags::augment_args(Command::new("balancer")),
+                loadbalancer::internals::AllFlags::augment_args(Command::new("balancer")),
                 BALANCER,
             ),
             (webapp::cli::Args::augment_args(Command::new("web")), WEB),

@@ -48,7 +48,7 @@ impl DataDir {
             .with_context(|| format!("cannot find {}", path.display()))?;
         let lock = lock(&path)?;
         check_shape(&path, shape)?;
-        // Earlier releases left it readable by others.
+        // Release 0.1.0 left it readable by others.
         if let Err(error) = private::shut(&path, is_own) {
             errln!("other users of this machine can read {}: {error}", path.display());
         }

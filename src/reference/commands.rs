@@ -11,7 +11,7 @@ A node also accepts `--config-file` and [etcd's other flags](etcd-flags.md). See
 [accepted forms of values](input.md).";
 
 pub(super) fn page(tree: &Command) -> String {
-    let mut client = kv_cli::CommandLine::command("quorate");
+    let mut client = kv_cli::internals::Cli::parser("quorate");
     client.build();
     let shared: Vec<_> = documented(&client).filter(|arg| arg.is_global_set()).collect();
     let mut parts = vec![

@@ -365,7 +365,8 @@ fn build(image: &str, dockerfile: &str, binaries: &[&str]) {
         });
     }
     let version = docker(&["run", "--rm", image, "kv-client", "--version"]);
-    assert_eq!(version, concat!("kv-client ", env!("CARGO_PKG_VERSION")));
+    let without_commit = version.split(" (").next().unwrap();
+    assert_eq!(without_commit, concat!("kv-client ", env!("CARGO_PKG_VERSION")));
     has_ca_certificates(image);
 }
 

@@ -1,0 +1,20 @@
+//! What `--version` prints.
+
+// Part of `build.rs`, whose own tests cargo would not run.
+#[cfg(test)]
+mod commit;
+
+/// The commit that this program was built from, if `build.rs` knew it.
+pub(crate) const COMMIT: Option<&str> = match env!("BUILT_FROM_COMMIT") {
+    commit if !commit.is_empty() => Some(commit),
+    _ => None,
+};
+
+/// Such as `0.1.3 (1a2b3c4d5e6f)`, or only the number.
+pub(crate) fn text() -> String {
+    let number = env!("CARGO_PKG_VERSION");
+    match COMMIT {
+        Some(commit) => format!("{number} ({commit})"),
+        None => number.to_owned(),
+    }
+}
