@@ -63,6 +63,7 @@ mod keys_only;
 mod lease;
 mod lease_table;
 mod level;
+mod log_command;
 mod metadata;
 mod nesting;
 mod permissions;
@@ -114,3 +115,9 @@ pub use survey::KeyWrite;
 pub use sweep::Swept;
 pub use validate::Limits;
 pub use values::Values;
+
+/// For the other crates of Quorate. It changes without notice.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::log_command::LogCommand;
+}

@@ -4,20 +4,19 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::{
-    Authorship, Command, Effects, KeyValue, MetadataStep, Origin, Outcome, Position, Record, Revision, Values,
+    Authorship, Command, Effects, KeyValue, MetadataStep, Outcome, Position, Record, Revision, Values,
+    internals::LogCommand,
 };
 
 use crate::{
     AppliedPoint,
     engine::EngineError,
     error::StoreFault,
+    internals::LogEntry,
     live::{Live, Missing},
     prefetch::prefetch,
     queue::{Change, Item, Records},
 };
-
-/// A log index and its command; `None` for Raft's own entries.
-pub type Entry = (u64, Option<Command>);
 
 /// The effects of applied entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,35 +52,15 @@ impl Values for CurrentValues<'_> {
     }
 }
 
-/// Where the authors of an entry's revisions come from.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Provenance<'a> {
-    /// From [`Command::origin`]. Without one, they are unknown.
-    InCommand,
-    /// From this origin, which was taken out of a command that only writes keys.
-    Sent(Origin<'a>),
-    /// A standby has copied them with the records.
-    Copied(Vec<Authorship>),
-}
-
-impl<'a> Provenance<'a> {
-    /// The origin of the command that it belongs to.
-    pub fn origin(&self, command: &'a Command) -> Option<Origin<'a>> {
-        match self {
-            Provenance::Sent(origin) => Some(*origin),
-            Provenance::InCommand | Provenance::Copied(_) => command.origin(),
-        }
-    }
+/// The [`Command`]s in entries.
+pub(crate) fn commands<'a>(entries: &'a [LogEntry<'a>]) -> impl Iterator<Item = &'a Command> + Clone {
+    entries
+        .iter()
+        .filter_map(|(_, logged)| logged.as_ref()?.command())
 }
 
 /// Applies entries to a generation. No other thread may do so at the same time.
-pub(crate) fn apply(
-    live: &Live,
-    entries: &[Entry],
-    provenances: &[Provenance<'_>],
-    raft: Bytes,
-) -> Result<Applied, StoreFault> {
+pub(crate) fn apply(live: &Live, entries: &[LogEntry<'_>], raft: Bytes) -> Result<Applied, StoreFault> {
     let Some(&(last, _)) = entries.last() else {
         return Ok(Applied {
             outcomes: Vec::new(),
@@ -90,16 +69,17 @@ pub(crate) fn apply(
     };
     assert_contiguous(live, entries);
     live.admit()?;
-    let commands = || entries.iter().filter_map(|(_, command)| command.as_ref());
-    let fetched = prefetch(live, commands()).map_err(|fault| live.note(fault))?;
+    let fetched = prefetch(live, commands(entries)).map_err(|fault| live.note(fault))?;
 
     // `effects` has those of one command at a time, and keeps its memory.
     let (mut written, mut effects) = (Effects::default(), Effects::default());
     let (mut outcomes, mut authors) = (Vec::with_capacity(entries.len()), Vec::new());
     let mut core = live.core.write();
-    for (place, &(index, ref command)) in entries.iter().enumerate() {
-        let Some(command) = command else { continue };
-        let provenance = provenances.get(place).unwrap_or(&Provenance::InCommand);
+    for &(index, ref logged) in entries {
+        let Some(logged) = logged else { continue };
+        let (LogCommand::Plain(command)
+        | LogCommand::Write { command, .. }
+        | LogCommand::Copy { command, .. }) = logged;
         let values = CurrentValues {
             live,
             fetched: &fetched,
@@ -109,10 +89,10 @@ pub(crate) fn apply(
         match core.state.apply(&values, command, &mut effects) {
             Ok(outcome) => {
                 let revision = outcome.revision;
-                if let Provenance::Copied(given) = provenance {
+                if let LogCommand::Copy { authors: given, .. } = logged {
                     let is_written = |one: &&Authorship| (before + 1..=revision).contains(&one.revision);
                     authors.extend(given.iter().filter(is_written).cloned());
-                } else if let Some(origin) = provenance.origin(command) {
+                } else if let Some(origin) = logged.origin() {
                     attribution.finish(origin, &outcome, &mut authors);
                 }
                 if let Some(step) = MetadataStep::of(Position { revision, index }, command, &effects.metadata)
@@ -152,7 +132,7 @@ fn give_up(live: &Live, missing: Missing) -> StoreFault {
     fault
 }
 
-fn assert_contiguous(live: &Live, entries: &[Entry]) {
+fn assert_contiguous(live: &Live, entries: &[LogEntry<'_>]) {
     let applied = live.core.read().applied.as_ref().map(|point| point.index);
     let first = entries[0].0;
     match applied {

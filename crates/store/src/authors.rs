@@ -1,6 +1,6 @@
 //! The times and authors of revisions, in groups of consecutive revisions, each under a key of its own.
 //!
-//! The previous release does not look at these keys, so they need no new format, and for the same reason have no tally: it could not keep
+//! Release 0.1.1 does not look at these keys, so they need no new format, and for the same reason have no tally: it could not keep
 //! one up to date. A revision without an author is simply unknown. Nothing depends on authors, so damaged ones are dropped instead
 //! of giving up the store.
 

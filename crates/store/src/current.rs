@@ -19,7 +19,7 @@ pub(crate) const PLAIN_FORMAT: u32 = 3;
 /// The keys and records of format 3, with sled alone as the engine.
 pub(crate) const SLED_FORMAT: u32 = 2;
 
-/// Whether a store has the current format, and may therefore contain what the previous release cannot read. Clones share the answer.
+/// Whether a store has the current format, and may therefore contain what release 0.1.1 cannot read. Clones share the answer.
 #[derive(Debug, Clone)]
 pub(crate) struct Format(Arc<AtomicBool>);
 
@@ -30,6 +30,10 @@ impl Format {
 
     pub(crate) fn is_current(&self) -> bool {
         self.0.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn version(&self) -> u32 {
+        if self.is_current() { FORMAT } else { PLAIN_FORMAT }
     }
 
     pub(crate) fn upgrade(&self) {

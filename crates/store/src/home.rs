@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A store of format 2, whose engine was sled alone, is copied into a new generation when it is opened. A store of format 3
-//! stays in that format, so that the previous release can still open it, until [`Home::upgrade`] is called.
+//! stays in that format, so that release 0.1.1 can still open it, until [`Home::upgrade`] is called.
 //!
 //! `CURRENT` is replaced by an atomic rename, synced before and after, so a crash leaves either the old text
 //! or the new one. All other generations are abandoned, and removed at the next open.
@@ -110,8 +110,12 @@ impl Drop for Generation {
 }
 
 impl Home {
-    /// Opens a directory, which is created if it is missing, and removes abandoned generations.
-    pub(crate) fn open(dir: &Path, sled: SledOptions) -> Result<Home, OpenError> {
+    /// Opens a directory, which is created in `new_format` if it is missing, and removes abandoned generations.
+    pub(crate) fn open(dir: &Path, sled: SledOptions, new_format: u32) -> Result<Home, OpenError> {
+        assert!(
+            (PLAIN_FORMAT..=FORMAT).contains(&new_format),
+            "format {new_format} cannot be written"
+        );
         let failed = |error: io::Error| open_error(dir, error.into());
         fs::create_dir_all(dir).map_err(failed)?;
         let lock = File::options()
@@ -134,8 +138,8 @@ impl Home {
                         reason,
                     });
                 }
-                write(dir, FORMAT, FIRST).map_err(failed)?;
-                (FORMAT, FIRST)
+                write(dir, new_format, FIRST).map_err(failed)?;
+                (new_format, FIRST)
             }
             Err(error) => return Err(failed(error)),
         };
@@ -177,14 +181,18 @@ impl Home {
     /// What may be written here.
     pub(crate) fn format(&self) -> Format {
         match self {
-            Home::Memory | Home::Simulated(_) => Format::new(true),
+            Home::Memory => Format::new(true),
+            Home::Simulated(dir) => dir.format(),
             Home::Disk(home) => home.format.clone(),
         }
     }
 
     /// Changes to the current format, which includes all of format 3.
     pub(crate) fn upgrade(&self) -> Result<(), EngineError> {
-        let Home::Disk(home) = self else { return Ok(()) };
+        let Home::Disk(home) = self else {
+            self.format().upgrade();
+            return Ok(());
+        };
         let current = home.current.lock();
         if !home.format.is_current() {
             write(&home.dir, FORMAT, *current)?;
@@ -327,12 +335,7 @@ impl Home {
 
 impl DiskHome {
     fn write(&self, current: Current) -> io::Result<()> {
-        let format = if self.format.is_current() {
-            FORMAT
-        } else {
-            PLAIN_FORMAT
-        };
-        write(&self.dir, format, current)
+        write(&self.dir, self.format.version(), current)
     }
 
     fn generation_dir(&self, number: u64) -> PathBuf {
@@ -354,7 +357,7 @@ impl DiskHome {
         } = *self.current.lock();
         let old_dir = self.generation_dir(generation);
         let start = Instant::now();
-        tracing::info!(dir = %self.dir.display(), "converting the store to the format of this release");
+        tracing::info!(dir = %self.dir.display(), "converting the store to format {PLAIN_FORMAT}");
         let old = SledEngine::open(&old_dir, &self.sled)?;
         let next = Current {
             generation: generation + 1,
@@ -483,7 +486,7 @@ mod tests {
         fs::create_dir_all(dir.join("generation-5/values")).expect("makes a directory");
         fs::write(dir.join("generation-5/values/00000001.values"), "half").expect("writes");
 
-        let home = Home::open(dir, options.clone()).expect("opens");
+        let home = Home::open(dir, options.clone(), FORMAT).expect("opens");
         assert_eq!(
             home.current(),
             Current {
@@ -495,7 +498,7 @@ mod tests {
         assert_eq!(pairs(&*engine), expected);
         assert!(!dir.join("generation-4").exists());
         drop((engine, generation, home));
-        let home = Home::open(dir, options).expect("opens again");
+        let home = Home::open(dir, options, FORMAT).expect("opens again");
         assert_eq!(pairs(&*home.open_live().expect("opens").0), expected);
     }
 }

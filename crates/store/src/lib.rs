@@ -23,6 +23,7 @@ mod block;
 mod bulk;
 mod changes;
 mod codec;
+mod compat;
 mod compression;
 mod current;
 mod engine;
@@ -35,6 +36,8 @@ mod hash;
 mod history;
 mod home;
 mod install;
+#[doc(hidden)]
+pub mod internals;
 mod journal;
 mod live;
 mod load;
@@ -55,7 +58,8 @@ mod times;
 mod upkeep;
 mod writer;
 
-pub use apply::{Applied, Entry, Provenance};
+pub use apply::Applied;
+pub use compat::{Entry, Provenance};
 pub use engine::{
     Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size, SledEngine, SledOptions, ValueLog,
 };

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    current::{Current, FIRST},
+    current::{Current, FIRST, FORMAT, Format},
     engine::{Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size},
 };
 
@@ -27,6 +27,7 @@ pub struct SimDir {
 struct World {
     boot: u64,
     current: Current,
+    format: Format,
     generations: BTreeMap<u64, EngineContents>,
     is_distrusted: bool,
     is_full: bool,
@@ -47,6 +48,7 @@ impl Default for SimDir {
         let world = World {
             boot: 0,
             current: FIRST,
+            format: Format::new(true),
             generations: BTreeMap::new(),
             is_distrusted: false,
             is_full: false,
@@ -74,6 +76,7 @@ impl SimDir {
             unsynced: files.unsynced.clone(),
         };
         let generations = world.generations.iter();
+        copy.create_in(world.format.version());
         copy.world.lock().current = world.current;
         copy.world.lock().generations = generations
             .map(|(number, files)| (*number, contents(files)))
@@ -122,6 +125,18 @@ impl SimDir {
             world: self.world.clone(),
             boot,
         }
+    }
+
+    /// Sets the format, unless there is a store already.
+    pub(crate) fn create_in(&self, format: u32) {
+        let mut world = self.world.lock();
+        if world.generations.is_empty() {
+            world.format = Format::new(format == FORMAT);
+        }
+    }
+
+    pub(crate) fn format(&self) -> Format {
+        self.world.lock().format.clone()
     }
 
     pub(crate) fn current(&self) -> Current {

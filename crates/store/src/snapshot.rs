@@ -60,7 +60,7 @@ const MARK_CHUNKS: u64 = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotEncoding {
-    /// Uncompressed and without authors, which the previous release can read.
+    /// Uncompressed and without authors, which release 0.1.1 can read.
     Plain,
     /// Compressed as they are in the store.
     Packed,

@@ -11,16 +11,20 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{
-    Auth, Caller, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Request, Revision, State, Txn,
+    Auth, Caller, Command, KeyRange, Level, LevelRequest, Outcome, Range, RangeResult, Request, Revision,
+    State, Txn,
 };
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
     AppliedPoint, Loaded,
-    apply::{self, Applied, CurrentValues, Entry, Provenance},
+    apply::{self, Applied, CurrentValues},
+    compat::{self, Entry, Provenance},
+    current::FORMAT,
     engine::Size,
     error::{OpenError, ReadError, StoreFault},
     home::{self, Home, open_error},
+    internals::{self, LogEntry},
     live::{Live, Missing},
     load::{Reading, load},
     options::Options,
@@ -68,7 +72,7 @@ impl Store {
     /// # Errors
     /// [`OpenError`]. For [`OpenError::Damaged`], see [`Store::set_aside`].
     pub fn open(dir: &Path, options: Options) -> Result<Store, OpenError> {
-        Store::open_in(Home::open(dir, options.sled.clone())?, options, dir)
+        internals::open(dir, options, FORMAT)
     }
 
     /// Opens a store in memory. Its contents are lost when it is closed.
@@ -87,7 +91,7 @@ impl Store {
         Store::open_in(Home::Simulated(dir.mount()), options, Path::new("simulated"))
     }
 
-    fn open_in(home: Home, options: Options, dir: &Path) -> Result<Store, OpenError> {
+    pub(crate) fn open_in(home: Home, options: Options, dir: &Path) -> Result<Store, OpenError> {
         let durable = home.current().durable_index;
         let (engine, generation) = home.open_live()?;
         let reading = if home.is_distrusted() {
@@ -155,13 +159,13 @@ impl Store {
         }
     }
 
-    /// Whether the store has the format of this release. Until then it writes only what the previous release can read: it neither
+    /// Whether the store has the newest format, 4. Until then it writes only what release 0.1.1 can read: it neither
     /// compresses values nor saves its index. Never blocks on the disk.
     pub fn format_is_current(&self) -> bool {
         self.inner.home.format().is_current()
     }
 
-    /// Changes to the format of this release, which the previous one cannot open. Nothing is rewritten.
+    /// Changes to the newest format, which release 0.1.1 cannot open. Nothing is rewritten.
     ///
     /// # Errors
     /// [`StoreFault`]; the call can be repeated.
@@ -270,9 +274,13 @@ impl Store {
         provenances: &[Provenance<'_>],
         raft: Bytes,
     ) -> Result<Applied, StoreFault> {
+        self.apply_entries(&compat::log_entries(entries, provenances), raft)
+    }
+
+    pub(crate) fn apply_entries(&self, entries: &[LogEntry<'_>], raft: Bytes) -> Result<Applied, StoreFault> {
         let applier = self.inner.applier.try_lock();
         assert!(applier.is_some(), "two threads apply entries at once");
-        apply::apply(&self.live(), entries, provenances, raft).inspect_err(|fault| {
+        apply::apply(&self.live(), entries, raft).inspect_err(|fault| {
             // Here, because a node applies entries while it starts: every start would end at the same one.
             if matches!(fault, StoreFault::Damaged(_)) {
                 self.distrust();
@@ -283,7 +291,10 @@ impl Store {
     /// Whether [`Store::apply`] may take long, because of the commands or because much is queued for the
     /// engine. Never blocks on the disk.
     pub fn apply_may_block(&self, entries: &[Entry]) -> bool {
-        let mut commands = entries.iter().filter_map(|(_, command)| command.as_ref());
+        self.may_block(entries.iter().filter_map(|(_, command)| command.as_ref()))
+    }
+
+    pub(crate) fn may_block<'a>(&self, mut commands: impl Iterator<Item = &'a Command>) -> bool {
         self.live().queue.is_filling()
             || self.with_state(|state| commands.any(|command| may_take_long(state, command)))
     }

@@ -1,0 +1,43 @@
+//! Released types that cannot grow, and their conversion into those that the store uses.
+
+use kv_core::{Authorship, Command, Origin, internals::LogCommand};
+
+use crate::internals::LogEntry;
+
+/// A log index and its command; `None` for Raft's own entries.
+pub type Entry = (u64, Option<Command>);
+
+/// Where the authors of an entry's revisions come from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Provenance<'a> {
+    /// From [`Command::origin`]. Without one, they are unknown.
+    InCommand,
+    /// From this origin, which was taken out of a command that only writes keys.
+    Sent(Origin<'a>),
+    /// A standby has copied them with the records.
+    Copied(Vec<Authorship>),
+}
+
+impl<'a> Provenance<'a> {
+    /// The origin of the command that it belongs to.
+    pub fn origin(&self, command: &'a Command) -> Option<Origin<'a>> {
+        match self {
+            Provenance::Sent(origin) => Some(*origin),
+            Provenance::InCommand | Provenance::Copied(_) => command.origin(),
+        }
+    }
+}
+
+/// Joins each entry with the provenance at the same place, if there is one.
+pub(crate) fn log_entries<'a>(entries: &[Entry], provenances: &[Provenance<'a>]) -> Vec<LogEntry<'a>> {
+    let convert = |(place, (index, command)): (usize, Entry)| {
+        let command = command.map(|command| match provenances.get(place).cloned() {
+            None | Some(Provenance::InCommand) => LogCommand::Plain(command),
+            Some(Provenance::Sent(origin)) => LogCommand::Write { command, origin },
+            Some(Provenance::Copied(authors)) => LogCommand::Copy { command, authors },
+        });
+        (index, command)
+    };
+    entries.iter().cloned().enumerate().map(convert).collect()
+}
