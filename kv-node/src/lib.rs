@@ -4,8 +4,9 @@
 //!
 //! | layer | job |
 //! | --- | --- |
+//! | `compat` | the released [`Config`], which converts into the settings |
 //! | `startup` | puts a [`Node`] together, and stops it; [`recover`] |
-//! | [`cli`] | flags, and the [`Config`] that they result in |
+//! | [`cli`] | flags, and the settings that they result in |
 //! | `api` | what clients send: ports, etcd's services, REST, probes |
 //! | `overview` | the cluster as people see it |
 //! | `node` | one running node, and its background work |
@@ -45,6 +46,7 @@ mod runtime;
 mod api;
 pub mod cli;
 mod cluster;
+mod compat;
 mod consensus;
 mod data_dir;
 mod format;
@@ -58,7 +60,6 @@ pub mod watch;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use api::fuzz;
 pub use api::{Browsers, ClientPort};
-pub use cli::config::Config;
 pub use cluster::{
     bootstrap::Bootstrap,
     membership::{
@@ -68,6 +69,7 @@ pub use cluster::{
     },
     status::MemberInfo,
 };
+pub use compat::{Config, run_node};
 pub use consensus::read_index::ReadBarrierError;
 pub use format::types::ProposeError;
 #[cfg(feature = "faults")]
@@ -84,7 +86,7 @@ pub use security::{
 };
 pub use startup::{
     recover,
-    running::{PeerPort, RunError, Running, run as run_node},
+    running::{PeerPort, RunError, Running},
 };
 
 use startup::running;
@@ -97,6 +99,7 @@ pub mod internals {
             errors::ApiError,
             server::{Bounds, Security, serve, switch::Port},
         },
+        cli::settings::Settings,
         cluster::{
             control::{ControlClient, MemberAnswer, MemberRequest, Speaks},
             membership::report::{MemberHealth, Report, Role},
@@ -112,13 +115,22 @@ pub mod internals {
         format::{
             decode,
             entry::is_membership,
+            protocol::Formats,
             types::{
                 Attempt, EntryOutcome as Applied, LogId, Member, Proposal, SnapshotMeta, StoredMembership,
                 TypeConfig,
             },
         },
+        node::copies::{CopyOptions, upstream::Upstream},
         runtime::urls::listen as listen_urls,
+        startup::running::{open, run, without_ports},
+        telemetry::audit::AuditOptions,
     };
+
+    /// The settings that flags describe.
+    pub fn settings(args: crate::cli::Args) -> Result<Settings, crate::cli::ConfigError> {
+        args.settings()
+    }
 }
 
 /// Runs a node until `shutdown` resolves, then transfers its leadership and stops it.
@@ -127,29 +139,7 @@ pub mod internals {
 /// If the arguments are invalid, the node cannot start, or it must stop because its log or store failed.
 pub async fn run(args: cli::Args, shutdown: impl Future<Output = ()> + Send) -> Result<(), RunError> {
     kv_process::private::keep_all();
-    if args.metrics == "extensive" {
-        telemetry::metrics::measure_calls();
-    }
-    let env = Env::with_caches(args.memory_budget);
-    #[cfg(feature = "faults")]
-    let env = match args.demo {
-        true => node::faults::Faults::default().on(env),
-        false => env,
-    };
-    let (wal_dir, audit) = (args.wal_dir(), args.audit.options());
-    let copies = args.copies.options()?;
-    let (config, own) = args.resolve()?;
-    let own = Some(own);
-    running::run_as(
-        config,
-        running::FromFlags {
-            own,
-            wal_dir,
-            audit,
-            copies,
-        },
-        env,
-        shutdown,
-    )
-    .await
+    let settings = args.settings()?;
+    let env = settings.env();
+    running::run(settings, env, shutdown).await
 }

@@ -153,7 +153,7 @@ fn rejection_hint(code: Code, message: &str) -> &'static str {
         ),
         (
             "a member runs an older release",
-            "nothing was changed; finish the upgrade of all members first",
+            "nothing was changed; finish the upgrade of all members first, and start them without --compatible-with",
         ),
         ("key is not provided", "use a key that is not empty"),
         (

@@ -22,6 +22,7 @@ use kv_proto::cluster::Standby;
 use tokio::time::Instant;
 
 use super::{body::whole, calls::Api, errors::ApiError, problem::Problem, session::Session};
+use crate::{format::protocol::Feature, node::features::NOT_UPGRADED};
 
 /// How long a request for changes waits for a new revision, and how often it looks. Changes of leases and users go with the next answer.
 const CHANGES_WAIT: Duration = Duration::from_millis(250);
@@ -102,13 +103,8 @@ async fn change(State(api): State<Api>, request: Request<Body>) -> Response {
         let why = "the body cannot be decoded: use `quorate migrate` of the same release as the node";
         return Problem::bad_request("not_understood", why).into_response();
     };
-    if change.redirection().is_some() && !session.node().can_be_standby() {
-        return Problem::new(
-            StatusCode::CONFLICT,
-            "not_upgraded",
-            "a member runs an older release",
-        )
-        .into_response();
+    if change.redirection().is_some() && !session.node().may_use(Feature::Standby) {
+        return Problem::new(StatusCode::CONFLICT, "not_upgraded", NOT_UPGRADED).into_response();
     }
     let changed = match session.propose(Command::Standby(change)).await {
         Ok(_) => status(&session).await,

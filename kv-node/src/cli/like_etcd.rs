@@ -12,7 +12,7 @@ use clap::{Arg, ArgAction, Command};
 use kv_process::settings;
 
 /// Flags that etcd does not have. A configuration file does not replace them, and `--join` can be repeated.
-const OWN: [&str; 27] = [
+const OWN: [&str; 28] = [
     "archive",
     "archive-retention",
     "audit-log",
@@ -22,6 +22,7 @@ const OWN: [&str; 27] = [
     "backup-interval",
     "backup-keep",
     "bootstrap-expect",
+    "compatible-with",
     "demo",
     "encrypt-to",
     "join",

@@ -1,10 +1,10 @@
 //! The command line of a node. Flags that etcd also has keep etcd's names, so that a script that starts etcd can
 //! start `quorate node` instead.
 //!
-//! Its result is a [`Config`]. May import `api` and the layers below it, whose options it collects.
+//! Its result is the node's `Settings`. May import `api` and the layers below it, whose options it collects.
 
 mod audit_flags;
-pub(crate) mod config;
+mod compatibility_flags;
 mod copy_flags;
 mod error;
 mod etcd_flags;
@@ -12,6 +12,7 @@ pub mod like_etcd;
 mod log_flags;
 mod remembered;
 mod request_limits;
+pub(crate) mod settings;
 mod stray;
 
 use std::{
@@ -47,13 +48,14 @@ use crate::{
     },
 };
 use audit_flags::AuditFlags;
-use config::Config;
+use compatibility_flags::CompatibilityFlags;
 use copy_flags::CopyFlags;
 pub use error::ConfigError;
 use error::ELECTION_HEARTBEATS_MIN;
 use etcd_flags::EtcdFlags;
 pub use log_flags::LogArgs;
 use request_limits::TxnOps;
+use settings::Settings;
 
 /// Default of `--quota-backend-bytes`.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
@@ -255,6 +257,8 @@ pub struct Args {
     pub backup_command: Option<String>,
     #[command(flatten)]
     pub(crate) copies: CopyFlags,
+    #[command(flatten)]
+    pub(crate) compatibility: CompatibilityFlags,
     /// At startup, compare this member's data with that of the other members
     #[arg(
         long,
@@ -367,27 +371,6 @@ impl Args {
         }
     }
 
-    /// The configuration that these arguments describe. What they leave open about the member is taken from its data
-    /// directory.
-    ///
-    /// # Errors
-    /// When they contradict each other or a URL is malformed; the message names the flag.
-    pub fn config(self) -> Result<Config, ConfigError> {
-        let why = "a `Config` does not contain it, so start the node with `kv_node::run`";
-        if let Some(dir) = self.wal_dir() {
-            return Err(unsupported_wal_dir(&dir, why));
-        }
-        if let Some(flag) = self
-            .audit
-            .options()
-            .map(|_| "--audit-log")
-            .or(self.copies.first_given())
-        {
-            return Err(ConfigError::Invalid(flag, why.to_owned()));
-        }
-        Ok(self.resolve()?.0)
-    }
-
     /// `--wal-dir`. As in etcd, an empty value is none.
     pub(crate) fn wal_dir(&self) -> Option<PathBuf> {
         self.wal_dir
@@ -396,8 +379,10 @@ impl Args {
             .map(PathBuf::from)
     }
 
-    /// The configuration, and what the data directory is to remember of it.
-    pub(crate) fn resolve(self) -> Result<(Config, LastStart), ConfigError> {
+    /// The settings that these arguments describe. What they leave open about the member is taken from its data directory.
+    pub(crate) fn settings(self) -> Result<Settings, ConfigError> {
+        let copies = self.copies.options()?;
+        let formats = self.compatibility.formats(&copies)?;
         self.etcd.check()?;
         if let Some(dir) = self.wal_dir().filter(|_| self.shared_data_dir) {
             let why = "with --shared-data-dir, any node must be able to continue as any member";
@@ -455,8 +440,9 @@ impl Args {
             client_certificates: self.tls.client_cert_auth,
             bcrypt_cost: self.bcrypt_cost,
         };
-        let config = Config {
+        Ok(Settings {
             data_dir,
+            wal_dir: self.wal_dir(),
             shares_data_dir: self.shared_data_dir,
             name: own.name.clone(),
             listen_client,
@@ -505,8 +491,15 @@ impl Args {
             },
             auth,
             browsers,
-        };
-        Ok((config, own))
+            audit: self.audit.options(),
+            copies,
+            compatible_with: self.compatibility.release().map(str::to_owned),
+            formats,
+            memory_budget: self.memory_budget,
+            measures_calls: self.metrics == "extensive",
+            injects_faults: self.demo,
+            to_remember: Some(own),
+        })
     }
 
     fn retention(&self) -> Result<Option<Retention>, ConfigError> {
@@ -628,7 +621,7 @@ impl Args {
     }
 }
 
-fn unsupported_wal_dir(dir: &Path, why: &'static str) -> ConfigError {
+pub(crate) fn unsupported_wal_dir(dir: &Path, why: &'static str) -> ConfigError {
     let (name, value) = ("wal-dir", dir.display().to_string());
     ConfigError::Unsupported { name, value, why }
 }
@@ -701,9 +694,28 @@ mod tests {
         args: Args,
     }
 
-    fn config(line: &str) -> Result<Config, Box<dyn std::error::Error>> {
+    fn config(line: &str) -> Result<crate::Config, Box<dyn std::error::Error>> {
         let words = std::iter::once("kv-node").chain(line.split_whitespace());
         Ok(Line::try_parse_from(words)?.args.config()?)
+    }
+
+    #[test]
+    fn a_release_to_stay_compatible_with_limits_the_formats() {
+        let store_format = |words: &[&str]| {
+            let line = Line::parse_from([&["kv-node", "--compatible-with"], words].concat());
+            let settings = line.args.settings().map_err(|error| error.to_string());
+            settings.map(|settings| settings.formats.store)
+        };
+        for typed in ["0.1.1", "v0.1.1", " 0.1.1\r"] {
+            assert_eq!(store_format(&[typed]), Ok(3), "{typed:?}");
+        }
+        assert_eq!(
+            store_format(&[""]),
+            Ok(crate::format::protocol::Formats::NEWEST.store)
+        );
+        assert!(store_format(&["3"]).unwrap_err().contains("--compatible-with"));
+        let standby = store_format(&["0.1.1", "--standby-of", "file:///"]);
+        assert!(standby.unwrap_err().contains("cannot read the log"));
     }
 
     #[test]
@@ -926,6 +938,7 @@ mod tests {
                 "cannot be combined with --join or --initial-cluster",
             ),
             ("--wal-dir w", "kv_node::run"),
+            ("--compatible-with 0.1.2", "kv_node::run"),
             ("--proxy=on", "there is no v2 API"),
             ("--pre-vote=maybe", "--pre-vote"),
         ] {

@@ -1,7 +1,7 @@
 //! Completes the flags with what the data directory knows. The directory is only read here: the node locks it later, and
 //! reports what is wrong with it then.
 //!
-//! This happens before there is a `Config`, because only the command line knows which values the operator gave. The rules
+//! This happens before there are `Settings`, because only the command line knows which values the operator gave. The rules
 //! are in [`crate::data_dir::last_start`].
 
 use std::{

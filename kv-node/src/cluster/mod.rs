@@ -8,7 +8,7 @@
 //! | `membership` | joining, leaving, and autopilot |
 //! | `lease` | renewals and expiry |
 //! | `control` | the calls between nodes that do not belong to Raft |
-//! | `releases` | whether all members run this release |
+//! | `releases`, `versions` | the version of the protocol that all members speak |
 //! | `status` | members and their state, as clients and probes see them |
 
 pub(crate) mod bootstrap;
@@ -17,3 +17,4 @@ pub(crate) mod lease;
 pub(crate) mod membership;
 pub(crate) mod releases;
 pub(crate) mod status;
+mod versions;

@@ -1,25 +1,17 @@
-//! Finds out whether all members run this release or a later one, by the version of the protocol in their `hello`.
-//!
-//! During a rolling upgrade, a member can go back to the previous release at any time. So all must give a good answer in the same
-//! round, and one that does not respond counts as old. From then on the stores change their format and there is no way back,
-//! so a member that stops responding still counts as upgraded. A new member has to answer first.
+//! Asks the members which version of the protocol they speak, and tells which features they have in common.
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use openraft::{alias::WatchReceiverOf, async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics};
 use parking_lot::Mutex;
 
-use super::control::{ControlClient, PROTOCOL};
+use super::{control::ControlClient, versions::Versions};
 use crate::{
     consensus::raft::Raft,
-    format::types::{Member, TypeConfig},
+    format::{
+        protocol::Feature,
+        types::{Member, TypeConfig},
+    },
 };
 
 /// Pause between two rounds, while some member is not known to be upgraded.
@@ -29,49 +21,57 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Releases {
     cluster_id: u64,
+    protocol: u32,
     metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     client: ControlClient,
-    /// The members that answered in the last round in which all were upgraded.
-    upgraded: Arc<Mutex<BTreeSet<u64>>>,
-    /// Whether a member answered with an older protocol in the last round.
-    met_older: Arc<AtomicBool>,
+    versions: Arc<Mutex<Versions>>,
 }
 
 impl Releases {
-    /// Knows nothing until [`Releases::follow`] runs.
-    pub(crate) fn new(cluster_id: u64, raft: &Raft, client: ControlClient) -> Releases {
+    /// For a node that speaks this version of the protocol. Knows nothing until [`Releases::follow`] runs.
+    pub(crate) fn new(cluster_id: u64, protocol: u32, raft: &Raft, client: ControlClient) -> Releases {
         Releases {
             cluster_id,
+            protocol,
             metrics: raft.server_metrics(),
             client,
-            upgraded: Arc::default(),
-            met_older: Arc::default(),
+            versions: Arc::new(Mutex::new(Versions::new(protocol))),
         }
     }
 
-    /// Whether all voters and learners that this node knows of are upgraded.
-    pub(crate) fn are_current(&self) -> bool {
-        let (metrics, upgraded) = (self.metrics.borrow_watched(), self.upgraded.lock());
-        let mut members = metrics.membership_config.membership().nodes();
-        members.all(|(id, _)| *id == metrics.id || upgraded.contains(id))
+    /// The version that all voters and learners are known to speak.
+    pub(crate) fn lowest(&self) -> u32 {
+        let metrics = self.metrics.borrow_watched();
+        self.versions.lock().confirmed(others(&metrics).map(|(id, _)| id))
     }
 
-    /// Whether a member is known to run an older release. One that does not respond is neither that nor upgraded.
-    pub(crate) fn are_mixed(&self) -> bool {
-        self.met_older.load(Ordering::Relaxed) && !self.are_current()
+    /// Whether all voters and learners are known to have a feature.
+    pub(crate) fn all_have(&self, feature: Feature) -> bool {
+        self.lowest() >= feature.since()
     }
 
-    /// Asks the members until all are upgraded, and once more under each new leader: a member may have gone back in the
+    /// Like [`Releases::all_have`], without the members that do not respond.
+    pub(crate) fn responding_have(&self, feature: Feature) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        self.versions
+            .lock()
+            .responding(others(&metrics).map(|(id, _)| id))
+            >= feature.since()
+    }
+
+    /// Asks the members until none is behind this node, and once more under each new leader: a member may have gone back in the
     /// moment before its store changed. Returns when Raft has stopped.
     pub(crate) async fn follow(self) {
-        let (mut metrics, mut asked_under) = (self.metrics.clone(), None);
+        let mut metrics = self.metrics.clone();
+        let mut asked_under = None;
         loop {
             let leader = metrics.borrow_and_update().current_leader;
             let is_new = leader.is_some() && std::mem::replace(&mut asked_under, leader) != leader;
-            if is_new || !self.are_current() {
-                self.round().await;
+            if is_new || self.lowest() < self.protocol {
+                let round = self.round().await;
+                self.versions.lock().record(round);
             }
-            if !self.are_current() {
+            if self.lowest() < self.protocol {
                 tokio::time::sleep(ROUND_PAUSE).await;
             } else if metrics.changed().await.is_err() {
                 return;
@@ -79,39 +79,29 @@ impl Releases {
         }
     }
 
-    async fn round(&self) {
-        let (own, members) = {
-            let metrics = self.metrics.borrow_watched();
-            (metrics.id, metrics.membership_config.clone())
-        };
-        let others: Vec<_> = members
-            .membership()
-            .nodes()
-            .filter(|(id, _)| **id != own)
-            .collect();
-        let asked: Vec<_> = others
-            .iter()
-            .map(|(id, member)| self.is_upgraded(**id, member))
+    async fn round(&self) -> BTreeMap<u64, Option<u32>> {
+        let metrics = self.metrics.borrow_watched().clone();
+        let asked: Vec<_> = others(&metrics)
+            .map(|(id, member)| self.ask(id, member))
             .collect();
         let answers = futures::future::join_all(asked).await;
-        let met_older = answers.contains(&Some(false));
-        self.met_older.store(met_older, Ordering::Relaxed);
-        if met_older {
-            self.upgraded.lock().clear();
-        } else if !answers.contains(&None) {
-            *self.upgraded.lock() = others.iter().map(|(id, _)| **id).collect();
-        }
+        others(&metrics).map(|(id, _)| id).zip(answers).collect()
     }
 
     /// `None` if the member does not respond.
-    async fn is_upgraded(&self, id: u64, member: &Member) -> Option<bool> {
+    async fn ask(&self, id: u64, member: &Member) -> Option<u32> {
         for url in member.peer_urls.iter().chain(&member.former_peer_urls) {
             if let Ok(hello) = self.client.hello(url).await
                 && (hello.seen.cluster_id, hello.seen.node_id) == (Some(self.cluster_id), id)
             {
-                return Some(hello.speaks.protocol >= PROTOCOL);
+                return Some(hello.speaks.protocol);
             }
         }
         None
     }
+}
+
+fn others(metrics: &RaftServerMetrics<TypeConfig>) -> impl Iterator<Item = (u64, &Member)> {
+    let members = metrics.membership_config.membership().nodes();
+    members.filter_map(|(id, member)| (*id != metrics.id).then_some((*id, member)))
 }

@@ -13,7 +13,7 @@ use kv_store::Store;
 use kv_wal::{RealDisk, SyncObserver, Wal};
 
 use super::identity::Identity;
-use crate::format::{self, FormatError};
+use crate::format::{self, FormatError, protocol::Formats};
 
 /// Opens the log in a directory.
 pub(crate) type OpenLog =
@@ -156,21 +156,29 @@ pub(crate) fn open_log(
 /// # Errors
 /// See [`open_store_with`].
 pub fn open_store(dir: &Path, cluster_id: u64) -> Result<Store, StorageError> {
-    open_store_with(dir, Caches::within(CACHES_BYTES).of_store(cluster_id))
+    open_store_with(
+        dir,
+        Caches::within(CACHES_BYTES).of_store(cluster_id),
+        Formats::NEWEST.store,
+    )
 }
 
-/// Opens the store. A damaged one is set aside and replaced by an empty one.
+/// Opens the store. A damaged one is set aside and replaced by an empty one. An empty one gets `new_format`.
 ///
 /// # Errors
 /// When the store is locked, belongs to another cluster, or was written by a newer release, or when its directory
 /// cannot be used.
-pub(crate) fn open_store_with(dir: &Path, options: kv_store::Options) -> Result<Store, StorageError> {
-    match Store::open(dir, options.clone()) {
+pub(crate) fn open_store_with(
+    dir: &Path,
+    options: kv_store::Options,
+    new_format: u32,
+) -> Result<Store, StorageError> {
+    match kv_store::internals::open(dir, options.clone(), new_format) {
         Ok(store) => Ok(store),
         Err(kv_store::OpenError::Damaged { reason, .. }) => {
             let aside = Store::set_aside(dir).map_err(StorageError::SetAside)?;
             tracing::error!(reason, kept_at = %aside.display(), "the store is damaged: setting it aside and rebuilding it");
-            Ok(Store::open(dir, options)?)
+            Ok(kv_store::internals::open(dir, options, new_format)?)
         }
         Err(error) => Err(error.into()),
     }

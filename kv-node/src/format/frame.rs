@@ -101,7 +101,12 @@ pub(super) fn open(frame: &[u8]) -> Result<(u8, &[u8]), FormatError> {
 ///
 /// # Errors
 /// If it cannot be decoded as this type.
+#[expect(clippy::disallowed_methods, reason = "the length is checked first")]
 pub(super) fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, FormatError> {
+    // bincode ignores its limit when it reads from a slice.
+    if body.len() > MAX_FRAME_BYTES {
+        return Err(FormatError::TooLarge);
+    }
     options().deserialize(body).map_err(FormatError::Body)
 }
 
@@ -121,6 +126,12 @@ mod tests {
     use super::*;
 
     type Value = (u64, String, Vec<u8>, Option<i64>);
+
+    #[test]
+    fn refuses_a_body_beyond_the_limit() {
+        let body = vec![0; MAX_FRAME_BYTES + 1];
+        assert!(matches!(read::<u64>(&body), Err(FormatError::TooLarge)));
+    }
 
     proptest! {
         #[test]

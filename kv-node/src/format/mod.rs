@@ -9,11 +9,11 @@
 //!
 //! **Each value is written in the oldest version that can represent it**, so that the previous release can read it
 //! if possible. To change a record, add a new version beside the old ones: a form, and an entry in `versions!`.
-//! One release reads the new version, the next one may write it. A [`Member`] needs none of that: its version 2
+//! Write it only under a [`protocol::Feature`] that all members have. A [`Member`] needs none of that: its version 2
 //! accepts any field, even one that this release does not know.
 //!
 //! Commands and their results (`kv_core`) are encoded without a separate form, because they make up most of the
-//! log. Their enums grow at the end, and a variant is only written once the previous release can read it.
+//! log. They are released, and never change. A new command is a variant of `LogCommand`, with a version of the frame of its own.
 //!
 //! [`Member`]: crate::format::types::Member
 
@@ -27,6 +27,7 @@ mod golden;
 mod member;
 pub(crate) mod peer;
 mod point;
+pub(crate) mod protocol;
 mod put;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod samples;
@@ -39,7 +40,7 @@ use serde::{Serialize, de::DeserializeOwned};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use frame::repaired;
 pub(crate) use frame::{FormatError, MAX_FRAME_BYTES};
-pub(crate) use put::{decode_command, decode_whole_command, encode_copy};
+pub(crate) use put::{decode_command, decode_whole_command, encode_command};
 
 /// The maximum size of an entry in the log, so that it also fits into a message to a follower.
 pub(crate) const MAX_ENTRY_BYTES: usize = MAX_FRAME_BYTES / 2;

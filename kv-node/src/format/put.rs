@@ -1,15 +1,14 @@
-//! Reads commands from the log, without copying the values of puts.
+//! The frames of the commands in the log. Reading them does not copy the values of puts.
 
 use bytes::Bytes;
-use kv_core::{Authorship, Caller, Command, Compare, DeleteRange, Op, Origin, Put, Range, Txn};
-use kv_store::Provenance;
+use kv_core::{Caller, Command, Compare, DeleteRange, Op, Origin, Put, Range, Txn, internals::LogCommand};
 use serde::Deserialize;
 
 use super::{FormatError, Record, frame};
 
 /// The number of [`Command::As`], with which its encoding begins.
 const AS: u8 = 5;
-/// The version of a frame with authors before its command. Only a cluster whose members all run this release writes it.
+/// The version of the frame of a [`LogCommand::Copy`].
 const WITH_AUTHORS: u8 = 2;
 /// The number of [`Caller::User`], as which an origin is encoded.
 const USER: u8 = 2;
@@ -94,11 +93,9 @@ impl TxnView<'_> {
 /// Reads a command as it is applied. The key and value of a put share the memory of the frame. In a transaction, they only do if
 /// the value is most of the frame: otherwise a watcher that keeps one event would keep all operations in memory.
 ///
-/// The origin of a write stays in the frame as well. Inside the command, it would cost three allocations on every node.
-///
 /// # Errors
 /// See [`FormatError`].
-pub(crate) fn decode_command(frame: &Bytes) -> Result<(Command, Provenance<'_>), FormatError> {
+pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatError> {
     let (version, body) = frame::open(frame)?;
     match (version, body) {
         // See `Command::sent`.
@@ -107,21 +104,22 @@ pub(crate) fn decode_command(frame: &Bytes) -> Result<(Command, Provenance<'_>),
                 frame::read::<(Caller, u8, u8, &str, u64, WriteView<'_>)>(sent)
             {
                 let origin = Origin { unix_ms, address };
-                return Ok((write.into_command(frame).by(caller), Provenance::Sent(origin)));
+                let command = write.into_command(frame).by(caller);
+                return Ok(LogCommand::Write { command, origin });
             }
         }
         (1, _) => {
             if let Ok(write) = frame::read::<WriteView<'_>>(body) {
-                return Ok((write.into_command(frame), Provenance::InCommand));
+                return Ok(LogCommand::Plain(write.into_command(frame)));
             }
         }
         (WITH_AUTHORS, _) => {
             let (authors, command) = frame::read(body)?;
-            return Ok((command, Provenance::Copied(authors)));
+            return Ok(LogCommand::Copy { command, authors });
         }
         _ => {}
     }
-    Ok((Command::from_body(version, body)?, Provenance::InCommand))
+    Command::from_body(version, body).map(LogCommand::Plain)
 }
 
 /// Reads a command as it was encoded, with its origin inside.
@@ -130,17 +128,24 @@ pub(crate) fn decode_command(frame: &Bytes) -> Result<(Command, Provenance<'_>),
 /// See [`FormatError`].
 pub(crate) fn decode_whole_command(frame: &Bytes) -> Result<Command, FormatError> {
     match decode_command(frame)? {
-        (_, Provenance::Sent(_)) => super::decode(frame),
-        (command, _) => Ok(command),
+        LogCommand::Plain(command) | LogCommand::Copy { command, .. } => Ok(command),
+        _ => super::decode(frame),
     }
 }
 
-/// Encodes a command of a standby together with the authors of the records that it copies.
+/// Encodes a command for the log.
 ///
 /// # Errors
 /// If it is larger than a frame.
-pub(crate) fn encode_copy(command: &Command, authors: &[Authorship]) -> Result<Bytes, FormatError> {
-    frame::seal(WITH_AUTHORS, &(authors, command))
+pub(crate) fn encode_command(logged: &LogCommand<'_>) -> Result<Bytes, FormatError> {
+    match logged {
+        LogCommand::Plain(command) => command.to_frame(),
+        LogCommand::Write { command, origin } => {
+            let (caller, write) = command.split();
+            frame::seal(1, &(AS, caller, AS, USER, origin.address, origin.unix_ms, write))
+        }
+        LogCommand::Copy { command, authors } => frame::seal(WITH_AUTHORS, &(authors, command)),
+    }
 }
 
 #[cfg(test)]
@@ -172,11 +177,12 @@ mod tests {
             for caller in [Caller::Anonymous, Caller::Node, ada.clone()] {
                 let sent = command.bare().clone().sent(caller, 1 << 40, "10.0.0.1".into());
                 let frame = encode(&sent).unwrap();
-                let (decoded, provenance) = decode_command(&frame).unwrap();
-                assert_eq!(decoded.split(), sent.split(), "{name}");
-                assert_eq!(provenance.origin(&decoded), sent.origin(), "{name}");
+                let decoded = decode_command(&frame).unwrap();
+                assert_eq!(decoded.command().unwrap().split(), sent.split(), "{name}");
+                assert_eq!(decoded.origin(), sent.origin(), "{name}");
+                assert_eq!(encode_command(&decoded).unwrap(), frame, "{name}");
                 if matches!(sent.bare(), Command::Put(_)) {
-                    assert!(matches!(provenance, Provenance::Sent(_)), "{name}");
+                    assert!(matches!(decoded, LogCommand::Write { .. }), "{name}");
                 }
             }
         }
@@ -185,20 +191,18 @@ mod tests {
     #[test]
     fn a_copy_with_authors_keeps_its_encoding() {
         let command = Command::Standby(kv_core::StandbyChange::Cutover { id: 7 });
-        let author = |revision, author| Authorship {
+        let author = |revision, author| kv_core::Authorship {
             revision,
             unix_ms: 1 << 40,
             author,
         };
         let (user, address) = ("ada".into(), "10.0.0.1".into());
-        let authors = [author(2, kv_core::Author::Client { user, address })];
-        let frame = encode_copy(&command, &authors).unwrap();
+        let authors = vec![author(2, kv_core::Author::Client { user, address })];
+        let copy = LogCommand::Copy { command, authors };
+        let frame = encode_command(&copy).unwrap();
         let kept = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/src/format/golden/copy.txt")).unwrap();
         assert_eq!(format!("{frame:x}"), String::from_utf8_lossy(&kept).trim());
-        assert_eq!(
-            decode_command(&frame).unwrap(),
-            (command, Provenance::Copied(authors.into()))
-        );
+        assert_eq!(decode_command(&frame).unwrap(), copy);
     }
 
     #[test]
@@ -222,7 +226,7 @@ mod tests {
         });
         let command = command.sent(Caller::Anonymous, 1, "10.0.0.1".into());
         let frame = encode(&command).unwrap();
-        let (decoded, _) = decode_command(&frame).unwrap();
+        let decoded = decode_command(&frame).unwrap().command().unwrap().clone();
         assert_eq!(&decoded, command.bare());
         let is_shared =
             |op: &Op| matches!(op, Op::Put(put) if frame.as_ptr_range().contains(&put.value.as_ptr()));

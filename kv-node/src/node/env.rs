@@ -13,6 +13,7 @@ use crate::{
         quota::{self, FreeBytes},
         storage::{self, Caches, OpenLog, OpenStore},
     },
+    format::protocol::Formats,
     runtime::wall_clock::{UnixClock, system_clock},
 };
 
@@ -39,16 +40,16 @@ pub struct Env {
 impl Env {
     /// The real disk, network and clocks.
     pub fn real() -> Env {
-        Env::with_caches(storage::CACHES_BYTES)
+        Env::with(storage::CACHES_BYTES, Formats::NEWEST.store)
     }
 
-    /// Like [`Env::real`], with caches of this total size.
-    pub(crate) fn with_caches(bytes: u64) -> Env {
-        let caches = Caches::within(bytes);
+    /// Like [`Env::real`], with caches of this total size, and this format for a new store.
+    pub(crate) fn with(caches_bytes: u64, store_format: u32) -> Env {
+        let caches = Caches::within(caches_bytes);
         Env {
             log: Arc::new(move |dir, options| storage::open_log_in(dir, caches.of_log(options))),
             store: Arc::new(move |dir, cluster_id| {
-                storage::open_store_with(dir, caches.of_store(cluster_id))
+                storage::open_store_with(dir, caches.of_store(cluster_id), store_format)
             }),
             dial: Arc::new(network::dial),
             free_bytes: Arc::new(quota::free_bytes_of_node),

@@ -22,6 +22,7 @@ pub(crate) mod copies;
 pub(crate) mod env;
 #[cfg(feature = "faults")]
 pub(crate) mod faults;
+pub(crate) mod features;
 pub(crate) mod maintenance;
 
 use crate::{
@@ -98,6 +99,8 @@ pub(crate) struct NodeInner {
     pub(crate) renewer: Renewer,
     pub(crate) leases: Route,
     pub(crate) releases: Releases,
+    /// `--compatible-with`.
+    pub(crate) compatible_with: Option<String>,
     pub(crate) space: Space,
     pub(crate) membership: Membership,
     pub(crate) instruments: Instruments,
@@ -229,17 +232,6 @@ impl Node {
     /// See [`ReadBarrierError`].
     pub async fn leases_left_ms(&self, ids: &[i64]) -> Result<Vec<Option<u64>>, ReadBarrierError> {
         self.inner.leases.time_left_ms(ids).await
-    }
-
-    /// Whether all members are known to run this release or a later one. Until then, renewals of leases go through the log,
-    /// and the store keeps a format that the previous release can open.
-    pub fn members_are_upgraded(&self) -> bool {
-        self.inner.releases.are_current()
-    }
-
-    /// Whether a member is known to run an older release.
-    pub(crate) fn releases_are_mixed(&self) -> bool {
-        self.inner.releases.are_mixed()
     }
 
     /// The applied state.

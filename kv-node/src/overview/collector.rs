@@ -24,7 +24,7 @@ use super::{
     merge::{Gathered, Known, merge},
     messages::StateResponse,
     recorder::await_quorum,
-    usage,
+    releases, usage,
 };
 use crate::{cluster::control::ControlError, format::types::Member};
 
@@ -193,9 +193,10 @@ impl Overview {
             };
             let of_leader = leader.and_then(|leader| memory.heard.get(&leader));
             let copies = &of_leader
-                .map(|heard| heard.latest.copies.clone())
+                .and_then(|heard| heard.latest.copies.clone())
                 .unwrap_or_default();
             copies::add_problems(&mut public, copies);
+            public.problems.extend(releases::held_back(&gathered.members));
             let json = |cluster: &Cluster| {
                 Bytes::from(
                     serde_json::to_vec(&copies::Report { cluster, copies }).expect("a report is valid JSON"),
@@ -286,7 +287,8 @@ impl Overview {
         let call = self.0.client.call::<StateResponse>(url, STATE, &(), within);
         match tokio::time::timeout(within, call).await {
             // Another cluster may have reused the address.
-            Ok(Ok(answer)) if answer.cluster_id == self.0.node.identity().cluster_id => {
+            Ok(Ok(mut answer)) if answer.cluster_id == self.0.node.identity().cluster_id => {
+                releases::correct_version(&mut answer);
                 Asked::Answered(id, Box::new(answer))
             }
             Ok(Err(ControlError::Unsupported { .. })) => Asked::IsOlder(id),

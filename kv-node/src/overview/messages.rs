@@ -24,8 +24,10 @@ pub(super) struct StateResponse {
     pub(super) reads: Durations,
     /// Who has sent them lately.
     pub(super) usage: Usage,
-    /// Only from the leader.
-    pub(super) copies: kv_proto::copies::Copies,
+    /// Empty unless the member leads; `None` before release 0.1.2.
+    pub(super) copies: Option<kv_proto::copies::Copies>,
+    /// `--compatible-with`.
+    pub(super) compatible_with: Option<String>,
     pub(super) ballot: Option<LastVote>,
     /// Only from the leader: the members as it sees them, and how long they take to answer a heartbeat.
     pub(super) report: Option<Report>,

@@ -12,6 +12,7 @@
 //! | `messages` | the messages between members |
 //! | `merge`, `problems` | combine the responses (no I/O) |
 //! | `copies` | adds the archive and the standby |
+//! | `releases` | which release a member runs, and whether it holds back formats |
 //! | `recorder` | notes elections, changes of members and alarms in the timeline |
 //! | `sharing` | passes on the events that only one member notices |
 //! | `trace`, `order` | follow one write through the cluster |
@@ -27,6 +28,7 @@ mod order;
 mod own_status;
 mod problems;
 mod recorder;
+mod releases;
 mod sharing;
 mod trace;
 mod units;

@@ -66,7 +66,8 @@ impl Overview {
             writes: instruments.writes().durations(),
             reads: instruments.reads().durations(),
             usage: instruments.clients().usage(tokio::time::Instant::now()),
-            copies: node.copies(),
+            copies: Some(node.copies()),
+            compatible_with: node.inner.compatible_with.clone(),
             ballot: instruments.ballot(),
             report: node.membership().autopilot(),
             round_trips_us: match status.leader == Some(node.identity().member_id) {

@@ -33,7 +33,7 @@ pub(crate) fn describe() {
 
 /// `--audit-log` and `--audit-reads`.
 #[derive(Debug, Clone)]
-pub(crate) struct AuditOptions {
+pub struct AuditOptions {
     pub(crate) path: PathBuf,
     pub(crate) with_reads: bool,
 }

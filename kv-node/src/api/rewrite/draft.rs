@@ -8,6 +8,7 @@ use kv_core::{Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, KeyV
 use kv_proto::rewrite::{Change, Data, OPERATION_BYTES, REWRITE_BYTES_MAX, Report};
 
 use crate::api::{errors::ApiError, problem::Problem};
+use crate::node::features::NOT_UPGRADED;
 
 /// Maximum number of keys that a report lists …
 const REPORTED_KEYS_MAX: usize = 100;
@@ -70,10 +71,7 @@ impl From<RewriteError> for Problem {
             }
             RewriteError::TooLarge => too_large(),
             RewriteError::BadImport(why) => Problem::bad_request("bad_import", why),
-            RewriteError::NotUpgraded => {
-                let message = "a member runs an older release";
-                Problem::new(StatusCode::CONFLICT, "not_upgraded", message)
-            }
+            RewriteError::NotUpgraded => Problem::new(StatusCode::CONFLICT, "not_upgraded", NOT_UPGRADED),
         }
     }
 }

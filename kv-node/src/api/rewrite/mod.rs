@@ -17,6 +17,7 @@ use kv_proto::rewrite::{Dump, Report};
 use self::draft::{RewriteError, Scope};
 pub(super) use self::draft::{excerpt, too_large};
 use super::{accounting::Purpose, calls::Consistency, errors::ApiError, problem::Problem, session::Session};
+use crate::format::protocol::Feature;
 
 /// What keys should become.
 #[derive(Debug)]
@@ -108,9 +109,7 @@ async fn prepare(
     options: Options,
 ) -> Result<(Caller, Command, Scope, Report), RewriteError> {
     session.wait_until_readable(Consistency::Linearizable).await?;
-    // The previous release applies the transaction correctly, but checks a lease again for each key that gets it, and stalls meanwhile.
-    // That is no reason to refuse an undo just because a member is down.
-    if session.node().releases_are_mixed() {
+    if !session.node().may_use(Feature::Rewrites) {
         return Err(RewriteError::NotUpgraded);
     }
     let (caller, store) = (session.caller().await?, session.node().store());

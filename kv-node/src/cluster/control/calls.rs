@@ -110,7 +110,7 @@ impl ControlService for Calls {
     }
 }
 
-/// Answers release 0.1.0, which sends calls as JSON over HTTP. The next release no longer needs this.
+/// Answers release 0.1.0, which sends calls as JSON over HTTP.
 async fn answer_former_release(
     State(calls): State<Calls>,
     method: Method,

@@ -220,8 +220,7 @@ async fn send(peer: Transport, name: &'static str, json: Bytes) -> Result<Bytes,
     }
 }
 
-/// Sends a call as release 0.1.0 does. Returns `None` if that release did not have it. The next release
-/// no longer needs this.
+/// Sends a call as release 0.1.0 does. Returns `None` if that release did not have it.
 async fn send_to_former_release(
     peer: Transport,
     name: &'static str,

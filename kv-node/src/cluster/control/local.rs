@@ -12,16 +12,18 @@ pub(crate) struct Local {
     dir: DataDir,
     identity: Identity,
     member: Member,
+    protocol: u32,
     instance: u64,
 }
 
 impl Local {
-    /// Describes a node with its data directory.
-    pub(crate) fn new(dir: DataDir, identity: Identity, member: Member) -> Local {
+    /// Describes a node with its data directory, which speaks the protocol up to this version.
+    pub(crate) fn new(dir: DataDir, identity: Identity, member: Member, protocol: u32) -> Local {
         Local {
             dir,
             identity,
             member,
+            protocol,
             instance: rand::random(),
         }
     }
@@ -73,7 +75,10 @@ impl Local {
     /// The response to a `hello` call.
     pub(crate) fn hello(&self) -> Hello {
         Hello {
-            speaks: Speaks::OURS,
+            speaks: Speaks {
+                protocol: self.protocol,
+                ..Speaks::OURS
+            },
             instance: self.instance,
             seen: self.seen(),
             restored: self.identity.restored.clone(),

@@ -9,16 +9,13 @@ use crate::{
         bootstrap::agree::BootstrapStatus,
         membership::rules::{Change, Changed, Refusal},
     },
-    format::types::Member,
+    format::{
+        protocol::{PROTOCOL, PROTOCOL_MIN},
+        types::Member,
+    },
 };
 
-/// The newest version of the protocol between nodes that this release supports. Nodes of version 2 keep renewals of leases in
-/// the leader's memory, and can open stores of format 4.
-pub(crate) const PROTOCOL: u32 = 2;
-/// The oldest supported version: that of the previous release, so that consecutive releases work together.
-pub(crate) const PROTOCOL_MIN: u32 = 1;
-
-/// The protocol versions that a node supports. The first release supported a single version and did not send the
+/// The protocol versions that a node supports. Release 0.1.0 supported a single version and did not send the
 /// oldest one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Speaks {

@@ -37,7 +37,7 @@ pub(crate) use calls::{Calls, starting};
 pub use client::ControlClient;
 pub(crate) use client::ControlError;
 pub(crate) use local::Local;
-pub(crate) use messages::{ChangeAnswer, ChangeRequest, Hello, PROTOCOL};
+pub(crate) use messages::{ChangeAnswer, ChangeRequest, Hello};
 pub use messages::{MemberAnswer, MemberRequest, Speaks};
 
 /// Handles requests about the membership. Implemented by the running node.

@@ -10,7 +10,7 @@ use kv_core::{Caller, Command, LeaseExpire, LeaseRenew};
 use tokio::time::Instant;
 
 use super::{keeper::Keeper, ledger::Due};
-use crate::consensus::write::propose::Proposer;
+use crate::{consensus::write::propose::Proposer, format::protocol::Feature};
 
 /// Maximum number of leases that one command expires: all their keys are deleted in one step of the state machine.
 const IDS_MAX: usize = 256;
@@ -24,7 +24,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Shortest pause between two checks, for each lease that the first had to look at. A check looks at all leases that are kept
 /// alive, and holds up the state machine meanwhile.
 const PAUSE_PER_LEASE_US: u64 = 20;
-/// Members of the previous release tell the time left by their own clocks, which fall behind when they restart. For them, the
+/// Members before release 0.1.2 tell the time left by their own clocks, which fall behind when they restart. For them, the
 /// replicated clock advances at least this often while there are leases.
 const TICK_MS: u64 = 10_000;
 /// Timeout for confirming leadership and proposing a command.
@@ -85,7 +85,9 @@ impl Expiry {
         match look.flatten() {
             None => self.restart_all(term).await?,
             Some((Due::Now(ids), ..)) => self.expire(term, ids).await?,
-            Some((_, _, true)) if !keeper.releases.are_current() => self.expire(term, Vec::new()).await?,
+            Some((_, _, true)) if !keeper.releases.all_have(Feature::RenewalsInMemory) => {
+                self.expire(term, Vec::new()).await?
+            }
             Some((Due::Later { next_ms, looked_at }, now_ms, _)) => {
                 let rest = Duration::from_micros(looked_at as u64 * PAUSE_PER_LEASE_US);
                 return Some(

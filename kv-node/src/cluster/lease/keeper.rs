@@ -16,6 +16,7 @@ use crate::{
         raft::leader::Leadership,
         read_index::{ReadBarrierError, ReadIndex},
     },
+    format::protocol::Feature,
     telemetry,
 };
 
@@ -86,7 +87,7 @@ impl Keeper {
         deadline: Instant,
     ) -> Result<Answer, ReadBarrierError> {
         let term = self.leadership.own_term().ok_or(ReadBarrierError::NoLeader)?;
-        if question == Question::Renew && !self.releases.are_current() {
+        if question == Question::Renew && !self.releases.all_have(Feature::RenewalsInMemory) {
             return Ok(Answer::left_to_log(ids));
         }
         planted!("lease-renewed-without-quorum" if question == Question::Renew => return self.look_up(term, question, ids));

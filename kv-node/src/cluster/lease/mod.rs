@@ -35,9 +35,9 @@
 //!
 //! # Mixed releases
 //!
-//! Nodes of the previous release take the replicated deadline for the real one: they report it to clients, and as leaders
+//! Nodes before release 0.1.2 take the replicated deadline for the real one: they report it to clients, and as leaders
 //! they do not tie an expiry to the term in which they chose it. So renewals go through the log until all members are known
-//! to run this release ([`super::releases`]). Both ways can be mixed freely, because the later deadline counts.
+//! to run 0.1.2 or later ([`super::releases`]). Both ways can be mixed freely, because the later deadline counts.
 
 pub(crate) mod expire;
 pub(crate) mod keeper;

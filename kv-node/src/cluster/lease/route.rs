@@ -175,7 +175,7 @@ impl Route {
         };
         match answer {
             Ok(answer) => answer.ok_or(ReadBarrierError::NoLeader),
-            // A leader of the previous release, which has all renewals in the log.
+            // A leader before release 0.1.2, which has all renewals in the log.
             Err(status) if status.code() == Code::Unimplemented => {
                 if question == Question::TimeLeft {
                     self.keeper.read_index.barrier(deadline).await?;

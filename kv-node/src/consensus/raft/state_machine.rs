@@ -6,8 +6,8 @@
 use std::{io, ops::Deref, sync::Arc, time::Duration};
 
 use futures::{FutureExt, Stream, StreamExt};
-use kv_core::{Command, Record, Revision, Source, State};
-use kv_store::{PreparedSnapshot, Provenance, SnapshotView, Store, StoreFault};
+use kv_core::{Command, Record, Revision, Source, State, internals::LogCommand};
+use kv_store::{PreparedSnapshot, SnapshotView, Store, StoreFault, internals::LogEntry};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine},
@@ -146,31 +146,30 @@ impl StateMachine {
     }
 
     async fn apply_batch(&mut self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
-        let (mut entries, mut provenances) =
-            (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
+        let mut entries = Vec::with_capacity(batch.len());
         let mut stamped = None;
         for (entry, _) in &batch {
-            let (command, provenance) = match &entry.payload {
-                EntryPayload::Blank => (None, Provenance::InCommand),
-                EntryPayload::Normal(proposal) => {
-                    let (command, provenance) = format::decode_command(&proposal.encoded)?;
-                    (Some(command), provenance)
-                }
+            let logged = match &entry.payload {
+                EntryPayload::Blank => None,
+                EntryPayload::Normal(proposal) => Some(format::decode_command(&proposal.encoded)?),
                 EntryPayload::Membership(membership) => {
                     self.point.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
-                    (None, Provenance::InCommand)
+                    None
                 }
             };
             self.point.last_applied = Some(entry.log_id);
-            if command.as_ref().is_some_and(Command::is_stamped) {
+            if logged
+                .as_ref()
+                .and_then(LogCommand::command)
+                .is_some_and(Command::is_stamped)
+            {
                 stamped = Some(self.term());
             }
-            provenances.push(provenance);
-            entries.push((entry.log_id.index, command));
+            entries.push((entry.log_id.index, logged));
         }
         let last = self.point.last_applied.map_or(0, |id| id.index);
         self.instruments.reached(Stage::Committed, last);
-        let kv_store::Applied { outcomes, records } = self.store_batch(&entries, &provenances).await?;
+        let kv_store::Applied { outcomes, records } = self.store_batch(&entries).await?;
         assert_eq!(
             outcomes.len(),
             entries.iter().filter(|(_, command)| command.is_some()).count()
@@ -182,7 +181,9 @@ impl StateMachine {
         self.leases.see(&outcomes);
         self.operations.see(&outcomes);
         // Before the writers get their responses, so that a client that knows about a write can rely on its event.
-        let mut commands = entries.iter().filter_map(|(_, command)| command.as_ref());
+        let mut commands = entries
+            .iter()
+            .filter_map(|(_, logged)| logged.as_ref()?.command());
         match commands.any(|command| matches!(command.bare(), Command::Standby(_))) {
             true => self.publish_copied(&records),
             false => self.hub.publish(&records),
@@ -199,17 +200,13 @@ impl StateMachine {
         Ok(())
     }
 
-    async fn store_batch(
-        &self,
-        entries: &[kv_store::Entry],
-        provenances: &[Provenance<'_>],
-    ) -> io::Result<kv_store::Applied> {
+    async fn store_batch(&self, entries: &[LogEntry<'_>]) -> io::Result<kv_store::Applied> {
         let raft = format::encode(&self.point)?;
         let began = Instant::now();
         loop {
-            let apply = || self.store.apply_with(entries, provenances, raft.clone());
+            let apply = || kv_store::internals::apply(&self.store, entries, raft.clone());
             // `block_in_place` wakes another thread, so it is only used if the store may block on the disk.
-            let applied = if self.store.apply_may_block(entries) {
+            let applied = if kv_store::internals::apply_may_block(&self.store, entries) {
                 block_in_place(apply)
             } else {
                 apply()

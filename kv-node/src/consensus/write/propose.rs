@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_core::{Authorship, Caller, Command, Outcome, StandbyChange};
+use kv_core::{Caller, Command, Outcome, internals::LogCommand};
 use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::task::TaskTracker;
 
@@ -151,23 +151,20 @@ impl Proposer {
         self.submit_in_term(proposal, term, deadline).await.map(drop)
     }
 
-    /// Proposes a change of a standby with the authors of what it copies, but only if this node leads in `term`: a change of an earlier
-    /// leader must not follow those of a later one.
+    /// Proposes a command that all members can apply, but only if this node leads in `term`.
     ///
     /// # Errors
     /// As [`Proposer::propose_in_term`].
-    pub(crate) async fn propose_copy(
+    pub(crate) async fn propose_as_leader(
         &self,
-        change: StandbyChange,
-        authors: &[Authorship],
+        logged: &LogCommand<'_>,
         term: u64,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        let command = Command::Standby(change).by(Caller::Node);
-        if command.grows() && self.space.is_exhausted() {
+        if logged.command().is_some_and(Command::grows) && self.space.is_exhausted() {
             return Err(ProposeError::NoSpace);
         }
-        let encoded = format::encode_copy(&command, authors).ok();
+        let encoded = format::encode_command(logged).ok();
         let proposal = encoded
             .map(|encoded| Proposal { encoded })
             .filter(Proposal::fits_log);
@@ -275,15 +272,17 @@ impl Proposer {
             };
             // A command that cannot be decoded must not reach the log, because every node would stop when applying
             // it.
-            let (command, sent_ms) = match format::decode_command(&encoded) {
-                Ok((command, provenance)) => {
-                    let sent_ms = provenance.origin(&command).map(|origin| origin.unix_ms);
-                    (command, sent_ms)
-                }
+            let logged = match format::decode_command(&encoded) {
+                Ok(logged) => logged,
                 Err(error) => {
                     tracing::warn!(%error, "cannot decode a command forwarded by another node");
                     return Attempt::Failed(ProposeError::NotUnderstood);
                 }
+            };
+            let sent_ms = logged.origin().map(|origin| origin.unix_ms);
+            // Only the leader proposes the others, once it has checked that all members understand them.
+            let (LogCommand::Plain(command) | LogCommand::Write { command, .. }) = logged else {
+                return Attempt::Failed(ProposeError::NotUnderstood);
             };
             self.here(Proposal { encoded }, &command, sent_ms, deadline).await
         });

@@ -19,7 +19,7 @@ use std::{panic::AssertUnwindSafe, time::Duration};
 
 use futures::FutureExt;
 use kv_archive::{Archive, ArchiveError, Recipients};
-use kv_core::{Authorship, Changes, Position, StandbyChange};
+use kv_core::{Authorship, Caller, Changes, Command, Position, StandbyChange, internals::LogCommand};
 use kv_process::panics::contained;
 use kv_proto::copies::Copies;
 use kv_store::HistoryError;
@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep};
 
 use self::upstream::Upstream;
 use crate::{
-    node::{Node, ProposeError},
+    node::{Node, ProposeError, features::NOT_UPGRADED},
     runtime::blocking::spawn_blocking,
 };
 
@@ -43,11 +43,15 @@ const PANIC_PAUSE: Duration = Duration::from_secs(10);
 
 /// The flags, once they are checked.
 #[derive(Clone, Default)]
-pub(crate) struct CopyOptions {
-    pub(crate) archive: Option<Archive>,
-    pub(crate) retention: Duration,
-    pub(crate) recipients: Recipients,
-    pub(crate) upstream: Option<Upstream>,
+pub struct CopyOptions {
+    /// Where the leader uploads changes.
+    pub archive: Option<Archive>,
+    /// How far back the archive can restore.
+    pub retention: Duration,
+    /// To whom the archive and scheduled backups are encrypted.
+    pub recipients: Recipients,
+    /// What the cluster follows as a standby.
+    pub upstream: Option<Upstream>,
 }
 
 /// What the tasks have last said about themselves. Empty unless this node leads.
@@ -128,21 +132,25 @@ impl Node {
         }
     }
 
-    /// Changes the standby, or makes the cluster one, if this node still leads in a term.
+    /// Changes the standby, or makes the cluster one, if this node still leads in a term: a change of an earlier leader must not
+    /// follow those of a later one.
     async fn change_standby(
         &self,
         term: u64,
         change: StandbyChange,
         authors: &[Authorship],
     ) -> Result<(), CopyError> {
-        if !self.can_be_standby() {
-            return Err(CopyError::Other("a member runs an older release".to_owned()));
+        let copy = LogCommand::Copy {
+            command: Command::Standby(change).by(Caller::Node),
+            authors: authors.to_vec(),
+        };
+        match self
+            .propose_as_leader(&copy, term, Instant::now() + COPY_WITHIN)
+            .await
+        {
+            Err(ProposeError::NotUnderstood) => Err(CopyError::Other(NOT_UPGRADED.to_owned())),
+            outcome => Ok(outcome?.result.map(drop)?),
         }
-        let proposed = self
-            .inner
-            .proposer
-            .propose_copy(change, authors, term, Instant::now() + COPY_WITHIN);
-        Ok(proposed.await?.result.map(drop)?)
     }
 }
 

@@ -26,11 +26,6 @@ impl Node {
                 .with_state(|state| state.source().is_none() && state.is_unused())
     }
 
-    /// Whether no member is known to be unable to apply what a standby of this release logs. One that is down must not hold up a failover.
-    pub(crate) fn can_be_standby(&self) -> bool {
-        self.inner.store.format_is_current() && !self.releases_are_mixed()
-    }
-
     /// See [`is_seeding`].
     pub(crate) fn is_seeding(&self) -> bool {
         self.inner.store.with_state(is_seeding)

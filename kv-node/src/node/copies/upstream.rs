@@ -16,9 +16,10 @@ const TIMELINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// `--standby-of`.
 #[derive(Clone)]
-pub(crate) enum Upstream {
-    /// With its endpoints.
+pub enum Upstream {
+    /// A cluster, and its endpoints.
     Cluster(Client, Vec<String>),
+    /// The archive of a cluster.
     Archive(Archive),
 }
 

@@ -28,7 +28,11 @@ use kv_store::{AppliedPoint, Install, SnapshotError, SnapshotView, Store, StoreF
 use openraft::{Membership, errors::MembershipError};
 use tokio::{
     runtime::Handle,
-    sync::{mpsc, oneshot},
+    sync::{
+        Semaphore,
+        mpsc::{self, error::TrySendError},
+        oneshot,
+    },
 };
 
 use crate::{
@@ -72,12 +76,23 @@ pub(crate) async fn stream_at(
     Option<Position>,
     impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static,
 ) {
-    let (sender, receiver) = mpsc::channel(QUEUE_PIECES);
+    // A simulation has only one thread, and its stores are small. So the queue takes the whole backup there.
+    let is_inline = kv_store::internals::is_driven_by_caller(&store);
+    let (sender, receiver) = mpsc::channel(if is_inline {
+        Semaphore::MAX_PERMITS
+    } else {
+        QUEUE_PIECES
+    });
     let (fix, fixed) = oneshot::channel();
     let runtime = Handle::current();
-    tokio::task::spawn_blocking(as_here(move || {
+    let read = move || {
         // This fails once the client has disconnected, or if it does not read. The end is missing then.
-        let send = |piece| runtime.block_on(sender.send_timeout(piece, UNREAD_MAX)).is_ok();
+        let send = |piece| match sender.try_send(piece) {
+            Err(TrySendError::Full(piece)) => {
+                runtime.block_on(sender.send_timeout(piece, UNREAD_MAX)).is_ok()
+            }
+            sent => sent.is_ok(),
+        };
         let started = Instant::now();
         let view = store.snapshot();
         let header = view.as_ref().ok().map(SnapshotView::header);
@@ -93,7 +108,12 @@ pub(crate) async fn stream_at(
                 send(Err(fault));
             }
         }
-    }));
+    };
+    if is_inline {
+        read();
+    } else {
+        tokio::task::spawn_blocking(as_here(read));
+    }
     (
         fixed.await.ok().flatten(),
         tokio_stream::wrappers::ReceiverStream::new(receiver),

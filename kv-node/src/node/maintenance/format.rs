@@ -1,11 +1,11 @@
-//! Changes the store to the format of this release once all members run it. Until then, every member can go back to the
-//! previous release, which cannot open that format.
+//! Changes the store to format 4 once all members can open it, and `--compatible-with` holds none of them back. Until then, every
+//! member can go back to release 0.1.1.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::{node::Node, runtime::blocking::spawn_blocking};
+use crate::{format::protocol::Feature, node::Node, runtime::blocking::spawn_blocking};
 
 /// Pause between two checks.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,7 +20,7 @@ pub(crate) async fn upgrade(node: Node) {
         let store = node.store().clone();
         match spawn_blocking(move || store.upgrade_format()).await {
             Ok(Ok(())) => tracing::info!(
-                "all members are upgraded, so the store has changed its format: the previous release can no longer open it"
+                "all members are upgraded, so the store has changed its format: release 0.1.1 can no longer open it"
             ),
             Ok(Err(error)) => tracing::warn!(%error, "cannot change the format of the store yet"),
             Err(_) => return,
@@ -30,6 +30,7 @@ pub(crate) async fn upgrade(node: Node) {
 
 async fn all_are_upgraded(node: &Node) -> bool {
     let deadline = Instant::now() + node.limits().request_timeout;
+    let may_change = || node.may_use(Feature::StoreFormat4);
     // A node that is behind may not know all members.
-    node.members_are_upgraded() && node.read_barrier(deadline).await.is_ok() && node.members_are_upgraded()
+    may_change() && node.read_barrier(deadline).await.is_ok() && may_change()
 }

@@ -10,7 +10,7 @@ use tokio_util::task::TaskTracker;
 
 use super::{Running, error::RunError};
 use crate::{
-    cli::config::Config,
+    cli::settings::Settings,
     cluster::{
         control::ControlClient,
         lease::{keeper::Keeper, renew::Renewer, route::Route},
@@ -73,7 +73,7 @@ impl Running {
         )
         .map_err(StorageError::from)?;
         let source = machine.source();
-        let config = raft_config(&self.config, ids.cluster_id);
+        let config = raft_config(&self.settings, ids.cluster_id);
         planted!("openraft-times-elections" => let config = with_elections(config));
         let raft = Raft::new(
             ids.member_id,
@@ -84,10 +84,10 @@ impl Running {
         )
         .await
         .map_err(|error| RunError::Raft(error.into()))?;
-        let space = Space::new(wal.clone(), store.clone(), self.config.quota_bytes);
-        let timeout = self.config.limits.request_timeout;
+        let space = Space::new(wal.clone(), store.clone(), self.settings.quota_bytes);
+        let timeout = self.settings.limits.request_timeout;
         let heard = LeaderContact::now();
-        let (_, election) = self.config.timing();
+        let (_, election) = self.settings.timing();
         let leadership = Leadership::new(&raft, heard.clone(), election);
         let read_index = ReadIndex::start(raft.clone(), leadership.clone(), network.clone(), applied_rx);
         let proposer = Proposer::new(
@@ -99,7 +99,12 @@ impl Running {
             (clock.clone(), unix_time),
             timeout,
         );
-        let releases = Releases::new(ids.cluster_id, &raft, client.clone());
+        let releases = Releases::new(
+            ids.cluster_id,
+            self.settings.formats.protocol,
+            &raft,
+            client.clone(),
+        );
         let keeper = Keeper::new(
             store.clone(),
             clock.clone(),
@@ -114,14 +119,14 @@ impl Running {
             raft.clone(),
             leadership.clone(),
             client,
-            self.config.max_learners,
-            self.config.autopilot,
+            self.settings.max_learners,
+            self.settings.autopilot,
         );
         Ok(Node {
             inner: Arc::new(NodeInner {
                 ids,
-                limits: self.config.limits.clone(),
-                lease_ttl_s_min: self.config.lease_ttl_s_min(),
+                limits: self.settings.limits.clone(),
+                lease_ttl_s_min: self.settings.lease_ttl_s_min(),
                 leadership,
                 heard,
                 raft,
@@ -129,7 +134,7 @@ impl Running {
                 store,
                 authenticator,
                 hub,
-                watch_progress_interval: self.config.watch_progress_interval,
+                watch_progress_interval: self.settings.watch_progress_interval,
                 serves: watch::Sender::new(false),
                 leaderless: watch::Sender::new(false),
                 proposer,
@@ -138,13 +143,14 @@ impl Running {
                 renewer,
                 leases,
                 releases,
+                compatible_with: self.settings.compatible_with.clone(),
                 space,
                 membership,
                 instruments,
                 audit: self.audit.clone(),
                 copies: Default::default(),
                 source,
-                is_to_follow: self.copies.upstream.is_some(),
+                is_to_follow: self.settings.copies.upstream.is_some(),
                 started: Instant::now(),
                 applying: Default::default(),
                 background: TaskTracker::new(),
@@ -155,7 +161,7 @@ impl Running {
     }
 }
 
-fn raft_config(config: &Config, cluster_id: u64) -> RaftConfig {
+fn raft_config(settings: &Settings, cluster_id: u64) -> RaftConfig {
     RaftConfig {
         cluster_name: format!("{cluster_id:x}"),
         // `raft::elections` holds elections and sends heartbeats. openraft only uses the heartbeat interval as the
@@ -164,13 +170,13 @@ fn raft_config(config: &Config, cluster_id: u64) -> RaftConfig {
         // Nothing else needs ticks, and they never stop: while Raft waits for a full disk, they would fill its queue of
         // notifications within two hours. Then it could not continue, because only Raft itself empties that queue.
         enable_tick: false,
-        heartbeat_interval: (config.election_timeout_ms / 2).max(config.heartbeat_interval_ms),
-        election_timeout_min: config.election_timeout_ms - 1,
-        election_timeout_max: config.election_timeout_ms,
+        heartbeat_interval: (settings.election_timeout_ms / 2).max(settings.heartbeat_interval_ms),
+        election_timeout_min: settings.election_timeout_ms - 1,
+        election_timeout_max: settings.election_timeout_ms,
         max_payload_entries: APPEND_ENTRIES_MAX,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_count),
-        max_in_snapshot_log_to_keep: config.snapshot_count,
-        purge_batch_size: (config.snapshot_count / 10).max(1),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(settings.snapshot_count),
+        max_in_snapshot_log_to_keep: settings.snapshot_count,
+        purge_batch_size: (settings.snapshot_count / 10).max(1),
         // Long enough for any snapshot. The stream has its own timeouts.
         install_snapshot_timeout: 600_000,
         enable_pre_vote: Some(true),
@@ -179,7 +185,7 @@ fn raft_config(config: &Config, cluster_id: u64) -> RaftConfig {
         // A leader that lost its quorum pauses its heartbeats at intervals, so that the others can elect a new one
         // (openraft #2080). This is the shortest interval that openraft allows: the leader's lease plus the longest
         // election timeout.
-        quorum_loss_probe_interval: Some(config.election_timeout_ms * 2),
+        quorum_loss_probe_interval: Some(settings.election_timeout_ms * 2),
         backoff: "100ms".to_owned(),
         ..RaftConfig::default()
     }

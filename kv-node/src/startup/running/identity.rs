@@ -6,31 +6,27 @@ use kv_wal::Wal;
 
 use super::{Running, error::RunError};
 use crate::{
-    cli::config::Config,
+    cli::settings::Settings,
     cluster::{
         bootstrap::{self, Bootstrap, BootstrapError, Start, founding},
         control::ControlClient,
     },
-    data_dir::{
-        identity::{DataDir, Identity},
-        last_start::LastStart,
-    },
+    data_dir::identity::{DataDir, Identity},
     node::{
         Node,
         maintenance::backup::{self, Backup, RestoreError},
     },
 };
 
-/// The stored identity, or a new one. `own` is what it is to remember of the flags, and `backup` the hash of the backup from
-/// which the cluster is to be created.
+/// The stored identity, or a new one. `backup` is the hash of the backup from which the cluster is to be created.
 pub(super) fn identify(
     dir: &DataDir,
-    config: &Config,
-    own: Option<LastStart>,
+    settings: &Settings,
     backup: Option<String>,
 ) -> Result<Identity, RunError> {
-    let stored = match load(dir, config)? {
-        Some(identity) if is_outdated(&identity, config)? => {
+    let own = settings.to_remember.clone();
+    let stored = match load(dir, settings)? {
+        Some(identity) if is_outdated(&identity, settings)? => {
             // Only the identity: a log or a store beside it belongs to an earlier identity whose file was lost, and may
             // be the last copy.
             dir.forget()?;
@@ -39,23 +35,23 @@ pub(super) fn identify(
         stored => stored,
     };
     let Some(mut identity) = stored else {
-        let mut identity = new_identity(config, backup)?;
+        let mut identity = new_identity(settings, backup)?;
         identity.last_start = own;
         // Stored before anything is created under this ID, in particular the log. The ID of a founder comes from the
         // static list. It is only stored once the node may use it: a member that lost its data is rejected, and must not
         // have its old ID when it is started again to join.
-        if !founds(config) {
+        if !founds(settings) {
             dir.save(&identity)?;
         }
         return Ok(identity);
     };
     if backup.is_some() && backup != identity.restored {
-        return Err(RestoreError::UsedDir(config.data_dir.clone()).into());
+        return Err(RestoreError::UsedDir(settings.data_dir.clone()).into());
     }
     if identity.removed {
         return Err(RunError::Removed);
     }
-    check_name(&identity, config)?;
+    check_name(&identity, settings)?;
     if identity.last_start != own {
         identity.last_start = own;
         // A full disk must not keep a member from starting. The next change of the identity stores this as well.
@@ -67,18 +63,18 @@ pub(super) fn identify(
 }
 
 /// `--name` renames a member, as in etcd. But with the name of another member, the data directories have been mixed up.
-fn check_name(identity: &Identity, config: &Config) -> Result<(), BootstrapError> {
+fn check_name(identity: &Identity, settings: &Settings) -> Result<(), BootstrapError> {
     // A member that a client has added has no name until this node has received the membership.
     let owner = identity.members.get(&identity.node_id);
-    let Some(owner) = owner.filter(|owner| owner.is_started() && owner.name != config.name) else {
+    let Some(owner) = owner.filter(|owner| owner.is_started() && owner.name != settings.name) else {
         return Ok(());
     };
-    let Bootstrap::Static { members, .. } = &config.bootstrap else {
+    let Bootstrap::Static { members, .. } = &settings.bootstrap else {
         return Ok(());
     };
-    let is_taken = identity.members.values().any(|other| other.name == config.name);
+    let is_taken = identity.members.values().any(|other| other.name == settings.name);
     if is_taken || members.contains_key(&owner.name) {
-        let (owner, name) = (owner.name.clone(), config.name.clone());
+        let (owner, name) = (owner.name.clone(), settings.name.clone());
         return Err(BootstrapError::OtherMember { owner, name });
     }
     Ok(())
@@ -86,7 +82,7 @@ fn check_name(identity: &Identity, config: &Config) -> Result<(), BootstrapError
 
 /// How a node continues that stopped after it had found its cluster, but before its log had an entry. `None` if its flags
 /// lead there as well; others, such as none at all, could describe a new cluster.
-fn interrupted(identity: Identity, config: &Config) -> Option<Start> {
+fn interrupted(identity: Identity, settings: &Settings) -> Option<Start> {
     if let Some(ballot) = identity.ballot {
         return Some(Start::Found(ballot.founders));
     }
@@ -96,11 +92,11 @@ fn interrupted(identity: Identity, config: &Config) -> Option<Start> {
             .members
             .values()
             .all(|member| member.client_urls.is_empty());
-    let has_same_flags = match &config.bootstrap {
+    let has_same_flags = match &settings.bootstrap {
         Bootstrap::Static { existing: true, .. } => !is_founder,
         Bootstrap::Static { members, token, .. } => {
             let token = backup::founding_token(token, identity.restored.as_deref());
-            let ids = bootstrap::static_ids(members, &token, &config.name, &config.peer_urls);
+            let ids = bootstrap::static_ids(members, &token, &settings.name, &settings.peer_urls);
             ids.is_ok_and(|ids| {
                 (Some(ids.cluster_id), ids.node_id) == (identity.cluster_id, identity.node_id)
             })
@@ -114,15 +110,15 @@ fn interrupted(identity: Identity, config: &Config) -> Option<Start> {
 }
 
 /// Whether this node creates a cluster from a static list.
-fn founds(config: &Config) -> bool {
-    matches!(config.bootstrap, Bootstrap::Static { existing: false, .. })
+fn founds(settings: &Settings) -> bool {
+    matches!(settings.bootstrap, Bootstrap::Static { existing: false, .. })
 }
 
 /// Loads the stored identity. If the member has left its cluster, its directory is emptied for a new member, unless
 /// the static list would give it the old ID again.
-fn load(dir: &DataDir, config: &Config) -> Result<Option<Identity>, RunError> {
+fn load(dir: &DataDir, settings: &Settings) -> Result<Option<Identity>, RunError> {
     let identity = dir.load()?;
-    if founds(config) || !identity.as_ref().is_some_and(|identity| identity.left) {
+    if founds(settings) || !identity.as_ref().is_some_and(|identity| identity.left) {
         return Ok(identity);
     }
     tracing::info!("this member has left its cluster: rejoining as a new member, without the old data");
@@ -132,37 +128,37 @@ fn load(dir: &DataDir, config: &Config) -> Result<Option<Identity>, RunError> {
 
 /// Whether an identity was made with other flags, such as a wrong token, and the node has only waited for the other
 /// founders since. Nothing depends on it then.
-fn is_outdated(identity: &Identity, config: &Config) -> Result<bool, RunError> {
+fn is_outdated(identity: &Identity, settings: &Settings) -> Result<bool, RunError> {
     let has_waited = identity.cluster_id.is_none() && identity.ballot.is_none() && !identity.log_created;
-    if !founds(config) || !has_waited || identity.removed {
+    if !founds(settings) || !has_waited || identity.removed {
         return Ok(false);
     }
-    Ok(new_identity(config, identity.restored.clone())?.node_id != identity.node_id)
+    Ok(new_identity(settings, identity.restored.clone())?.node_id != identity.node_id)
 }
 
 /// Checks that `--initial-cluster` lists this node with the URLs that it advertises.
-pub(super) fn check_founding(config: &Config) -> Result<(), BootstrapError> {
+pub(super) fn check_founding(settings: &Settings) -> Result<(), BootstrapError> {
     if let Bootstrap::Static {
         members,
         token,
         existing: false,
-    } = &config.bootstrap
+    } = &settings.bootstrap
     {
-        bootstrap::static_ids(members, token, &config.name, &config.peer_urls)?;
+        bootstrap::static_ids(members, token, &settings.name, &settings.peer_urls)?;
     }
     Ok(())
 }
 
 /// A new identity; `backup` is the hash of the backup from which the cluster is to be created.
-fn new_identity(config: &Config, backup: Option<String>) -> Result<Identity, RunError> {
-    let node_id = match &config.bootstrap {
+fn new_identity(settings: &Settings, backup: Option<String>) -> Result<Identity, RunError> {
+    let node_id = match &settings.bootstrap {
         Bootstrap::Static {
             members,
             token,
             existing: false,
         } => {
             let token = backup::founding_token(token, backup.as_deref());
-            bootstrap::static_ids(members, &token, &config.name, &config.peer_urls)?.node_id
+            bootstrap::static_ids(members, &token, &settings.name, &settings.peer_urls)?.node_id
         }
         _ if backup.is_some() => return Err(RestoreError::NotFounding.into()),
         Bootstrap::Static { .. } | Bootstrap::Dynamic { .. } | Bootstrap::Srv { .. } => {
@@ -184,17 +180,19 @@ impl Running {
     ) -> Result<Start, RunError> {
         if !log_is_empty {
             if !was_settled {
-                return Err(RunError::IdentityLost(self.config.data_dir.join("identity.json")));
+                return Err(RunError::IdentityLost(
+                    self.settings.data_dir.join("identity.json"),
+                ));
             }
-            let urls = self.config.bootstrap.discovery_urls().await;
+            let urls = self.settings.bootstrap.discovery_urls().await;
             founding::check_same_cluster(&self.local, client, &urls).await?;
             return Ok(Start::Restart);
         }
         let identity = self.local.lock().identity().clone();
-        if was_settled && let Some(start) = interrupted(identity.clone(), &self.config) {
+        if was_settled && let Some(start) = interrupted(identity.clone(), &self.settings) {
             return Ok(start);
         }
-        match &self.config.bootstrap {
+        match &self.settings.bootstrap {
             Bootstrap::Static {
                 members,
                 existing: true,
@@ -205,8 +203,9 @@ impl Running {
             }
             Bootstrap::Static { members, token, .. } => {
                 let token = backup::founding_token(token, identity.restored.as_deref());
-                let ids = bootstrap::static_ids(members, &token, &self.config.name, &self.config.peer_urls)?;
-                let replaces = identity.restored.is_some() && Founder::file(&self.config.data_dir).exists();
+                let ids =
+                    bootstrap::static_ids(members, &token, &self.settings.name, &self.settings.peer_urls)?;
+                let replaces = identity.restored.is_some() && Founder::file(&self.settings.data_dir).exists();
                 Ok(founding::found_static(&self.local, client, ids, replaces, &self.progress).await?)
             }
             Bootstrap::Dynamic { join, expect } => {
@@ -230,7 +229,7 @@ impl Running {
             return Ok(());
         }
         let is_new = wal.last().is_none() && wal.vote().is_none() && store.applied().is_none();
-        let (dir, store) = (self.config.data_dir.clone(), store.clone());
+        let (dir, store) = (self.settings.data_dir.clone(), store.clone());
         let founders = match start {
             Start::Found(founders) if is_new => Some(founders.clone()),
             _ => None,

@@ -12,7 +12,6 @@
 //! | `stopping` | leaving the cluster and stopping |
 
 use std::{
-    path::PathBuf,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -20,7 +19,7 @@ use std::{
 use futures::future::BoxFuture;
 use kv_process::{stop::Deadline, words::with_causes};
 use kv_serve::Listener;
-use kv_store::{EngineError, StoreFault};
+use kv_store::{EngineError, Store, StoreFault};
 use kv_tls::{ClientTls, ServerTls};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
@@ -43,7 +42,7 @@ use crate::{
             switch::{Front, Port, ProbesOnly},
         },
     },
-    cli::config::Config,
+    cli::{ConfigError, settings::Settings},
     cluster::{
         bootstrap::Start,
         control::{self, Calls, Control, ControlClient, Local},
@@ -53,9 +52,9 @@ use crate::{
         peer::{network::Network, service::PeerServerGuarded},
         reconcile::reconcile,
     },
-    data_dir::{identity::DataDir, last_start::LastStart, log_dir, shared, storage},
+    data_dir::{identity::DataDir, log_dir, shared, storage},
     format::types::Member,
-    node::{Ids, Node, copies::CopyOptions, env::Env, maintenance::backup::Backup},
+    node::{Ids, Node, env::Env, maintenance::backup::Backup},
     runtime::{
         blocking::{block_in_place, spawn_blocking},
         urls::Listen,
@@ -75,61 +74,31 @@ use serving::Around;
 /// # Errors
 /// When it cannot start, or its log or store failed.
 pub async fn run(
-    config: Config,
+    settings: Settings,
     env: Env,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), RunError> {
-    run_as(config, FromFlags::default(), env, shutdown).await
-}
-
-/// What flags say besides a [`Config`], which cannot get new fields because programs construct it.
-#[derive(Clone, Default)]
-pub(crate) struct FromFlags {
-    /// What the data directory is to remember of them.
-    pub(crate) own: Option<LastStart>,
-    /// `--wal-dir`.
-    pub(crate) wal_dir: Option<PathBuf>,
-    pub(crate) audit: Option<AuditOptions>,
-    pub(crate) copies: CopyOptions,
-}
-
-/// Like [`run`], for a configuration that comes from flags.
-pub(crate) async fn run_as(
-    config: Config,
-    flags: FromFlags,
-    env: Env,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), RunError> {
-    boxed_run(config, flags, env, Box::pin(shutdown)).await
+    boxed_run(settings, env, Box::pin(shutdown)).await
 }
 
 /// A future is compiled in the crate that polls it. Without the box, each program would compile the node again.
 fn boxed_run(
-    config: Config,
-    flags: FromFlags,
+    settings: Settings,
     env: Env,
     shutdown: BoxFuture<'_, ()>,
 ) -> BoxFuture<'_, Result<(), RunError>> {
-    Box::pin(run_with_restarts(config, flags, env, shutdown))
+    Box::pin(run_with_restarts(settings, env, shutdown))
 }
 
 async fn run_with_restarts(
-    config: Config,
-    flags: FromFlags,
+    settings: Settings,
     env: Env,
     mut shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), RunError> {
     let mut has_run = false;
     let mut repaired: Option<Instant> = None;
     loop {
-        match Box::pin(run_once(
-            config.clone(),
-            flags.clone(),
-            env.clone(),
-            &mut shutdown,
-        ))
-        .await
-        {
+        match Box::pin(run_once(settings.clone(), env.clone(), &mut shutdown)).await {
             Ok(Ended::Asked) => return Ok(()),
             Ok(Ended::ToStartAgain(why)) => {
                 tracing::warn!("restarting from the data directory: {why}");
@@ -176,12 +145,11 @@ enum Ended {
 }
 
 async fn run_once(
-    config: Config,
-    flags: FromFlags,
+    settings: Settings,
     env: Env,
     mut shutdown: &mut BoxFuture<'_, ()>,
 ) -> Result<Ended, RunError> {
-    let mut running = Box::pin(Running::open_ports(config, flags)).await?;
+    let mut running = open(settings).await?;
     let node = tokio::select! {
         node = running.start(env.clone()) => match node {
             Ok(node) => node,
@@ -211,7 +179,7 @@ async fn run_once(
         failure = failed => Some(failure?),
     };
     let deadline = Deadline::new(STOP_WITHIN);
-    if failure.is_none() && running.config.leave_on_terminate {
+    if failure.is_none() && running.settings.leave_on_terminate {
         running.leave(&node).await;
     }
     let trouble = node.store().trouble();
@@ -245,12 +213,11 @@ pub type PeerPort = Front<PeerServerGuarded>;
 
 /// A node's ports and data directory. They are open before Raft starts.
 pub struct Running {
-    config: Config,
+    settings: Settings,
     dial: Option<ClientTls>,
     /// The backup that was in the data directory at the start, and has been checked.
     backup: Option<Backup>,
     audit: Option<Audit>,
-    copies: CopyOptions,
     local: Arc<Mutex<Local>>,
     control: Control,
     peers: Port<PeerPort>,
@@ -265,54 +232,81 @@ pub struct Running {
     peer_servers: TaskTracker,
 }
 
+/// Locks the data directory, opens the ports, and starts answering requests. The future is boxed like that of `boxed_run`.
+///
+/// # Errors
+/// When the data directory cannot be used, or a port cannot be opened.
+pub fn open(settings: Settings) -> BoxFuture<'static, Result<Running, RunError>> {
+    Box::pin(Running::open_ports(settings))
+}
+
+/// A node without ports. The caller passes requests to [`Running::peers`] and [`Running::clients`].
+///
+/// # Errors
+/// When the data directory or the audit log cannot be used.
+pub fn without_ports(settings: Settings, dir: DataDir) -> Result<Running, RunError> {
+    let audit = open_audit(&settings)?;
+    Running::with(settings, audit, dir, None, None)
+}
+
+fn open_audit(settings: &Settings) -> Result<Option<Audit>, RunError> {
+    let open = |audit: &AuditOptions| {
+        audit
+            .open()
+            .map_err(|error| RunError::Audit(audit.path.clone(), error))
+    };
+    settings.audit.as_ref().map(open).transpose()
+}
+
+/// An operator who asks for a way back must learn that there is none.
+fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
+    let found = kv_store::internals::format(store);
+    match &settings.compatible_with {
+        Some(release) if found > settings.formats.store => Err(ConfigError::Invalid(
+            "--compatible-with",
+            format!(
+                "the store already has format {found}, which release {release} cannot open: start without the flag"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
 impl Running {
-    /// Locks the data directory, opens the ports, and starts answering requests.
-    ///
-    /// # Errors
-    /// When the data directory cannot be used, or a port cannot be opened.
-    pub async fn open(config: Config) -> Result<Running, RunError> {
-        Running::boxed_open(config).await
-    }
-
-    /// See [`boxed_run`].
-    fn boxed_open(config: Config) -> BoxFuture<'static, Result<Running, RunError>> {
-        Box::pin(Running::open_ports(config, FromFlags::default()))
-    }
-
-    async fn open_ports(mut config: Config, flags: FromFlags) -> Result<Running, RunError> {
+    async fn open_ports(mut settings: Settings) -> Result<Running, RunError> {
         // Invalid flags must be found before anything is written to disk.
-        let mut tls = config.tls.load()?;
-        for warning in config.tls.peer_port_warnings(&config.listen_peer)? {
+        let mut tls = settings.tls.load()?;
+        for warning in settings.tls.peer_port_warnings(&settings.listen_peer)? {
             tracing::warn!("{warning}");
         }
-        if !DataDir::is_used(&config.data_dir) {
-            identity::check_founding(&config).map_err(RunError::NotListed)?;
+        if !DataDir::is_used(&settings.data_dir) {
+            identity::check_founding(&settings).map_err(RunError::NotListed)?;
         }
-        let open = |audit: AuditOptions| audit.open().map_err(|error| RunError::Audit(audit.path, error));
-        let audit = flags.audit.map(open).transpose()?;
-        let mut dir = match config.shares_data_dir {
-            false => DataDir::open(&config.data_dir)?,
+        let audit = open_audit(&settings)?;
+        let mut dir = match settings.shares_data_dir {
+            false => DataDir::open(&settings.data_dir)?,
             true => {
-                let (path, dir) = shared::take(&config.data_dir)?;
+                let (path, dir) = shared::take(&settings.data_dir)?;
                 tracing::info!(data_dir = %path.display(), "using a data directory");
-                config.data_dir = path;
+                settings.data_dir = path;
                 dir
             }
         };
         let has_log = dir.load()?.is_some_and(|identity| identity.log_created);
         dir.hold(log_dir::place(
-            &config.data_dir,
-            flags.wal_dir.as_deref(),
+            &settings.data_dir,
+            settings.wal_dir.as_deref(),
             has_log,
         )?);
-        config.tls.load_own(&mut tls, &config.data_dir)?;
-        let mut backup = Backup::find(&config.data_dir)?;
+        settings.tls.load_own(&mut tls, &settings.data_dir)?;
+        let mut backup = Backup::find(&settings.data_dir)?;
         let hash = backup.as_mut().map(Backup::check).transpose()?;
-        let peer_ports = listen_all(&config.listen_peer, &tls.peer, "--listen-peer-urls").await?;
-        let client_ports = listen_all(&config.listen_client, &tls.client, "--listen-client-urls").await?;
-        let metrics_ports = listen_all(&config.listen_metrics, &tls.client, "--listen-metrics-urls").await?;
-        let mut running = Running::with(config, flags.own, dir, hash, tls.dial)?;
-        (running.backup, running.audit, running.copies) = (backup, audit, flags.copies);
+        let peer_ports = listen_all(&settings.listen_peer, &tls.peer, "--listen-peer-urls").await?;
+        let client_ports = listen_all(&settings.listen_client, &tls.client, "--listen-client-urls").await?;
+        let metrics_ports =
+            listen_all(&settings.listen_metrics, &tls.client, "--listen-metrics-urls").await?;
+        let mut running = Running::with(settings, audit, dir, hash, tls.dial)?;
+        running.backup = backup;
         let for_members = Bounds::for_members();
         let for_clients = Bounds::for_clients(kv_serve::raise_open_files());
         let for_probes = Bounds::for_probes();
@@ -321,7 +315,11 @@ impl Running {
                 port,
                 security,
                 for_members.clone(),
-                running.config.browsers.for_peers().before(running.peers.clone()),
+                running
+                    .settings
+                    .browsers
+                    .for_peers()
+                    .before(running.peers.clone()),
                 running.stop_peers.clone(),
                 // No grace period: these streams never end, and Raft has stopped before.
                 Duration::ZERO,
@@ -342,7 +340,7 @@ impl Running {
                 port,
                 security,
                 for_clients.clone(),
-                running.config.browsers.before(running.clients.clone()),
+                running.settings.browsers.before(running.clients.clone()),
                 running.stop.clone(),
                 server::DRAIN_TIMEOUT,
             ));
@@ -350,31 +348,31 @@ impl Running {
         Ok(running)
     }
 
-    /// A node without ports. The caller passes requests to [`Running::peers`] and [`Running::clients`].
-    ///
-    /// # Errors
-    /// When the data directory cannot be used.
-    pub fn without_ports(config: Config, dir: DataDir) -> Result<Running, RunError> {
-        Running::with(config, None, dir, None, None)
-    }
-
     /// `backup` is the hash of the backup from which the cluster is to be created.
     fn with(
-        config: Config,
-        own: Option<LastStart>,
+        settings: Settings,
+        audit: Option<Audit>,
         dir: DataDir,
         backup: Option<String>,
         dial: Option<ClientTls>,
     ) -> Result<Running, RunError> {
-        let identity = identity::identify(&dir, &config, own, backup)?;
+        if settings.measures_calls {
+            metrics::measure_calls();
+        }
+        let identity = identity::identify(&dir, &settings, backup)?;
         let member = Member {
-            name: config.name.clone(),
-            peer_urls: config.peer_urls.clone(),
-            client_urls: config.client_urls.clone(),
-            zone: config.zone.clone(),
+            name: settings.name.clone(),
+            peer_urls: settings.peer_urls.clone(),
+            client_urls: settings.client_urls.clone(),
+            zone: settings.zone.clone(),
             ..Member::default()
         };
-        let local = Arc::new(Mutex::new(Local::new(dir, identity, member)));
+        let local = Arc::new(Mutex::new(Local::new(
+            dir,
+            identity,
+            member,
+            settings.formats.protocol,
+        )));
         let control = Control {
             local: local.clone(),
             members: Arc::new(OnceLock::new()),
@@ -391,11 +389,10 @@ impl Running {
             clients: Port::new(admission.router()),
             admission,
             control,
-            config,
+            settings,
             dial,
             backup: None,
-            audit: None,
-            copies: CopyOptions::default(),
+            audit,
             local,
             progress,
             stop: CancellationToken::new(),
@@ -431,7 +428,7 @@ impl Running {
 
     async fn join_and_serve(&mut self, env: Env) -> Result<Node, RunError> {
         let client = ControlClient::new(env.dial.clone(), self.dial.clone());
-        let authenticator = Authenticator::new(&self.config.auth, env.unix_time.clone())?;
+        let authenticator = Authenticator::new(&self.settings.auth, env.unix_time.clone())?;
         let identity = self.local.lock().identity().clone();
         let was_settled = identity.cluster_id.is_some();
         // A node without a log bootstraps first, because the cluster may have reserved an ID for it.
@@ -440,7 +437,7 @@ impl Running {
             true => None,
         };
         let identity = self.local.lock().identity().clone();
-        let dir = self.config.data_dir.clone();
+        let dir = self.settings.data_dir.clone();
         let on_sync = metrics::wal_sync_observer();
         let wal = storage::open_log(&env.log, &dir.join(log_dir::LOG), &identity, on_sync)?;
         self.local.lock().update(|identity| identity.log_created = true)?;
@@ -456,10 +453,11 @@ impl Running {
         }
         let identity = self.local.lock().identity().clone();
         let cluster_id = identity.cluster_id.expect("bootstrap stores the cluster ID");
-        let (_, election) = self.config.timing();
+        let (_, election) = self.settings.timing();
         let network = Network::new(cluster_id, identity.node_id, env.dial.clone(), self.dial.clone())
             .with_election_timeout(election);
         let store = spawn_blocking(move || (env.store)(&dir.join("store"), cluster_id)).await??;
+        check_format(&self.settings, &store)?;
         self.restore(&wal, &store, &start).await?;
         reconcile(&wal, &store, &identity, &network, &self.progress).await?;
         self.check_promises(&client, &wal, &store).await?;

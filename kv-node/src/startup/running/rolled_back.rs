@@ -84,7 +84,7 @@ impl Running {
             cluster_id: identity.cluster_id.unwrap_or_default(),
             node_id: identity.node_id,
         };
-        let limit = self.config.timing().1 / 2;
+        let limit = self.settings.timing().1 / 2;
         let ask = |(_, peer): (u64, Member)| async move {
             let asked = client.call::<Option<Promise>>(peer.address()?, CALL, question, limit);
             Some((timeout(limit, asked).await.ok()?.ok()??, peer.name))
@@ -126,8 +126,8 @@ impl Running {
     /// Gives up this member's ID and data if autopilot can replace it, so that the next start joins as a new member. With a
     /// static list, that is up to the operator, as in etcd. Without a quorum of the others, even old data may be needed.
     pub(super) async fn give_up_membership(&self, env: &Env) -> Result<bool, RunError> {
-        let joins = !matches!(self.config.bootstrap, Bootstrap::Static { .. });
-        let within = self.config.timing().1 * QUORUM_WITHIN_ELECTIONS;
+        let joins = !matches!(self.settings.bootstrap, Bootstrap::Static { .. });
+        let within = self.settings.timing().1 * QUORUM_WITHIN_ELECTIONS;
         if !joins || timeout(within, self.others_have_quorum(env)).await.is_err() {
             return Ok(false);
         }
@@ -141,7 +141,7 @@ impl Running {
         let identity = self.local.lock().identity().clone();
         let cluster_id = identity.cluster_id.unwrap_or_default();
         let network = &Network::new(cluster_id, identity.node_id, env.dial.clone(), self.dial.clone());
-        let (heartbeat, election) = self.config.timing();
+        let (heartbeat, election) = self.settings.timing();
         let confirms = |(id, peer): (u64, Member)| async move {
             let mut client = network.connect(id, &peer).ok()?;
             timeout(election, client.read_index(ReadIndexRequest {}))

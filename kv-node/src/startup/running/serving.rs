@@ -58,7 +58,7 @@ impl Running {
             node.clone(),
             network.clone(),
             client.clone(),
-            self.config.data_dir.clone(),
+            self.settings.data_dir.clone(),
             free_bytes.clone(),
         );
         let inner = &node.inner;
@@ -116,7 +116,7 @@ impl Running {
             membership: membership.clone(),
             request,
             local: self.local.clone(),
-            bootstrap: self.config.bootstrap.clone(),
+            bootstrap: self.settings.bootstrap.clone(),
             heard: inner.heard.clone(),
             network: network.clone(),
         };
@@ -137,37 +137,37 @@ impl Running {
             }
             refused.send_replace(Some(why));
         });
-        let (heartbeat, election) = self.config.timing();
+        let (heartbeat, election) = self.settings.timing();
         self.background(
             node,
             elections::run(inner.raft.clone(), inner.heard.clone(), heartbeat, election),
         );
         self.background(node, membership.pilot(network.transfers().clone()));
-        let dir = self.config.data_dir.clone();
+        let dir = self.settings.data_dir.clone();
         self.background(node, inner.space.clone().watch(dir, free_bytes));
         self.background(node, alarms::run(node.clone()));
         self.background(node, scrub::run(inner.store.clone(), unix_time.clone()));
-        if let Some(retention) = self.config.retention {
-            let dir = self.config.data_dir.clone();
+        if let Some(retention) = self.settings.retention {
+            let dir = self.settings.data_dir.clone();
             self.background(node, compaction::run(node.clone(), retention, dir, unix_time));
         }
-        if let Some(schedule) = self.config.backups.clone() {
+        if let Some(schedule) = self.settings.backups.clone() {
             self.background(
                 node,
                 schedule::run(
                     node.clone(),
                     schedule,
-                    self.copies.recipients.clone(),
+                    self.settings.copies.recipients.clone(),
                     network.transfers().writes(),
                 ),
             );
         }
-        if let Some(archive) = self.copies.archive.clone() {
+        if let Some(archive) = self.settings.copies.archive.clone() {
             let is_restored = self.local.lock().identity().restored.is_some();
             let archiver = Archiver::new(
                 node.clone(),
                 archive,
-                self.copies.retention,
+                self.settings.copies.retention,
                 is_restored,
                 network.transfers().writes(),
             );
@@ -179,11 +179,11 @@ impl Running {
             node,
             standby::run(
                 node.clone(),
-                self.copies.upstream.clone(),
-                self.config.data_dir.clone(),
+                self.settings.copies.upstream.clone(),
+                self.settings.data_dir.clone(),
             ),
         );
-        let checks = self.config.corruption_checks;
+        let checks = self.settings.corruption_checks;
         self.background(node, corruption::run(node.clone(), client, checks));
         self.background(node, sweep::sweep(inner.store.clone(), inner.space.quota_bytes()));
         self.background(
@@ -194,7 +194,7 @@ impl Running {
                 inner.store.clone(),
                 inner.space.clone(),
                 network.clone(),
-                self.config.log_bytes_max,
+                self.settings.log_bytes_max,
             ),
         );
         self.background(node, inner.releases.clone().follow());
@@ -219,7 +219,7 @@ impl Running {
         );
         self.background(
             node,
-            contained(overview::record(node.clone(), self.config.name.clone())),
+            contained(overview::record(node.clone(), self.settings.name.clone())),
         );
         self.background(node, contained(overview.clone().share_events()));
         self.background(node, leader_changes::count_leader_changes(inner.raft.clone()));
@@ -237,8 +237,8 @@ impl Running {
         tracing::info!(
             cluster_id = format!("{cluster_id:x}"),
             member_id = format!("{member_id:x}"),
-            name = self.config.name,
-            clients = self.config.client_urls.join(","),
+            name = self.settings.name,
+            clients = self.settings.client_urls.join(","),
             "serving"
         );
     }

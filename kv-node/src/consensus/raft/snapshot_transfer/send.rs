@@ -3,7 +3,7 @@
 //! The receiver reports how much of a snapshot it already has (`SnapshotProgress`), with a hash. The first chunk
 //! that it then receives shows whether the transfer resumes or starts over.
 //!
-//! A snapshot is offered packed. The previous release refuses that at its header, and gets the plain one instead.
+//! A snapshot is offered packed. Release 0.1.1 refuses that at its header, and gets the plain one instead.
 
 use std::{
     sync::{

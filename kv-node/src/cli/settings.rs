@@ -1,21 +1,26 @@
-//! Configuration of a node, created from the command line by [`crate::cli::Args::config`].
+//! Everything that flags say about a node.
 
 use std::{path::PathBuf, time::Duration};
 
 use crate::{
     api::Browsers,
     cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
+    data_dir::last_start::LastStart,
+    format::protocol::Formats,
     node::{
         Limits,
+        copies::CopyOptions,
+        env::Env,
         maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
     },
     runtime::urls::Listen,
     security::{auth::AuthOptions, tls::Tls},
+    telemetry::audit::AuditOptions,
 };
 
-/// The configuration of a node.
-#[derive(Debug, Clone)]
-pub struct Config {
+/// The settings of a node. A new one is a field here, because most types of the existing fields are released.
+#[derive(Clone)]
+pub struct Settings {
     /// The member's name.
     pub name: String,
     /// The data directory.
@@ -68,9 +73,37 @@ pub struct Config {
     pub auth: AuthOptions,
     /// Which web pages may send requests.
     pub browsers: Browsers,
+    /// Where the log is, if not in the data directory.
+    pub wal_dir: Option<PathBuf>,
+    /// The audit log.
+    pub audit: Option<AuditOptions>,
+    /// The archive, and the source of a standby.
+    pub copies: CopyOptions,
+    /// The release that must remain able to run this member.
+    pub compatible_with: Option<String>,
+    /// The newest formats that the node uses.
+    pub formats: Formats,
+    /// The size of all caches together, in bytes.
+    pub memory_budget: u64,
+    /// Whether the metrics have the durations of gRPC calls.
+    pub measures_calls: bool,
+    /// Whether `quorate demo` may inject faults.
+    pub injects_faults: bool,
+    /// What the data directory is to remember of the flags.
+    pub(crate) to_remember: Option<LastStart>,
 }
 
-impl Config {
+impl Settings {
+    /// The real disk, network and clocks, for a node with these settings.
+    pub fn env(&self) -> Env {
+        let env = Env::with(self.memory_budget, self.formats.store);
+        #[cfg(feature = "faults")]
+        if self.injects_faults {
+            return crate::node::faults::Faults::default().on(env);
+        }
+        env
+    }
+
     /// The shortest TTL of a lease in seconds. As in etcd, it is longer than an election.
     pub(crate) fn lease_ttl_s_min(&self) -> i64 {
         i64::try_from((self.election_timeout_ms * 3 / 2).div_ceil(1000)).unwrap_or(i64::MAX)

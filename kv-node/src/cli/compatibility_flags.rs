@@ -1,0 +1,45 @@
+//! The flag that holds back new formats.
+
+use kv_process::settings::clean;
+
+use super::ConfigError;
+use crate::{
+    format::protocol::{Feature, Formats},
+    node::copies::CopyOptions,
+};
+
+const FLAG: &str = "--compatible-with";
+
+// No doc comment: clap would make it the description of the command.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct CompatibilityFlags {
+    /// Use no format or feature that this earlier release lacks, such as 0.1.2, so that going back to it is only a restart; the
+    /// same on all members [default: change formats once all members are upgraded]
+    #[arg(long, env = "QUORATE_COMPATIBLE_WITH", value_name = "RELEASE")]
+    compatible_with: Option<String>,
+}
+
+impl CompatibilityFlags {
+    /// The release, which may be written like its tag. An empty value is none.
+    pub(crate) fn release(&self) -> Option<&str> {
+        let text = self
+            .compatible_with
+            .as_deref()
+            .map(clean)
+            .filter(|text| !text.is_empty())?;
+        Some(text.strip_prefix('v').unwrap_or(text))
+    }
+
+    /// The newest formats that the node may use.
+    pub(super) fn formats(&self, copies: &CopyOptions) -> Result<Formats, ConfigError> {
+        let Some(release) = self.release() else {
+            return Ok(Formats::NEWEST);
+        };
+        let formats = Formats::of_release(release).map_err(|why| ConfigError::Invalid(FLAG, why))?;
+        if copies.upstream.is_some() && formats.protocol < Feature::Standby.since() {
+            let why = format!("release {release} cannot read the log of a cluster with --standby-of");
+            return Err(ConfigError::Invalid(FLAG, why));
+        }
+        Ok(formats)
+    }
+}

@@ -1,0 +1,207 @@
+//! Released types that cannot grow, because programs construct them, and the functions that take them. They convert into
+//! [`Settings`]. Nothing else in this crate uses them.
+
+use std::{path::PathBuf, time::Duration};
+
+use crate::{
+    api::Browsers,
+    cli::{Args, ConfigError, settings::Settings, unsupported_wal_dir},
+    cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
+    data_dir::{identity::DataDir, storage::CACHES_BYTES},
+    format::protocol::Formats,
+    node::{
+        Limits,
+        copies::CopyOptions,
+        env::Env,
+        maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
+    },
+    runtime::urls::Listen,
+    security::{auth::AuthOptions, tls::Tls},
+    startup::running::{self, RunError, Running},
+};
+
+/// The configuration of a node.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The member's name.
+    pub name: String,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// Whether other nodes share the data directory, so that this node uses its own subdirectory.
+    pub shares_data_dir: bool,
+    /// Where to listen for clients.
+    pub listen_client: Vec<Listen>,
+    /// Where to listen for probes and Prometheus only.
+    pub listen_metrics: Vec<Listen>,
+    /// URLs advertised to clients.
+    pub client_urls: Vec<String>,
+    /// Where to listen for peers.
+    pub listen_peer: Vec<Listen>,
+    /// URLs advertised to peers.
+    pub peer_urls: Vec<String>,
+    /// Certificate files.
+    pub tls: Tls,
+    /// How the node finds its cluster.
+    pub bootstrap: Bootstrap,
+    /// Failure domain of this node, such as its rack; empty if unknown.
+    pub zone: String,
+    /// Limits for autopilot.
+    pub autopilot: Policy,
+    /// Whether this node leaves its cluster for good when it is stopped.
+    pub leave_on_terminate: bool,
+    /// Maximum number of learners that clients may add.
+    pub max_learners: usize,
+    /// Maximum number of bytes in use in the store.
+    pub quota_bytes: u64,
+    /// How much history auto-compaction keeps; `None` if only clients compact.
+    pub retention: Option<Retention>,
+    /// When backups are saved; `None` if only clients save them.
+    pub backups: Option<Schedule>,
+    /// When the data of members is compared.
+    pub corruption_checks: CorruptionChecks,
+    /// Time between heartbeats.
+    pub heartbeat_interval_ms: u64,
+    /// How long a leader may be silent before another is elected. One that has died is replaced sooner.
+    pub election_timeout_ms: u64,
+    /// Number of log entries between two snapshots.
+    pub snapshot_count: u64,
+    /// Limit of the log on disk, even if it has few entries. The log of a small store is purged long before.
+    pub log_bytes_max: u64,
+    /// Interval of progress notifications on idle watches that requested them.
+    pub watch_progress_interval: Duration,
+    /// Limits for requests.
+    pub limits: Limits,
+    /// How clients are authenticated.
+    pub auth: AuthOptions,
+    /// Which web pages may send requests.
+    pub browsers: Browsers,
+}
+
+impl From<Config> for Settings {
+    fn from(config: Config) -> Settings {
+        Settings {
+            name: config.name,
+            data_dir: config.data_dir,
+            shares_data_dir: config.shares_data_dir,
+            listen_client: config.listen_client,
+            listen_metrics: config.listen_metrics,
+            client_urls: config.client_urls,
+            listen_peer: config.listen_peer,
+            peer_urls: config.peer_urls,
+            tls: config.tls,
+            bootstrap: config.bootstrap,
+            zone: config.zone,
+            autopilot: config.autopilot,
+            leave_on_terminate: config.leave_on_terminate,
+            max_learners: config.max_learners,
+            quota_bytes: config.quota_bytes,
+            retention: config.retention,
+            backups: config.backups,
+            corruption_checks: config.corruption_checks,
+            heartbeat_interval_ms: config.heartbeat_interval_ms,
+            election_timeout_ms: config.election_timeout_ms,
+            snapshot_count: config.snapshot_count,
+            log_bytes_max: config.log_bytes_max,
+            watch_progress_interval: config.watch_progress_interval,
+            limits: config.limits,
+            auth: config.auth,
+            browsers: config.browsers,
+            wal_dir: None,
+            audit: None,
+            copies: CopyOptions::default(),
+            compatible_with: None,
+            formats: Formats::NEWEST,
+            memory_budget: CACHES_BYTES,
+            measures_calls: false,
+            injects_faults: false,
+            to_remember: None,
+        }
+    }
+}
+
+impl Args {
+    /// The configuration that these arguments describe. What they leave open about the member is taken from its data
+    /// directory.
+    ///
+    /// # Errors
+    /// When they contradict each other or a URL is malformed, or a [`Config`] cannot hold one of them; the message names the flag.
+    pub fn config(self) -> Result<Config, ConfigError> {
+        self.check_that_config_suffices()?;
+        let settings = self.settings()?;
+        Ok(Config {
+            name: settings.name,
+            data_dir: settings.data_dir,
+            shares_data_dir: settings.shares_data_dir,
+            listen_client: settings.listen_client,
+            listen_metrics: settings.listen_metrics,
+            client_urls: settings.client_urls,
+            listen_peer: settings.listen_peer,
+            peer_urls: settings.peer_urls,
+            tls: settings.tls,
+            bootstrap: settings.bootstrap,
+            zone: settings.zone,
+            autopilot: settings.autopilot,
+            leave_on_terminate: settings.leave_on_terminate,
+            max_learners: settings.max_learners,
+            quota_bytes: settings.quota_bytes,
+            retention: settings.retention,
+            backups: settings.backups,
+            corruption_checks: settings.corruption_checks,
+            heartbeat_interval_ms: settings.heartbeat_interval_ms,
+            election_timeout_ms: settings.election_timeout_ms,
+            snapshot_count: settings.snapshot_count,
+            log_bytes_max: settings.log_bytes_max,
+            watch_progress_interval: settings.watch_progress_interval,
+            limits: settings.limits,
+            auth: settings.auth,
+            browsers: settings.browsers,
+        })
+    }
+
+    /// A node must not run without these flags once they are given.
+    fn check_that_config_suffices(&self) -> Result<(), ConfigError> {
+        let why = "a `Config` does not contain it, so start the node with `kv_node::run`";
+        if let Some(dir) = self.wal_dir() {
+            return Err(unsupported_wal_dir(&dir, why));
+        }
+        let given = [
+            self.audit.options().map(|_| "--audit-log"),
+            self.copies.first_given(),
+            self.compatibility.release().map(|_| "--compatible-with"),
+        ];
+        match given.into_iter().flatten().next() {
+            Some(flag) => Err(ConfigError::Invalid(flag, why.to_owned())),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Running {
+    /// Locks the data directory, opens the ports, and starts answering requests.
+    ///
+    /// # Errors
+    /// When the data directory cannot be used, or a port cannot be opened.
+    pub async fn open(config: Config) -> Result<Running, RunError> {
+        running::open(config.into()).await
+    }
+
+    /// A node without ports. The caller passes requests to [`Running::peers`] and [`Running::clients`].
+    ///
+    /// # Errors
+    /// When the data directory cannot be used.
+    pub fn without_ports(config: Config, dir: DataDir) -> Result<Running, RunError> {
+        running::without_ports(config.into(), dir)
+    }
+}
+
+/// Runs a node until `shutdown` resolves or it must stop.
+///
+/// # Errors
+/// When it cannot start, or its log or store failed.
+pub async fn run_node(
+    config: Config,
+    env: Env,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), RunError> {
+    running::run(config.into(), env, shutdown).await
+}

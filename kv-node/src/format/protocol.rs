@@ -1,0 +1,113 @@
+//! The versions of the protocol between nodes: which release speaks which, and what each has added.
+
+use kv_core::internals::LogCommand;
+
+/// The newest version that this build speaks.
+pub(crate) const PROTOCOL: u32 = Formats::NEWEST.protocol;
+/// The oldest version that this build speaks. Consecutive releases must have one in common.
+pub(crate) const PROTOCOL_MIN: u32 = 1;
+
+/// What a node may use only if the other members have it, too. `Node::may_use` decides that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Feature {
+    /// The leader keeps renewals of leases in its memory, instead of logging them.
+    RenewalsInMemory,
+    /// Stores compress values and save their index.
+    StoreFormat4,
+    /// Undo, revert and import. Release 0.1.1 applies their transactions correctly, but checks a lease again for each key that
+    /// gets it, and stalls meanwhile.
+    Rewrites,
+    /// Copies with their authors, fencing and promotion.
+    Standby,
+}
+
+impl Feature {
+    /// The first version of the protocol that has it. A released number never changes.
+    pub(crate) const fn since(self) -> u32 {
+        match self {
+            Feature::RenewalsInMemory | Feature::StoreFormat4 | Feature::Rewrites | Feature::Standby => 2,
+        }
+    }
+
+    /// What a member needs to apply a command. One that cannot decode an entry of its log stops.
+    pub(crate) fn of(command: &LogCommand<'_>) -> Option<Feature> {
+        match command {
+            LogCommand::Plain(_) | LogCommand::Write { .. } => None,
+            LogCommand::Copy { .. } => Some(Feature::Standby),
+        }
+    }
+}
+
+/// The newest versions that a release sends and stores.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Formats {
+    /// The version of the protocol between nodes.
+    pub protocol: u32,
+    /// The format of the store.
+    pub store: u32,
+}
+
+/// The releases in which the formats have changed. 0.1.0 is missing, because a start converts its store at once.
+const CHANGES: &[([u32; 3], Formats)] = &[([0, 1, 1], Formats::new(1, 3)), ([0, 1, 2], Formats::new(2, 4))];
+
+impl Formats {
+    /// Those of this build.
+    pub const NEWEST: Formats = CHANGES[CHANGES.len() - 1].1;
+
+    const fn new(protocol: u32, store: u32) -> Formats {
+        Formats { protocol, store }
+    }
+
+    /// Those of a release such as `0.1.2`.
+    ///
+    /// # Errors
+    /// If this build cannot keep to them. The text names the releases that it can.
+    pub(crate) fn of_release(release: &str) -> Result<Formats, String> {
+        let own = concat!(
+            env!("CARGO_PKG_VERSION_MAJOR"),
+            ".",
+            env!("CARGO_PKG_VERSION_MINOR"),
+            ".",
+            env!("CARGO_PKG_VERSION_PATCH")
+        );
+        let wanted = numbers(release).filter(|wanted| Some(*wanted) <= numbers(own));
+        let change = wanted.and_then(|wanted| CHANGES.iter().rfind(|(since, _)| *since <= wanted));
+        change.map(|(_, formats)| *formats).ok_or_else(|| {
+            let [major, minor, patch] = CHANGES[0].0;
+            format!("expected a release from {major}.{minor}.{patch} to {own}")
+        })
+    }
+}
+
+fn numbers(release: &str) -> Option<[u32; 3]> {
+    let numbers: Option<Vec<u32>> = release.split('.').map(|number| number.parse().ok()).collect();
+    numbers?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_has_the_formats_of_the_last_change() {
+        assert_eq!(Formats::of_release("0.1.1"), Ok(Formats::new(1, 3)));
+        assert_eq!(Formats::of_release("0.1.2"), Ok(Formats::new(2, 4)));
+        for unknown in ["0.1.0", "0.1.999", "3.5.0", "0.1", "0.1.2.0", "4", "latest", ""] {
+            let error = Formats::of_release(unknown).unwrap_err();
+            assert!(error.contains("from 0.1.1 to "), "{unknown}: {error}");
+        }
+    }
+
+    #[test]
+    fn the_last_change_has_the_format_of_a_new_store() {
+        let store = kv_store::Store::in_memory(kv_store::Options::default()).unwrap();
+        assert_eq!(kv_store::internals::format(&store), Formats::NEWEST.store);
+    }
+
+    #[test]
+    fn every_change_raises_the_protocol_by_which_members_learn_of_it() {
+        for pair in CHANGES.windows(2) {
+            assert!(pair[0].0 < pair[1].0 && pair[0].1.protocol < pair[1].1.protocol);
+        }
+    }
+}

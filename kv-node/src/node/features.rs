@@ -1,0 +1,52 @@
+//! Keeps a node from using what other members do not understand.
+
+use kv_core::{Outcome, internals::LogCommand};
+use tokio::time::Instant;
+
+use super::{Node, ProposeError};
+use crate::format::protocol::{Feature, PROTOCOL};
+
+/// Why a feature is refused. Clients recognize the text.
+pub(crate) const NOT_UPGRADED: &str = "a member runs an older release";
+
+impl Node {
+    /// Whether all members are known to speak the protocol of this build or a later one, and `--compatible-with` holds none of
+    /// them back.
+    pub fn members_are_upgraded(&self) -> bool {
+        self.inner.releases.lowest() >= PROTOCOL
+    }
+
+    /// Whether the releases of the members allow a feature.
+    pub(crate) fn may_use(&self, feature: Feature) -> bool {
+        let releases = &self.inner.releases;
+        match feature {
+            // An older member is only slow, which is no reason to refuse an undo because a member is down.
+            Feature::Rewrites => releases.responding_have(feature),
+            // A member that is down must not hold up a failover. An older store gets this format only once all had the feature.
+            Feature::Standby => {
+                kv_store::internals::format(self.store()) >= 4 && releases.responding_have(feature)
+            }
+            _ => releases.all_have(feature),
+        }
+    }
+
+    /// Proposes any command and waits until it is applied, but only if this node leads in `term`.
+    ///
+    /// # Errors
+    /// [`ProposeError::NotUnderstood`] if a member may be unable to apply it, and [`ProposeError::NoLeader`] if this node does
+    /// not lead in that term.
+    pub(crate) async fn propose_as_leader(
+        &self,
+        command: &LogCommand<'_>,
+        term: u64,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
+        if Feature::of(command).is_some_and(|feature| !self.may_use(feature)) {
+            return Err(ProposeError::NotUnderstood);
+        }
+        self.inner
+            .proposer
+            .propose_as_leader(command, term, deadline)
+            .await
+    }
+}
