@@ -42,6 +42,15 @@ struct ClientInner {
     extra: Mutex<HashMap<String, Arc<Connection>>>,
 }
 
+/// Replaces TCP and TLS for a client and its clones. `connect` gets the host of an endpoint.
+///
+/// # Panics
+/// If they were replaced before.
+pub fn connect_with(client: &Client, connect: impl Fn(&str) -> kv_tls::AnyStream + Send + Sync + 'static) {
+    let replaced = client.inner.dialer.connector.set(Box::new(connect));
+    assert!(replaced.is_ok(), "a client has one way to connect");
+}
+
 impl Client {
     /// Creates a client for the endpoints in `config`, without connecting yet.
     ///

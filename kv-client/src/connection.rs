@@ -7,7 +7,7 @@
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -44,13 +44,23 @@ const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// A server that requires TLS closes other connections.
 const HTTPS_HINT: &str = " (does the server require https://?)";
 
+type Connector = Box<dyn Fn(&str) -> AnyStream + Send + Sync>;
+
 /// The settings with which connections are opened.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Dialer {
     timeout: Duration,
     tls: Option<ClientTls>,
     /// Whether to use TLS for endpoints without a scheme.
     tls_unless_said: bool,
+    /// Replaces the network in a simulation.
+    pub(crate) connector: Arc<OnceLock<Connector>>,
+}
+
+impl std::fmt::Debug for Dialer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Dialer").finish_non_exhaustive()
+    }
 }
 
 impl Dialer {
@@ -68,6 +78,7 @@ impl Dialer {
             timeout: config.dial_timeout,
             tls: tls.then(|| config.tls.load()).transpose()?,
             tls_unless_said,
+            connector: Arc::default(),
         })
     }
 }
@@ -147,6 +158,10 @@ impl Connection {
     }
 
     async fn dial_now(&self) -> Result<Channel, DialError> {
+        if let Some(connect) = self.dialer.connector.get() {
+            let (stream, first) = heard(connect(&self.endpoint.host));
+            return self.open(Box::new(stream), first).await;
+        }
         let stream = self.connect().await.map_err(DialError::of_io)?;
         stream.set_nodelay(true).map_err(DialError::of_io)?;
         if !self.endpoint.is_tls() {

@@ -43,6 +43,12 @@ pub struct Archive {
     pub(crate) identities: Identities,
 }
 
+/// Lets an archive use another store, such as that of a simulation. It keeps its path and its keys.
+pub fn replace_store(archive: &mut Archive, store: Arc<dyn ObjectStore>) {
+    archive.store = store;
+    archive.directory = None;
+}
+
 impl fmt::Display for Archive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.url)

@@ -32,6 +32,8 @@ mod bucket;
 mod digest;
 mod encryption;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod log;
 mod provider;
 mod reached;
@@ -56,3 +58,9 @@ pub use ship::{Cluster, Head, Shipped, Shipper};
 pub use spool::scratch_file;
 pub use successor::Successor;
 pub use timeline::{Span, Timeline};
+
+/// For the other crates of Quorate. It changes without notice.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::bucket::replace_store;
+}

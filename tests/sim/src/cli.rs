@@ -23,6 +23,7 @@ use crate::{
     plan::Plan,
     process::ChildRun,
     run::{Outcome, Run},
+    settings::Outside,
     shrink::shrink,
 };
 
@@ -124,16 +125,35 @@ struct Choice {
     /// Add clients that import, undo and revert
     #[arg(long, conflicts_with_all = ["plan", "busy"])]
     operators: bool,
+    /// Further flags of every node, such as "--archive s3://bucket/a". The nodes are 10.0.0.1, 10.0.0.2 and so on
+    #[arg(
+        long,
+        conflicts_with = "plan",
+        allow_hyphen_values = true,
+        value_name = "FLAGS"
+    )]
+    node_flags: Option<String>,
+    /// Add a standby with these flags, such as "--standby-of s3://bucket/a", which must end with the same data
+    #[arg(
+        long,
+        conflicts_with = "plan",
+        allow_hyphen_values = true,
+        value_name = "FLAGS"
+    )]
+    standby_flags: Option<String>,
 }
 
 impl Choice {
     fn plan(&self) -> anyhow::Result<Plan> {
-        Ok(match &self.plan {
-            Some(path) => serde_json::from_slice(&fs::read(path)?)?,
+        let mut plan = match &self.plan {
+            Some(path) => return Ok(serde_json::from_slice(&fs::read(path)?)?),
             None if self.busy => Plan::busy(self.seed, self.seconds),
             None if self.operators => Plan::of(self.seed, self.seconds).with_operators(),
             None => Plan::of(self.seed, self.seconds),
-        })
+        };
+        plan.cluster.flags = self.node_flags.clone().unwrap_or_default();
+        plan.cluster.standby_flags.clone_from(&self.standby_flags);
+        Ok(plan)
     }
 }
 
@@ -207,6 +227,9 @@ impl Args {
 
 /// Runs a plan in this process. Can only be called once per process.
 fn one(plan: Plan, verbose: bool, history_path: Option<&Path>, json: bool) -> anyhow::Result<ExitCode> {
+    // Before the seed, which would give runs at the same time the same name.
+    let files = tempfile::tempdir()?;
+    let outside = Outside::new(files.path().to_owned());
     entropy::seed(plan.seed);
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -228,7 +251,7 @@ fn one(plan: Plan, verbose: bool, history_path: Option<&Path>, json: bool) -> an
         .build()?;
     let has_operators = plan.load.operators > 0;
     let played = catch_unwind(AssertUnwindSafe(|| {
-        runtime.block_on(async { Box::pin(Run::new(plan, verbose).play()).await })
+        runtime.block_on(async { Box::pin(Run::new(plan, &outside, verbose).play()).await })
     }));
     let (mut outcome, history) = played.unwrap_or_else(|_| (Outcome::default(), Vec::new()));
     if let Some(panic) = PANIC.get() {

@@ -28,7 +28,6 @@ const NOTICED: Duration = Duration::from_secs(5);
 
 /// Causes the faults.
 pub(crate) struct Hand {
-    pub founders: usize,
     pub seed: u64,
     pub trace: Arc<Trace>,
     pub verdict: Arc<Verdict>,
@@ -67,7 +66,7 @@ impl Hand {
                     // A panic in the task is detected elsewhere.
                     let _ = stopped.await;
                     sleep(lasting).await;
-                    self.cluster.lock().await[node].start(self.founders);
+                    self.cluster.lock().await[node].start();
                 }
             }
             Fault::Freeze { node, .. } => {
@@ -90,7 +89,7 @@ impl Hand {
             Fault::Reset { node } => self.net.reset(node),
             Fault::Transfer { to } => self.transfer(to).await,
             Fault::Join { node } => {
-                self.cluster.lock().await[node].start(self.founders);
+                self.cluster.lock().await[node].start();
                 self.serving.lock().push(node);
             }
             Fault::Remove { node } => self.remove(node).await,
@@ -202,7 +201,7 @@ impl Hand {
 
     /// A node that has forgotten a vote must stop if it can ask the others. Otherwise it may also catch up.
     async fn start_rolled_back(&self, node: Host, has_voted: bool, is_cut_off: bool) {
-        self.cluster.lock().await[node].start(self.founders);
+        self.cluster.lock().await[node].start();
         if is_cut_off {
             self.net.freeze(node);
             sleep(NOTICED).await;
@@ -238,7 +237,7 @@ impl Hand {
         for &node in nodes {
             // A node that has not joined yet is not started.
             if self.serving.lock().contains(&node) {
-                self.cluster.lock().await[node].start(self.founders);
+                self.cluster.lock().await[node].start();
             }
         }
     }

@@ -1,7 +1,6 @@
 //! A simulated machine, with disks that outlive its processes, and the node process if it is running.
 
 use std::{
-    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -10,8 +9,8 @@ use std::{
 };
 
 use kv_node::{
-    AuthOptions, Bootstrap, Browsers, Config, CorruptionChecks, Env, Limits, Node, Policy, RunError, Running,
-    internals::{DataDir, StoredIdentity},
+    Env, Node, RunError, Running,
+    internals::{DataDir, StoredIdentity, without_ports},
 };
 use kv_process::words::with_causes;
 use kv_store::{Store, sim::SimDir};
@@ -29,16 +28,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     net::{Host, Net, Ports, Process},
-    plan::{ClusterSettings, JOINERS_MAX},
+    plan::ClusterSettings,
     promise::Promise,
     random::Random,
+    settings::{self, Outside, RECORD_BYTES_MAX},
     trace::Trace,
     verdict::Verdict,
 };
 
 /// Small, so that segments are filled and deleted during a run.
 const SEGMENT_BYTES: u64 = 64 << 10;
-const RECORD_BYTES_MAX: usize = 24 << 10;
 /// How often the store writes applied changes to its engine.
 const STORE_PACE: Duration = Duration::from_millis(20);
 /// Pause before the log retries after its disk was full.
@@ -55,6 +54,7 @@ pub(crate) struct Machine {
     trace: Arc<Trace>,
     verdict: Arc<Verdict>,
     cluster: ClusterSettings,
+    outside: Outside,
     log: SimDisk,
     promise: Arc<Promise>,
     store: SimDir,
@@ -116,6 +116,7 @@ impl Machine {
         trace: Arc<Trace>,
         verdict: Arc<Verdict>,
         cluster: ClusterSettings,
+        outside: Outside,
         seed: u64,
     ) -> Machine {
         let disk = DiskPace {
@@ -130,6 +131,7 @@ impl Machine {
             trace,
             verdict,
             cluster,
+            outside,
             log: SimDisk::new(),
             promise: Arc::default(),
             store: SimDir::new(),
@@ -148,7 +150,7 @@ impl Machine {
     }
 
     /// Starts a process, unless one is running.
-    pub(crate) fn start(&mut self, founders: usize) {
+    pub(crate) fn start(&mut self) {
         if self.up.is_some() || self.is_removed || self.is_stopping.load(Ordering::Relaxed) {
             return;
         }
@@ -160,8 +162,16 @@ impl Machine {
         self.trace.say(format_args!("node {} starts", self.host));
         let identity = self.identity.lock().clone();
         self.identity = Arc::new(Mutex::new(identity));
-        let config = config(self.host, founders, &self.cluster);
-        let running = match Running::without_ports(config, DataDir::in_memory(self.identity.clone())) {
+        let settings = match settings::of(process, &self.cluster, &self.outside, &self.net) {
+            Ok(settings) => settings,
+            Err(error) => {
+                return self
+                    .verdict
+                    .violated(format!("node {} does not start: {error:#}", self.host));
+            }
+        };
+        let store_format = settings.formats.store;
+        let running = match without_ports(settings, DataDir::in_memory(self.identity.clone())) {
             Ok(running) => running,
             Err(error) => return self.refused(&error),
         };
@@ -171,7 +181,7 @@ impl Machine {
         };
         self.net.attach(process, ports);
         let (killed, node, wal) = (CancellationToken::new(), Arc::default(), Arc::default());
-        let env = self.env(process, killed.clone(), Arc::clone(&wal));
+        let env = self.env(process, store_format, killed.clone(), Arc::clone(&wal));
         let (stop, stopped) = oneshot::channel();
         let life = Life {
             running,
@@ -203,7 +213,13 @@ impl Machine {
         }
     }
 
-    fn env(&self, process: Process, killed: CancellationToken, opened: Arc<Mutex<Option<Wal>>>) -> Env {
+    fn env(
+        &self,
+        process: Process,
+        store_format: u32,
+        killed: CancellationToken,
+        opened: Arc<Mutex<Option<Wal>>>,
+    ) -> Env {
         let (log, store, pace) = (self.log.mount(), self.store.clone(), self.disk.clone());
         let started = Instant::now();
         let drift_ppm = self.cluster.drift_ppm.get(self.host).copied().unwrap_or(0);
@@ -244,7 +260,11 @@ impl Machine {
                     drive: kv_store::Drive::Caller,
                     ..kv_store::Options::default()
                 };
-                Ok(Store::open_simulated(&store, options)?)
+                Ok(kv_store::internals::open_simulated(
+                    &store,
+                    options,
+                    store_format,
+                )?)
             }),
             dial: self.net.dial(process),
             free_bytes: Arc::new(|_| Ok(u64::MAX)),
@@ -459,54 +479,5 @@ async fn bring_into_engine(store: Store) {
         sleep(STORE_PACE).await;
         // If the store fails, the next apply reports it.
         while let Ok(true) = store.drive() {}
-    }
-}
-
-fn config(host: Host, founders: usize, cluster: &ClusterSettings) -> Config {
-    let joins = host >= founders;
-    // For a new node an operator lists all members, because the founders may have been removed by then.
-    let known = if joins { founders + JOINERS_MAX } else { founders };
-    let members = (0..known).map(|member| (format!("n{member}"), vec![Net::peer_url(member)]));
-    Config {
-        name: format!("n{host}"),
-        data_dir: PathBuf::from("/simulated"),
-        listen_client: Vec::new(),
-        listen_metrics: Vec::new(),
-        client_urls: vec![format!("http://10.0.0.{}:2379", host + 1)],
-        listen_peer: Vec::new(),
-        peer_urls: vec![Net::peer_url(host)],
-        tls: Default::default(),
-        bootstrap: Bootstrap::Static {
-            members: members.collect(),
-            token: "simulation".to_owned(),
-            existing: joins,
-        },
-        zone: String::new(),
-        autopilot: Policy {
-            reap_after: None,
-            ..Policy::default()
-        },
-        shares_data_dir: false,
-        leave_on_terminate: false,
-        max_learners: 2,
-        quota_bytes: 1 << 30,
-        retention: None,
-        backups: None,
-        corruption_checks: CorruptionChecks {
-            at_start: true,
-            interval: Some(Duration::from_secs(60)),
-        },
-        heartbeat_interval_ms: cluster.heartbeat_ms,
-        election_timeout_ms: cluster.election_ms,
-        snapshot_count: cluster.snapshot_count,
-        log_bytes_max: 256 << 20,
-        watch_progress_interval: Duration::from_secs(60),
-        limits: Limits {
-            max_request_bytes: RECORD_BYTES_MAX / 2,
-            max_txn_ops: 16,
-            request_timeout: Duration::from_secs(5),
-        },
-        auth: AuthOptions::default(),
-        browsers: Browsers::default(),
     }
 }

@@ -8,6 +8,7 @@
 //! | sockets | [`net`]: transfers calls between services, frame by frame, without HTTP/2 |
 //! | the log's disk and thread | `kv_wal::sim` with [`kv_wal::Drive::Caller`], with simulated sync times |
 //! | sled and the store's thread | `kv_store::sim` with [`kv_store::Drive::Caller`] |
+//! | the object store | one in memory, see [`settings`] |
 //! | the clock | tokio's paused clock, which advances when no task is ready |
 //! | random numbers | [`entropy`] for those of the nodes, [`random`] for faults and clients |
 //!
@@ -16,6 +17,7 @@
 //! faults from a plan that fails.
 
 mod aimed;
+mod bridge;
 mod check;
 mod cli;
 mod clients;
@@ -31,7 +33,9 @@ mod process;
 mod promise;
 mod random;
 mod run;
+mod settings;
 mod shrink;
+mod standby;
 mod tenants;
 mod trace;
 mod verdict;

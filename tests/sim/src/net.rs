@@ -452,6 +452,11 @@ impl Net {
         )
     }
 
+    /// Connects a client inside a node's process to the node at an address.
+    pub(crate) fn client_in(self: &Arc<Net>, process: Process, address: &str) -> Transport {
+        self.transport(process, Net::host_of(address).unwrap_or(CLIENTS), To::Clients)
+    }
+
     fn transport(self: &Arc<Net>, from: Process, host: Host, to: To) -> Transport {
         let net = self.clone();
         let open: Arc<Mutex<Option<Arc<Connection>>>> = Arc::default();

@@ -42,6 +42,12 @@ pub(crate) struct ClusterSettings {
     pub drift_ppm: Vec<i64>,
     /// The network without faults.
     pub weather: Weather,
+    /// Further flags of every node.
+    #[serde(default)]
+    pub flags: String,
+    /// The flags of a second cluster with one node, which must end with the data of the first.
+    #[serde(default)]
+    pub standby_flags: Option<String>,
 }
 
 /// The load.
@@ -289,6 +295,11 @@ const BUSY_LATE_MS_MAX: u64 = 400;
 const BUSY_SYNC_MS_MAX: u64 = 600;
 
 impl ClusterSettings {
+    /// The machine of the standby.
+    pub(crate) fn standby_host(&self) -> usize {
+        self.nodes + JOINERS_MAX
+    }
+
     fn draw(random: &mut Random) -> ClusterSettings {
         let nodes = *random.pick(&[3, 3, 3, 5]);
         // Slower clusters do the same work in more simulated time.
@@ -309,6 +320,8 @@ impl ClusterSettings {
                 delay_ms_max: delay_ms_min + random.among(1..heartbeat_ms / 10),
                 lost_percent: *random.pick(&[0, 0, 1]),
             },
+            flags: String::new(),
+            standby_flags: None,
         }
     }
 }

@@ -20,7 +20,8 @@ use crate::{
     operators::{self, Requests},
     plan::{Fault, JOINERS_MAX, Plan},
     random::Random,
-    tenants,
+    settings::Outside,
+    standby, tenants,
     trace::Trace,
     verdict::Verdict,
     watchers::{Seen, Watcher},
@@ -77,6 +78,8 @@ pub(crate) struct Run {
     verdict: Arc<Verdict>,
     net: Arc<Net>,
     cluster: Machines,
+    /// No fault is aimed at it.
+    standby: Option<Machine>,
     history: History,
     rewrites: Requests,
     /// The nodes to which clients send requests.
@@ -85,17 +88,30 @@ pub(crate) struct Run {
 
 impl Run {
     /// Prepares a run without starting it. Must be called inside the simulation's runtime.
-    pub(crate) fn new(plan: Plan, shown: bool) -> Run {
+    pub(crate) fn new(plan: Plan, outside: &Outside, shown: bool) -> Run {
         let trace = Arc::new(Trace::new(shown));
         let verdict = Verdict::new(trace.clone());
         let random = Random::of(plan.seed, "network");
         let net = Net::new(trace.clone(), random, plan.cluster.weather.clone());
         let machine = |host| {
             let (net, trace, verdict) = (net.clone(), trace.clone(), verdict.clone());
-            Machine::new(host, net, trace, verdict, plan.cluster.clone(), plan.seed)
+            Machine::new(
+                host,
+                net,
+                trace,
+                verdict,
+                plan.cluster.clone(),
+                outside.clone(),
+                plan.seed,
+            )
         };
         let machines = (0..plan.cluster.nodes + JOINERS_MAX).map(machine).collect();
         Run {
+            standby: plan
+                .cluster
+                .standby_flags
+                .as_ref()
+                .map(|_| machine(plan.cluster.standby_host())),
             cluster: Arc::new(AsyncMutex::new(machines)),
             serving: Arc::new(Mutex::new((0..plan.cluster.nodes).collect())),
             history: History::default(),
@@ -108,10 +124,13 @@ impl Run {
     }
 
     /// Executes the plan and returns the outcome with the history.
-    pub(crate) async fn play(self) -> (Outcome, Vec<Record>) {
+    pub(crate) async fn play(mut self) -> (Outcome, Vec<Record>) {
         let founders = self.plan.cluster.nodes;
         for machine in self.cluster.lock().await.iter_mut().take(founders) {
-            machine.start(founders);
+            machine.start();
+        }
+        if let Some(standby) = &mut self.standby {
+            standby.start();
         }
         if self.wait_until_all_serve("the start").await {
             let invariants = Invariants::new(self.cluster.clone(), self.verdict.clone());
@@ -129,6 +148,7 @@ impl Run {
             if self.come_back().await {
                 self.last_event(&seen).await;
                 self.check_rewrites().await;
+                self.check_standby().await;
             }
             enough.cancel();
             while watchers.join_next().await.is_some() {}
@@ -147,6 +167,14 @@ impl Run {
             && let Err(what) = operators::check(&self.rewrites, &node)
         {
             self.verdict.violated(format!("rewrites: {what}"));
+        }
+    }
+
+    async fn check_standby(&self) {
+        if let Some(standby) = &self.standby
+            && let Err(what) = standby::check(standby, &self.cluster).await
+        {
+            self.verdict.violated(what);
         }
     }
 
@@ -207,7 +235,6 @@ impl Run {
 
     fn hand(&self) -> Hand {
         Hand {
-            founders: self.plan.cluster.nodes,
             seed: self.plan.seed,
             trace: self.trace.clone(),
             verdict: self.verdict.clone(),
@@ -222,7 +249,7 @@ impl Run {
     async fn come_back(&self) -> bool {
         self.trace.say(format_args!("peace"));
         for machine in self.cluster.lock().await.iter_mut().take(self.plan.cluster.nodes) {
-            machine.start(self.plan.cluster.nodes);
+            machine.start();
         }
         self.wait_until_all_serve("the last fault").await
     }

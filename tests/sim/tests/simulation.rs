@@ -72,6 +72,40 @@ fn undo_revert_and_import_hold() {
     }
 }
 
+#[test]
+fn a_standby_follows_an_archive_or_a_cluster_in_the_same_way_each_time() {
+    for source in [
+        "s3://bucket/a",
+        "http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379",
+    ] {
+        let standby = format!("--standby-of {source}");
+        let flags = [
+            "--node-flags",
+            "--archive s3://bucket/a",
+            "--standby-flags",
+            &standby,
+        ];
+        let outcome = run_with(21, 10, &flags);
+        assert_eq!(outcome.violations, [""; 0], "{source}");
+        assert_eq!(outcome.trace, run_with(21, 10, &flags).trace, "{source}");
+    }
+    let without_archive = run_with(21, 1, &["--standby-flags", "--standby-of s3://bucket/a"]);
+    assert_eq!(without_archive.violations, ["the standby does not catch up"]);
+}
+
+#[test]
+fn nodes_take_the_flags_of_real_ones() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let audit = dir.path().join("audit.log");
+    let flags = format!(
+        "--compatible-with 0.1.1 --auto-compaction-retention 1h --wal-dir /log --audit-log {}",
+        audit.display()
+    );
+    assert_eq!(run_with(22, 10, &["--node-flags", &flags]).violations, [""; 0]);
+    let lines = std::fs::read_to_string(audit).expect("the nodes have written it");
+    assert!(lines.contains(r#""action":"put""#), "{lines}");
+}
+
 /// Delayed threads and slow disks must not cause an election.
 #[test]
 fn a_busy_machine_keeps_its_leader() {

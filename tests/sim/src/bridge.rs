@@ -1,0 +1,30 @@
+//! Connects the client library, with which a standby follows another cluster, to the simulated network. The library needs a
+//! stream of bytes, while the network carries calls, so an HTTP/2 server in memory stands between them.
+
+use std::sync::Arc;
+
+use http::Request;
+use hyper::{body::Incoming, server::conn::http2, service::service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use kv_client::Client;
+use tonic::body::Body;
+use tower::ServiceExt;
+
+use crate::net::{Net, Process};
+
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// From now on, the client's requests come from this process.
+pub(crate) fn attach(client: &Client, net: Arc<Net>, process: Process) {
+    kv_client::internals::connect_with(client, move |host| {
+        let transport = net.client_in(process, host);
+        let carry =
+            service_fn(move |request: Request<Incoming>| transport.clone().oneshot(request.map(Body::new)));
+        let (near, far) = tokio::io::duplex(BUFFER_BYTES);
+        let mut server = http2::Builder::new(TokioExecutor::new());
+        // The date would be that of the real clock.
+        server.auto_date_header(false);
+        tokio::spawn(server.serve_connection(TokioIo::new(far), carry));
+        Box::new(near)
+    });
+}

@@ -1,0 +1,108 @@
+//! The settings of a simulated node. They come from flags, like those of a real one, so a plan can give it any of them.
+
+use std::{path::PathBuf, sync::Arc};
+
+use anyhow::ensure;
+use clap::Parser;
+use kv_archive::Archive;
+use kv_node::internals::{Settings, Upstream};
+use object_store::memory::InMemory;
+
+use crate::{
+    bridge,
+    net::{Host, Net, Process},
+    plan::{ClusterSettings, JOINERS_MAX},
+};
+
+/// The largest record of a simulated log.
+pub(crate) const RECORD_BYTES_MAX: usize = 24 << 10;
+
+#[derive(Parser)]
+#[command(no_binary_name = true, args_override_self = true)]
+struct Line {
+    #[command(flatten)]
+    args: kv_node::cli::Args,
+}
+
+/// What the nodes of a run store outside their logs and stores.
+#[derive(Clone)]
+pub(crate) struct Outside {
+    /// Stands for the object store at every URL.
+    objects: Arc<InMemory>,
+    /// Real files, which no fault affects: the times of auto-compaction, and downloaded backups.
+    files: PathBuf,
+}
+
+impl Outside {
+    pub(crate) fn new(files: PathBuf) -> Outside {
+        Outside {
+            objects: Arc::default(),
+            files,
+        }
+    }
+
+    fn data_dir(&self, host: Host) -> std::io::Result<PathBuf> {
+        let dir = self.files.join(host.to_string());
+        std::fs::create_dir_all(&dir).map(|()| dir)
+    }
+
+    fn simulate(&self, archive: &mut Archive) {
+        kv_archive::internals::replace_store(archive, self.objects.clone());
+    }
+}
+
+/// The settings of a process, with the simulated object store and network in place of the real ones.
+pub(crate) fn of(
+    process: Process,
+    cluster: &ClusterSettings,
+    outside: &Outside,
+    net: &Arc<Net>,
+) -> anyhow::Result<Settings> {
+    let mut args = Line::try_parse_from(flags(process.host, cluster).split_whitespace())?.args;
+    ensure!(args.data_dir.is_none(), "each node gets its own --data-dir");
+    args.data_dir = Some(outside.data_dir(process.host)?);
+    let mut settings = kv_node::internals::settings(args)?;
+    settings.log_bytes_max = 256 << 20;
+    if let Some(archive) = &mut settings.copies.archive {
+        outside.simulate(archive);
+    }
+    match &mut settings.copies.upstream {
+        Some(Upstream::Archive(archive)) => outside.simulate(archive),
+        Some(Upstream::Cluster(client, _)) => bridge::attach(client, net.clone(), process),
+        None => {}
+    }
+    Ok(settings)
+}
+
+fn flags(host: Host, cluster: &ClusterSettings) -> String {
+    let (members, state, own) = match &cluster.standby_flags {
+        Some(flags) if host == cluster.standby_host() => (host..host + 1, "new", flags),
+        _ if host < cluster.nodes => (0..cluster.nodes, "new", &cluster.flags),
+        // For a new node an operator lists all members, because the founders may have been removed by then.
+        _ => (0..cluster.nodes + JOINERS_MAX, "existing", &cluster.flags),
+    };
+    let members: Vec<_> = members
+        .map(|member| format!("n{member}={}", Net::peer_url(member)))
+        .collect();
+    let list = if own.contains("--join") {
+        String::new()
+    } else {
+        format!(
+            "--initial-cluster {} --initial-cluster-state {state}",
+            members.join(",")
+        )
+    };
+    format!(
+        "--name n{host} --initial-advertise-peer-urls {} --advertise-client-urls http://10.0.0.{}:2379 \
+         {list} --initial-cluster-token simulation --max-learners 2 --quota-backend-bytes {} \
+         --heartbeat-interval {} --election-timeout {} --snapshot-count {} --max-request-bytes {} --max-txn-ops 16 \
+         --corrupt-check-time 60s --watch-progress-notify-interval 60s {own}",
+        Net::peer_url(host),
+        host + 1,
+        1 << 30,
+        cluster.heartbeat_ms,
+        cluster.election_ms,
+        cluster.snapshot_count,
+        RECORD_BYTES_MAX / 2,
+    )
+}

@@ -1,0 +1,43 @@
+//! Checks that a standby ends with the data of its primary.
+
+use std::time::Duration;
+
+use kv_core::{KeyValue, Range};
+use kv_node::Node;
+use tokio::time::{sleep, timeout};
+
+use crate::host::{Machine, Machines};
+
+const CATCH_UP_WITHIN: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits until the standby has the revision of the primary, and compares their keys.
+pub(crate) async fn check(standby: &Machine, primary: &Machines) -> Result<(), String> {
+    let compared = async {
+        loop {
+            let nodes: Vec<_> = primary.lock().await.iter().filter_map(Machine::node).collect();
+            let newest = nodes.into_iter().max_by_key(|node| node.store().revision());
+            if let Some((copy, source)) = standby.node().zip(newest)
+                && copy.store().revision() == source.store().revision()
+            {
+                return Ok::<_, String>(keys(&copy)? == keys(&source)?);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let is_equal = timeout(CATCH_UP_WITHIN, compared).await;
+    let is_equal = is_equal.map_err(|_| "the standby does not catch up")??;
+    is_equal
+        .then_some(())
+        .ok_or_else(|| "the standby has other keys than its primary".to_owned())
+}
+
+fn keys(node: &Node) -> Result<Vec<KeyValue>, String> {
+    let all = Range {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        ..Range::default()
+    };
+    let read = node.store().range(&all).map_err(|error| error.to_string())?;
+    Ok(read.result.kvs)
+}
