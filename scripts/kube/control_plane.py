@@ -4,9 +4,10 @@ import base64
 import re
 from typing import Any
 
-from .client import Client, Response, tls_context
+from launcher.client import Client, Response, tls_context
+from launcher.processes import HOST, Failure, Processes
+
 from .kubeadm import Kubeadm
-from .processes import HOST, Failure, Processes
 
 # The API server gives up after 60 s.
 CALL_SECONDS_MAX = 70

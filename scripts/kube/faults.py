@@ -5,10 +5,12 @@ import signal
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from launcher.node import Node
+from launcher.processes import Processes, say
+
 from .control_plane import ControlPlane
 from .load import Churn, Counter
-from .processes import Processes, say
-from .store import Node, Store
+from .store import Store
 
 QUIET_SECONDS = 3
 PAUSE_SECONDS = 5

@@ -4,7 +4,8 @@ import json
 import re
 from pathlib import Path
 
-from .processes import HOST, Failure, output_of
+from launcher.processes import HOST, Failure, output_of
+
 from .programs import KUBERNETES_VERSION
 
 # kubeadm and the API server refuse to advertise a loopback address. This one is reserved for documentation. It remains

@@ -6,9 +6,10 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from launcher.processes import Failure, Processes, Stuck, say
+
 from .control_plane import ControlPlane
 from .history import Event, History, Outcome, Read, State, Write
-from .processes import Failure, Processes, Stuck, say
 
 # The counter is an object of the kind Event, the only one that the API server does not cache. So its reads and its
 # watch reach the store, and its writes also use leases. The controllers depend on the caches.

@@ -6,9 +6,11 @@ import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
+from launcher import binaries
+from launcher.processes import Failure, exit_on_signals, say
+
 from . import manifests, preflight, programs, shop, trial
 from .faults import FAULTS, Fault
-from .processes import Failure, exit_on_signals, say
 from .store import Kind
 
 STORES = ["quorate", "balancer", "etcd"]
@@ -25,7 +27,7 @@ def main(description: str) -> int:
             with trial.cluster_on(_kind("quorate"), kubernetes) as cluster:
                 _check_manifests(cluster, kubernetes)
         elif args.command == "preflight":
-            preflight.enter(kubernetes, programs.quorate())
+            preflight.enter(kubernetes, binaries.quorate())
         elif args.command == "up":
             _keep_running(_kind(args.stores[0]), kubernetes)
         elif args.command == "run":
@@ -77,10 +79,10 @@ def _number(highest: int) -> Callable[[str], int]:
 
 def _kind(name: str) -> Kind:
     if name == "etcd":
-        etcd = programs.etcd()
-        version = programs.version_of_etcd(etcd)
+        etcd = binaries.etcd()
+        version = binaries.version_of_etcd(etcd)
         return Kind(name, f"etcd {version}", [str(etcd)], {"local": {"imageTag": f"{version}-0"}})
-    quorate = programs.quorate()
+    quorate = binaries.quorate()
     if name == "balancer":
         return Kind(name, "Quorate with its balancer", [str(quorate), "node"], {}, balancer=quorate)
     return Kind(name, "Quorate", [str(quorate), "node"], {})

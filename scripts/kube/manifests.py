@@ -6,9 +6,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from launcher.processes import ROOT, Failure, Processes, output_of, say
+
 from . import programs
 from .control_plane import ControlPlane
-from .processes import ROOT, Failure, Processes, output_of, say
 
 CHART = ROOT / "deploy/helm/quorate"
 WORKERS = ["worker-1", "worker-2", "worker-3"]

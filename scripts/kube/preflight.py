@@ -12,8 +12,10 @@ import sys
 from pathlib import Path
 from typing import NoReturn
 
+from launcher.processes import Failure, exit_on_signals, output_of, say
+
 from .kubeadm import Kubeadm
-from .processes import Failure, exit_on_signals, output_of, running, say
+from .logs import running
 from .store import Kind, Store
 
 UNSHARE = ["unshare", "--user", "--map-root-user", "--net"]
@@ -35,7 +37,7 @@ def _check(programs: Path, quorate: str) -> None:
         local = Kubeadm(programs, processes.folder, port, {})
         local.write_files()
         external = {
-            "endpoints": Store(Kind("quorate", "Quorate", [quorate, "node"], {}), local, processes, size=1).start(),
+            "endpoints": Store(Kind("quorate", "Quorate", [quorate, "node"], {}), local, processes, size=1).serve(),
             "caFile": str(local.pki / "etcd/ca.crt"),
             "certFile": str(local.pki / "apiserver-etcd-client.crt"),
             "keyFile": str(local.pki / "apiserver-etcd-client.key"),

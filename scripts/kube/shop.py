@@ -4,8 +4,9 @@ import json
 from pathlib import Path
 from typing import Any
 
+from launcher.processes import ROOT, Processes, output_of, say
+
 from .control_plane import ControlPlane
-from .processes import ROOT, Processes, output_of, say
 
 MANIFESTS = ROOT / "examples/shop/kubernetes"
 POLL_SECONDS = 0.5

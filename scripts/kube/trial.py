@@ -6,12 +6,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from launcher import membership
+from launcher.processes import Processes, say
+
 from .control_plane import ControlPlane
 from .faults import Fault, Target
 from .history import Outcome
 from .kubeadm import Kubeadm
 from .load import Churn, Counter, create_machines
-from .processes import Processes, running, say
+from .logs import running
 from .programs import KUBERNETES_VERSION
 from .store import Kind, Store
 
@@ -37,7 +40,7 @@ def cluster_on(kind: Kind, programs: Path) -> Iterator[Cluster]:
         kubeadm = Kubeadm(programs, processes.folder, processes.reserve_port(), kind.kubeadm_etcd)
         kubeadm.write_files()
         store = Store(kind, kubeadm, processes)
-        urls = store.start()
+        urls = store.serve()
         say(f"starting Kubernetes {KUBERNETES_VERSION}")
         plane = ControlPlane(kubeadm, processes)
         plane.start(urls)
@@ -83,7 +86,7 @@ def run(cluster: Cluster, faults: list[Fault], pods: int) -> Results:
 
 def _wait_for_recovery(cluster: Cluster, counter: Counter, churn: Churn) -> None:
     cluster.store.wait_until_ready()
-    cluster.store.check_members()
+    membership.check(cluster.store)
     cluster.plane.wait_until_ready()
     churn.wait_for_rollout()
     counter.wait_for_write()

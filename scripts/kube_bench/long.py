@@ -11,9 +11,10 @@ from argparse import Namespace
 from collections.abc import Callable
 from typing import Any
 
-from kube.processes import Failure, say
+from bench.usage import disk_mb
+from launcher.processes import Failure, say
 
-from .cluster import PREFIX, START_SECONDS_MAX, Cluster, disk_mb
+from .pods import PREFIX, START_SECONDS_MAX, PodCluster
 from .rows import Figures, ready_after_kill
 
 RATE = "updates a second with"
@@ -23,12 +24,12 @@ SETTLE_SECONDS_MAX = 600
 GAP_PODS_MAX = 50_000
 
 
-def count_pods(cluster: Cluster) -> int:
+def count_pods(cluster: PodCluster) -> int:
     key, end = (base64.b64encode(key).decode() for key in (PREFIX.encode(), PREFIX.encode() + b"\xff"))
     return int(cluster.nodes[0].call("kv/range", {"key": key, "range_end": end, "count_only": True}).json().get("count", 0))
 
 
-def baseline(cluster: Cluster, args: Namespace) -> Figures:
+def baseline(cluster: PodCluster, args: Namespace) -> Figures:
     if cluster.pods > args.pods:
         say("  left out: the data that was kept has more pods")
         return
@@ -36,7 +37,7 @@ def baseline(cluster: Cluster, args: Namespace) -> Figures:
     yield from update(cluster, args)
 
 
-def fill(cluster: Cluster, args: Namespace) -> Figures:
+def fill(cluster: PodCluster, args: Namespace) -> Figures:
     if cluster.pods < args.many_pods:
         cluster.pods = max(0, cluster.pods - GAP_PODS_MAX)
     started = time.monotonic()
@@ -50,7 +51,7 @@ def fill(cluster: Cluster, args: Namespace) -> Figures:
     yield "peak memory, MB", cluster.peak_memory_mb()
 
 
-def update(cluster: Cluster, args: Namespace) -> Figures:
+def update(cluster: PodCluster, args: Namespace) -> Figures:
     cluster.settle()
     phase, usage = cluster.update("--total", args.updates)
     updates = phase["rows"][0]
@@ -64,12 +65,12 @@ def update_rate(figures: dict[str, dict[str, float]], side: str) -> float | None
     return next((sides[side] for title, sides in figures.items() if title.startswith(RATE) and side in sides), None)
 
 
-def restart(cluster: Cluster, _: Namespace) -> Figures:
+def restart(cluster: PodCluster, _: Namespace) -> Figures:
     yield "ready after kill -9, s", ready_after_kill(cluster)
     yield "peak memory, MB", cluster.peak_memory_mb()
 
 
-def compact(cluster: Cluster, _: Namespace) -> Figures:
+def compact(cluster: PodCluster, _: Namespace) -> Figures:
     started, before = time.monotonic(), cluster.usage()
     (phase,) = cluster.kube("compact")
     yield "time until the response, s", phase["seconds"]
@@ -80,7 +81,7 @@ def compact(cluster: Cluster, _: Namespace) -> Figures:
     yield "disk, MB", cluster.disk_mb()
 
 
-def join(cluster: Cluster, args: Namespace) -> Figures:
+def join(cluster: PodCluster, args: Namespace) -> Figures:
     """A second member joins the idle cluster. A third joins under load, as the replacement for a lost one does."""
     try:
         before = cluster.usage()
@@ -99,7 +100,7 @@ def join(cluster: Cluster, args: Namespace) -> Figures:
             cluster.remove_last_node()
 
 
-def _under_load(cluster: Cluster, args: Namespace, work: Callable[[], object]) -> tuple[float, Any]:
+def _under_load(cluster: PodCluster, args: Namespace, work: Callable[[], object]) -> tuple[float, Any]:
     """The duration of some work, and the results of the updates during that time."""
     load = ["--pods", cluster.pods, "--working-set", 10_000, "--watchers", 0, "--rate", args.rate, "--duration", f"{START_SECONDS_MAX}s"]
     command = cluster.command("bench", "kube", "update", *load, "--prefix", PREFIX, "-w", "json")
@@ -119,14 +120,14 @@ def _under_load(cluster: Cluster, args: Namespace, work: Callable[[], object]) -
     return seconds, phases[0]["rows"][0]
 
 
-def backup(cluster: Cluster, _: Namespace) -> Figures:
+def backup(cluster: PodCluster, _: Namespace) -> Figures:
     file = cluster.folder / "backup.db"
     yield from _run(cluster.command("snapshot", "save", file))
     yield "peak memory of the node, MB", cluster.peak_memory_mb()
     yield "size, MB", file.stat().st_size / 1e6
 
 
-def restore(cluster: Cluster, _: Namespace) -> Figures:
+def restore(cluster: PodCluster, _: Namespace) -> Figures:
     """Restores beside the node's data, and starts the result in its place."""
     node = cluster.nodes[0]
     cluster.kill()
@@ -159,6 +160,6 @@ def _run(command: list[str]) -> Figures:
     yield "peak memory of the command, MB", usage.ru_maxrss * 1024 / 1e6
 
 
-STEPS: dict[str, Callable[[Cluster, Namespace], Figures]] = {
+STEPS: dict[str, Callable[[PodCluster, Namespace], Figures]] = {
     step.__name__: step for step in (baseline, fill, update, restart, compact, join, backup, restore)
 }

@@ -4,15 +4,14 @@ import argparse
 import os
 import resource
 import sys
-import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from kube import programs
-from kube.processes import ROOT, Failure, exit_on_signals, output_of, say
+from launcher import binaries
+from launcher.processes import ROOT, Failure, exit_on_signals, say, temporary_folder
 
 from . import long
-from .cluster import Cluster, running
+from .pods import PodCluster, running
 from .results import SIDES, THIS, Results
 from .rows import ROWS, SCENES, Figures
 
@@ -27,7 +26,7 @@ def main(description: str) -> int:
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     results = Results(args.json, args.add)
     try:
-        client = programs.quorate()
+        client = binaries.quorate()
         commands = {side: _command(side, client, args, results) for side in SIDES if side in args.sides}
         run = _run_long if args.form == "long" else _compare
         return 0 if run(commands, client, args, results) else 1
@@ -45,7 +44,7 @@ def _parse(description: str) -> argparse.Namespace:
     add("form", nargs="?", default="compare", choices=["compare", "long"])
     add("--rows", help=f"some of the rows, with commas; for long, of {','.join(long.STEPS)}")
     add("--sides", help="some of etcd,against,this (default: all; for long, this)")
-    add("--against", metavar="REVISION", help="the revision to compare with, or the title of AGAINST_BINARY")
+    add("--against", metavar="REVISION", help="the revision or release to compare with, or the title of AGAINST_BINARY")
     add("--json", type=Path, default=ROOT / "target/bench-kube.json", help="where figures are saved (target/bench-kube.json)")
     add("--add", action="store_true", help="keep the figures in that file that are not measured again")
     add("--keep", type=Path, metavar="DIR", help="long: keep data and backup in DIR, and continue with those that are there")
@@ -94,15 +93,13 @@ def _positive(text: str) -> int:
 def _command(side: str, client: Path, args: argparse.Namespace, results: Results) -> list[str]:
     """The command that starts a node. Also notes the title of the side."""
     if side == "etcd":
-        etcd = programs.etcd()
-        results.titles[side] = f"etcd {programs.version_of_etcd(etcd)}"
+        etcd = binaries.etcd()
+        results.titles[side] = f"etcd {binaries.version_of_etcd(etcd)}"
         return [str(etcd)]
     if side == THIS:
         results.titles[side] = "Quorate"
         return [str(client), "node"]
-    build = ["bash", "-c", 'cd "$0" && . scripts/lib-cluster.sh && binary_of "$1"', str(ROOT), args.against]
-    program = Path(os.environ.get("AGAINST_BINARY") or output_of(build).splitlines()[-1]).absolute()
-    results.titles[side] = args.against or program.name
+    results.titles[side], program = binaries.against(args.against)
     return [str(program), "node"]
 
 
@@ -115,7 +112,7 @@ def _compare(commands: dict[str, list[str]], client: Path, args: argparse.Namesp
             if not rows or (side == "etcd" and scene.has_many_pods and args.spares_etcd):
                 continue
             try:
-                with _temporary_folder() as folder, running(command, client, Path(folder), scene.nodes) as cluster:
+                with temporary_folder("bench") as folder, running(command, client, folder, scene.nodes) as cluster:
                     for name, row in rows.items():
                         _measure(name, row, side, cluster, args, results)
             except FAILURES as failure:
@@ -126,8 +123,8 @@ def _compare(commands: dict[str, list[str]], client: Path, args: argparse.Namesp
 
 def _run_long(commands: dict[str, list[str]], client: Path, args: argparse.Namespace, results: Results) -> bool:
     ((side, command),) = commands.items()
-    with _temporary_folder() as temporary:
-        folder = (args.keep or Path(temporary)).absolute()
+    with temporary_folder("bench") as temporary:
+        folder = (args.keep or temporary).absolute()
         folder.mkdir(parents=True, exist_ok=True)
         with running(command, client, folder, 1) as cluster:
             cluster.pods = long.count_pods(cluster)
@@ -143,9 +140,9 @@ def _run_long(commands: dict[str, list[str]], client: Path, args: argparse.Names
 
 def _measure(
     name: str,
-    row: Callable[[Cluster, argparse.Namespace], Figures],
+    row: Callable[[PodCluster, argparse.Namespace], Figures],
     side: str,
-    cluster: Cluster,
+    cluster: PodCluster,
     args: argparse.Namespace,
     results: Results,
 ) -> None:
@@ -157,8 +154,3 @@ def _measure(
     while cluster.errors:
         kind, count = cluster.errors.popitem()
         results.add(name, f"errors: {kind}", side, count)
-
-
-def _temporary_folder() -> tempfile.TemporaryDirectory[str]:
-    # /tmp may be in memory, where a sync costs nothing.
-    return tempfile.TemporaryDirectory(prefix="quorate-bench.", dir=os.environ.get("TMPDIR", "/var/tmp"))

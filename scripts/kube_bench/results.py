@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from kube.processes import say
+from launcher.processes import say
 
 THIS = "this"
 SIDES = ["etcd", "against", THIS]

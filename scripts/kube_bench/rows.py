@@ -8,10 +8,10 @@ from argparse import Namespace
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from kube.processes import Failure, say
+from launcher.processes import Failure, say
 
 from . import streams
-from .cluster import PREFIX, Cluster
+from .pods import PREFIX, PodCluster
 
 Figures = Iterator[tuple[str, float]]
 
@@ -23,7 +23,7 @@ POD_BYTES = 2_967
 UPDATES_BEFORE_KILL = 10_000
 
 
-def update(cluster: Cluster, args: Namespace, *flags: str) -> Figures:
+def update(cluster: PodCluster, args: Namespace, *flags: str) -> Figures:
     created = cluster.fill(args.pods, *flags)
     cluster.settle()
     yield "values, MB", created["value_bytes"] / 1e6
@@ -38,11 +38,11 @@ def update(cluster: Cluster, args: Namespace, *flags: str) -> Figures:
     yield "peak memory of a node, MB", cluster.peak_memory_mb()
 
 
-def random(cluster: Cluster, args: Namespace) -> Figures:
+def random(cluster: PodCluster, args: Namespace) -> Figures:
     return update(cluster, args, "--random")
 
 
-def p99(cluster: Cluster, args: Namespace) -> Figures:
+def p99(cluster: PodCluster, args: Namespace) -> Figures:
     cluster.fill(args.pods)
     cluster.settle()
     every = _duration(args.seconds / 4)
@@ -60,7 +60,7 @@ def p99(cluster: Cluster, args: Namespace) -> Figures:
     yield "peak memory of a node, with lists, MB", cluster.peak_memory_mb()
 
 
-def put(cluster: Cluster, args: Namespace) -> Figures:
+def put(cluster: PodCluster, args: Namespace) -> Figures:
     cluster.settle()
     load = ["put", "--clients", 1, "--conns", 1, "--duration", _duration(args.seconds / 4)]
     before = cluster.usage()
@@ -75,7 +75,7 @@ def put(cluster: Cluster, args: Namespace) -> Figures:
     # In a run of its own, because counting slows down every call.
     events = {"raw_syscalls:sys_enter": "system calls", "context-switches": "context switches"}
     counts = cluster.folder / "perf.csv"
-    perf = ["perf", "stat", "-x,", "-o", str(counts), "-e", ",".join(events), "-p", ",".join(str(node.pid) for node in cluster.nodes)]
+    perf = ["perf", "stat", "-x,", "-o", str(counts), "-e", ",".join(events), "-p", ",".join(map(str, cluster.pids))]
     done = subprocess.run([*perf, "--", *cluster.command("bench", *load, "-w", "json")], capture_output=True, text=True, check=False)
     if done.returncode != 0:
         say(f"  system calls and context switches are not counted: {done.stderr}")
@@ -85,7 +85,7 @@ def put(cluster: Cluster, args: Namespace) -> Figures:
         yield f"{title} per put, all nodes", float(counted[event]) / json.loads(done.stdout)["rows"][0]["ops"]
 
 
-def lag(cluster: Cluster, args: Namespace) -> Figures:
+def lag(cluster: PodCluster, args: Namespace) -> Figures:
     before = cluster.usage()
     total = max(1, int(args.watch_rate * args.seconds / 2))
     (phase,) = cluster.bench("watch", "--watchers", args.watchers, "--rate", args.watch_rate, "--total", total)
@@ -95,9 +95,9 @@ def lag(cluster: Cluster, args: Namespace) -> Figures:
     yield "CPU time of all nodes per event, µs", (cluster.usage() - before).cpu_seconds * 1e6 / events["ops"]
 
 
-def leases(cluster: Cluster, args: Namespace) -> Figures:
+def leases(cluster: PodCluster, args: Namespace) -> Figures:
     cluster.settle()
-    ports = [cluster.nodes[number % len(cluster.nodes)].port for number in range(min(LEASE_CONNECTIONS, args.leases))]
+    ports = [cluster.nodes[number % len(cluster.nodes)].client_port for number in range(min(LEASE_CONNECTIONS, args.leases))]
     with streams.opened(ports, "Lease/LeaseKeepAlive", reads=True) as renewers:
         started, sent = time.monotonic(), 0
 
@@ -124,9 +124,9 @@ def leases(cluster: Cluster, args: Namespace) -> Figures:
     yield "CPU time of all nodes per minute, s", usage.cpu_seconds / minutes
 
 
-def stalled(cluster: Cluster, args: Namespace) -> Figures:
+def stalled(cluster: PodCluster, args: Namespace) -> Figures:
     request = streams.field(1, streams.field(1, PREFIX.encode()) + streams.field(2, PREFIX.encode() + b"\xff"))
-    with streams.opened([cluster.nodes[0].port] * args.stalled, "Watch/Watch", reads=False) as watches:
+    with streams.opened([cluster.nodes[0].client_port] * args.stalled, "Watch/Watch", reads=False) as watches:
         for watch in watches:
             watch.send(request)
         streams.wait_for_responses(watches)
@@ -138,7 +138,7 @@ def stalled(cluster: Cluster, args: Namespace) -> Figures:
         yield "watches that the node has ended", sum(watch.has_ended for watch in watches)
 
 
-def lists(cluster: Cluster, args: Namespace) -> Figures:
+def lists(cluster: PodCluster, args: Namespace) -> Figures:
     times = []
     for pods in (max(1, args.many_pods // 10), args.many_pods):
         cluster.fill(pods)
@@ -152,14 +152,14 @@ def lists(cluster: Cluster, args: Namespace) -> Figures:
     yield "CPU time for ten times the pods, factor", times[1] / times[0]
 
 
-def restart(cluster: Cluster, args: Namespace) -> Figures:
+def restart(cluster: PodCluster, args: Namespace) -> Figures:
     cluster.fill(args.many_pods)
     yield f"ready after kill -9, {args.many_pods:,} pods, s", ready_after_kill(cluster)
     yield "memory then, MB", cluster.memory_mb()
     yield "disk then, MB", cluster.disk_mb()
 
 
-def ready_after_kill(cluster: Cluster) -> float:
+def ready_after_kill(cluster: PodCluster) -> float:
     updates = min(UPDATES_BEFORE_KILL, cluster.pods)
     cluster.update("--total", updates, "--working-set", updates, "--watchers", 0, settles=False)
     cluster.kill()
@@ -175,7 +175,7 @@ class Scene:
     """Rows that share a cluster, in their order."""
 
     nodes: int
-    rows: dict[str, Callable[[Cluster, Namespace], Figures]]
+    rows: dict[str, Callable[[PodCluster, Namespace], Figures]]
     has_many_pods: bool = False
 
 

@@ -5,8 +5,10 @@ import subprocess
 import unittest
 
 from kube import programs
+from kube.logs import running
 from kube.manifests import CHART
-from kube.processes import HOST, ROOT, running
+from launcher import binaries
+from launcher.processes import HOST, ROOT
 
 PASSWORD = "a: $(secret)"
 
@@ -59,7 +61,7 @@ class Scripts(unittest.TestCase):
         self.folder = self.processes.folder
         for name in ["bin", "passwords", "backups", "first", "second"]:
             (self.folder / name).mkdir()
-        (self.folder / "bin/quorate").symlink_to(programs.quorate())
+        (self.folder / "bin/quorate").symlink_to(binaries.quorate())
         self.env = {"PATH": f"{self.folder}/bin:/usr/bin:/bin", "ETCDCTL_DIAL_TIMEOUT": "60s", "ETCDCTL_COMMAND_TIMEOUT": "60s"}
 
     def url(self):

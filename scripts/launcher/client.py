@@ -1,4 +1,4 @@
-"""JSON over HTTP, for the API server and for the gateway of the nodes."""
+"""JSON over HTTP, for the gateway of the nodes and for the programs that run on them."""
 
 import http.client
 import json
@@ -49,15 +49,17 @@ def tls_context(ca: Path, cert: Path, key: Path) -> ssl.SSLContext:
 class Client:
     """One connection, for one thread. It never repeats a request."""
 
-    def __init__(self, port: int, tls: ssl.SSLContext | None, timeout_seconds: float | None) -> None:
+    def __init__(self, port: int, tls: ssl.SSLContext | None, timeout_seconds: float | None, host: str = HOST) -> None:
         self._connection = (
-            http.client.HTTPSConnection(HOST, port, timeout=timeout_seconds, context=tls)
+            http.client.HTTPSConnection(host, port, timeout=timeout_seconds, context=tls)
             if tls
-            else http.client.HTTPConnection(HOST, port, timeout=timeout_seconds)
+            else http.client.HTTPConnection(host, port, timeout=timeout_seconds)
         )
 
-    def call(self, method: str, path: str, body: object = None) -> Response:
+    def call(self, method: str, path: str, body: object = None, token: str | None = None) -> Response:
         headers = {"Content-Type": "application/merge-patch+json" if method == "PATCH" else "application/json"}
+        if token:
+            headers["Authorization"] = f"Bearer {token}"
         try:
             self._connection.request(method, path, None if body is None else json.dumps(body).encode(), headers)
             response = self._connection.getresponse()
@@ -66,9 +68,9 @@ class Client:
             self._connection.close()
             return Response(NO_RESPONSE, repr(error))
 
-    def call_once(self, method: str, path: str, body: object = None) -> Response:
+    def call_once(self, method: str, path: str, body: object = None, token: str | None = None) -> Response:
         """Closes the connection afterwards, because the server may be another process next time."""
-        response = self.call(method, path, body)
+        response = self.call(method, path, body, token)
         self._connection.close()
         return response
 

@@ -1,29 +1,32 @@
 """The programs of a run: their folder, ports and logs, and waiting while they run."""
 
 import os
-import shutil
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-KEPT_LOGS = ROOT / "target/kubernetes-logs"
 HOST = "127.0.0.1"
 # Only ends a run that is stuck, so it is far above what a busy machine needs.
 WAIT_SECONDS_MAX = 240
 POLL_SECONDS = 0.1
 RESTARTS_MAX = 30
+TERMINATE_SECONDS_MAX = 30
 PORTS = range(15_000, 30_000)
 
 
 class Failure(Exception):
     """Ends the run. The message is for the user."""
+
+
+class UsageError(Failure):
+    """An argument names something that does not exist."""
 
 
 class Stuck(Failure):
@@ -43,22 +46,40 @@ def output_of(command: Sequence[str | Path], env: dict[str, str] | None = None) 
     return done.stdout
 
 
+def require_free(host: str, *ports: int) -> None:
+    """Otherwise a load could reach another program, and change its data."""
+    for port in ports:
+        try:
+            socket.create_server((host, port)).close()
+        except OSError as error:
+            raise Failure(f"cannot use port {port}: {error}") from None
+
+
 class Process:
     """A program that can be started repeatedly, with one log."""
 
-    def __init__(self, name: str, log: Path, is_supervised: bool) -> None:
+    def __init__(self, name: str, log: Path, env: Mapping[str, str], is_supervised: bool) -> None:
         self.name = name
         self.log = log
+        self.env = dict(env)
         self.is_supervised = is_supervised
         self.may_exit = False
         self.restarts = 0
         self.command: list[str] = []
         self._child: subprocess.Popen[bytes] | None = None
 
+    @property
+    def pid(self) -> int:
+        if self._child is None or self.has_exited():
+            raise Failure(f"{self.name} is not running:\n{self.last_lines()}")
+        return self._child.pid
+
+    def last_lines(self) -> str:
+        return "\n".join(self.log.read_text(errors="replace").splitlines()[-10:]) if self._child else ""
+
     def start(self) -> None:
         with self.log.open("ab") as log:
-            # Without the caller's variables, which may name proxies or set flags.
-            self._child = subprocess.Popen(self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env={"TZ": "UTC"})
+            self._child = subprocess.Popen(self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.env)
         self.may_exit = False
 
     def send(self, number: signal.Signals) -> None:
@@ -74,13 +95,20 @@ class Process:
             self._child.kill()
             self._child.wait()
 
+    def terminate(self) -> None:
+        """Gives the program time to stop its own children before it is killed."""
+        if self._child:
+            self._child.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                self._child.wait(TERMINATE_SECONDS_MAX)
+        self.kill()
+
     def check(self) -> None:
         """Fails if the program has exited unasked, or starts it again as a kubelet would."""
         if self.may_exit or self._child is None or self._child.poll() is None:
             return
         if not self.is_supervised or self.restarts == RESTARTS_MAX:
-            last_lines = "\n".join(self.log.read_text(errors="replace").splitlines()[-10:])
-            raise Failure(f"{self.name} exited with code {self._child.returncode}:\n{last_lines}")
+            raise Failure(f"{self.name} exited with code {self._child.returncode}:\n{self.last_lines()}")
         say(f"  {self.name} exited, and is started again")
         self.restarts += 1
         self.start()
@@ -89,18 +117,26 @@ class Process:
 class Processes:
     """All programs of a run. Only for the main thread."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, env: Mapping[str, str] = os.environ) -> None:
         self.folder = folder
+        self._env = env
         # They raise `Failure`, and are called during every wait.
         self.checks: list[Callable[[], None]] = []
         self.cleanups: list[Callable[[], None]] = []
         self._all: list[Process] = []
 
     def add(self, name: str, is_supervised: bool = False) -> Process:
-        process = Process(name, self.folder / f"{name}.log", is_supervised)
+        process = Process(name, self.folder / f"{name}.log", self._env, is_supervised)
         self._all.append(process)
         self.checks.append(process.check)
         self.cleanups.append(process.kill)
+        return process
+
+    def start(self, name: str, *command: object, **env: str) -> Process:
+        process = self.add(name)
+        process.command = [str(word) for word in command]
+        process.env |= env
+        process.start()
         return process
 
     def reserve_port(self) -> int:
@@ -118,19 +154,24 @@ class Processes:
             return port
         raise Failure(f"no port is free between {PORTS.start} and {PORTS.stop}")
 
-    def wait_until(self, what: str, is_true: Callable[[], bool], poll_seconds: float = POLL_SECONDS) -> None:
-        deadline = time.monotonic() + WAIT_SECONDS_MAX
+    def wait_until(
+        self, what: str, is_true: Callable[[], bool], poll_seconds: float = POLL_SECONDS, seconds_max: float = WAIT_SECONDS_MAX
+    ) -> None:
+        deadline = time.monotonic() + seconds_max
         while not is_true():
             if time.monotonic() > deadline:
-                raise Stuck(f"waited {WAIT_SECONDS_MAX} s in vain until {what}")
+                raise Stuck(f"waited {seconds_max} s in vain until {what}")
             self.sleep(poll_seconds)
 
     def sleep(self, seconds: float) -> None:
         end = time.monotonic() + seconds
-        while time.monotonic() < end:
-            for check in self.checks:
-                check()
-            time.sleep(POLL_SECONDS)
+        while (left := end - time.monotonic()) > 0:
+            self.check()
+            time.sleep(min(left, POLL_SECONDS))
+
+    def check(self) -> None:
+        for check in self.checks:
+            check()
 
     def restarts(self) -> int:
         return sum(process.restarts for process in self._all)
@@ -154,21 +195,14 @@ def exit_on_signals() -> None:
 
 
 @contextmanager
-def running(name: str) -> Iterator[Processes]:
-    """Leaves nothing behind, except the logs, which replace those of the last run of this name."""
+def temporary_folder(name: str, parent: Path | None = None) -> Iterator[Path]:
     # /tmp may be in memory, where a sync costs nothing.
-    folder = Path(tempfile.mkdtemp(prefix="quorate-kubernetes.", dir=os.environ.get("TMPDIR", "/var/tmp"))).resolve()
-    processes = Processes(folder)
-    kept = KEPT_LOGS / name
-    try:
+    with tempfile.TemporaryDirectory(prefix=f"quorate-{name}.", dir=parent or os.environ.get("TMPDIR") or "/var/tmp") as folder:
+        yield Path(folder).resolve()
+
+
+@contextmanager
+def temporary_processes(name: str) -> Iterator[Processes]:
+    """Leaves neither programs nor files behind."""
+    with temporary_folder(name) as folder, closing(Processes(folder)) as processes:
         yield processes
-    except Exception:
-        say(f"the logs are in {kept}")
-        raise
-    finally:
-        processes.close()
-        shutil.rmtree(kept, ignore_errors=True)
-        kept.mkdir(parents=True)
-        for log in folder.glob("*.log"):
-            shutil.copy(log, kept)
-        shutil.rmtree(folder)

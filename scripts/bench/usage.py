@@ -1,0 +1,53 @@
+"""What processes and their folders consume."""
+
+import math
+import os
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from launcher.processes import Failure
+
+
+@dataclass(frozen=True)
+class Usage:
+    """What all nodes have consumed."""
+
+    cpu_seconds: float
+    written_bytes: int
+
+    def __sub__(self, earlier: "Usage") -> "Usage":
+        return Usage(self.cpu_seconds - earlier.cpu_seconds, self.written_bytes - earlier.written_bytes)
+
+
+def cpu_seconds(pid: int) -> float:
+    # The clock that clock_getcpuclockid returns. /proc counts only hundredths of a second.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def proc_field(pid: int, file: str, name: str) -> int:
+    for line in Path(f"/proc/{pid}/{file}").read_text().splitlines():
+        if line.startswith(f"{name}:"):
+            return int(line.split()[1])
+    raise Failure(f"process {pid} has exited")
+
+
+def disk_mb(folder: Path) -> float:
+    return _disk_bytes(folder) / 1e6
+
+
+def disk_mib(folder: Path) -> int:
+    """Rounded up, as by `du -m`."""
+    return math.ceil(_disk_bytes(folder) / 2**20)
+
+
+def _disk_bytes(folder: Path) -> int:
+    """The space that the files occupy. A running node may delete some meanwhile."""
+    blocks = 0
+    for parent, _, names in os.walk(folder):
+        for name in names:
+            try:
+                blocks += Path(parent, name).stat().st_blocks
+            except FileNotFoundError:
+                continue
+    return blocks * 512

@@ -1,0 +1,132 @@
+"""A cluster that is loaded with pods."""
+
+import json
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+from bench.cluster import MeasuredCluster
+from bench.usage import Usage, disk_mb
+from launcher import membership
+from launcher.node import Node
+from launcher.processes import Failure, Processes
+
+# Above all sizes that are measured. The defaults of etcd and of earlier builds are too small.
+QUOTA_BYTES = 128 << 30
+# A request that takes long must count as slow, not as failed.
+CALL_SECONDS_MAX = 3600
+START_SECONDS_MAX = 1800
+PREFIX = "/registry/pods/"
+IDLE_SAMPLE_SECONDS = 0.5
+IDLE_CORES_MAX = 0.1
+
+
+class PodCluster(MeasuredCluster):
+    start_seconds_max = START_SECONDS_MAX
+    # Starts are measured.
+    ready_poll_seconds = 0.02
+
+    def __init__(self, processes: Processes, command: list[str], client: Path, size: int) -> None:
+        nodes = [_node(number + 1, processes) for number in range(size)]
+        super().__init__(processes, [*command, f"--quota-backend-bytes={QUOTA_BYTES}"], nodes, client)
+        self.folder = processes.folder
+        # The number of pods that were created, and of failed requests by their kind.
+        self.pods = 0
+        self.errors: dict[str, int] = {}
+
+    def add_node(self) -> float:
+        """Adds a member with an empty disk, and returns the seconds until it has caught up."""
+        node = _node(len(self.nodes) + 1, self.processes)
+        shutil.rmtree(node.data, ignore_errors=True)
+        membership.add(self, node, is_learner=False)
+        self.nodes.append(node)
+        started = time.monotonic()
+        self.start_node(node, membership.EXISTING)
+        self.wait_for(node)
+        return time.monotonic() - started
+
+    def remove_last_node(self) -> None:
+        node = self.nodes.pop()
+        try:
+            membership.remove(self, node)
+        finally:
+            node.process.kill()
+        shutil.rmtree(node.data, ignore_errors=True)
+
+    def client_flags(self, without: Node | None = None) -> list[str]:
+        return [*super().client_flags(without), f"--command-timeout={CALL_SECONDS_MAX}"]
+
+    def bench(self, *words: object) -> Iterator[Any]:
+        """Runs a load, and yields the results of each phase when it ends."""
+        command = self.command("bench", *words, "-w", "json")
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:
+            try:
+                for line in child.stdout or []:
+                    phase = json.loads(line)
+                    for kind, count in phase["errors"].items():
+                        self.errors[kind] = self.errors.get(kind, 0) + count
+                    yield phase
+            except BaseException:
+                child.kill()
+                raise
+        if child.returncode != 0:
+            raise Failure(f"{' '.join(command)} failed; errors: {self.errors}")
+
+    def kube(self, *words: object) -> Iterator[Any]:
+        return self.bench("kube", *words, "--prefix", PREFIX)
+
+    def fill(self, pods: int, *flags: object) -> Any:
+        """Creates pods until there are so many."""
+        (phase,) = self.kube("create", "--pods", pods, "--existing", min(self.pods, pods), "--watchers", 0, *flags)
+        self.pods = max(self.pods, pods)
+        return phase
+
+    def update(self, *flags: object, settles: bool = True) -> tuple[Any, Usage]:
+        """The results of updates, and what they consumed, with the work that the nodes have put off."""
+        phases = self.kube("update", "--pods", self.pods, *flags)
+        next(phases)
+        before = self.usage()
+        (phase,) = phases
+        if settles:
+            self.settle()
+        return phase, self.usage() - before
+
+    def settle(self, seconds_max: float = 10) -> None:
+        """Waits until the nodes are nearly idle."""
+        for _ in range(int(seconds_max / IDLE_SAMPLE_SECONDS)):
+            before = self.usage()
+            time.sleep(IDLE_SAMPLE_SECONDS)
+            if (self.usage() - before).cpu_seconds < IDLE_CORES_MAX * IDLE_SAMPLE_SECONDS:
+                return
+
+    def memory_mb(self) -> float:
+        return self.memory_kib("VmRSS") * 1024 / 1e6
+
+    def peak_memory_mb(self) -> float:
+        return self.memory_kib("VmHWM") * 1024 / 1e6
+
+    def reset_peak_memory(self) -> None:
+        for pid in self.pids:
+            Path(f"/proc/{pid}/clear_refs").write_text("5")
+
+    def disk_mb(self) -> float:
+        return max(disk_mb(node.data) for node in self.nodes)
+
+
+def _node(number: int, processes: Processes) -> Node:
+    node = Node.on_fixed_ports(number, processes)
+    node.call_seconds_max = CALL_SECONDS_MAX
+    return node
+
+
+@contextmanager
+def running(command: list[str], client: Path, folder: Path, size: int) -> Iterator[PodCluster]:
+    with closing(Processes(folder)) as processes:
+        cluster = PodCluster(processes, command, client, size)
+        cluster.start()
+        cluster.lead_from_last_node()
+        yield cluster

@@ -1,0 +1,49 @@
+"""Finds or builds Quorate and etcd."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+from .processes import ROOT, Failure, UsageError, output_of
+
+
+def quorate() -> Path:
+    return (_named_by("QUORATE_BINARY") or _built_by("binary_of_this_tree")).resolve()
+
+
+def against(revision: str | None) -> tuple[str, Path]:
+    """The title and the program of the build to compare with: AGAINST_BINARY, or else that of a revision or release."""
+    program = _named_by("AGAINST_BINARY") or _built_by("binary_of", revision or "")
+    return revision or program.name, program.resolve()
+
+
+def etcd(version: str | None = "3.5") -> Path:
+    """`version` is the argument of scripts/oracle."""
+    oracle = [str(ROOT / "scripts/oracle"), *([version] if version else [])]
+    return _named_by("ETCD") or Path(output_of(oracle).splitlines()[-1]) / "etcd"
+
+
+def version_of_etcd(program: Path) -> str:
+    return output_of([program, "--version"]).splitlines()[0].split()[-1]
+
+
+def _built_by(*call: str) -> Path:
+    """Calls a function of scripts/lib-cluster.sh, which prints its own progress and errors."""
+    command = ["bash", "-c", '. scripts/lib-cluster.sh && "$@"', "bash", *call]
+    done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
+    if done.returncode == 2:
+        raise UsageError(f"cannot build {call[-1]}")
+    if done.returncode != 0:
+        raise Failure("the build failed")
+    return Path(done.stdout.splitlines()[-1])
+
+
+def _named_by(variable: str) -> Path | None:
+    name = os.environ.get(variable)
+    if not name:
+        return None
+    found = shutil.which(os.path.abspath(name)) or shutil.which(name)
+    if not found:
+        raise Failure(f"{variable} is {name}, which is not a program")
+    return Path(found).absolute()

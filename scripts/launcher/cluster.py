@@ -1,0 +1,93 @@
+"""Starts and stops the nodes of a cluster, and finds its leader.
+
+The demo and the tests have their launcher in Rust. This one also runs etcd and earlier releases, without a build of this tree.
+"""
+
+import signal
+import time
+from collections.abc import Callable
+
+from .node import Flags, Node, as_words
+from .processes import POLL_SECONDS, WAIT_SECONDS_MAX, Processes, Stuck, require_free
+
+
+class Cluster:
+    start_seconds_max: float = WAIT_SECONDS_MAX
+    ready_poll_seconds = POLL_SECONDS
+
+    def __init__(self, processes: Processes, node_command: list[str], nodes: list[Node], *, joins: bool = False) -> None:
+        """With `joins`, nodes get Quorate's --join instead of a static list, so that one without data can join again."""
+        self.processes = processes
+        self.nodes = nodes
+        self._node_command = node_command
+        self._joins = joins
+
+    def arguments(self, flags: Flags) -> list[str]:
+        """What follows the command of a node. A subclass can add its defaults."""
+        return as_words(flags)
+
+    def command_of(self, node: Node, changes: Flags | None = None) -> list[str]:
+        return [*self._node_command, *self.arguments(node.flags | self._bootstrap_flags() | (changes or {}))]
+
+    def client_flags(self, without: Node | None = None) -> list[str]:
+        """The flags with which Quorate's command line reaches the nodes."""
+        endpoints = ",".join(node.client_url for node in self.nodes if node is not without)
+        credentials = self.nodes[0].credentials
+        return as_words({"endpoints": endpoints, **(credentials.flags if credentials else {})})
+
+    def start(self, changes: Flags | None = None) -> float:
+        """Starts all nodes, and returns the seconds until they are ready."""
+        # All are checked first, because a node calls its peers at once.
+        for node in self.nodes:
+            require_free(node.host, node.client_port, node.peer_port)
+        started = time.monotonic()
+        for node in self.nodes:
+            self.start_node(node, changes)
+        self.wait_until_ready()
+        return time.monotonic() - started
+
+    def start_node(self, node: Node, changes: Flags | None = None) -> None:
+        require_free(node.host, node.client_port, node.peer_port)
+        node.process.command = self.command_of(node, changes)
+        node.process.start()
+
+    def stop(self, node: Node) -> None:
+        node.process.may_exit = True
+        node.process.send(signal.SIGTERM)
+        self.processes.wait_until(f"{node.name} has stopped", node.process.has_exited)
+
+    def kill(self) -> None:
+        for node in self.nodes:
+            node.process.kill()
+
+    def wait_until_ready(self) -> None:
+        for node in self.nodes:
+            self.wait_for(node)
+
+    def wait_for(self, node: Node) -> None:
+        self.wait_until(f"{node.name} is ready", node.is_ready)
+
+    def wait_until(self, what: str, is_true: Callable[[], bool]) -> None:
+        """Waits for as long as a start may take. A failure quotes the logs, because they may be deleted with the data."""
+        try:
+            self.processes.wait_until(what, is_true, self.ready_poll_seconds, self.start_seconds_max)
+        except Stuck as stuck:
+            raise Stuck("\n".join([str(stuck), *(f"{node.name}:\n{node.process.last_lines()}" for node in self.nodes)])) from None
+
+    def leader(self) -> Node:
+        leaders: list[Node] = []
+
+        def has_one_leader() -> bool:
+            leaders[:] = filter(Node.is_leader, self.nodes)
+            return len(leaders) == 1
+
+        self.wait_until("there is one leader", has_one_leader)
+        return leaders[0]
+
+    def other_than(self, node: Node) -> Node:
+        return next(other for other in self.nodes if other is not node)
+
+    def _bootstrap_flags(self) -> Flags:
+        if self._joins:
+            return {"join": ",".join(node.peer_url for node in self.nodes), "bootstrap-expect": len(self.nodes)}
+        return {"initial-cluster": ",".join(f"{node.name}={node.peer_url}" for node in self.nodes), "initial-cluster-state": "new"}

@@ -1,0 +1,106 @@
+"""One node: its addresses, its flags and its JSON gateway, which are the same for Quorate and etcd."""
+
+import ssl
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+
+from .client import Client, Response, tls_context
+from .processes import HOST, Process, Processes
+
+CALL_SECONDS_MAX = 10
+
+Flags = dict[str, object]
+
+
+def as_words(flags: Mapping[str, object]) -> list[str]:
+    return [f"--{name}={value}" for name, value in flags.items()]
+
+
+@dataclass(frozen=True)
+class Credentials:
+    """What a client needs for nodes that use TLS."""
+
+    ca: Path
+    cert: Path
+    key: Path
+
+    @property
+    def flags(self) -> Flags:
+        return {"cacert": self.ca, "cert": self.cert, "key": self.key}
+
+    @cached_property
+    def context(self) -> ssl.SSLContext:
+        return tls_context(self.ca, self.cert, self.key)
+
+
+@dataclass(eq=False)
+class Node:
+    process: Process
+    data: Path
+    client_port: int
+    peer_port: int
+    credentials: Credentials | None
+    host: str = HOST
+    # Serves /readyz without TLS, as in kubeadm's manifest.
+    probe_port: int | None = None
+    call_seconds_max: float = CALL_SECONDS_MAX
+
+    @staticmethod
+    def on_free_ports(name: str, processes: Processes, credentials: Credentials | None = None) -> "Node":
+        """Can run beside the tests."""
+        port = processes.reserve_port
+        return Node(processes.add(name), processes.folder / name, port(), port(), credentials, probe_port=port())
+
+    @staticmethod
+    def on_fixed_ports(number: int, processes: Processes, credentials: Credentials | None = None, host: str = HOST) -> "Node":
+        """Can start the data of an earlier run. Up to number 9, the ports are below the range for outgoing connections."""
+        name = f"n{number}"
+        port = 20079 + 1000 * number
+        return Node(processes.add(name), processes.folder / name, port, port + 1, credentials, host)
+
+    @property
+    def name(self) -> str:
+        return self.process.name
+
+    @property
+    def client_url(self) -> str:
+        return self._url(self.client_port)
+
+    @property
+    def peer_url(self) -> str:
+        return self._url(self.peer_port)
+
+    @property
+    def flags(self) -> Flags:
+        flags: Flags = {
+            "name": self.name,
+            "data-dir": self.data,
+            "listen-client-urls": self.client_url,
+            "advertise-client-urls": self.client_url,
+            "listen-peer-urls": self.peer_url,
+            "initial-advertise-peer-urls": self.peer_url,
+        }
+        if self.probe_port:
+            flags["listen-metrics-urls"] = f"http://{self.host}:{self.probe_port}"
+        return flags
+
+    def client(self) -> Client:
+        return Client(self.client_port, self.credentials.context if self.credentials else None, self.call_seconds_max, self.host)
+
+    def call(self, method: str, request: object) -> Response:
+        return self.client().call_once("POST", f"/v3/{method}", request)
+
+    def is_ready(self) -> bool:
+        """Whether it passes its probe or, if it has none, answers a linearizable read."""
+        if self.probe_port:
+            return Client(self.probe_port, None, self.call_seconds_max, self.host).call_once("GET", "/readyz").is_ok
+        return self.call("kv/range", {"key": "AA=="}).is_ok
+
+    def is_leader(self) -> bool:
+        response = self.call("maintenance/status", {})
+        return not response.is_outage and response.json().get("leader") == response.json()["header"]["member_id"]
+
+    def _url(self, port: int) -> str:
+        return f"{'https' if self.credentials else 'http'}://{self.host}:{port}"
