@@ -1,0 +1,51 @@
+"""What the command lines of the drivers have in common."""
+
+import argparse
+import os
+import re
+import sys
+from collections.abc import Callable
+
+from launcher.processes import ROOT, Failure, UsageError, exit_on_signals
+
+
+class Parser(argparse.ArgumentParser):
+    """The description is the whole help, with the flags."""
+
+    def __init__(self, description: str) -> None:
+        super().__init__(description=description, allow_abbrev=False)
+
+    def format_help(self) -> str:
+        return self.description or ""
+
+
+def at_least(lowest: int) -> Callable[[str], int]:
+    def parse(text: str) -> int:
+        if not text.isdecimal() or int(text) < lowest:
+            raise argparse.ArgumentTypeError(f"{text!r} is no whole number of at least {lowest}")
+        return int(text)
+
+    return parse
+
+
+def decimal(text: str) -> str:
+    """A number that is passed on as it was written."""
+    if not re.fullmatch(r"[0-9]*\.?[0-9]+", text):
+        raise argparse.ArgumentTypeError(f"{text!r} is no number")
+    return text
+
+
+def progress(text: str) -> None:
+    sys.stderr.write(f"{text}\n")
+
+
+def run(driver: Callable[[argparse.Namespace], None], args: argparse.Namespace) -> int:
+    """Returns the exit code. Relative paths in flags and variables begin at the root of the repository."""
+    os.chdir(ROOT)
+    exit_on_signals()
+    try:
+        driver(args)
+    except (Failure, OSError) as failure:
+        progress(f"{os.path.basename(sys.argv[0])}: {failure}")
+        return 2 if isinstance(failure, UsageError) else 1
+    return 0

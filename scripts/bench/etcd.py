@@ -1,0 +1,181 @@
+"""scripts/bench-etcd: the same loads on two clusters."""
+
+import os
+import sys
+from argparse import Namespace
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from launcher import binaries
+from launcher.node import Credentials, Node, as_words
+from launcher.processes import HOST, ROOT, Failure, output_of, temporary_folder
+
+from .cluster import MeasuredCluster, empty_cluster
+from .command_line import Parser, at_least, decimal, progress, run
+from .comparison import Results, table
+from .load import result_of
+
+LOADS = {
+    "put, 1 client": "put --clients 1",
+    "put, 32": "put --clients 32",
+    "put, 128": "put --clients 128",
+    "put, 512": "put --clients 512",
+    "create, 16 clients, 2 kB": "create --clients 16 --value-size 2000",
+    "linearizable range, 1": "range --consistency l --clients 1",
+    "linearizable range, 128": "range --consistency l --clients 128",
+    "serializable range, 1": "range --consistency s --clients 1",
+    "serializable range, 128": "range --consistency s --clients 128",
+    "mixed (10 % put), 128": "mixed --write-percent 10 --clients 128",
+    "events to 10 watchers, 32 writers": "watch --watchers 10 --writers 32",
+}
+# Each cluster has an address of its own, so that both can run at once.
+OTHER_HOST = "127.0.0.2"
+
+
+@dataclass(eq=False)
+class Side:
+    title: str
+    node_command: list[str]
+    client: Path
+    host: str
+    consoles: int = 0
+    credentials: Credentials | None = None
+    results: Results = field(default_factory=Results)
+
+
+def main(description: str) -> int:
+    if sys.argv[1:2] == ["--kube"]:
+        os.execv(sys.executable, [sys.executable, str(ROOT / "scripts/bench-kube"), *sys.argv[2:]])
+    return run(_compare, parse(description, sys.argv[1:]))
+
+
+def parse(description: str, words: list[str]) -> Namespace:
+    parser = Parser(description)
+    add = parser.add_argument
+    add("--against", metavar="REVISION")
+    add("--rounds", type=at_least(1), default=5)
+    add("--seconds", type=decimal, default="5")
+    add("--loads", action="append")
+    add("--flag", action="append", default=[])
+    add("--consoles", type=at_least(0), default=0)
+    for switch in ("--interleave", "--together", "--tls"):
+        add(switch, action="store_true")
+    args = parser.parse_args(_attach_node_flags(words))
+    filters = args.loads or [""]
+    args.loads = [name for name in LOADS if any(text in name for text in filters)]
+    if not args.loads:
+        parser.error(f'no load contains "{" ".join(filters)}" in its name')
+    return args
+
+
+def _attach_node_flags(words: list[str]) -> list[str]:
+    """argparse accepts a value that begins with a dash only after `=`."""
+    attached: list[str] = []
+    for word in words:
+        if attached[-1:] == ["--flag"]:
+            attached[-1] += f"={word}"
+        else:
+            attached.append(word)
+    return attached
+
+
+def _compare(args: Namespace) -> None:
+    quorate = binaries.quorate()
+    this = Side("Quorate", [str(quorate), "node", *args.flag], quorate, HOST, args.consoles)
+    if args.against or os.environ.get("AGAINST_BINARY"):
+        title, program = binaries.against(args.against)
+        other = Side(title, [str(program), "node"], quorate, OTHER_HOST)
+    else:
+        other = Side("etcd", [str(binaries.etcd(version=None))], quorate, OTHER_HOST)
+    with temporary_folder("bench") as folder:
+        if args.tls:
+            _use_tls([other, this], quorate, folder / "certs")
+        if args.interleave or args.together:
+            _interleaved(other, this, args)
+        else:
+            _in_turn(other, this, args)
+    print(table(other.title, other.results, this.results))
+
+
+def _use_tls(sides: list[Side], quorate: Path, certs: Path) -> None:
+    """The nodes require certificates, from clients and from each other."""
+    output_of([quorate, "certs", certs, "--host", f"localhost,{HOST},{OTHER_HOST}"])
+    files = {
+        "cert-file": certs / "server.pem",
+        "key-file": certs / "server-key.pem",
+        "trusted-ca-file": certs / "client-ca.pem",
+        "peer-cert-file": certs / "peer.pem",
+        "peer-key-file": certs / "peer-key.pem",
+        "peer-trusted-ca-file": certs / "peer-ca.pem",
+    }
+    for side in sides:
+        side.node_command += [*as_words(files), "--client-cert-auth", "--peer-client-cert-auth"]
+        side.credentials = Credentials(certs / "client-ca.pem", certs / "user-root.pem", certs / "user-root-key.pem")
+
+
+def _rounds(other: Side, this: Side, count: int) -> Iterator[tuple[str, list[Side]]]:
+    """The order alternates, because the second cluster runs on a warmer machine whose disk may still be busy."""
+    for number in range(1, count + 1):
+        yield f"round {number} of {count}", [other, this] if number % 2 else [this, other]
+
+
+def _in_turn(other: Side, this: Side, args: Namespace) -> None:
+    for title, order in _rounds(other, this, args.rounds):
+        for side in order:
+            progress(f"{title}: {side.title}")
+            with _filled_cluster(side) as cluster:
+                for load in args.loads:
+                    _measure(side, cluster, load, args.seconds)
+
+
+def _interleaved(other: Side, this: Side, args: Namespace) -> None:
+    with ThreadPoolExecutor() as pool, _filled_cluster(other) as theirs, _filled_cluster(this) as ours:
+        clusters = {other: theirs, this: ours}
+        for title, (first, second) in _rounds(other, this, args.rounds):
+            progress(f"{title}: {first.title}, then {second.title}")
+            for load in args.loads:
+                if args.together:
+                    concurrent = pool.submit(_measure, first, clusters[first], load, args.seconds)
+                    _measure(second, clusters[second], load, args.seconds)
+                    concurrent.result()
+                else:
+                    for side in (first, second):
+                        _measure(side, clusters[side], load, args.seconds)
+
+
+@contextmanager
+def _filled_cluster(side: Side) -> Iterator[MeasuredCluster]:
+    """Also notes its memory, before and after the loads."""
+    with empty_cluster(side.node_command, side.client, host=side.host, credentials=side.credentials) as cluster:
+        for number in range(side.consoles):
+            cluster.processes.start(f"console-{number + 1}", *_console(cluster.nodes[number % len(cluster.nodes)]))
+        fill = cluster.command("bench", "put", "--clients", 128, "--total", 1, "--fill")
+        try:
+            result_of(fill)
+        except Failure:
+            # An election on a busy machine can make some writes fail.
+            progress("  filling again")
+            result_of(fill)
+        side.results.filled_mib.append(cluster.memory_mib())
+        cluster.lead_from_last_node()
+        yield cluster
+        # A console that has closed would seem to cost nothing.
+        cluster.processes.check()
+        side.results.loaded_mib.append(cluster.memory_mib())
+
+
+def _console(node: Node) -> list[object]:
+    """A command that requests what an open console requests."""
+    command: list[object] = ["curl", "--silent", "--show-error", "--fail", "--no-buffer", "--noproxy", "*", "--output", os.devnull]
+    if tls := node.credentials:
+        command += ["--cacert", tls.ca, "--cert", tls.cert, "--key", tls.key]
+    return [*command, f"{node.client_url}/v1/cluster/events"]
+
+
+def _measure(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> None:
+    row = cluster.measure(LOADS[load], seconds)
+    side.results.loads.setdefault(load, []).append(row)
+    progress(f"  {load}: {row['ops_per_s']:,.0f} ops/s, p99 {row['p99_ms']:.1f} ms, CPU {row['cpu_us']:.0f} µs")

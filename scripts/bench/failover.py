@@ -1,0 +1,42 @@
+"""scripts/bench-failover: the pause of writes when the leader is killed."""
+
+from argparse import Namespace
+from statistics import median_low
+
+from launcher import binaries
+
+from .cluster import MeasuredCluster, empty_cluster
+from .command_line import Parser, at_least, progress, run
+from .load import Row, in_background
+
+
+def main(description: str) -> int:
+    parser = Parser(description)
+    parser.add_argument("--kills", type=at_least(1), default=10)
+    return run(_measure, parser.parse_args())
+
+
+def summary(gaps_ms: list[float]) -> str:
+    return f"{len(gaps_ms)} kills: gap p50 {median_low(gaps_ms):.0f} ms, max {max(gaps_ms):.0f} ms"
+
+
+def _measure(args: Namespace) -> None:
+    quorate = binaries.quorate()
+    gaps_ms = []
+    with empty_cluster([str(quorate), "node"], quorate) as cluster:
+        for kill in range(1, args.kills + 1):
+            row = _kill_leader(cluster)
+            gaps_ms.append(row["max_ms"])
+            progress(f"kill {kill}: no write for {row['max_ms']:.0f} ms; unknown outcomes: {row['errors']}")
+    print(summary(gaps_ms))
+
+
+def _kill_leader(cluster: MeasuredCluster) -> Row:
+    cluster.wait_until_ready()
+    leader = cluster.leader()
+    with in_background(cluster.command("bench", "put", "--clients", 8, "--duration", "4s", without=leader)) as load:
+        cluster.processes.sleep(1)
+        leader.process.kill()
+        row = load.result()
+    leader.process.start()
+    return row

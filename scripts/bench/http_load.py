@@ -1,0 +1,64 @@
+"""Loads on web servers: wrk, and one client that alternates between them."""
+
+import re
+import socket
+import time
+from contextlib import ExitStack
+from dataclasses import dataclass
+from statistics import median
+
+from launcher.processes import Failure, output_of
+
+MICROSECONDS = {"us": 1, "ms": 1e3, "s": 1e6}
+REQUESTS_PER_TURN = 100
+
+
+@dataclass(frozen=True)
+class Sample:
+    per_second: float
+    median_us: float
+
+
+def wrk(name: str, clients: int, seconds: int, *arguments: str) -> Sample:
+    return parse_wrk(name, output_of(["wrk", "--latency", "-t1", f"-c{clients}", f"-d{seconds}s", *arguments]))
+
+
+def parse_wrk(name: str, output: str) -> Sample:
+    if "Non-2xx" in output or "Socket errors" in output:
+        raise Failure(f"some requests failed ({name}):\n{output}")
+    latency = re.search(r"^ *50% +([\d.]+)(us|ms|s)", output, re.MULTILINE)
+    rate = re.search(r"^Requests/sec: *([\d.]+)", output, re.MULTILINE)
+    if not latency or not rate:
+        raise Failure(f"wrk printed no results ({name}):\n{output}")
+    return Sample(float(rate[1]), float(latency[1]) * MICROSECONDS[latency[2]])
+
+
+def alternate(addresses: dict[str, str], seconds: float) -> dict[str, float]:
+    """The median latency in microseconds of the home page at each address."""
+    times: dict[str, list[float]] = {name: [] for name in addresses}
+    with ExitStack() as stack:
+        clients = {name: stack.enter_context(_connect(address)) for name, address in addresses.items()}
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
+            for name, client in clients.items():
+                for _ in range(REQUESTS_PER_TURN):
+                    start = time.perf_counter()
+                    _request(client)
+                    times[name].append((time.perf_counter() - start) * 1e6)
+    return {name: median(values) for name, values in times.items()}
+
+
+def _connect(address: str) -> socket.socket:
+    host, port = address.split(":")
+    return socket.create_connection((host, int(port)))
+
+
+def _request(client: socket.socket) -> None:
+    """Without http.client, whose time for parsing the headers would count against the proxy that sets them."""
+    client.sendall(b"GET / HTTP/1.1\r\nHost: shop\r\nCookie: seen=1\r\n\r\n")
+    head, _, body = client.recv(65536).partition(b"\r\n\r\n")
+    length = re.search(rb"content-length: (\d+)", head)
+    if not head.startswith(b"HTTP/1.1 200") or not length:
+        raise Failure(f"unexpected response: {head!r}")
+    if missing := int(length[1]) - len(body):
+        client.recv(missing, socket.MSG_WAITALL)

@@ -1,0 +1,111 @@
+"""The arguments, decisions and reports of the drivers."""
+
+import io
+import unittest
+from contextlib import redirect_stderr
+
+from bench import comparison, etcd, failover, growth, replace, web
+from bench.http_load import Sample, parse_wrk
+from bench.load import Row
+from launcher.processes import Failure
+
+
+def row(rate: float = 1000, **changes: float) -> Row:
+    return {"ops": 50, "ops_per_s": rate, "p50_ms": 1, "p99_ms": 8, "p999_ms": 9, "max_ms": 12, "cpu_us": 100, "errors": 0} | changes
+
+
+class Comparison(unittest.TestCase):
+    def test_the_flags_for_nodes_may_look_like_our_own(self) -> None:
+        args = etcd.parse("", ["--flag", "--audit-log=a b", "--flag", "--tls", "--seconds", "0.7"])
+        self.assertEqual((args.flag, args.tls, args.seconds), (["--audit-log=a b", "--tls"], False, "0.7"))
+
+    def test_each_chosen_load_runs_once_and_in_the_order_of_the_table(self) -> None:
+        args = etcd.parse("", ["--loads", "mixed", "--loads", "put, 1", "--loads", "1 client"])
+        self.assertEqual(args.loads, ["put, 1 client", "put, 128", "mixed (10 % put), 128"])
+        self.assertEqual(etcd.parse("", []).loads, list(etcd.LOADS))
+
+    def test_bad_arguments_are_named(self) -> None:
+        for words in (["--rounds", "0"], ["--seconds", "5s"], ["--loads", "nothing"], ["--flag"], ["--inter"]):
+            with self.subTest(words), redirect_stderr(io.StringIO()) as printed:
+                with self.assertRaisesRegex(SystemExit, "^2$"):
+                    etcd.parse("", words)
+                self.assertIn(words[-1], printed.getvalue().splitlines()[-1])
+
+    def test_the_table_compares_medians_and_single_rounds(self) -> None:
+        other = comparison.Results({"put": [row(1000), row(2000, errors=2), row(6000, errors=1)]}, [10, 30, 90], [40])
+        this = comparison.Results({"put": [row(rate, cpu_us=25) for rate in (4000, 9000, 3000)]}, [5], [6])
+        expected = """\
+Medians of 3 rounds, etcd · Quorate:
+
+| load | ops/s | ratio | p50 ms | p99 ms | CPU µs/op | ratio |
+| --- | --- | --- | --- | --- | --- | --- |
+| put | 2,000 · 4,000 | **2.00** (0.50–4.50) | 1.00 · 1.00 | 8.0 · 8.0 | 100 · 25 | **0.25** (0.25–0.25) |
+
+Memory of the largest node in MB: after 100,000 keys of 256 B 30 · 5, after all loads 40 · 6. Errors: 3 · 0."""
+        self.assertEqual(comparison.table("etcd", other, this), expected)
+
+    def test_there_is_no_ratio_to_zero(self) -> None:
+        self.assertEqual(comparison.ratio([0, 0, 1], [1, 1, 1]), "–")
+        self.assertEqual(comparison.ratio([0, 2, 4], [1, 1, 1]), "**0.50** (0.25–0.50)")
+
+
+class Failover(unittest.TestCase):
+    def test_the_median_is_a_gap_that_was_measured(self) -> None:
+        self.assertEqual(failover.summary([1000.2, 90, 300, 210.6]), "4 kills: gap p50 211 ms, max 1000 ms")
+
+
+class Growth(unittest.TestCase):
+    def test_keys_grow_tenfold_up_to_the_limit(self) -> None:
+        self.assertEqual(growth.key_counts(1_000_000), [10_000, 100_000, 1_000_000])
+        self.assertEqual(growth.key_counts(199), [1, 10, 100])
+
+    def test_cells_are_rounded(self) -> None:
+        self.assertEqual(growth.cells(row(9878.7, p99_ms=8.26)), "9879 | 8.3 | 100")
+        self.assertEqual(growth.cells(row(p99_ms=10.01)), "1000 | 10 | 100")
+
+
+class Replacement(unittest.TestCase):
+    def test_it_ends_when_the_newcomer_votes_and_the_lost_member_is_gone(self) -> None:
+        survivors = [{"ID": "1"}, {"ID": "2"}]
+        before = [*survivors, {"ID": "3"}]
+        for now in ([], before, survivors, [*before, {"ID": "4"}], [*survivors, {"ID": "4", "isLearner": True}]):
+            self.assertFalse(replace.is_replaced(before, now), now)
+        self.assertTrue(replace.is_replaced(before, [*survivors, {"ID": "4"}]))
+
+    def test_pods_take_precedence_over_the_size(self) -> None:
+        self.assertEqual(replace.live_data(1024, 2048).mib, 6)
+        self.assertIn("--key-count 128 ", replace.live_data(2, None).fill)
+
+    def test_the_report_compares_the_latency_with_that_before(self) -> None:
+        expected = """\
+2 MiB: three voters again 3.1 s after the empty node was started
+    50 writes before:    p50  1.0 ms, p99  8.0 ms, p99.9   9.0 ms, max  12 ms
+    50 writes meanwhile: p50  1.0 ms, p99 10.0 ms, p99.9   9.0 ms, max  12 ms
+p99 meanwhile is 1.25 times what it was before"""
+        self.assertEqual(replace.summary(replace.live_data(2, None), 3.12, {"before": row(), "meanwhile": row(p99_ms=10)}), expected)
+
+
+class Web(unittest.TestCase):
+    WRK = "    Latency   1.00ms  2.00ms  9.00ms   87.50%\n     50%  {}\n     75%    9.00ms\nRequests/sec:   1234.50\n"
+
+    def test_latencies_of_wrk_become_microseconds(self) -> None:
+        for text, microseconds in {"250.00us": 250, "1.50ms": 1500, "2.00s ": 2e6}.items():
+            self.assertEqual(parse_wrk("page", self.WRK.format(text)), Sample(1234.5, microseconds))
+
+    def test_failed_requests_are_no_result(self) -> None:
+        good = self.WRK.format("1.00ms")
+        for output in (f"{good}  Non-2xx or 3xx responses: 1", f"{good}  Socket errors: connect 1", ""):
+            self.assertRaisesRegex(Failure, "page", parse_wrk, "page", output)
+
+    def test_rates_are_those_of_many_clients_and_latencies_those_of_one(self) -> None:
+        pages = {1: {"axum": [Sample(1, 50)]}, 32: {"axum": [Sample(3000, 2), Sample(1000, 2)]}}
+        writes = {"put": [Sample(1, 900)], "order": [Sample(1, 4000)]}
+        alternating = {"storefront": 100, "haproxy-plain": 110, "haproxy": 120, "quorate": 115.5}
+        expected = """\
+| through | pages/s, 32 clients | median latency in µs, 1 client |
+| --- | --- | --- |
+| axum | 2,000 (1,000–3,000) | 50 (50–50) |
+
+Median time in µs of an order: 4,000 (4,000–4,000); of a put: 900 (900–900)
+Added latency in µs, one client that alternates: haproxy-plain 10.0, haproxy 20.0, quorate 15.5"""
+        self.assertEqual(web.summary(pages, writes, alternating), expected)

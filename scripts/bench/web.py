@@ -1,0 +1,106 @@
+"""scripts/bench-web: what the balancer adds to a page, and the shop to a put."""
+
+import shutil
+import subprocess
+from argparse import Namespace
+from collections import defaultdict
+from pathlib import Path
+from statistics import median
+
+from launcher.processes import HOST, Failure, temporary_processes
+
+from .command_line import Parser, at_least, progress, run
+from .http_load import Sample, alternate, wrk
+from .load import result_of
+from .shop import (
+    BALANCER_PORT,
+    HAPROXY_PORT,
+    PLAIN_HAPROXY_PORT,
+    STATIC_PORT,
+    STORE_PORT,
+    Shop,
+)
+
+BUILD = "cargo build --profile dist --locked -p quorate -p example-shop -p example-service --bins --example static_page"
+PROXIES = {"haproxy-plain": f"{HOST}:{PLAIN_HAPROXY_PORT}", "haproxy": f"{HOST}:{HAPROXY_PORT}", "quorate": f"{HOST}:{BALANCER_PORT}"}
+
+# A sample of each round, by the name of what was measured.
+Samples = dict[str, list[Sample]]
+
+
+def main(description: str) -> int:
+    parser = Parser(description)
+    parser.add_argument("--rounds", type=at_least(1), default=5)
+    parser.add_argument("--seconds", type=at_least(1), default=3)
+    parser.add_argument("--binaries", type=Path, metavar="DIR")
+    return run(_measure, parser.parse_args())
+
+
+def summary(pages: dict[int, Samples], writes: Samples, alternating_us: dict[str, float]) -> str:
+    """`pages` has the samples by the number of clients."""
+
+    def latency(samples: list[Sample]) -> str:
+        return _spread([sample.median_us for sample in samples])
+
+    lines = ["| through | pages/s, 32 clients | median latency in µs, 1 client |", "| --- | --- | --- |"]
+    for name, samples in pages[32].items():
+        lines.append(f"| {name} | {_spread([sample.per_second for sample in samples])} | {latency(pages[1][name])} |")
+    lines.append(f"\nMedian time in µs of an order: {latency(writes['order'])}; of a put: {latency(writes['put'])}")
+    added = ", ".join(f"{name} {alternating_us[name] - alternating_us['storefront']:.1f}" for name in PROXIES)
+    lines.append(f"Added latency in µs, one client that alternates: {added}")
+    return "\n".join(lines)
+
+
+def _spread(values: list[float]) -> str:
+    return f"{median(values):,.0f} ({min(values):,.0f}–{max(values):,.0f})"
+
+
+def _measure(args: Namespace) -> None:
+    for program in ("wrk", "haproxy"):
+        if not shutil.which(program):
+            raise Failure(f"install {program}")
+    binaries = (args.binaries or _build()).absolute()
+    with temporary_processes("bench-web") as processes:
+        shop = Shop(processes, binaries)
+        shop.start()
+        addresses = {"storefront": shop.storefront(1), **PROXIES}
+        pages = _pages(addresses, args)
+        # The proxies differ by less than the rounds do.
+        alternating_us = alternate(addresses, args.seconds * args.rounds * 2)
+        # Only now, because the page has one more product afterwards, and payments works on the orders for a while.
+        writes = _writes(shop, binaries / "quorate", args)
+        print(summary(pages, writes, alternating_us))
+
+
+def _build() -> Path:
+    if subprocess.run(BUILD.split(), check=False).returncode != 0:
+        raise Failure("the build failed")
+    return Path("target/dist")
+
+
+def _pages(addresses: dict[str, str], args: Namespace) -> dict[int, Samples]:
+    requests = {
+        "axum": [f"http://{HOST}:{STATIC_PORT}/"],
+        # The balancer caches the page only for visitors without cookies.
+        **{name: ["-H", "Cookie: seen=1", f"http://{address}/"] for name, address in addresses.items()},
+        "quorate-cache": [f"http://{HOST}:{BALANCER_PORT}/"],
+    }
+    pages: dict[int, Samples] = {1: defaultdict(list), 32: defaultdict(list)}
+    for number in range(1, args.rounds + 1):
+        progress(f"pages, round {number} of {args.rounds}")
+        for clients, samples in pages.items():
+            for name, request in requests.items():
+                samples[name].append(wrk(name, clients, args.seconds, *request))
+    return pages
+
+
+def _writes(shop: Shop, quorate: Path, args: Namespace) -> Samples:
+    script = shop.prepare_orders()
+    client = [str(quorate), "--user", f"root:{shop.password('root')}", "--endpoints", f"{HOST}:{STORE_PORT}"]
+    samples: Samples = defaultdict(list)
+    for number in range(1, args.rounds + 1):
+        progress(f"orders, round {number} of {args.rounds}")
+        puts = result_of([*client, "bench", "put", "--clients", "1", "--duration", f"{args.seconds}s"])
+        samples["put"].append(Sample(puts["ops_per_s"], puts["p50_ms"] * 1000))
+        samples["order"].append(wrk("order", 1, args.seconds, "-s", str(script), f"http://{HOST}:{BALANCER_PORT}/orders"))
+    return samples
