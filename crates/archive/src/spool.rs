@@ -60,6 +60,10 @@ impl<T: Serialize + DeserializeOwned> Spool<T> {
         Ok(())
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the limit is the length of the chunk, which is kept in memory"
+    )]
     pub(crate) fn items(&self) -> impl Iterator<Item = io::Result<T>> {
         let (mut reader, mut bytes) = (FromStart(&self.file, 0), Vec::new());
         let mut read = move |length| -> io::Result<Vec<T>> {

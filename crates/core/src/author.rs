@@ -10,7 +10,7 @@ use bincode::Options;
 use compact_str::CompactString;
 use serde::{Deserialize, Serialize};
 
-use crate::{Caller, Command, NESTING_MAX, Op, Outcome, Response, State, Txn};
+use crate::{Caller, Command, NESTING_MAX, Op, Outcome, Response, State, Txn, nesting::decode_limited};
 
 /// An author keeps this many bytes of a user's name.
 const NAME_BYTES_MAX: usize = 256;
@@ -95,7 +95,7 @@ impl Authorship {
 
     /// Decodes the result of [`Authorship::encode`]. `None` if it is invalid, or the revisions are not in order.
     pub fn decode(bytes: &[u8]) -> Option<Vec<Authorship>> {
-        let Encoded::<Author> { authors, steps } = options().deserialize(bytes).ok()?;
+        let Encoded::<Author> { authors, steps } = decode_limited(bytes, ENCODED_BYTES_MAX).ok()?;
         let is_short = |author: &Author| match author {
             Author::Client { user, address } => user.len().max(address.len()) <= NAME_BYTES_MAX,
             Author::Expiry { .. } | Author::Node => true,

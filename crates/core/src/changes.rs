@@ -11,11 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     AuthMetadata, Authorship, Command, Copied, LeaseTerm, MetadataChange, MetadataEntry, MetadataKey, Record,
-    Revision, Secret, Source, State, UnreadableMetadata, copy::UNKNOWN_TTL_S,
+    Revision, Secret, Source, State, UnreadableMetadata, copy::UNKNOWN_TTL_S, nesting::decode_limited,
 };
 
 /// Stands for the secret of tokens, which never leaves its cluster.
 const SOME_SECRET: Secret = Secret([0; 32]);
+/// The maximum size of encoded changes. One revision can delete all keys, and the quota can be raised at will, so only the memory of a
+/// node has limited what is in archives. A tighter limit could make one unreadable.
+const CHANGES_BYTES_MAX: u64 = 1 << 40;
 
 /// A place in the stream of a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,19 +126,22 @@ pub struct Changes {
 }
 
 fn options() -> impl Options {
-    // No limit, because one revision can delete all keys. Decoding allocates in proportion to its input.
-    bincode::DefaultOptions::new().reject_trailing_bytes()
+    bincode::DefaultOptions::new()
+        .with_limit(CHANGES_BYTES_MAX)
+        .reject_trailing_bytes()
 }
 
 impl Changes {
     /// Encodes them. Archives keep this encoding, so it never changes.
     pub fn to_bytes(&self) -> Vec<u8> {
-        options().serialize(self).expect("there is no limit")
+        options()
+            .serialize(self)
+            .expect("the limit is beyond the memory of a node")
     }
 
     /// Decodes the result of [`Changes::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Option<Changes> {
-        options().deserialize(bytes).ok()
+        decode_limited(bytes, CHANGES_BYTES_MAX).ok()
     }
 
     /// Whether nothing has changed.
@@ -175,7 +181,7 @@ impl Changes {
         let first_late = self.records.iter().map(|(at, _)| at.main).find(is_late);
         let late_step = self.metadata.iter().position(|step| step.unix_ms > unix_ms);
         let last = [
-            first_late.map(|late| late - 1),
+            first_late.map(|late| late.saturating_sub(1)),
             late_step.map(|at| self.metadata[at].at.revision),
             Some(revision),
         ];

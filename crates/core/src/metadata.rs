@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::auth::{AuthMetadata, AuthMetadataKey};
-use crate::{Alarm, AlarmKind, Source};
+use crate::{Alarm, AlarmKind, Source, nesting::decode_limited};
 
 /// The maximum size of an encoded metadata entry, in bytes.
 pub const METADATA_BYTES_MAX: u64 = 16 << 20;
@@ -150,7 +150,8 @@ impl MetadataEntry {
     /// # Errors
     /// [`UnreadableMetadata`] if they are invalid or do not belong together.
     pub fn from_bytes(key: &[u8], value: &[u8]) -> Result<MetadataEntry, UnreadableMetadata> {
-        let entry: MetadataEntry = options().deserialize(value).map_err(|_| UnreadableMetadata)?;
+        let entry: MetadataEntry =
+            decode_limited(value, METADATA_BYTES_MAX).map_err(|_| UnreadableMetadata)?;
         if entry.key().to_bytes() == key && entry.to_bytes() == value {
             Ok(entry)
         } else {
@@ -178,6 +179,19 @@ mod tests {
             expires_at_ms: 61_000,
         };
         MetadataEntry::Lease { id, term }
+    }
+
+    #[test]
+    fn an_entry_beyond_the_limit_is_unreadable() {
+        let entry = MetadataEntry::Auth(AuthMetadata::Role {
+            name: "r".repeat(METADATA_BYTES_MAX as usize),
+            permissions: Vec::new(),
+        });
+        let value = options()
+            .with_limit(2 * METADATA_BYTES_MAX)
+            .serialize(&entry)
+            .unwrap();
+        assert!(MetadataEntry::from_bytes(&entry.key().to_bytes(), &value).is_err());
     }
 
     #[test]

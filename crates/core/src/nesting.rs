@@ -1,4 +1,4 @@
-//! Limits how deeply commands, operations and responses can be nested.
+//! Limits what is decoded: its length, and how deeply commands, operations and responses can be nested.
 //!
 //! serde decodes nested values recursively. Without a limit, a few megabytes of a damaged log or of a message
 //! from a peer could overflow the stack, which aborts the process. So all fields that can nest are decoded
@@ -6,6 +6,7 @@
 
 use std::cell::Cell;
 
+use bincode::Options;
 use serde::{Deserialize, Deserializer, de::Error};
 
 /// The maximum nesting that can be decoded. Each transaction within the outermost one counts as a level, and
@@ -37,6 +38,23 @@ impl Drop for DepthGuard {
     }
 }
 
+/// Decodes all of `bytes`, unless they are more than `bytes_max`. bincode ignores its own limit when it reads from a slice.
+///
+/// The length also bounds the memory: a string is only copied if the slice has all of it, serde reserves at most 1 MiB for a list
+/// before it has seen the items, and each item takes at least a byte.
+#[expect(clippy::disallowed_methods, reason = "the length is checked first")]
+pub(crate) fn decode_limited<'de, T: Deserialize<'de>>(
+    bytes: &'de [u8],
+    bytes_max: u64,
+) -> bincode::Result<T> {
+    if bytes.len() as u64 > bytes_max {
+        return Err(bincode::ErrorKind::SizeLimit.into());
+    }
+    bincode::DefaultOptions::new()
+        .reject_trailing_bytes()
+        .deserialize(bytes)
+}
+
 /// Decodes a nested value. For `#[serde(deserialize_with)]`.
 pub(crate) fn one_deeper<'de, T, D>(deserializer: D) -> Result<T, D::Error>
 where
@@ -53,7 +71,6 @@ where
 
 #[cfg(test)]
 mod tests {
-    use bincode::Options;
     use serde::de::DeserializeOwned;
 
     use super::*;
@@ -61,14 +78,15 @@ mod tests {
 
     /// The stack size of a runtime thread of a node.
     const STACK_BYTES: usize = 2 << 20;
+    const FRAME_BYTES: u64 = 64 << 20;
 
     fn options() -> impl Options {
-        bincode::DefaultOptions::new().with_limit(64 << 20)
+        bincode::DefaultOptions::new().with_limit(FRAME_BYTES)
     }
 
     /// Decodes on a thread with the smallest stack that a node uses. Returns the text of the error, if any.
     fn decoded<T: DeserializeOwned + Send + 'static>(bytes: Vec<u8>) -> Result<T, String> {
-        let decode = move || options().deserialize(&bytes).map_err(|error| error.to_string());
+        let decode = move || decode_limited(&bytes, FRAME_BYTES).map_err(|error| error.to_string());
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(decode);
         thread.unwrap().join().expect("no panic")
     }
@@ -94,6 +112,23 @@ mod tests {
             failure,
             ..Txn::default()
         })
+    }
+
+    #[test]
+    fn just_what_a_limit_lets_be_written_can_be_read() {
+        let bytes = options().serialize("text").unwrap();
+        for limit in 0..10 {
+            let written = options().with_limit(limit).serialize("text");
+            assert_eq!(decode_limited::<String>(&bytes, limit).is_ok(), written.is_ok());
+        }
+    }
+
+    #[test]
+    fn a_claimed_length_is_not_allocated() {
+        let claim = options().serialize(&(1_u64 << 60)).unwrap();
+        assert!(decoded::<bytes::Bytes>(claim.clone()).is_err());
+        assert!(decoded::<String>(claim.clone()).is_err());
+        assert!(decoded::<Vec<Op>>(claim).is_err());
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bincode::Options;
 use serde::{Deserialize, Serialize};
 
-use crate::{AuthMetadata, Record, Revision};
+use crate::{AuthMetadata, Record, Revision, nesting::decode_limited};
 
 /// The cluster that a standby copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -172,7 +172,7 @@ impl StandbyChange {
 
     /// Decodes the result of [`StandbyChange::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Option<StandbyChange> {
-        options().deserialize(bytes).ok()
+        decode_limited(bytes, StandbyChange::BYTES_MAX).ok()
     }
 }
 

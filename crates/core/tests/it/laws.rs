@@ -3,14 +3,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bincode::Options;
 use bytes::Bytes;
-use kv_core::{Command, Compact, Effects, Limits, MetadataEntry, Outcome, Range, Record, State};
+use kv_core::{Command, Compact, Effects, Limits, MetadataEntry, Range, Record, State};
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;
+use serde::{Serialize, de::DeserializeOwned};
 
 use crate::disk::{Disk, Unreadable};
 use crate::generate::{self, Step};
 use crate::model::Model;
+
+fn round_trip<T: Serialize + DeserializeOwned>(value: &T) -> T {
+    let options = bincode::options().with_limit(64 << 20);
+    let bytes = options.serialize(value).expect("values can be encoded");
+    T::deserialize(&mut bincode::Deserializer::from_slice(&bytes, options)).expect("values can be decoded")
+}
 
 struct World {
     state: State,
@@ -68,18 +76,8 @@ impl World {
         prop_assert_eq!(&outcome, &self.model.apply(command));
         let written = self.disk.records.iter().filter(|(at, _)| Some(**at) > last);
         self.check_writes(before, written.map(|(at, record)| (at.main, record)).collect())?;
-        prop_assert_eq!(
-            bincode::deserialize::<Outcome>(
-                &bincode::serialize(&outcome).expect("values can be encoded and decoded")
-            )
-            .expect("values can be encoded and decoded"),
-            outcome
-        );
-        let encoded = bincode::serialize(command).expect("values can be encoded and decoded");
-        prop_assert_eq!(
-            &bincode::deserialize::<Command>(&encoded).expect("values can be encoded and decoded"),
-            command
-        );
+        prop_assert_eq!(round_trip(&outcome), outcome);
+        prop_assert_eq!(&round_trip(command), command);
         Ok(())
     }
 
