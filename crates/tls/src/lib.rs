@@ -42,3 +42,6 @@ pub use server::{HANDSHAKE_TIMEOUT, ServerFiles, ServerTls, begins_tls};
 pub use stream::{AnyStream, ReadWrite, Stream};
 pub use tokio_rustls::server::TlsStream as ServerTlsStream;
 pub use trust::Allowed;
+#[cfg(any(all(test, feature = "testing"), feature = "fuzzing"))]
+#[doc(hidden)]
+pub use trust::fuzz;

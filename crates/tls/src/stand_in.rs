@@ -17,6 +17,8 @@
 //! So one verifier builds all chains. Of the others, openssl needs libclang to build on aws-lc, x509-validator lets version 1
 //! act as a CA, and pkix-path builds no chains.
 
+use std::borrow::Cow;
+
 use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
 };
@@ -48,7 +50,7 @@ enum Role {
 pub(crate) struct StandIn<'a> {
     /// What webpki reads.
     pub(crate) certificate: CertificateDer<'a>,
-    /// If that is a copy: how it differs.
+    /// `None` if the certificate is malformed.
     change: Option<Change<'a>>,
 }
 
@@ -58,7 +60,7 @@ pub(crate) struct Change<'a> {
     /// As the issuer has signed it.
     original: &'a [u8],
     /// As it is in the stand-in.
-    copy: Vec<u8>,
+    copy: Cow<'a, [u8]>,
 }
 
 impl<'a> StandIn<'a> {
@@ -72,17 +74,26 @@ impl<'a> StandIn<'a> {
         StandIn::new(certificate, Role::Issuer)
     }
 
-    /// How it differs from the certificate, if it does.
+    /// Its signed part, and that of the certificate.
     pub(crate) fn change(&self) -> Option<&Change<'a>> {
         self.change.as_ref()
     }
 
     fn new(certificate: &'a [u8], role: Role) -> StandIn<'a> {
         // A malformed certificate is left to webpki, which says what is wrong with it.
-        StandIn::changed(certificate, role).unwrap_or_else(|| StandIn {
+        StandIn::changed(certificate, role).unwrap_or_else(|| StandIn::unchanged(certificate))
+    }
+
+    /// It stands for itself. Otherwise a copy that nobody has signed would be accepted if its original came later in the chain.
+    fn unchanged(certificate: &'a [u8]) -> StandIn<'a> {
+        let signed = der::fields(certificate).and_then(|fields| fields.first().copied());
+        StandIn {
             certificate: certificate.into(),
-            change: None,
-        })
+            change: signed.map(|signed| Change {
+                original: signed.whole,
+                copy: signed.whole.into(),
+            }),
+        }
     }
 
     fn changed(certificate: &'a [u8], role: Role) -> Option<StandIn<'a>> {
@@ -93,11 +104,15 @@ impl<'a> StandIn<'a> {
         // An extension that occurs twice is a reason to refuse a certificate, and must not be left out.
         parsed.extensions_map().ok()?;
         let copy = copy(&der::fields(signed.whole)?, role)?;
+        // No signature covers the outermost length, and webpki would not see that it is not in DER's one form.
+        if der::element(SEQUENCE, &[signed.whole, algorithm.whole, signature.whole]) != certificate {
+            return None;
+        }
         Some(StandIn {
             certificate: der::element(SEQUENCE, &[&copy, algorithm.whole, signature.whole]).into(),
             change: Some(Change {
                 original: signed.whole,
-                copy,
+                copy: copy.into(),
             }),
         })
     }
@@ -136,7 +151,7 @@ fn is_left_out(extension: &[u8], role: Role) -> bool {
 pub(crate) struct OfOriginals<'a> {
     /// The algorithm.
     pub(crate) algorithm: &'a dyn SignatureVerificationAlgorithm,
-    /// The stand-ins of a chain.
+    /// The stand-ins of a chain, beginning with the leaf: the first match counts.
     pub(crate) changes: &'a [&'a Change<'a>],
 }
 

@@ -9,6 +9,9 @@
 //! would treat it as a CA.
 
 mod chain;
+// The tests of the published package have neither `testing` nor quorate-fuzzing.
+#[cfg(any(all(test, feature = "testing"), feature = "fuzzing"))]
+pub mod fuzz;
 
 use std::{env, path::Path, sync::Arc};
 

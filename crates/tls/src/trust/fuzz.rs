@@ -1,0 +1,288 @@
+//! Checks the rewriting of certificates (`stand_in`), for the fuzz target and its twin.
+//!
+//! The CAs have fixed Ed25519 keys, whose signatures are deterministic. So a certificate is genuine exactly if signing it again gives
+//! the same bytes, which can be told without the verifier.
+
+use std::{sync::LazyLock, time::Duration};
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, SigningKey,
+};
+use rustls::{
+    crypto::aws_lc_rs::default_provider,
+    pki_types::{CertificateDer, UnixTime},
+    server::danger::ClientCertVerifier,
+};
+use x509_parser::{
+    certificate::X509Certificate,
+    oid_registry::{
+        OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_CERTIFICATE_POLICIES, OID_X509_EXT_EXTENDED_KEY_USAGE,
+    },
+    prelude::FromDer,
+};
+
+use super::{Allowed, ClientVerifier, Trusted, anchors};
+use crate::{
+    der::{self, BIT_STRING, SEQUENCE},
+    stand_in::StandIn,
+};
+
+/// The identifier of Ed25519, and what precedes such a key in PKCS #8 (RFC 8410).
+const ED25519: &[u8] = b"\x30\x05\x06\x03\x2b\x65\x70";
+const PKCS8_HEAD: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+/// The time of every handshake, in seconds since 1970.
+const NOW_S: u32 = 1_800_000_000;
+
+static ROOT: LazyLock<KeyPair> = LazyLock::new(|| key(1));
+static INTERMEDIATE: LazyLock<KeyPair> = LazyLock::new(|| key(2));
+static VERIFIER: LazyLock<ClientVerifier> = LazyLock::new(|| {
+    let root = ca("root").self_signed(&*ROOT).expect("valid parameters");
+    let certificates = vec![root.der().clone()];
+    let trusted = Trusted {
+        issuers: anchors(&certificates).expect("a valid certificate"),
+        certificates,
+        subjects: Vec::new(),
+        revoked: Vec::new(),
+    };
+    ClientVerifier::new(trusted, Allowed::default(), default_provider().into()).expect("no file is read")
+});
+
+/// Presents these certificates, one after the other, as the chain of a client: first unchanged, then with valid signatures.
+///
+/// # Panics
+/// If a stand-in says something else than its original, or if a client is accepted that no CA has vouched for.
+pub fn certificate(input: &[u8]) {
+    let chain: Vec<Vec<u8>> = match der::elements(input) {
+        Some(all) if !all.is_empty() => all.iter().map(|one| one.whole.to_vec()).collect(),
+        _ => vec![input.to_vec()],
+    };
+    for certificate in &chain {
+        check_stand_in(certificate, &StandIn::leaf(certificate).certificate, true);
+        check_stand_in(certificate, &StandIn::issuer(certificate).certificate, false);
+    }
+    check_chain(&chain);
+    let signed = chain.iter().enumerate().map(|(place, certificate)| {
+        let is_last = place + 1 == chain.len();
+        signed_again(certificate, if is_last { &ROOT } else { &INTERMEDIATE })
+    });
+    if let Some(signed) = signed.collect::<Option<Vec<_>>>() {
+        check_chain(&signed);
+    }
+}
+
+/// Chains with each form that is rewritten, and some that are refused in spite of valid signatures.
+pub fn seeds() -> Vec<Vec<u8>> {
+    let chains = accepted_chains().into_iter().chain(refused_chains());
+    chains.map(|chain| chain.concat()).collect()
+}
+
+/// A stand-in differs from its original only by the version, or by extensions that restrict nothing.
+fn check_stand_in(original: &[u8], copy: &[u8], is_leaf: bool) {
+    if original == copy {
+        return;
+    }
+    let original = parsed(original).expect("a malformed certificate is not rewritten");
+    let copy = parsed(copy).expect("a stand-in is well-formed");
+    assert_eq!(original.raw_serial(), copy.raw_serial());
+    assert_eq!(original.issuer(), copy.issuer());
+    assert_eq!(original.subject(), copy.subject());
+    assert_eq!(original.validity(), copy.validity());
+    assert_eq!(original.public_key(), copy.public_key());
+    assert_eq!(original.signature_value, copy.signature_value);
+    assert!(is_leaf || original.version() == copy.version());
+    let allows_any_use = matches!(original.extended_key_usage(), Ok(Some(usage)) if usage.value.any);
+    let mut kept = copy.extensions().iter().peekable();
+    for extension in original.extensions() {
+        let may_be_missing = extension.oid == OID_X509_EXT_CERTIFICATE_POLICIES
+            || extension.oid == OID_X509_EXT_BASIC_CONSTRAINTS && is_leaf
+            || extension.oid == OID_X509_EXT_EXTENDED_KEY_USAGE && allows_any_use;
+        assert!(
+            kept.next_if_eq(&extension).is_some() || may_be_missing,
+            "{extension:?} is lost"
+        );
+    }
+    assert_eq!(kept.next(), None, "no extension is added");
+}
+
+fn check_chain(chain: &[Vec<u8>]) {
+    if !is_accepted(chain) {
+        return;
+    }
+    let is_signed =
+        |certificate: &Vec<u8>, key: &KeyPair| signed_again(certificate, key).as_ref() == Some(certificate);
+    // x509-parser refuses some fields that webpki has no need to read.
+    let may_issue =
+        |issuer: &Vec<u8>| parsed(issuer).is_none_or(|issuer| is_ca(&issuer) && allows_clients(&issuer));
+    let has_issuer = chain[1..]
+        .iter()
+        .any(|issuer| is_signed(issuer, &ROOT) && may_issue(issuer));
+    assert!(
+        is_signed(&chain[0], &ROOT) || is_signed(&chain[0], &INTERMEDIATE) && has_issuer,
+        "no CA has signed these bytes"
+    );
+    assert!(parsed(&chain[0]).is_none_or(|leaf| allows_clients(&leaf)));
+}
+
+fn is_ca(certificate: &X509Certificate<'_>) -> bool {
+    certificate.is_ca() || certificate.basic_constraints().is_err()
+}
+
+fn allows_clients(certificate: &X509Certificate<'_>) -> bool {
+    let validity = certificate.validity();
+    let usage = certificate.extended_key_usage().ok().flatten();
+    (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&NOW_S.into())
+        && usage.is_none_or(|usage| usage.value.any || usage.value.client_auth)
+}
+
+fn is_accepted(chain: &[Vec<u8>]) -> bool {
+    let chain: Vec<_> = chain.iter().map(|one| CertificateDer::from(&one[..])).collect();
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW_S.into()));
+    VERIFIER.verify_client_cert(&chain[0], &chain[1..], now).is_ok()
+}
+
+fn parsed(certificate: &[u8]) -> Option<X509Certificate<'_>> {
+    Some(X509Certificate::from_der(certificate).ok()?.1)
+}
+
+fn key(seed: u8) -> KeyPair {
+    KeyPair::try_from([PKCS8_HEAD, &[seed; 32]].concat()).expect("any 32 bytes are a key")
+}
+
+fn sign(signed: &[u8], key: &KeyPair) -> Vec<u8> {
+    let signature = key.sign(signed).expect("Ed25519 signs anything");
+    der::element(
+        SEQUENCE,
+        &[signed, ED25519, &der::element(BIT_STRING, &[&[0], &signature])],
+    )
+}
+
+fn signed_again(certificate: &[u8], key: &KeyPair) -> Option<Vec<u8>> {
+    Some(sign(der::fields(certificate)?.first()?.whole, key))
+}
+
+fn named(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::new([name.to_owned()]).expect("a valid name");
+    params.distinguished_name.push(DnType::CommonName, name);
+    params
+}
+
+fn ca(name: &str) -> CertificateParams {
+    let mut params = named(name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
+}
+
+fn with_usage(mut params: CertificateParams, usage: ExtendedKeyUsagePurpose) -> CertificateParams {
+    params.extended_key_usages.push(usage);
+    params
+}
+
+fn with_critical_policy(mut params: CertificateParams) -> CertificateParams {
+    let any_policy = b"\x30\x08\x30\x06\x06\x04\x55\x1d\x20\x00";
+    let mut policies = CustomExtension::from_oid_content(&[2, 5, 29, 32], any_policy.to_vec());
+    policies.set_criticality(true);
+    params.custom_extensions.push(policies);
+    params
+}
+
+/// A certificate for the key of the intermediate CA, so that it can be tried in either place of a chain.
+fn by_root(params: &CertificateParams) -> Vec<u8> {
+    let certificate = params.signed_by(&*INTERMEDIATE, &Issuer::new(ca("root"), &*ROOT));
+    certificate.expect("valid parameters").der().to_vec()
+}
+
+fn by_intermediate(params: &CertificateParams) -> Vec<u8> {
+    let certificate = params.signed_by(&key(3), &Issuer::new(ca("intermediate"), &*INTERMEDIATE));
+    certificate.expect("valid parameters").der().to_vec()
+}
+
+/// rcgen only writes version 3.
+fn version_1(name: &str) -> Vec<u8> {
+    let modern = by_root(&named(name));
+    let fields = der::fields(&modern).and_then(|parts| der::fields(parts[0].whole));
+    let fields: Vec<_> = fields
+        .expect("a valid certificate")
+        .iter()
+        .map(|field| field.whole)
+        .collect();
+    sign(&der::element(SEQUENCE, &fields[1..7]), &ROOT)
+}
+
+fn accepted_chains() -> Vec<Vec<Vec<u8>>> {
+    let rewritten = |name| with_critical_policy(with_usage(ca(name), ExtendedKeyUsagePurpose::Any));
+    vec![
+        vec![by_root(&named("plain"))],
+        vec![version_1("old")],
+        vec![by_root(&with_usage(
+            ca("ca"),
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ))],
+        vec![by_root(&with_usage(named("any"), ExtendedKeyUsagePurpose::Any))],
+        vec![by_root(&with_critical_policy(named("policy")))],
+        vec![
+            by_intermediate(&rewritten("leaf")),
+            by_root(&rewritten("intermediate")),
+        ],
+    ]
+}
+
+fn refused_chains() -> Vec<Vec<Vec<u8>>> {
+    let leaf = by_intermediate(&named("leaf"));
+    let mut expired = ca("expired");
+    expired.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    vec![
+        vec![by_root(&expired)],
+        vec![by_root(&with_usage(
+            ca("server"),
+            ExtendedKeyUsagePurpose::ServerAuth,
+        ))],
+        vec![leaf.clone(), version_1("intermediate")],
+        vec![leaf, by_root(&with_critical_policy(named("intermediate")))],
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn twin() {
+        assert!(!refused_chains().iter().any(|chain| is_accepted(chain)));
+        quorate_fuzzing::twin("certificate", seeds(), certificate);
+    }
+
+    #[test]
+    fn no_changed_byte_of_a_signed_certificate_is_accepted() {
+        for chain in accepted_chains() {
+            assert!(is_accepted(&chain));
+            for (place, certificate) in chain.iter().enumerate() {
+                for bit in 0..8 * certificate.len() {
+                    let mut changed = chain.clone();
+                    changed[place][bit / 8] ^= 1 << (bit % 8);
+                    assert!(!is_accepted(&changed), "bit {bit} of {certificate:02x?}");
+                }
+            }
+        }
+    }
+
+    /// The signature does not cover the outermost length, and a stand-in gets a new one.
+    #[test]
+    fn a_length_with_leading_zeros_is_refused() {
+        for mut chain in accepted_chains() {
+            let last = chain.last_mut().unwrap();
+            last[1] += 1;
+            last.insert(2, 0);
+            assert!(der::fields(last).is_some());
+            assert!(!is_accepted(&chain));
+        }
+    }
+
+    #[test]
+    fn a_stand_in_is_refused_even_together_with_its_original() {
+        let original = by_root(&with_critical_policy(named("policy")));
+        let copy = StandIn::issuer(&original).certificate.to_vec();
+        assert!(is_accepted(&[original.clone(), copy.clone()]));
+        assert!(!is_accepted(&[copy, original]));
+    }
+}
