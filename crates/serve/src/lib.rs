@@ -53,6 +53,8 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use answer::{Answer, AnyBody, BoxError, TOO_MANY_CONNECTIONS, too_many_requests};
+#[cfg(any(test, feature = "fuzzing"))]
+pub use authority::fuzz;
 use authority::{AnyAuthority, PAYLOAD_BYTES_MAX};
 pub use clients::{Clients, client_of};
 use clients::{Connection, STREAMS_MAX, Underway};

@@ -7,6 +7,8 @@
 //! Header blocks are only skimmed, because decoding and encoding them again would slow down every request.
 
 mod frames;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 #[cfg(test)]
 mod tests;
 

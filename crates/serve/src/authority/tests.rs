@@ -5,7 +5,10 @@ use http::uri::Authority;
 use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::*;
+use super::{
+    fuzz::{frame, text},
+    *,
+};
 use crate::sniff::PREFACE;
 
 /// What the Go client 3.5.0, etcdctl 3.4 and gRPC's core send, an empty authority, and valid ones.
@@ -47,25 +50,6 @@ fn passed_on(frames: &[u8], piece_bytes: usize, buffer_bytes: usize) -> Vec<u8> 
         assert!(stream.held.len() <= 9 + PAYLOAD_BYTES_MAX as usize + 2 * buffer_bytes);
     }
     all.strip_prefix(&PREFACE).unwrap().to_vec()
-}
-
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = (payload.len() as u32).to_be_bytes();
-    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
-}
-
-fn text(plain: &[u8], is_coded: bool) -> Vec<u8> {
-    let mut bytes = plain.to_vec();
-    if is_coded {
-        bytes.clear();
-        httlib_huffman::encode(plain, &mut bytes).unwrap();
-    }
-    let flag = u8::from(is_coded) << 7;
-    let length = match bytes.len().checked_sub(127) {
-        None => vec![flag | bytes.len() as u8],
-        Some(rest) => vec![flag | 127, rest as u8 | 0x80, (rest >> 7) as u8],
-    };
-    [length, bytes].concat()
 }
 
 /// One of the ways to write a request.
