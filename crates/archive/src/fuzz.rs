@@ -1,0 +1,220 @@
+//! Checks the readers of segments, for the fuzz target and its twin. Encryption is left out: the library age parses that.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use kv_core::{
+    Author, Authorship, Changes, KeyValue, LeaseTerm, MetadataEntry, MetadataStep, Position, Record,
+    Revision, Secret, SharedMetadata, Source,
+};
+use object_store::{memory::InMemory, path::Path};
+use quorate_fuzzing::{join, pieces};
+
+use crate::{Archive, ArchiveError, Header, Segment, log::name_of};
+
+/// Reads the input as an object of the log, first unchanged, then with correct lengths and hashes, and then also compressed.
+///
+/// The parts of the input are alternately headers and payloads.
+///
+/// # Panics
+/// If a reader returns anything but what was stored, or a segment that does not continue the one before it.
+pub fn segment(input: &[u8]) {
+    check_object(input.to_vec().into());
+    let mut object = Vec::new();
+    for pair in pieces(input).chunks_exact(2) {
+        check_object(seal(pair[0], pair[1]));
+        let sealed = seal(pair[0], &compress(pair[1]));
+        let taken = Segment::take(&mut sealed.clone()).ok();
+        let header = serde_json::from_slice::<Header>(pair[0]).ok();
+        assert_eq!(taken.as_ref().map(|segment| &segment.header), header.as_ref());
+        let changes = Changes::from_bytes(pair[1]);
+        if let Some(segment) = taken.filter(|segment| !segment.header.is_encrypted) {
+            assert_eq!(archive().unpack(&segment).ok(), changes);
+        }
+        changes.iter().for_each(check_changes);
+        object.extend_from_slice(&sealed);
+    }
+    check_object(object.into());
+}
+
+/// One segment and two, as parts; one whose payload is compressed already; and a whole object.
+pub fn seeds() -> Vec<Vec<u8>> {
+    let first = parts(0, String::new());
+    let packed = compress(&first[1]);
+    let sealed = seal(&first[0], &packed);
+    let hash = Segment::take(&mut sealed.clone()).expect("a valid segment").hash;
+    let second = parts(1, hash);
+    vec![
+        join(&first),
+        join(first.iter().chain(&second)),
+        join([&first[0], &packed]),
+        [sealed, seal(&second[0], &compress(&second[1]))].concat(),
+    ]
+}
+
+/// Returns the number of segments that a reader of the log gets.
+fn check_object(object: Bytes) -> usize {
+    let archive = archive();
+    let mut rest = object.clone();
+    let mut segments = Vec::new();
+    let mut covered = Vec::new();
+    while let Ok(segment) = Segment::take(&mut rest) {
+        let (hashed, hash) = segment.bytes.split_at(segment.bytes.len() - blake3::OUT_LEN);
+        assert_eq!(blake3::hash(hashed).as_bytes(), hash);
+        covered.extend_from_slice(&segment.bytes);
+        segments.push(segment);
+    }
+    assert_eq!(
+        [&covered[..], &rest].concat(),
+        object,
+        "merging relies on these bytes"
+    );
+
+    // The name promises one more segment than there is, so the reader must end with an error.
+    at_once(archive.put(&name_of(1, 0, segments.len() as u64), object)).expect("nothing fails in memory");
+    let mut reader = archive.log(1, 0);
+    let mut hashes = Vec::new();
+    loop {
+        let segment = match at_once(reader.next()) {
+            Ok(Some(segment)) => segment,
+            Err(ArchiveError::Damaged { .. }) => return hashes.len(),
+            other => panic!("a missing segment is not reported: {other:?}"),
+        };
+        assert!(segments.iter().any(|stored| stored.bytes == segment.bytes));
+        assert_eq!(segment.header.sequence, hashes.len() as u64);
+        assert!(hashes.last().is_none_or(|hash| *hash == segment.header.previous));
+        archive.unpack(&segment).iter().for_each(check_changes);
+        hashes.push(segment.hash);
+    }
+}
+
+/// Does with changes what a restore and a standby do.
+fn check_changes(changes: &Changes) {
+    assert_eq!(Changes::from_bytes(&changes.to_bytes()).as_ref(), Some(changes));
+    let revision = changes
+        .from
+        .revision
+        .midpoint(changes.to.revision)
+        .min(changes.to.revision);
+    let mut before = changes.clone();
+    before.end_at(revision, u64::MAX);
+    let mut after = changes.clone();
+    after.skip_through(Position { revision, index: 0 });
+    assert_eq!(before.records.len() + after.records.len(), changes.records.len());
+
+    let unix_ms = changes.read_ms / 2;
+    let mut early = changes.clone();
+    early.end_at(i64::MAX, unix_ms);
+    assert!(early.records.iter().all(|(at, _)| at.main <= early.to.revision));
+
+    if let Ok((copied, _)) = changes
+        .clone()
+        .into_copy(SharedMetadata::default(), Secret([1; 32]))
+    {
+        assert_eq!(copied.records, changes.records);
+    }
+}
+
+fn archive() -> Archive {
+    Archive::in_store(Arc::new(InMemory::new()), Path::default(), "memory")
+}
+
+fn at_once<T>(future: impl Future<Output = T>) -> T {
+    future.now_or_never().expect("nothing waits in memory")
+}
+
+fn compress(plain: &[u8]) -> Vec<u8> {
+    zstd::bulk::compress(plain, 1).expect("zstd takes any bytes")
+}
+
+/// A segment whose header need not be JSON.
+fn seal(header: &[u8], payload: &[u8]) -> Bytes {
+    let header_bytes = (header.len() as u32).to_le_bytes();
+    let payload_bytes = (payload.len() as u64).to_le_bytes();
+    let hashed = [&b"QAR1"[..], &header_bytes, &payload_bytes, header, payload].concat();
+    [&hashed[..], blake3::hash(&hashed).as_bytes()].concat().into()
+}
+
+/// The header and the uncompressed payload of a segment.
+fn parts(sequence: u64, previous: String) -> [Vec<u8>; 2] {
+    let changes = changes(2 + 2 * sequence.cast_signed());
+    let header = Header {
+        cluster_id: changes.cluster_id,
+        sequence,
+        span: 0,
+        previous,
+        from: changes.from,
+        to: changes.to,
+        to_ms: None,
+        unix_ms: changes.read_ms,
+        source: changes.source,
+        is_encrypted: false,
+    };
+    [
+        serde_json::to_vec(&header).expect("only texts and numbers"),
+        changes.to_bytes(),
+    ]
+}
+
+/// A put with a lease at this revision, and a deletion at the next.
+fn changes(main: i64) -> Changes {
+    let put = Record::Put(KeyValue {
+        key: "key".into(),
+        value: "value ".repeat(8).into(),
+        create_revision: main,
+        mod_revision: main,
+        version: 1,
+        lease: 7,
+    });
+    let term = LeaseTerm {
+        ttl_s: 60,
+        expires_at_ms: 0,
+    };
+    let mut changes = Changes::default();
+    changes.from.revision = main - 1;
+    changes.to.revision = main + 1;
+    changes.read_ms = 3_000;
+    changes.source = Some(Source::fenced(9, 1));
+    changes.records = vec![
+        (Revision { main, sub: 0 }, put),
+        (
+            Revision {
+                main: main + 1,
+                sub: 0,
+            },
+            Record::Delete { key: "key".into() },
+        ),
+    ];
+    changes.authors = vec![Authorship {
+        revision: main,
+        unix_ms: 1_000,
+        author: Author::Client {
+            user: "alice".into(),
+            address: "10.0.0.1".into(),
+        },
+    }];
+    changes.metadata = vec![MetadataStep::complete(
+        changes.to,
+        vec![MetadataEntry::Lease { id: 7, term }],
+    )];
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn twin() {
+        assert_eq!(check_object(seeds().pop().unwrap().into()), 2);
+        quorate_fuzzing::twin("segment", seeds(), segment);
+    }
+
+    #[test]
+    fn the_lowest_revision_does_not_overflow() {
+        let mut changes = changes(2);
+        changes.records[0].0.main = i64::MIN;
+        check_changes(&changes);
+    }
+}
