@@ -1,4 +1,4 @@
-//! Fuzz targets for everything that reads stored bytes: the engine's pairs, snapshots, and `CURRENT`.
+//! Fuzz targets for everything that reads stored bytes: the engine's pairs, blocks, the saved index, snapshots, and `CURRENT`.
 
 use std::{ops::Bound, path::Path};
 
@@ -16,6 +16,10 @@ use crate::{
     meta::{Meta, MetadataTally, Tally},
     sim::SimDir,
     snapshot::{CHUNK_HEAD_BYTES, FORMAT, METADATA, PACKED, RECORDS, SnapshotEncoding, TRAILER, seal_chunk},
+};
+pub use crate::{
+    block::fuzz::{block, block_seeds},
+    saved_index::fuzz::{saved_index, saved_index_seeds},
 };
 
 /// Approximate size of a chunk. Small, so that there are several.
@@ -450,6 +454,16 @@ mod tests {
     #[test]
     fn engine() {
         twin("store", super::engine_seeds(), super::engine);
+    }
+
+    #[test]
+    fn block() {
+        twin("block", super::block_seeds(), super::block);
+    }
+
+    #[test]
+    fn saved_index() {
+        twin("saved-index", super::saved_index_seeds(), super::saved_index);
     }
 
     #[test]

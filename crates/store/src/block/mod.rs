@@ -10,6 +10,8 @@
 mod builder;
 mod draft;
 mod frame;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
 pub(crate) mod packed;
 #[cfg(test)]
 mod tests;
@@ -170,10 +172,17 @@ impl Block {
                 return Err(Damage("a frame that starts before the end of the previous one"));
             }
             let count = entries.iter().try_fold(0, |count, entry| {
-                *last = entry?.0;
+                let (at, _) = entry?;
+                if at <= *last {
+                    return Err(Damage("records that are out of order"));
+                }
+                *last = at;
                 Ok(count + 1)
             })?;
-            if count == 0 || frame.is_single && (count, *last) != (1, frame.first) {
+            if count == 0
+                || entries.bytes.len() != frame.plain_bytes
+                || frame.is_single && (count, *last) != (1, frame.first)
+            {
                 return Err(Damage("a frame without the records that it announces"));
             }
         }

@@ -151,3 +151,21 @@ fn a_cut_block_is_damage() {
         );
     }
 }
+
+#[test]
+fn a_frame_with_a_wrong_order_or_size_is_damage() {
+    let is_intact = |plain_bytes, subs: [u8; 2]| {
+        let block = Block {
+            first: Revision { main: 2, sub: 0 },
+            layout: Layout::Frames,
+            payload: vec![0, 0, 0, plain_bytes, 6, 0, subs[0], 0, 0, subs[1], 0].into(),
+        };
+        block
+            .verify(&mut Revision::default(), &Dictionaries::default())
+            .is_ok()
+    };
+    assert!(is_intact(6, [0, 1]));
+    assert!(!is_intact(6, [1, 0]));
+    assert!(!is_intact(6, [1, 1]));
+    assert!(!is_intact(7, [0, 1]));
+}

@@ -11,6 +11,8 @@
 //!
 //! The copy is derived data. A start checks the result against the tallies of records and blocks, and reads everything if they differ.
 
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz;
 mod read;
 mod schedule;
 #[cfg(test)]

@@ -1,0 +1,200 @@
+//! Checks the reader of the saved index, for the fuzz target and its twin.
+//!
+//! Only checksums tie the keys in a saved index to those in the blocks. So with corrected checksums, a start may give other keys, but
+//! never other revisions.
+
+use std::{ops::Bound, sync::LazyLock};
+
+use bytes::Bytes;
+use kv_core::{Command, Compact, DeleteRange, LeaseGrant, Put, Restorer, Revision, State};
+use quorate_fuzzing::{join, pieces};
+
+use crate::{
+    Batch, Drive, Engine, MemEngine, Options, Store, SweepStep,
+    codec::{self, ENVELOPE_BYTES, Key, put_varint},
+    compression::Coding,
+    current::FIRST,
+    load::{Reading, load},
+    meta::Meta,
+    sim::SimDir,
+};
+
+const IN_MEMORY: &str = "nothing fails in memory";
+
+/// A store that was written to and swept after its index was saved.
+struct Sample {
+    pairs: Vec<(Bytes, Bytes)>,
+    /// The slices of that index, with few keys each.
+    slices: Vec<Vec<u8>>,
+}
+
+static SAMPLE: LazyLock<Sample> = LazyLock::new(sample);
+
+/// Starts a store with intact blocks from this saved index, first with the checksums of its own, then with correct ones.
+///
+/// The first part of the input has the swept revisions, and the others are the parts of the index.
+///
+/// # Panics
+/// If the start fails, or gives a state that the blocks contradict.
+pub fn saved_index(input: &[u8]) {
+    let engine = engine_with(input, false);
+    let unchanged = load(&engine, 0, Reading::Quick).expect("the blocks are intact");
+    let expected = load(&engine, 0, Reading::Everything)
+        .expect("the blocks are intact")
+        .state;
+    assert_eq!(unchanged.state, expected);
+
+    let corrected = load(&engine_with(input, true), 0, Reading::Quick).expect("the blocks are intact");
+    if corrected.meta.saved.is_some() {
+        assert_eq!(save_again(&corrected.state), save_again(&expected));
+    } else {
+        assert_eq!(corrected.state, expected);
+    }
+}
+
+/// The index of the sample: in one part, in several, and compressed.
+///
+/// # Panics
+/// If a start would not use one of them.
+pub fn saved_index_seeds() -> Vec<Vec<u8>> {
+    let part = |coding: Coding, keys: &[u8], stored: &[u8]| {
+        let mut head = Vec::new();
+        put_varint(&mut head, coding.to_number());
+        put_varint(&mut head, keys.len() as u64);
+        [&head[..], stored].concat()
+    };
+    let keys = SAMPLE.slices.concat();
+    let compressed = zstd::bulk::compress(&keys, 1).expect(IN_MEMORY);
+    let forms = [
+        vec![part(Coding::Plain, &keys, &keys)],
+        SAMPLE
+            .slices
+            .iter()
+            .map(|keys| part(Coding::Plain, keys, keys))
+            .collect(),
+        vec![part(Coding::Zstd, &keys, &compressed)],
+    ];
+    let dropped = &pair(|key| matches!(key, Key::Dropped(_))).1[ENVELOPE_BYTES..];
+    let seeds = forms.map(|parts| join([dropped.to_vec()].into_iter().chain(parts)));
+    for seed in &seeds {
+        let loaded = load(&engine_with(seed, true), 0, Reading::Quick).expect(IN_MEMORY);
+        assert!(loaded.meta.saved.is_some());
+    }
+    seeds.into()
+}
+
+/// Checks that a state can be saved and restored. Returns the revisions of its writes, in order.
+fn save_again(state: &State) -> Vec<Revision> {
+    let mut restorer = Restorer::new();
+    let mut revisions = Vec::new();
+    for slice in slices(state) {
+        let keep = |at| {
+            revisions.push(at);
+            true
+        };
+        restorer
+            .push_saved(&slice, keep)
+            .expect("what was saved can be read");
+    }
+    for entry in state.metadata() {
+        restorer.push_metadata(entry).expect("the entries are in order");
+    }
+    assert_eq!(
+        restorer.finish(state.revision(), state.compacted()).as_ref(),
+        Ok(state)
+    );
+    revisions.sort();
+    revisions
+}
+
+fn slices(state: &State) -> Vec<Vec<u8>> {
+    let save = |cursor| state.save_keys(cursor, state.revision(), 2);
+    let all = std::iter::successors(Some(save(None)), |last| Some(save(Some(last.next.clone()?))));
+    all.map(|slice| slice.bytes).collect()
+}
+
+/// The first pair of a kind in the sample.
+fn pair(is_kind: fn(Key<'_>) -> bool) -> &'static (Bytes, Bytes) {
+    let found = SAMPLE
+        .pairs
+        .iter()
+        .find(|(key, _)| Key::from_bytes(key).is_ok_and(is_kind));
+    found.expect("the sample has every kind")
+}
+
+fn engine_with(input: &[u8], corrects_checksums: bool) -> MemEngine {
+    let payloads = pieces(input);
+    let mut meta = Meta::decode(&pair(|key| key == Key::Meta).1).expect(IN_MEMORY);
+    let saved = meta.saved.as_mut().expect("the sample has a saved index");
+    saved.parts = payloads.len().saturating_sub(1) as u32;
+    let copy = saved.copy;
+
+    let mut batch = Batch::default();
+    for (key, value) in &SAMPLE.pairs {
+        batch.put(key.clone(), value.clone());
+    }
+    batch.put(Key::Meta.to_bytes(), meta.encode());
+    let dropped = pair(|key| matches!(key, Key::Dropped(_))).clone();
+    let (_, own_part) = pair(|key| matches!(key, Key::IndexPart { .. }));
+    let parts = (0..).map(|part| (Key::IndexPart { copy, part }.to_bytes(), own_part.clone()));
+    for ((key, own), payload) in [dropped].into_iter().chain(parts).zip(payloads) {
+        let value = if corrects_checksums {
+            codec::seal(&key, payload)
+        } else {
+            [&own[..ENVELOPE_BYTES], payload].concat().into()
+        };
+        batch.put(key, value);
+    }
+    let engine = MemEngine::default();
+    engine.batch(&batch).expect(IN_MEMORY);
+    engine
+}
+
+fn sample() -> Sample {
+    let dir = SimDir::new();
+    let options = Options {
+        drive: Drive::Caller,
+        ..Options::default()
+    };
+    let store = Store::open_simulated(&dir, options).expect(IN_MEMORY);
+    let apply = |command| {
+        let index = store.applied().map_or(1, |point| point.index + 1);
+        store
+            .apply(&[(index, Some(command))], Bytes::new())
+            .expect(IN_MEMORY);
+    };
+    let put = |key: &'static str, lease| {
+        apply(Command::Put(Put {
+            key: key.into(),
+            value: "value".into(),
+            lease,
+            ..Put::default()
+        }));
+    };
+    apply(Command::LeaseGrant(LeaseGrant {
+        id: 7,
+        ttl_s: 60,
+        now_ms: 0,
+    }));
+    for key in [
+        "/pods/a", "/pods/a", "/pods/a", "/pods/ab", "/pods/b", "/pods/b", "z",
+    ] {
+        put(key, 0);
+    }
+    put("/services/leased", 7);
+    apply(Command::DeleteRange(DeleteRange {
+        key: "/pods/b".into(),
+        ..DeleteRange::default()
+    }));
+    assert!(store.save_index().expect(IN_MEMORY));
+    let slices = store.with_state(slices);
+    put("/pods/ab", 7);
+    put("new", 0);
+    apply(Command::Compact(Compact { revision: 5 }));
+    while store.sweep_step().expect(IN_MEMORY) == SweepStep::Removed {}
+    store.sync().expect(IN_MEMORY);
+    let engine = dir.engine(FIRST.generation);
+    let pairs = engine.scan((Bound::Unbounded, Bound::Unbounded));
+    let pairs = pairs.map(|pair| pair.expect(IN_MEMORY)).collect();
+    Sample { pairs, slices }
+}
