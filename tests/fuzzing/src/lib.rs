@@ -12,7 +12,7 @@ use std::{fs, path::PathBuf};
 
 use proptest::{
     prelude::*,
-    test_runner::{Config, TestCaseError, TestError, TestRunner},
+    test_runner::{Config, RngSeed, TestCaseError, TestError, TestRunner},
 };
 
 pub use pieces::{join, pieces};
@@ -26,6 +26,7 @@ const VALID: &str = "valid-";
 
 /// Checks one decoder with the corpus of `target`, the valid encodings `seeds`, arbitrary bytes, and modified
 /// inputs from corpus and seeds. `PROPTEST_CASES` is the number of random inputs of each kind, by default 256.
+/// They are the same in every run, unless `PROPTEST_RNG_SEED` selects others.
 ///
 /// # Panics
 /// If `check` panics. A failing random input is minimized and written to `fuzz/artifacts`.
@@ -45,10 +46,13 @@ pub fn twin(target: &str, seeds: Vec<Vec<u8>>, check: impl Fn(&[u8])) {
 }
 
 fn run(target: &str, inputs: &impl Strategy<Value = Vec<u8>>, check: &impl Fn(&[u8])) {
-    let config = Config {
+    let mut config = Config {
         failure_persistence: None,
         ..Config::default()
     };
+    if matches!(config.rng_seed, RngSeed::Random) {
+        config.rng_seed = RngSeed::Fixed(1);
+    }
     let outcome = TestRunner::new(config).run(inputs, |input| {
         check(&input);
         Ok::<(), TestCaseError>(())
