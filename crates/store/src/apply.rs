@@ -12,11 +12,13 @@ use crate::{
     AppliedPoint,
     engine::EngineError,
     error::StoreFault,
-    internals::LogEntry,
     live::{Live, Missing},
     prefetch::prefetch,
     queue::{Change, Item, Records},
 };
+
+/// A log index and its command; `None` for Raft's own entries.
+pub type LogEntry<'a> = (u64, Option<LogCommand<'a>>);
 
 /// The effects of applied entries.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use kv_core::{Authorship, Command, Origin, internals::LogCommand};
 
-use crate::internals::LogEntry;
+use crate::apply::LogEntry;
 
 /// A log index and its command; `None` for Raft's own entries.
 pub type Entry = (u64, Option<Command>);

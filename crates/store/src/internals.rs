@@ -3,14 +3,11 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use kv_core::internals::LogCommand;
 
+pub use crate::apply::LogEntry;
 use crate::{
     Applied, Drive, OpenError, Options, Store, StoreFault, apply::commands, home::Home, sim::SimDir,
 };
-
-/// A log index and its command; `None` for Raft's own entries.
-pub type LogEntry<'a> = (u64, Option<LogCommand<'a>>);
 
 /// Like [`Store::open`]. If there is no store yet, it is created in `new_format`, which is 3 or later.
 pub fn open(dir: &Path, options: Options, new_format: u32) -> Result<Store, OpenError> {

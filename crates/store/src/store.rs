@@ -18,13 +18,12 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{
     AppliedPoint, Loaded,
-    apply::{self, Applied, CurrentValues},
+    apply::{self, Applied, CurrentValues, LogEntry},
     compat::{self, Entry, Provenance},
     current::FORMAT,
     engine::Size,
     error::{OpenError, ReadError, StoreFault},
     home::{self, Home, open_error},
-    internals::{self, LogEntry},
     live::{Live, Missing},
     load::{Reading, load},
     options::Options,
@@ -72,7 +71,7 @@ impl Store {
     /// # Errors
     /// [`OpenError`]. For [`OpenError::Damaged`], see [`Store::set_aside`].
     pub fn open(dir: &Path, options: Options) -> Result<Store, OpenError> {
-        internals::open(dir, options, FORMAT)
+        Store::open_in(Home::open(dir, options.sled.clone(), FORMAT)?, options, dir)
     }
 
     /// Opens a store in memory. Its contents are lost when it is closed.
