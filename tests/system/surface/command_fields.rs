@@ -1,12 +1,12 @@
-//! The fields in the output of `-w json`. Those of `status` and `cluster autopilot` are in `reports`.
+//! The fields in the output of `-w json`. Those of `status`, `cluster autopilot` and `history` are in `reports`.
 //!
 //! As in etcdctl, fields that are zero are omitted. So the commands are chosen to give every field a value.
 
 use quorate_surface::{Entries, Kind, check};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::fields;
-use super::servers::{Node, free_address};
+use super::servers::{Node, WITH_ARCHIVE, free_address};
 
 /// Commands, each with its arguments. They run in this order, and each finds what the previous ones have left.
 type Commands<'a> = &'a [(&'a str, &'a str)];
@@ -40,6 +40,9 @@ const MAINTENANCE: Commands<'static> = &[
     ("bench watch", "--total 2 --writers 1 --watchers 1 --conns 1"),
     ("bench lease", "--total 2 --keepalives 2 --clients 1 --conns 1"),
     ("bench kube", "create --pods 2 --clients 1 --conns 1"),
+    ("bench kube", "list --pods 2 --conns 1"),
+    ("bench kube", "compact --pods 2 --conns 1"),
+    ("put --ttl", "1h expiring 1"),
 ];
 const ACCOUNTS: Commands<'static> = &[
     ("user add", "root:secret"),
@@ -103,6 +106,21 @@ impl Observer {
         }
     }
 
+    /// Changes a long value. Neither it nor its key is text.
+    async fn rewrite_keys(&mut self) {
+        let file = |value: &str| {
+            json!({"keys": [{"key": {"base64": "AQ=="}, "value": {"base64": value}}]}).to_string()
+        };
+        self.run("import", "- --yes", &file("/w==")).await;
+        let imported = self.run("import", "- --yes", &file(&fields::long_value())).await;
+        let revision = &imported["revision"];
+        self.run("undo", &format!("{revision} --yes"), "").await;
+        self.run("revert", &format!("\x01 --to {revision} --yes"), "")
+            .await;
+        self.run("export", "\x01", "").await;
+        self.run("del --dry-run", "\x01", "").await;
+    }
+
     async fn list_services(&mut self) {
         let announcement = format!(r#"{{"address": "{}", "unknown": 1}}"#, free_address());
         self.node.put("services/web/1", &announcement).await;
@@ -147,7 +165,7 @@ impl Observer {
 #[tokio::test]
 async fn fields_of_commands_remain() {
     let mut observer = Observer {
-        node: Node::start("").await,
+        node: Node::start(WITH_ARCHIVE).await,
         entries: Entries::new(),
     };
     let lease = observer.run("lease grant", "3600", "").await;
@@ -155,6 +173,9 @@ async fn fields_of_commands_remain() {
     let last = observer.run("get", "a", "").await;
     observer.run_lasting(&last["header"]["revision"]).await;
     observer.run("txn", "", TRANSACTION).await;
+    let archive = observer.node.archive().await;
+    observer.run("archive list", &archive, "").await;
+    observer.rewrite_keys().await;
     observer.run_all(MAINTENANCE, &lease["ID"]).await;
     observer.run_all(ACCOUNTS, &Value::Null).await;
     observer.list_services().await;

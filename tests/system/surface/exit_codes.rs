@@ -1,6 +1,7 @@
 //! The exit codes of real runs.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -9,11 +10,11 @@ use quorate_surface::{Entries, Kind, check};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::WITHIN;
-use super::program::Run;
-use super::servers::{Node, free_address};
+use super::program::{self, Run};
+use super::servers::{Node, WITH_ARCHIVE, free_address};
 
 /// Cases, each with a command line. `{node}` is the address of a node, `{nobody}` one that refuses connections, and `{late}`
-/// that of a server whose requests time out.
+/// that of a server whose requests time out. `{archive}` and `{standby}` belong to the node.
 const CASES: &[(&str, &str)] = &[
     ("put: done", "put a 1"),
     ("get: found", "get a"),
@@ -51,6 +52,38 @@ const CASES: &[(&str, &str)] = &[
         "announce: invalid path",
         "announce name --address {nobody} --path relative -- true",
     ),
+    ("history: found", "history a"),
+    ("history: no such key", "history missing"),
+    ("undo: cannot ask", "undo 2"),
+    ("undo: done", "undo 2 --yes"),
+    ("revert: done", "revert a --to 2 --yes"),
+    ("undo: changed since", "undo 2 --yes"),
+    ("revert: future revision", "revert a --to 1000 --yes"),
+    ("export: done", "export a"),
+    ("import: done", "import keys.json --yes"),
+    ("import: no such file", "import missing.json --yes"),
+    ("archive list: done", "archive list {archive}"),
+    ("archive list: no archive there", "archive list {archive}-missing"),
+    ("archive list: invalid URL", "archive list invalid"),
+    ("archive verify: can be restored", "archive verify {archive}"),
+    (
+        "archive verify: no archive there",
+        "archive verify {archive}-missing",
+    ),
+    (
+        "snapshot restore: from an archive",
+        "snapshot restore {archive} --data-dir restored",
+    ),
+    (
+        "snapshot restore: not in the archive",
+        "snapshot restore {archive} --data-dir future --to 1000",
+    ),
+    ("put: on a standby", "put a 1 --endpoints {standby}"),
+    ("standby promote: not a standby", "standby promote"),
+    (
+        "standby promote: cannot ask",
+        "standby promote --force --endpoints {standby}",
+    ),
     ("services: done", "services"),
     (
         "services: no endpoint reachable",
@@ -81,6 +114,16 @@ const TRANSACTIONS: [(&str, &str); 3] = [
     ("txn: compares true", "version(a) > 0\n"),
     ("txn: invalid text", "invalid\n"),
     ("txn: a compare false", "version(a) = 0\n"),
+];
+/// Cases in which a link named `etcdctl` has other codes, each with a command line and its input.
+const AS_ETCDCTL: [(&str, &str, &str); 3] = [
+    ("etcdctl get: no such key", "get missing", ""),
+    (
+        "etcdctl lease timetolive: no such lease",
+        "lease timetolive 7",
+        "",
+    ),
+    ("etcdctl txn: a compare false", "txn", "version(a) = 0\n"),
 ];
 
 /// Writes the folder of a chaos run in which consecutive puts returned these revisions.
@@ -139,20 +182,37 @@ async fn entry(case: &str, run: Run) -> String {
 
 #[tokio::test]
 async fn exit_codes_remain() {
-    let mut node = Node::start("").await;
+    let mut node = Node::start(WITH_ARCHIVE).await;
     let (nobody, late) = (free_address(), late_server().await);
     write_run(&node.dir().join("passed"), &[2, 3]);
     write_run(&node.dir().join("broken"), &[3, 2]);
     write_run(&node.dir().join("empty"), &[]);
+    fs::write(
+        node.dir().join("keys.json"),
+        r#"{"keys": [{"key": "b", "value": "1"}]}"#,
+    )
+    .unwrap();
+    let standby = node.standby().await;
+    let archive = node.archive().await;
     let mut entries = Entries::new();
     for (case, words) in CASES {
         let words = words.replace("{node}", &node.server.address);
         let words = words.replace("{nobody}", &nobody).replace("{late}", &late);
+        let words = words
+            .replace("{archive}", &archive)
+            .replace("{standby}", &standby.server.address);
         entries.insert(entry(case, node.client(&words)).await);
     }
     for (case, input) in TRANSACTIONS {
         entries.insert(entry(case, node.client("txn").input(input)).await);
     }
+    let link = node.dir().join("etcdctl");
+    symlink(program::path(), &link).unwrap();
+    for (case, words, input) in AS_ETCDCTL {
+        entries.insert(entry(case, node.client_as(&link, words).input(input)).await);
+    }
+    entries.insert(entry("standby promote: done", standby.client("standby promote")).await);
+    entries.insert(entry("put: on a fenced primary", node.client("put a 1")).await);
     let status = node.server.process.terminate(WITHIN).await;
     entries.insert(format!("node: SIGTERM -> {}", status.code().unwrap_or(-1)));
     check(Kind::ExitCodes, &entries).unwrap();

@@ -6,16 +6,27 @@ use serde_json::Value;
 use super::WITHIN;
 use crate::harness::eventually;
 
+/// Objects whose keys are data: the addresses of backends, and the errors that a benchmark has met.
+const MAPS: [&str; 2] = [" .pools[].names", " .errors"];
+/// No test can provoke this field, but an overloaded machine can.
+const BY_CHANCE: &str = " .decisions[].error";
+
+/// A value in base64 that is not text, and so long that previews and histories shorten it.
+pub(super) fn long_value() -> String {
+    "////".repeat(25_000)
+}
+
 /// An entry for each field, at any depth. `source` says where the JSON comes from.
 pub(super) fn of(source: &str, json: &Value) -> Entries {
     let mut entries = Entries::new();
     add(&mut entries, &format!("{source} "), json);
+    entries.retain(|entry| !entry.ends_with(BY_CHANCE));
     entries
 }
 
 fn add(entries: &mut Entries, path: &str, json: &Value) {
     match json {
-        Value::Object(fields) => {
+        Value::Object(fields) if !MAPS.iter().any(|map| path.ends_with(map)) => {
             for (name, value) in fields {
                 let path = format!("{path}.{name}");
                 add(entries, &path, value);

@@ -7,11 +7,12 @@ use quorate_surface::{Entries, Kind, check};
 use super::program::{self, Run};
 
 /// The name of a link, its arguments, and what only the right command prints for them.
-const CASES: [(&str, &str, &str); 9] = [
+const CASES: [(&str, &str, &str); 10] = [
     ("etcd", "--help", "--listen-peer-urls"),
     ("etcd", "--version", "etcd Version: "),
     ("etcd", "-version", "etcd Version: "),
     ("etcd", "--config-file missing", "--config-file missing:"),
+    ("etcdctl", "version", "API version: "),
     ("kv-node", "--help", "--listen-peer-urls"),
     ("kv-client", "--help", "--dial-timeout"),
     ("kv-client", "version", "API version: "),

@@ -20,6 +20,12 @@ const WITH_DEAD_LEARNER: [&str; 2] = [
     "etcd_network_peer_sent_failures_total counter",
     "quorate_autopilot_actions_total counter",
 ];
+/// What a balancer has once it has read the announcements.
+const OF_BALANCER: [&str; 3] = [
+    r#"route="/extra",backend="#,
+    r#"quorate_lb_backend_info{pool="web",service="extra""#,
+    "quorate_lb_rejected_announcements{",
+];
 
 /// `SERVER NAME TYPE` for each metric, and `SERVER NAME{LABEL}` for each label of its samples.
 fn parse(server: &str, page: &str) -> Entries {
@@ -92,7 +98,7 @@ async fn metrics_remain() {
 
     let (web, balancer) = node.web_and_balancer().await;
     entries.extend(once_there(&web, &["quorate_web_http_requests_total"]).await);
-    entries.extend(once_there(&balancer, &[r#"route="/extra",backend="#]).await);
+    entries.extend(once_there(&balancer, &OF_BALANCER).await);
     entries.extend(once_there(&node.server, &WITH_DEAD_LEARNER).await);
     check(Kind::Metrics, &entries).unwrap();
 }

@@ -23,12 +23,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// `quorate WORDS` in `dir`, without the variables of whoever runs the tests.
-    pub(super) fn new(dir: &Path, words: &str) -> Run {
-        Run::of(&path(), dir, words)
-    }
-
-    /// The same under another name of the program.
+    /// `PROGRAM WORDS` in `dir`, without the variables of whoever runs the tests.
     pub(super) fn of(program: &Path, dir: &Path, words: &str) -> Run {
         let mut command = Command::new(program);
         command.args(shlex::split(words).unwrap()).current_dir(dir);
@@ -70,6 +65,12 @@ impl Run {
         output.unwrap()
     }
 
+    /// Waits until it has ended without an error.
+    pub(super) async fn succeed(self) {
+        let output = self.output().await;
+        assert!(output.status.success(), "{output:?}");
+    }
+
     /// All that it prints, once it has ended.
     pub(super) async fn text(self) -> String {
         let Output { stdout, stderr, .. } = self.output().await;
@@ -80,8 +81,27 @@ impl Run {
     pub(super) async fn json(self) -> Value {
         let command = format!("{:?}", self.command.as_std());
         let text = self.text().await;
-        let json = text.lines().find_map(|line| serde_json::from_str(line).ok());
+        let of_a_line = || text.lines().find_map(|line| serde_json::from_str(line).ok());
+        let json = serde_json::from_str(&text).ok().or_else(of_a_line);
         json.unwrap_or_else(|| panic!("prints no JSON: {command}\n{text}"))
+    }
+
+    /// Whether it writes this text to standard error. It is killed as soon as it has.
+    pub(super) async fn logs(mut self, text: &str) -> bool {
+        self.command.stderr(Stdio::piped());
+        let mut child = self.start().await;
+        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+        let search = async {
+            while let Some(line) = lines.next_line().await.unwrap() {
+                if line.contains(text) {
+                    return true;
+                }
+            }
+            false
+        };
+        let is_found = timeout(WITHIN, search).await.unwrap_or(false);
+        child.kill().await.unwrap();
+        is_found
     }
 
     /// The first line of a command that keeps running, as JSON.

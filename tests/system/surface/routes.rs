@@ -9,7 +9,7 @@ use super::{WITHIN, fields, rpc};
 use crate::harness::eventually;
 
 /// Requests, each as method, target and body. They are sent in this order. `{name}` stands for this field of an earlier
-/// response, and headers can follow in further lines.
+/// response, `{long}` for a long value, and headers can follow in further lines.
 type Requests = &'static [&'static str];
 
 pub(super) const REST: Requests = &[
@@ -47,6 +47,15 @@ pub(super) const REST: Requests = &[
     "GET /v1/revision?at=0s",
     "GET /v1/kv/b/c?rev=0s",
     "GET /v1/kv/b/c?rev=2999-01-01T00:00:00Z",
+    "PUT /v1/kv/b/c 4\nIf-Match: \"1\"",
+    "DELETE /v1/kv/b/c\nIf-Match: \"1\"",
+    "POST /v1/undo?revision=2",
+    // Each of these changes a long value that is not text, so that its report has all fields.
+    r#"POST /v1/import {"keys": [{"key": {"base64": "/w=="}, "value": {"base64": "{long}"}}]}"#,
+    "POST /v1/revert?key=%FF&to=3&previewed={revision}",
+    "POST /v1/undo?revision={revision}&previewed={revision}",
+    r#"POST /v1/import?prune&exact&dry_run {"prefix": {"base64": "/w=="}, "keys": []}"#,
+    r#"POST /v1/import?previewed={revision} {"keys": [{"key": "c/d", "value": "1"}]}"#,
 ];
 /// Whether a path of the gateway exists is seen in `rpc`. These are for the fields of some responses.
 pub(super) const GATEWAY: Requests = &[
@@ -63,10 +72,13 @@ pub(super) const GATEWAY: Requests = &[
 ];
 pub(super) const PROBES: Requests = &[
     "GET /health",
+    "GET /health?serializable=true&exclude=NOSPACE",
     "GET /livez",
+    "GET /livez?verbose&exclude=running",
     "GET /livez/running",
     "GET /livez/serializable_read",
     "GET /readyz",
+    "GET /readyz?verbose&exclude=leader",
     "GET /readyz/caught_up",
     "GET /readyz/data_corruption",
     "GET /readyz/leader",
@@ -102,6 +114,7 @@ pub(super) const CONSOLE: Requests = &[
 ];
 const BALANCER: Requests = &[
     "GET /",
+    "GET /?service=extra",
     "GET /stats",
     "GET /style.css",
     "GET /live.js",
@@ -113,12 +126,14 @@ const BALANCER: Requests = &[
 pub(super) const WEB: Requests = &[
     "GET /",
     "POST /names name=ann",
+    "GET /?registered=ann",
     "GET /names?name=ann",
     "GET /names/ann",
     r#"POST /api/names {"name": "bob"}"#,
     r#"POST /api/names {"name": "bob"}"#,
     "GET /api/names?limit=1",
     "GET /api/names?cursor={next}",
+    "GET /?cursor={next}",
     "GET /api/names/bob",
     "GET /api/names/missing",
     "GET /events?after=1",
@@ -136,7 +151,7 @@ pub(super) const WEB: Requests = &[
 struct Observer {
     routes: Entries,
     fields: Entries,
-    /// The fields of earlier responses that are texts.
+    /// The fields of earlier responses that are texts or numbers.
     known: Vec<(String, String)>,
 }
 
@@ -146,6 +161,7 @@ impl Observer {
             let (line, headers) = request.split_once('\n').unwrap_or((request, ""));
             let mut words = line.splitn(3, ' ');
             let [method, target, body] = [(); 3].map(|()| words.next().unwrap_or_default());
+            let body = &body.replace("{long}", &fields::long_value());
             let response = send(server, method, &self.filled_in(target), headers, body).await;
             let (name, status) = (&server.process.name, response.status().as_u16());
             self.routes
@@ -157,11 +173,43 @@ impl Observer {
             }
             let source = format!("{name} {method} {path} -> {status}");
             let json = json_of(response).await;
-            self.fields.extend(fields::of(&source, &json));
-            let top = json.as_object().into_iter().flatten();
-            let texts =
-                top.filter_map(|(name, value)| Some((format!("{{{name}}}"), value.as_str()?.to_owned())));
-            self.known.extend(texts);
+            // Its fields depend on the moment. `reports` waits for each of them.
+            if path != "/v1/cluster" {
+                self.fields.extend(fields::of(&source, &json));
+            }
+            self.remember(&json);
+        }
+    }
+
+    fn remember(&mut self, json: &Value) {
+        for (name, value) in json.as_object().into_iter().flatten() {
+            let text = match value {
+                Value::String(text) => text.clone(),
+                Value::Number(number) => number.to_string(),
+                _ => continue,
+            };
+            self.known.push((format!("{{{name}}}"), text));
+        }
+    }
+
+    /// The fields in the events of a watch, up to the first deletion in [`REST`].
+    async fn watch(&mut self, server: &Server) {
+        let mut response = send(server, "GET", "/v1/kv/?prefix=&watch&prev&rev=1", "", "").await;
+        let mut received = Vec::new();
+        loop {
+            received.extend(response.chunk().await.unwrap().expect("a watch does not end"));
+            while let Some(end) = received.iter().position(|byte| *byte == b'\n') {
+                let line = Vec::from_iter(received.drain(..=end));
+                let Some(data) = line.strip_prefix(b"data:") else {
+                    continue;
+                };
+                let event: Value = serde_json::from_slice(data).unwrap();
+                self.fields
+                    .extend(fields::of("node GET /v1/kv/?watch -> 200", &event));
+                if event["type"] == "delete" {
+                    return;
+                }
+            }
         }
     }
 
@@ -221,13 +269,19 @@ async fn routes_and_their_fields_remain() {
     observer
         .get_once_there(&node.server, "/v1/cluster/revisions", &["[].revision"])
         .await;
+    observer.watch(&node.server).await;
     // A node counts requests only while someone looks, so each look needs a new one.
     let usage = async || {
         send(&node.server, "GET", "/v1/kv/b/c", "", "").await;
         node.server.json("/v1/cluster/usage").await
     };
     let route = format!("{} GET /v1/cluster/usage -> 200", node.server.process.name);
-    let awaited = [".users[].name", ".addresses[].name", ".prefixes[].name"];
+    let awaited = [
+        ".users[].name",
+        ".addresses[].name",
+        ".prefixes[].name",
+        ".largest[].prefix",
+    ];
     observer
         .fields
         .extend(fields::once_there(&route, &awaited, usage).await);
@@ -236,9 +290,13 @@ async fn routes_and_their_fields_remain() {
 
     let (web, balancer) = node.web_and_balancer().await;
     observer.send_all(&web, WEB).await;
-    observer.send_all(&balancer, BALANCER).await;
-    let awaited = [".pools[].route", ".pools[].backends[].last_check.good"];
+    let awaited = [
+        ".pools[].route",
+        ".pools[].backends[].last_check.good",
+        ".pools[].rejected_announcements.causes[].reason",
+    ];
     observer.get_once_there(&balancer, "/stats.json", &awaited).await;
+    observer.send_all(&balancer, BALANCER).await;
 
     check(Kind::Routes, &observer.routes).unwrap();
     check(Kind::RouteFields, &observer.fields).unwrap();

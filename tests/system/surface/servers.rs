@@ -15,6 +15,9 @@ pub(super) fn free_address() -> String {
     format!("127.0.0.1:{}", free_ports(1))
 }
 
+/// The flag that gives a node an archive in its folder.
+pub(super) const WITH_ARCHIVE: &str = "--archive file://{dir}/archive";
+
 /// A process that serves HTTP.
 pub(super) struct Server {
     pub(super) address: String,
@@ -32,7 +35,7 @@ impl Server {
             http: http.timeout(WITHIN).build().unwrap(),
             address,
         };
-        let url = server.url("/readyz");
+        let url = server.url("/readyz?exclude=standby");
         eventually(&url, WITHIN, || {
             server.process.check();
             let response = server.http.get(&url).send();
@@ -88,7 +91,12 @@ impl Node {
 
     /// A command of the client, for this node.
     pub(super) fn client(&self, words: &str) -> Run {
-        Run::new(self.dir(), words)
+        self.client_as(&program::path(), words)
+    }
+
+    /// The same under another name of the program.
+    pub(super) fn client_as(&self, program: &Path, words: &str) -> Run {
+        Run::of(program, self.dir(), words)
             .variable("ETCDCTL_ENDPOINTS", &self.server.address)
             .variable("ETCDCTL_DIAL_TIMEOUT", "60s")
             .variable("ETCDCTL_COMMAND_TIMEOUT", "60s")
@@ -112,6 +120,32 @@ impl Node {
         Node::start(&format!("--name learner --join {}", self.peer)).await
     }
 
+    /// The URL of the archive from [`WITH_ARCHIVE`], once it can be restored.
+    pub(super) async fn archive(&self) -> String {
+        let is_complete =
+            |archive: &Value| archive["backup_unix_ms"].is_u64() && archive["revision"].is_i64();
+        self.reports("archive", is_complete).await;
+        format!("file://{}/archive", self.dir().display())
+    }
+
+    /// Starts another cluster, and waits until it follows this one.
+    pub(super) async fn standby(&self) -> Node {
+        let standby = Node::start(&format!("--standby-of {}", self.server.url(""))).await;
+        standby
+            .reports("standby", |report| report["state"] == "following")
+            .await;
+        standby
+    }
+
+    /// Waits until a field of the report about the cluster meets a condition.
+    async fn reports(&self, field: &str, is_met: impl Fn(&Value) -> bool) {
+        eventually(field, WITHIN, || async {
+            let report = &self.server.json("/v1/cluster").await?[field];
+            is_met(report).then_some(()).ok_or_else(|| report.to_string())
+        })
+        .await;
+    }
+
     /// Starts a web app, and a balancer that knows it twice: as the web app, and as a service with a path.
     /// The address of the balancer is that of its statistics.
     pub(super) async fn web_and_balancer(&self) -> (Server, Server) {
@@ -119,6 +153,7 @@ impl Node {
         let node = &self.server.address;
         let service = json!({"address": format!("http://{web}"), "host": "any", "path": ["/extra"]});
         self.put("services/extra/1", &service.to_string()).await;
+        self.put("services/extra/rejected", "invalid").await;
         let of_web = format!("web --listen {web} --endpoints {node} --console http://{node}/console/");
         let of_balancer = format!(
             "balancer --seed {node} --web-seed {web} --web-routes --check-timeout 60s \

@@ -13,6 +13,34 @@ use crate::harness::eventually;
 /// A script that writes its environment to the file `$1`, all at once.
 const WRITE_ENVIRONMENT: &str = r#"env >"$1.new" && mv "$1.new" "$1""#;
 
+/// Settings of traces, after `OTEL_`.
+const OF_TRACES: [&str; 13] = [
+    "ATTRIBUTE_COUNT_LIMIT",
+    "ATTRIBUTE_VALUE_LENGTH_LIMIT",
+    "BSP_EXPORT_TIMEOUT",
+    "BSP_MAX_EXPORT_BATCH_SIZE",
+    "BSP_MAX_QUEUE_SIZE",
+    "BSP_SCHEDULE_DELAY",
+    "RESOURCE_ATTRIBUTES",
+    "SDK_DISABLED",
+    "SPAN_ATTRIBUTE_COUNT_LIMIT",
+    "SPAN_ATTRIBUTE_VALUE_LENGTH_LIMIT",
+    "TRACES_EXPORTER",
+    "TRACES_SAMPLER",
+    "TRACES_SAMPLER_ARG",
+];
+/// Settings of their exporter, after `OTEL_EXPORTER_OTLP_` or `OTEL_EXPORTER_OTLP_TRACES_`.
+const OF_EXPORTER: [&str; 8] = [
+    "CERTIFICATE",
+    "CLIENT_CERTIFICATE",
+    "CLIENT_KEY",
+    "COMPRESSION",
+    "HEADERS",
+    "INSECURE",
+    "PROTOCOL",
+    "TIMEOUT",
+];
+
 /// The variables that are set for the commands of `lock`, `watch` and `--backup-command`.
 async fn set_for_commands(node: &Node) -> Entries {
     fs::write(node.dir().join("script"), WRITE_ENVIRONMENT).unwrap();
@@ -28,7 +56,9 @@ async fn set_for_commands(node: &Node) -> Entries {
             .lines()
             .filter_map(|line| Some(line.split_once('=')?.0));
         // The others are inherited.
-        let is_own = |name: &&str| name.contains(&format!("_{}", command.to_uppercase()));
+        let is_own = |name: &&str| {
+            name.contains(&format!("_{}", command.to_uppercase())) && std::env::var_os(name).is_none()
+        };
         entries.extend(
             names
                 .filter(is_own)
@@ -66,6 +96,55 @@ async fn for_traces(node: &Node) -> Entries {
             let log = run.text().await;
             let read = variables.iter().filter(|(_, value)| log.contains(value));
             entries.extend(read.map(|(name, _)| format!("{name} is read by {server}")));
+        }
+    }
+    entries
+}
+
+/// A server complains of an invalid setting of traces. All servers read them with the same code.
+async fn for_settings_of_traces(node: &Node) -> Entries {
+    let used = &node.server.address;
+    let mut settings = Vec::from(OF_TRACES.map(|setting| ("OTEL_", setting)));
+    for prefix in ["OTEL_EXPORTER_OTLP_", "OTEL_EXPORTER_OTLP_TRACES_"] {
+        settings.extend(OF_EXPORTER.map(|setting| (prefix, setting)));
+    }
+    let mut entries = Entries::new();
+    for (prefix, setting) in settings {
+        let name = format!("{prefix}{setting}");
+        let run = node
+            .client(&format!("web --endpoints {used} --listen {used}"))
+            .variable("OTEL_EXPORTER_OTLP_ENDPOINT", &format!("https://{used}"))
+            .variable("OTEL_TRACES_SAMPLER", "traceidratio");
+        if run.variable(&name, "invalid").text().await.contains(setting) {
+            entries.insert(format!("{name} is read by web"));
+        }
+    }
+    entries
+}
+
+/// Other variables that are seen by the complaint about an invalid value.
+async fn with_complaints(node: &Node) -> Entries {
+    const INVALID: &str = "an-invalid-value";
+    fs::write(
+        node.dir().join("encrypted"),
+        "age-encryption.org/v1\n-> X25519 recipient\n",
+    )
+    .unwrap();
+    let of_node = format!(
+        "--data-dir limited --listen-client-urls http://{} --listen-peer-urls http://{}",
+        free_address(),
+        free_address()
+    );
+    let with_tls = format!("a --endpoints https://{}", node.server.address);
+    let mut entries = Entries::new();
+    for (name, command, arguments, complaint) in [
+        ("QUORATE_IDENTITY", "snapshot status", "encrypted", "No such file"),
+        ("QUORATE_READ_MEMORY_BYTES", "node", &of_node, INVALID),
+        ("SSL_CERT_FILE", "get", &with_tls, INVALID),
+    ] {
+        let run = node.client(&format!("{command} {arguments}"));
+        if run.variable(name, INVALID).logs(complaint).await {
+            entries.insert(format!("{name} is read by {command}"));
         }
     }
     entries
@@ -109,6 +188,8 @@ async fn other_variables_remain() {
     let node = Node::start(backups).await;
     let mut entries = set_for_commands(&node).await;
     entries.extend(for_traces(&node).await);
+    entries.extend(for_settings_of_traces(&node).await);
+    entries.extend(with_complaints(&node).await);
     entries.extend(for_supervisors(&node).await);
     let log = node.client("get a").variable("RUST_LOG", "debug").text().await;
     entries.extend(
