@@ -1,4 +1,4 @@
-//! Listings of what each release offers to its users, and the check that none of it disappears.
+//! Listings of what each release offers to its users, and the check that none of it disappears and nothing is added unnoticed.
 //!
 //! A test observes the entries of one [`Kind`], and passes them to [`check`]. The README of this package says where these
 //! tests are, and how to write the listing of a release.
@@ -6,8 +6,11 @@
 mod command_line;
 mod folding;
 pub mod items;
+mod kind;
 mod listing;
+mod shapes;
 
 pub use command_line::CommandLine;
 pub use folding::Entries;
-pub use listing::{Kind, check};
+pub use kind::Kind;
+pub use listing::{Listings, check};

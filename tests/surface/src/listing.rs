@@ -1,168 +1,233 @@
-//! The listings in `releases/`: reading them, writing them, and comparing them with what exists now.
+//! The listings in `releases/` and `unreleased/`: reading them, writing them, and comparing them with what exists now.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
 use crate::folding::{Entries, fold, unfold};
+use crate::kind::Kind;
+use crate::shapes;
 
-/// If this variable is set, [`check`] also writes the listing of the release that it names.
+/// If this variable is set, [`check`] writes the listing that it names: [`UNRELEASED`], or the number of a release.
 const WRITE: &str = "QUORATE_SURFACE_WRITE";
+const UNRELEASED: &str = "unreleased";
 
-/// A part of the public surface, which has its own file in a listing.
-#[derive(Debug, Clone, Copy)]
-pub enum Kind {
-    /// Commands of `quorate`, and their aliases.
-    Commands,
-    /// Their flags, arguments and possible values.
-    Flags,
-    /// Environment variables that set a flag.
-    FlagVariables,
-    /// All other environment variables that `quorate` reads, or sets for programs that it runs.
-    OtherVariables,
-    /// The names under which `quorate` acts as another program.
-    Links,
-    /// Exit codes, each with a case in which it occurs.
-    ExitCodes,
-    /// Fields in the output of `-w json`.
-    CommandFields,
-    /// HTTP routes and gRPC methods.
-    Routes,
-    /// Fields in JSON responses.
-    RouteFields,
-    /// Fields in the reports about a cluster, which have both a route and a command.
-    ReportFields,
-    /// Names, types and labels of metrics.
-    Metrics,
-    /// Public items of the libraries.
-    Items,
-    /// The command line of the example `shop`.
-    Shop,
-    /// The command line of the example `library`.
-    Library,
-}
-
-impl Kind {
-    fn file(self) -> &'static str {
-        match self {
-            Kind::Commands => "commands.txt",
-            Kind::Flags => "flags.txt",
-            Kind::FlagVariables => "flag-variables.txt",
-            Kind::OtherVariables => "other-variables.txt",
-            Kind::Links => "links.txt",
-            Kind::ExitCodes => "exit-codes.txt",
-            Kind::CommandFields => "command-fields.txt",
-            Kind::Routes => "routes.txt",
-            Kind::RouteFields => "route-fields.txt",
-            Kind::ReportFields => "report-fields.txt",
-            Kind::Metrics => "metrics.txt",
-            Kind::Items => "items.txt",
-            Kind::Shop => "example-shop.txt",
-            Kind::Library => "example-library.txt",
-        }
-    }
-}
-
-/// Checks that all entries of this kind, in the listings of all releases, are among those that exist now.
+/// Checks that the entries of this kind that exist now are those of all releases, and the listed additions.
 ///
 /// # Errors
-/// Names every entry that is missing.
+/// Names every entry that is missing, or else every one that is not listed.
 pub fn check(kind: Kind, now: &Entries) -> anyhow::Result<()> {
-    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("releases");
-    if let Some(release) = std::env::var_os(WRITE) {
-        write(&releases.join(release), kind, now)?;
+    let listings = Listings::at(Path::new(env!("CARGO_MANIFEST_DIR")));
+    match std::env::var(WRITE).unwrap_or_default().as_str() {
+        "" => listings.compare(kind, now),
+        UNRELEASED => listings.update(kind, now),
+        version => listings.release(version, kind, now),
     }
-    compare(&releases, kind, now)
 }
 
-/// Never replaces a file, because that would hide what has disappeared.
-fn write(release: &Path, kind: Kind, entries: &Entries) -> anyhow::Result<()> {
-    let path = release.join(kind.file());
-    fs::create_dir_all(release)
+/// The listings of all releases, and that of the additions since.
+pub struct Listings {
+    releases: PathBuf,
+    unreleased: PathBuf,
+}
+
+impl Listings {
+    /// Those below this folder.
+    pub fn at(dir: &Path) -> Listings {
+        Listings {
+            releases: dir.join("releases"),
+            unreleased: dir.join(UNRELEASED),
+        }
+    }
+
+    /// Writes a file of a release, after which nothing of this kind is unreleased.
+    ///
+    /// # Errors
+    /// If the file exists, because replacing it would hide what has disappeared. Otherwise as [`Listings::update`].
+    pub fn release(&self, version: &str, kind: Kind, now: &Entries) -> anyhow::Result<()> {
+        // Once written, a new exhaustive type would count as released.
+        if !self.of_releases(kind)?.is_empty() {
+            self.additions(kind, now)?;
+        }
+        create(&self.releases.join(version), kind, now)?;
+        self.update(kind, now)
+    }
+
+    /// Rewrites the additions of this kind. Without any, there is no file.
+    ///
+    /// # Errors
+    /// If what exists now breaks a release, or has a new exhaustive type.
+    pub fn update(&self, kind: Kind, now: &Entries) -> anyhow::Result<()> {
+        let additions = self.additions(kind, now)?;
+        let path = self.unreleased.join(kind.file());
+        if path.exists() {
+            fs::remove_file(&path).with_context(|| format!("cannot replace {}", path.display()))?;
+        }
+        if additions.is_empty() {
+            return Ok(());
+        }
+        create(&self.unreleased, kind, &additions)
+    }
+
+    fn compare(&self, kind: Kind, now: &Entries) -> anyhow::Result<()> {
+        let additions = self.additions(kind, now)?;
+        let listed = read(&self.unreleased, kind)?;
+        let new = additions.difference(&listed).map(|entry| format!("  + {entry}"));
+        let gone = listed.difference(&additions).map(|entry| format!("  - {entry}"));
+        let diff = Vec::from_iter(new.chain(gone));
+        ensure!(
+            diff.is_empty(),
+            "tests/surface/{UNRELEASED}/{} is out of date. If users are meant to rely on these changes, run scripts/surface, or \
+             repeat this check with {WRITE}={UNRELEASED}:\n{}",
+            kind.file(),
+            diff.join("\n")
+        );
+        Ok(())
+    }
+
+    /// The entries that no release has. Fails on what no listing can allow.
+    fn additions(&self, kind: Kind, now: &Entries) -> anyhow::Result<Entries> {
+        let listings = self.of_releases(kind)?;
+        let file = kind.file();
+        ensure!(
+            !listings.is_empty(),
+            "no release in {} has entries in {file}",
+            self.releases.display()
+        );
+        let released: Entries = listings.values().flatten().cloned().collect();
+        if matches!(kind, Kind::Shapes) {
+            shapes::compare(&released, now)?;
+        }
+        let mut missing = Vec::new();
+        for (version, entries) in &listings {
+            missing.extend(
+                entries
+                    .difference(now)
+                    .map(|entry| format!("  {version}/{file}: {entry}")),
+            );
+        }
+        ensure!(
+            missing.is_empty(),
+            "a release offered these, so they must keep working (see tests/surface/README.md):\n{}",
+            missing.join("\n")
+        );
+        Ok(now - &released)
+    }
+
+    /// The entries of this kind by release, without the releases that are older than the kind.
+    fn of_releases(&self, kind: Kind) -> anyhow::Result<BTreeMap<String, Entries>> {
+        let mut listings = BTreeMap::new();
+        if !self.releases.exists() {
+            return Ok(listings);
+        }
+        let context = || format!("cannot read {}", self.releases.display());
+        for release in fs::read_dir(&self.releases).with_context(context)? {
+            let release = release.with_context(context)?;
+            listings.insert(
+                release.file_name().display().to_string(),
+                read(&release.path(), kind)?,
+            );
+        }
+        listings.retain(|_, entries| !entries.is_empty());
+        Ok(listings)
+    }
+}
+
+fn create(listing: &Path, kind: Kind, entries: &Entries) -> anyhow::Result<()> {
+    let path = listing.join(kind.file());
+    fs::create_dir_all(listing)
         .and_then(|()| File::create_new(&path))
         .and_then(|mut file| file.write_all(fold(entries).as_bytes()))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn compare(releases: &Path, kind: Kind, now: &Entries) -> anyhow::Result<()> {
-    let listings = read(releases, kind).with_context(|| format!("cannot read {}", releases.display()))?;
-    ensure!(
-        listings.iter().any(|(_, entries)| !entries.is_empty()),
-        "no release in {} has entries in {}",
-        releases.display(),
-        kind.file()
-    );
-    let mut missing = Vec::new();
-    for (name, entries) in &listings {
-        missing.extend(entries.difference(now).map(|entry| format!("  {name}: {entry}")));
+fn read(listing: &Path, kind: Kind) -> anyhow::Result<Entries> {
+    let path = listing.join(kind.file());
+    match fs::read_to_string(&path) {
+        Ok(text) => Ok(unfold(&text)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entries::new()),
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
-    ensure!(
-        missing.is_empty(),
-        "a release offered these, so they must keep working (see tests/surface/README.md):\n{}",
-        missing.join("\n")
-    );
-    Ok(())
-}
-
-/// The entries of this kind in each release, with the name of their file.
-fn read(releases: &Path, kind: Kind) -> std::io::Result<Vec<(String, Entries)>> {
-    let mut listings = Vec::new();
-    for release in fs::read_dir(releases)? {
-        let name = Path::new(&release?.file_name()).join(kind.file());
-        match fs::read_to_string(releases.join(&name)) {
-            Ok(text) => listings.push((name.display().to_string(), unfold(&text))),
-            // The kind was introduced after that release.
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
-    }
-    listings.sort();
-    Ok(listings)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn entries(lines: &[&str]) -> Entries {
-        lines.iter().map(|line| (*line).to_owned()).collect()
+    fn entries(words: &str) -> Entries {
+        words.split(' ').map(str::to_owned).collect()
     }
 
-    fn two_releases() -> tempfile::TempDir {
+    fn two_releases() -> (tempfile::TempDir, Listings) {
         let dir = tempfile::tempdir().unwrap();
-        write(&dir.path().join("1"), Kind::Flags, &entries(&["--a", "--b"])).unwrap();
-        write(&dir.path().join("2"), Kind::Flags, &entries(&["--b", "--c"])).unwrap();
-        dir
+        let listings = Listings::at(dir.path());
+        create(&listings.releases.join("1"), Kind::Flags, &entries("--a --b")).unwrap();
+        create(&listings.releases.join("2"), Kind::Flags, &entries("--b --c")).unwrap();
+        (dir, listings)
+    }
+
+    fn named(result: anyhow::Result<()>) -> Vec<String> {
+        let error = result.unwrap_err().to_string();
+        error.lines().skip(1).map(str::to_owned).collect()
     }
 
     #[test]
-    fn additions_pass() {
-        let now = entries(&["--a", "--b", "--c", "--new"]);
-        compare(two_releases().path(), Kind::Flags, &now).unwrap();
+    fn an_addition_passes_once_it_is_listed() {
+        let (dir, listings) = two_releases();
+        let now = entries("--a --b --c --new");
+        assert_eq!(named(listings.compare(Kind::Flags, &now)), ["  + --new"]);
+        listings.update(Kind::Flags, &now).unwrap();
+        listings.compare(Kind::Flags, &now).unwrap();
+        let listed = fs::read_to_string(dir.path().join("unreleased/flags.txt")).unwrap();
+        assert_eq!(listed, "--new\n");
+    }
+
+    #[test]
+    fn an_addition_can_be_withdrawn_until_it_is_released() {
+        let (dir, listings) = two_releases();
+        let with = entries("--a --b --c --new");
+        let without = entries("--a --b --c");
+        listings.update(Kind::Flags, &with).unwrap();
+        assert_eq!(named(listings.compare(Kind::Flags, &without)), ["  - --new"]);
+        listings.update(Kind::Flags, &without).unwrap();
+        listings.compare(Kind::Flags, &without).unwrap();
+
+        listings.update(Kind::Flags, &with).unwrap();
+        listings.release("3", Kind::Flags, &with).unwrap();
+        assert!(!dir.path().join("unreleased/flags.txt").exists());
+        assert_eq!(
+            named(listings.update(Kind::Flags, &without)),
+            ["  3/flags.txt: --new"]
+        );
     }
 
     #[test]
     fn what_is_missing_from_any_release_is_named() {
-        let now = entries(&["--a-longer-name", "--b"]);
-        let error = compare(two_releases().path(), Kind::Flags, &now).unwrap_err();
-        let error = error.to_string();
-        let named: Vec<&str> = error.lines().skip(1).collect();
-        assert_eq!(named, ["  1/flags.txt: --a", "  2/flags.txt: --c"]);
+        let (dir, listings) = two_releases();
+        let now = entries("--a-longer-name --b");
+        let expected = ["  1/flags.txt: --a", "  2/flags.txt: --c"];
+        assert_eq!(named(listings.compare(Kind::Flags, &now)), expected);
+        assert_eq!(named(listings.release("3", Kind::Flags, &now)), expected);
+        assert!(!dir.path().join("releases/3").exists());
     }
 
     #[test]
     fn a_kind_without_any_listing_fails() {
-        let error = compare(two_releases().path(), Kind::Routes, &entries(&["GET /"])).unwrap_err();
+        let (_dir, listings) = two_releases();
+        let error = listings.compare(Kind::Routes, &entries("/")).unwrap_err();
         assert!(error.to_string().starts_with("no release"), "{error}");
     }
 
     #[test]
     fn a_listing_is_not_replaced() {
-        let dir = two_releases();
-        write(&dir.path().join("1"), Kind::Flags, &entries(&["--b"])).unwrap_err();
-        let kept = fs::read_to_string(dir.path().join("1/flags.txt")).unwrap();
+        let (_dir, listings) = two_releases();
+        listings
+            .release("1", Kind::Flags, &entries("--a --b --c"))
+            .unwrap_err();
+        let kept = fs::read_to_string(listings.releases.join("1/flags.txt")).unwrap();
         assert_eq!(kept, "--a\n--b\n");
     }
 }

@@ -1,4 +1,4 @@
-//! Checks that the libraries still have the public items of all releases. Reads what `scripts/lint-rustc` has written during
+//! Compares the public items of the libraries with the listings. Reads what `scripts/lint-rustc` has written during
 //! `scripts/test build`.
 
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use serde::Deserialize;
 /// They replace dependencies of openraft, in this release or an earlier one, and are not for anybody else.
 const STAND_INS: [&str; 2] = ["base2histogram", "chrono_tz"];
 
-/// Check that the libraries still have the public items of all releases. Run `scripts/test build` first.
+/// Compare the public items of the libraries with the listings. Run `scripts/test build` first.
 #[derive(Parser)]
 struct Args {
     /// The checkout whose libraries are checked
@@ -46,6 +46,7 @@ fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let libraries = libraries(&args.workspace)?;
     let mut entries = Entries::new();
+    let mut shapes = Entries::new();
     for Target { name, src_path, .. } in &libraries {
         let json = args.json.join(format!("{name}.json"));
         ensure!(
@@ -54,12 +55,15 @@ fn main() -> anyhow::Result<()> {
             json.display(),
             src_path.display()
         );
-        let items = items::of_library(&json)?;
-        entries.extend(items.into_iter().filter(|entry| !is_for_fuzzing(entry, name)));
+        let is_listed = |entry: &String| !is_for_fuzzing(entry, name);
+        entries.extend(items::of_library(&json)?.into_iter().filter(is_listed));
+        shapes.extend(items::shapes_of_library(&json)?.into_iter().filter(is_listed));
     }
+    // First, because a new field would otherwise be reported as an addition that only has to be listed.
+    check(Kind::Shapes, &shapes)?;
     check(Kind::Items, &entries)?;
     println!(
-        "{} libraries have all public items of earlier releases",
+        "{} libraries have all public items of earlier releases, and only the listed additions",
         libraries.len()
     );
     Ok(())

@@ -1,4 +1,4 @@
-//! Which changes to a library make entries disappear, with the real rustdoc.
+//! Which changes to a library fail the check, with the real rustdoc.
 //!
 //! cargo builds the program of a package along with the tests only if the package has a test in this folder.
 
@@ -6,10 +6,11 @@
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use quorate_needs::Need;
-use quorate_surface::{Entries, items};
+use quorate_surface::{Entries, Kind, Listings, items};
 
 const LIBRARY: &str = "
     mod old {
@@ -25,7 +26,7 @@ const LIBRARY: &str = "
     pub mod keys { pub fn first() -> crate::Key { todo!() } }
 ";
 
-fn read(source: &str) -> anyhow::Result<Entries> {
+fn read(source: &str, list: fn(&Path) -> anyhow::Result<Entries>) -> anyhow::Result<Entries> {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("sample.rs"), source).unwrap();
     let rustdoc = Command::new("rustdoc")
@@ -39,11 +40,11 @@ fn read(source: &str) -> anyhow::Result<Entries> {
         .env("RUSTC_BOOTSTRAP", "1")
         .status();
     assert!(rustdoc.unwrap().success(), "{source}");
-    items::of_library(&dir.path().join("sample.json"))
+    list(&dir.path().join("sample.json"))
 }
 
 fn entries(source: &str) -> Entries {
-    read(source).unwrap()
+    read(source, items::of_library).unwrap()
 }
 
 fn format_is_known() -> bool {
@@ -51,18 +52,21 @@ fn format_is_known() -> bool {
         what: "a format of rustdoc that public-api reads",
         cure: "use the Rust of the job lint in .github/workflows/test.yml",
     };
-    let is_unknown = read(LIBRARY).is_err_and(|error| error.to_string().contains("rustdoc-types"));
+    let is_unknown =
+        read(LIBRARY, items::of_library).is_err_and(|error| error.to_string().contains("rustdoc-types"));
     need.is_met(!is_unknown)
+}
+
+fn replaced(source: &str, replacements: &[(&str, &str)]) -> String {
+    replacements.iter().fold(source.to_owned(), |source, (from, to)| {
+        assert!(source.contains(from), "{from}");
+        source.replace(from, to)
+    })
 }
 
 /// The entries that disappear with these replacements in the source.
 fn lost_by(replacements: &[(&str, &str)]) -> Vec<String> {
-    let changed = replacements
-        .iter()
-        .fold(LIBRARY.to_owned(), |source, (from, to)| {
-            assert!(source.contains(from), "{from}");
-            source.replace(from, to)
-        });
+    let changed = replaced(LIBRARY, replacements);
     entries(LIBRARY).difference(&entries(&changed)).cloned().collect()
 }
 
@@ -119,4 +123,129 @@ fn an_unknown_format_is_named_with_its_cure() {
     fs::write(file.path(), r#"{"format_version": 999}"#).unwrap();
     let error = items::of_library(file.path()).unwrap_err().to_string();
     assert!(error.contains("rustdoc-types 0.999"), "{error}");
+}
+
+const TYPES: &str = "
+    mod old {
+        pub struct Point { pub x: u8, pub y: u8 }
+        pub struct Id(pub u16);
+        pub struct Marker;
+        pub struct Opaque { secret: u8 }
+        #[non_exhaustive] pub struct Options { pub wait: bool }
+        pub enum Color { Red }
+        #[non_exhaustive] pub enum Error { Closed, Code(i32), Late { ms: u64 }, #[non_exhaustive] Other { why: u8 } }
+        pub trait Visit { fn visit(&self); }
+    }
+    pub use old::*;
+    // more
+";
+
+/// Releases [`TYPES`], changes them, and lists the additions. Returns the lines of the error.
+fn objections_to(replacements: &[(&str, &str)]) -> Vec<String> {
+    let shapes = |source: &str| read(source, items::shapes_of_library).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let listings = Listings::at(dir.path());
+    listings.release("1", Kind::Shapes, &shapes(TYPES)).unwrap();
+    match listings.update(Kind::Shapes, &shapes(&replaced(TYPES, replacements))) {
+        Ok(()) => Vec::new(),
+        Err(error) => error
+            .to_string()
+            .lines()
+            .map(|line| line.trim().to_owned())
+            .collect(),
+    }
+}
+
+#[test]
+fn types_can_move_and_open_ones_can_grow() {
+    if !format_is_known() {
+        return;
+    }
+    let more = "
+        pub mod again { pub use crate::Point; }
+        #[doc(hidden)] pub mod internals { pub enum Internal { A } }
+        #[non_exhaustive] pub enum Open { A }
+        pub struct Private(pub u8, u8);
+    ";
+    let objections = objections_to(&[
+        ("old", "compat"),
+        ("pub x: u8, pub y: u8", "pub y: u8, pub x: u8"),
+        ("secret: u8", "secret: u8, pub added: u8"),
+        ("wait: bool", "wait: bool, pub added: u8"),
+        ("Closed,", "Closed, Added(u8),"),
+        ("why: u8", "why: u8, added: u8"),
+        ("fn visit", "const N: u8 = 0; fn added() {} fn visit"),
+        ("// more", more),
+    ]);
+    assert!(objections.is_empty(), "{objections:#?}");
+}
+
+#[test]
+fn exhaustive_types_and_traits_cannot_grow() {
+    if !format_is_known() {
+        return;
+    }
+    let objections = objections_to(&[
+        ("Red", "Red, Blue"),
+        ("Closed", "Closed { by: u8 }"),
+        ("i32", "i32, u8"),
+        ("ms: u64", "ms: u64, ns: u64"),
+        ("pub u16", "pub u16, pub u8"),
+        ("Marker;", "Marker {}"),
+        ("pub x", "pub z: u8, pub x"),
+        ("fn visit", "const N: u8; type T; fn leave(); fn visit"),
+    ]);
+    let expected = [
+        "sample::Color was enum { Red }, and is enum { Blue, Red }",
+        "sample::Error::Closed was variant, and is variant { by }",
+        "sample::Error::Code was variant (_), and is variant (_, _)",
+        "sample::Error::Late was variant { ms }, and is variant { ms, ns }",
+        "sample::Id was struct (_), and is struct (_, _)",
+        "sample::Marker was struct, and is struct {}",
+        "sample::Point was struct { x, y }, and is struct { x, y, z }",
+        "sample::Visit was trait { visit }, and is trait { N, T, leave, visit }",
+    ];
+    assert_eq!(objections[1..], expected);
+}
+
+#[test]
+fn exhaustive_types_cannot_be_opened_or_hide_a_member() {
+    if !format_is_known() {
+        return;
+    }
+    for (from, to, path) in [
+        ("pub x", "z: u8, pub x", "Point"),
+        ("pub x", "#[doc(hidden)] pub z: u8, pub x", "Point"),
+        ("pub u16", "pub u16, u8", "Id"),
+        ("pub struct Point", "#[non_exhaustive] pub struct Point", "Point"),
+        ("pub enum Color", "#[non_exhaustive] pub enum Color", "Color"),
+        ("Red", "Red, #[doc(hidden)] Blue", "Color"),
+        ("Closed", "#[non_exhaustive] Closed", "Error::Closed"),
+        ("ms: u64", "ms: u64, #[doc(hidden)] ns: u64", "Error::Late"),
+    ] {
+        let objections = objections_to(&[(from, to)]);
+        assert_eq!(objections.len(), 2, "{to}: {objections:?}");
+        assert!(
+            objections[1].starts_with(&format!("sample::{path} ")),
+            "{objections:?}"
+        );
+    }
+}
+
+#[test]
+fn a_new_exhaustive_type_is_refused_with_advice() {
+    if !format_is_known() {
+        return;
+    }
+    let objections = objections_to(&[
+        ("// more", "pub enum Mode { A } pub struct Size(pub u8);"),
+        ("secret", "pub secret"),
+    ]);
+    assert!(objections[0].contains("mark it #[non_exhaustive]"));
+    let expected = [
+        "sample::Mode is enum { A }",
+        "sample::Opaque is struct { secret }",
+        "sample::Size is struct (_)",
+    ];
+    assert_eq!(objections[1..], expected);
 }

@@ -7,6 +7,7 @@
 //! ```
 
 mod rustdoc;
+mod shape;
 mod signature;
 
 use std::collections::HashMap;
@@ -17,6 +18,7 @@ use public_api::tokens::Token;
 
 use crate::Entries;
 use crate::folding::IMPLEMENTS;
+use crate::shapes::IS;
 
 /// Traits that the compiler implements unasked, and that are unstable or change with any private field.
 const INCIDENTAL: [&str; 6] = [
@@ -46,6 +48,20 @@ pub fn of_library(json: &Path) -> anyhow::Result<Entries> {
         owners.insert(item.id().0, as_owner);
     }
     Ok(entries)
+}
+
+/// The shapes of the exhaustive types and the traits of that library, under each of their public paths.
+///
+/// # Errors
+/// If the file cannot be read.
+pub fn shapes_of_library(json: &Path) -> anyhow::Result<Entries> {
+    let api = rustdoc::read(json)?;
+    let library = rustdoc::read_raw(json)?;
+    let entry = |item: &PublicItem| {
+        let shape = shape::of(item.id(), &library)?;
+        Some(format!("{}{IS}{shape}", signature::first_path(item)))
+    };
+    Ok(api.items().filter_map(entry).collect())
 }
 
 /// What an item belongs to.

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use public_api::{Builder, PublicApi};
+use rustdoc_types::Crate;
 use serde::Deserialize;
 
 /// The format for which our version of `public-api` was written.
@@ -23,12 +24,17 @@ pub(super) fn read(json: &Path) -> anyhow::Result<PublicApi> {
     {
         bail!(
             "{} has format {format} of rustdoc's JSON, but the crate public-api reads format {FORMAT}. Either use the Rust of the \
-             job lint in .github/workflows/test.yml, or choose the version of public-api that depends on rustdoc-types 0.{format} in \
+             job lint in .github/workflows/test.yml, or choose rustdoc-types 0.{format} and the version of public-api that depends on it in \
              tests/surface/Cargo.toml, and update FORMAT in tests/surface/src/items/rustdoc.rs",
             json.display()
         );
     }
     read.with_context(|| format!("cannot read {}", json.display()))
+}
+
+/// Everything in a file that [`read`] has accepted.
+pub(super) fn read_raw(json: &Path) -> anyhow::Result<Crate> {
+    serde_json::from_slice(&std::fs::read(json)?).with_context(|| format!("cannot read {}", json.display()))
 }
 
 fn format_of(json: &Path) -> Option<u32> {
