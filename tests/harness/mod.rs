@@ -1,12 +1,14 @@
 //! Shared helpers for tests of whole systems: processes on free ports, a browser, and waiting for conditions.
 //!
+//! [`Launcher`] starts every cluster, unless the command line of a node is itself the subject of the test.
 //! No process outlives its test, and a failing test prints the logs of all processes.
 
 mod attacker;
 mod browser;
+mod cluster;
 mod files;
+mod launcher;
 mod load;
-mod node;
 mod peers;
 mod process;
 pub(crate) mod programs;
@@ -15,12 +17,13 @@ mod wait;
 
 pub(crate) use attacker::{Attacker, framed};
 pub(crate) use browser::{Browser, Listener, Outcome};
+pub(crate) use cluster::{Cluster, StateHash};
 pub(crate) use files::{make_files_open, open as open_to_all, open_to_others};
+pub(crate) use launcher::{Launcher, single_node};
 pub(crate) use load::Load;
-pub(crate) use node::single_node;
 pub(crate) use peers::peers;
 pub(crate) use process::Process;
-pub(crate) use system::{StateHash, System};
+pub(crate) use system::System;
 pub(crate) use wait::eventually;
 
 /// Reserves consecutive ports for the servers of this test, and returns the first one.

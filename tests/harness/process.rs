@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use kv_process::child::{Program, Restartable, Running, Signal};
 
+use super::eventually;
+
+/// Timeout for a process to become ready. It is long because the build is not optimized and the machine is busy.
+const READY_WITHIN: Duration = Duration::from_secs(90);
 /// Number of bytes at the end of a log that are printed if a test fails.
 const TAIL_BYTES: usize = 4096;
 
@@ -38,6 +42,11 @@ impl Process {
     /// Changes what the next start gets.
     pub(crate) fn program(&mut self) -> &mut Program {
         &mut self.process.program
+    }
+
+    /// Adds arguments for all later starts.
+    pub(crate) fn add_flags(&mut self, flags: impl IntoIterator<Item = impl Into<String>>) {
+        self.program().arguments.extend(flags.into_iter().map(Into::into));
     }
 
     fn prepared_program(program: &Path, name: &str, dir: &Path, args: Vec<String>) -> Process {
@@ -88,7 +97,31 @@ impl Process {
         if let Some(status) = self.process.exit_status().unwrap() {
             panic!("{} ended unexpectedly: {status}\n{}", self.name, self.log_tail());
         }
+        self.is_started()
+    }
+
+    /// Whether the test has started it, and not stopped it since.
+    pub(crate) fn is_started(&self) -> bool {
         self.process.running.is_some()
+    }
+
+    /// Waits until a URL of this process responds with success. Panics if the process ends meanwhile.
+    pub(crate) async fn until_ok(&mut self, url: &str) {
+        let http = reqwest::Client::builder()
+            .no_proxy()
+            .timeout(Duration::from_secs(2));
+        let http = http.build().unwrap();
+        eventually(&format!("{} at {url}", self.name), READY_WITHIN, || {
+            self.check();
+            async {
+                let answer = http.get(url).send().await.map_err(|error| format!("{error:?}"))?;
+                if answer.status().is_success() {
+                    return Ok(());
+                }
+                Err(answer.text().await.unwrap_or_default())
+            }
+        })
+        .await;
     }
 
     /// Sends SIGKILL and waits until the process has ended.

@@ -4,24 +4,23 @@
 //! `QUORATE_CHURN_SEED` repeats a run.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kv_client::{AutopilotMember, Client, Config};
+use kv_client::{AutopilotMember, Client};
 use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
-use crate::harness::{Process, eventually, free_ports};
+use crate::harness::{Cluster, Launcher};
 
 /// Number of changes by default.
 const CHANGES: usize = 8;
 /// Number of machines. At least three of them are running at any time.
-const MACHINES: u16 = 6;
+const MACHINES: usize = 6;
 const FOUNDERS: usize = 3;
 /// Timeout for the cluster to settle after a change. This includes the removal of a dead member.
 const REST_WITHIN: Duration = Duration::from_secs(90);
@@ -47,77 +46,24 @@ enum Change {
     Die,
 }
 
-struct Machine {
-    process: Process,
-    runs: bool,
-    endpoint: String,
-    dir: PathBuf,
-}
-
 struct Fleet {
-    machines: Vec<Machine>,
+    cluster: Cluster,
     client: Client,
-    dir: tempfile::TempDir,
-}
-
-fn url(port: u16) -> String {
-    format!("http://127.0.0.1:{port}")
 }
 
 impl Fleet {
     async fn found() -> Fleet {
-        let dir = tempfile::tempdir().unwrap();
-        let first = free_ports(2 * MACHINES);
-        let join: Vec<String> = (0..MACHINES)
-            .map(|i| format!("127.0.0.1:{}", first + 2 * i + 1))
-            .collect();
-        let machine = |i: u16| {
-            let name = format!("n{i}");
-            let (client, peer) = (url(first + 2 * i), url(first + 2 * i + 1));
-            let data = dir.path().join(&name);
-            let flags = [
-                ("--name", name.clone()),
-                ("--data-dir", data.display().to_string()),
-                ("--listen-client-urls", client.clone()),
-                ("--listen-peer-urls", peer),
-                ("--join", join.join(",")),
-                ("--bootstrap-expect", FOUNDERS.to_string()),
-                ("--reap-after", "8s".to_owned()),
-                ("--snapshot-count", "200".to_owned()),
-            ];
-            let flags = flags.iter().map(|(flag, value)| format!("{flag}={value}"));
-            let mut args = vec!["node".to_owned(), "--leave-on-terminate".to_owned()];
-            args.extend(flags);
-            Machine {
-                process: Process::prepared(&name, dir.path(), args),
-                runs: false,
-                endpoint: client,
-                dir: data,
-            }
-        };
-        let machines: Vec<Machine> = (0..MACHINES).map(machine).collect();
-        let endpoints: Vec<String> = machines.iter().map(|machine| machine.endpoint.clone()).collect();
-        let mut fleet = Fleet {
-            machines,
-            client: Client::new(Config::new(endpoints)).unwrap(),
-            dir,
-        };
-        for i in 0..FOUNDERS {
-            fleet.start(i);
+        let flags = ["--leave-on-terminate", "--reap-after=8s", "--snapshot-count=200"];
+        let mut cluster = Launcher::new(MACHINES).joining(FOUNDERS).flags(flags).prepare();
+        for founder in &mut cluster.nodes[..FOUNDERS] {
+            founder.start_again();
         }
+        let mut fleet = Fleet {
+            client: cluster.client(),
+            cluster,
+        };
         fleet.at_rest().await;
         fleet
-    }
-
-    fn start(&mut self, i: usize) {
-        self.machines[i].process.start_again();
-        self.machines[i].runs = true;
-    }
-
-    fn running(&self) -> Vec<usize> {
-        (0..self.machines.len())
-            .filter(|i| self.machines[*i].runs)
-            .collect()
     }
 
     /// Waits until the members are exactly the running nodes, all are healthy, and as many as possible are voters.
@@ -128,22 +74,21 @@ impl Fleet {
                 started.elapsed() < REST_WITHIN,
                 "the cluster did not settle: {why}"
             );
-            for machine in self.machines.iter_mut().filter(|machine| machine.runs) {
-                machine.process.check();
-            }
+            self.cluster.check();
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
     async fn is_at_rest(&self) -> Result<(), String> {
         let mut expected = BTreeSet::new();
-        for i in self.running() {
-            let status = self.client.status(&self.machines[i].endpoint).await;
+        for i in self.cluster.running() {
+            let member = &self.cluster.members[i];
+            let status = self.client.status(&member.client_url).await;
             let header = status
                 .map_err(|error| error.to_string())?
                 .header
                 .ok_or("no header")?;
-            expected.insert((format!("n{i}"), format!("{:x}", header.member_id)));
+            expected.insert((member.name.clone(), format!("{:x}", header.member_id)));
         }
         let report = self.client.autopilot().await.map_err(|error| error.to_string())?;
         let named = |member: &AutopilotMember| (member.name.clone(), member.id.clone());
@@ -162,29 +107,11 @@ impl Fleet {
         }
     }
 
-    /// Waits until all running nodes have the same data.
-    async fn equal(&self) {
-        eventually("equal hashes", REST_WITHIN, || async {
-            let mut hashes = BTreeMap::new();
-            for i in self.running() {
-                let answer = self.client.hash_kv(&self.machines[i].endpoint, 0).await;
-                let answer = answer.map_err(|error| format!("n{i}: {error}"))?;
-                hashes.insert(i, (answer.hash_revision, answer.hash));
-            }
-            let distinct: BTreeSet<_> = hashes.values().collect();
-            match distinct.len() {
-                1 => Ok(()),
-                _ => Err(format!("{hashes:?}")),
-            }
-        })
-        .await;
-    }
-
     /// The changes that do not cost the quorum.
     fn possible(&self) -> Vec<Change> {
-        let running = self.running().len();
+        let running = self.cluster.running().len();
         let mut possible = vec![Change::Restart, Change::Wipe];
-        if running < self.machines.len() {
+        if running < MACHINES {
             possible.extend([Change::Join, Change::Join]);
         }
         if running > FOUNDERS {
@@ -194,41 +121,35 @@ impl Fleet {
     }
 
     async fn make(&mut self, change: Change, at: usize) {
-        let name = format!("n{at}");
         match change {
-            Change::Join => self.start(at),
+            Change::Join => self.cluster.nodes[at].start_again(),
             Change::Remove => {
                 let members = self.client.member_list(true).await.unwrap().members;
-                let member = members.iter().find(|member| member.name == name).unwrap();
+                let name = &self.cluster.members[at].name;
+                let member = members.iter().find(|member| member.name == *name).unwrap();
                 self.client.member_remove(member.id).await.unwrap();
-                self.machines[at].process.wait_for_exit(END_WITHIN).await;
-                self.gone(at);
+                self.cluster.nodes[at].wait_for_exit(END_WITHIN).await;
+                self.cluster.wipe(at);
             }
+            // Its directory is kept, so that it can join again with it.
             Change::Leave => {
-                let status = self.machines[at].process.terminate(END_WITHIN).await;
+                let status = self.cluster.nodes[at].terminate(END_WITHIN).await;
                 assert!(status.success(), "{status}");
-                // Its directory is kept, so that it can join again with it.
-                self.machines[at].runs = false;
             }
             Change::Restart => {
-                self.machines[at].process.kill();
-                self.start(at);
+                self.cluster.nodes[at].kill();
+                self.cluster.nodes[at].start_again();
             }
             Change::Wipe => {
-                self.machines[at].process.kill();
-                self.gone(at);
-                self.start(at);
+                self.cluster.nodes[at].kill();
+                self.cluster.wipe(at);
+                self.cluster.nodes[at].start_again();
             }
             Change::Die => {
-                self.machines[at].process.kill();
-                self.gone(at);
+                self.cluster.nodes[at].kill();
+                self.cluster.wipe(at);
             }
         }
-    }
-
-    fn gone(&mut self, at: usize) {
-        self.machines[at].runs = false;
-        std::fs::remove_dir_all(&self.machines[at].dir).unwrap();
     }
 }
 
@@ -319,8 +240,8 @@ async fn members_come_and_go_under_load() {
     for n in 0..changes {
         let possible = fleet.possible();
         let change = possible[random.random_range(0..possible.len())];
-        let choice: Vec<usize> = (0..fleet.machines.len())
-            .filter(|i| fleet.machines[*i].runs != (change == Change::Join))
+        let choice: Vec<usize> = (0..MACHINES)
+            .filter(|i| fleet.cluster.nodes[*i].is_started() != (change == Change::Join))
             .collect();
         let at = choice[random.random_range(0..choice.len())];
         let started = Instant::now();
@@ -328,13 +249,15 @@ async fn members_come_and_go_under_load() {
         fleet.at_rest().await;
         let gap = load.gap().await;
         println!(
-            "{n}: {change:?} n{at}: {} ms without a write, {} ms to rest",
+            "{n}: {change:?} {}: {} ms without a write, {} ms to rest",
+            fleet.cluster.members[at].name,
             gap.as_millis(),
             started.elapsed().as_millis()
         );
         gaps.entry(change).or_default().push(gap);
         let _silence = load.gate.lock().await;
-        fleet.equal().await;
+        let hashes = fleet.cluster.hashes().await;
+        assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
     }
     for (change, mut gaps) in gaps {
         gaps.sort();
@@ -346,6 +269,4 @@ async fn members_come_and_go_under_load() {
     }
     println!("{changes} changes in {:?}", began.elapsed());
     load.end(&fleet.client).await;
-    drop(fleet.machines);
-    drop(fleet.dir);
 }

@@ -111,7 +111,7 @@ for address in sys.argv[1:]:
 async fn clients_written_for_etcd() {
     let Some(library) = library() else { return };
     let mut system = System::start(3).await;
-    let node = system.node_urls()[0].replace("http://", "");
+    let node = system.cluster.urls()[0].replace("http://", "");
     let addresses = [system.kv_address(), node];
     for address in &addresses {
         messages_are_chunks(address, &system).await;
@@ -135,8 +135,8 @@ async fn clients_written_for_etcd() {
     prints(&program, "swapped: True").await;
     prints(&program, "color: green").await;
 
-    let leader = system.leader().await;
-    system.nodes[leader].kill();
+    let leader = system.cluster.leader().await;
+    system.cluster.nodes[leader].kill();
     let red = PutRequest {
         key: "color".into(),
         value: "red".into(),

@@ -127,7 +127,7 @@ async fn a_backup_is_started_by_the_command_that_restoring_it_prints() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn defragmenting_through_the_balancer_reaches_every_member() {
     let system = System::start(3).await;
-    let members = system.node_urls();
+    let members = system.cluster.urls();
     let dir = tempfile::tempdir().unwrap();
     let finished = |urls: &[String]| -> String {
         let line = |url: &String| format!("Finished defragmenting etcd member[{url}]\n");

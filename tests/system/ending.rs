@@ -145,7 +145,7 @@ async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
     // This connection is made while the node can still accept one.
     let (http, url) = (
         reqwest::Client::builder().no_proxy().build().unwrap(),
-        system.node_urls().remove(0),
+        system.cluster.urls().remove(0),
     );
     let put = async |value: Vec<u8>| {
         http.put(format!("{url}/v1/kv/a"))
@@ -156,7 +156,7 @@ async fn a_node_whose_store_takes_no_more_ends_with_an_error() {
             .await
     };
     put(Vec::new()).await.unwrap();
-    let node = &mut system.nodes[0];
+    let node = &mut system.cluster.nodes[0];
     let pid = Pid::from_raw(node.pid().cast_signed());
     let none = Rlimit {
         current: Some(0),
@@ -197,7 +197,7 @@ async fn keep_reading(url: String) {
 async fn nodes_that_stop_under_load_log_no_error() {
     let mut system = System::start(3).await;
     let mut readers = JoinSet::new();
-    for url in system.node_urls() {
+    for url in system.cluster.urls() {
         readers.spawn(keep_reading(url));
     }
     let load = Load::start(&system.kv_address(), 2);
@@ -211,15 +211,15 @@ async fn nodes_that_stop_under_load_log_no_error() {
         );
     };
     for after_leader in [0, 1, 0, 2] {
-        let at = (system.leader().await + after_leader) % 3;
-        stop(&mut system.nodes[at]).await;
-        system.nodes[at].start_again();
+        let at = (system.cluster.leader().await + after_leader) % 3;
+        stop(&mut system.cluster.nodes[at]).await;
+        system.cluster.nodes[at].start_again();
         system.ready().await;
     }
     load.stop().await;
     // The leader is the last one. It has nobody to hand over to, and reads wait for a quorum.
-    let leader = system.leader().await;
+    let leader = system.cluster.leader().await;
     for after_leader in [1, 2, 0] {
-        stop(&mut system.nodes[(leader + after_leader) % 3]).await;
+        stop(&mut system.cluster.nodes[(leader + after_leader) % 3]).await;
     }
 }

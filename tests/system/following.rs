@@ -73,10 +73,10 @@ async fn a_watch_and_a_lock_survive_the_loss_of_leaders() {
     for value in 0..WRITES {
         write(&client, value).await;
         if KILL_AFTER.contains(&(value + 1)) {
-            let leader = system.leader().await;
-            system.nodes[leader].kill();
+            let leader = system.cluster.leader().await;
+            system.cluster.nodes[leader].kill();
             write(&client, value).await;
-            system.nodes[leader].start_again();
+            system.cluster.nodes[leader].start_again();
             system.ready().await;
         }
     }

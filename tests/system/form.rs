@@ -96,23 +96,23 @@ async fn without_a_quorum_the_page_explains_keeps_the_name_and_recovers() {
     }
     let (mut system, browser) = open().await;
     // The leader survives, so it may append the name to its log, and commit it after the outage.
-    let leader = system.leader().await;
+    let leader = system.cluster.leader().await;
     let follower = (leader + 1) % 3;
     browser.act(FIELD, "value", json!({"text": "Ada Lovelace"})).await;
-    system.nodes[(leader + 2) % 3].kill();
-    system.nodes[follower].kill();
+    system.cluster.nodes[(leader + 2) % 3].kill();
+    system.cluster.nodes[follower].kill();
     browser.press("Register").await;
     browser.sees("A majority of the storage nodes").await;
     assert_eq!(browser.run(TYPED).await, "Ada Lovelace");
-    system.nodes[follower].start_again();
+    system.cluster.nodes[follower].start_again();
     confirmation(&browser, "Ada Lovelace").await;
 
     // A visitor who arrives during an outage can go on typing when it ends.
-    system.nodes[follower].kill();
+    system.cluster.nodes[follower].kill();
     browser.go(&system.site()).await;
     browser.sees("A majority of the storage nodes").await;
     browser.act(FIELD, "value", json!({"text": "Grace"})).await;
-    system.nodes[follower].start_again();
+    system.cluster.nodes[follower].start_again();
     browser.finds("//td[.='Ada Lovelace']").await;
     browser.type_keys(" Hopper").await;
     assert_eq!(browser.run(TYPED).await, "Grace Hopper");

@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::harness::{Process, System, eventually, free_ports};
+use crate::harness::{Launcher, System, eventually};
 
 const WITHIN: Duration = Duration::from_secs(60);
 
@@ -61,30 +61,10 @@ impl Person<'_> {
     }
 }
 
-async fn node(dir: &Path, data: &str, flags: &[String]) -> (Process, String) {
-    let port = free_ports(2);
-    let url = |port| format!("http://127.0.0.1:{port}");
-    let own = [
-        "node".to_owned(),
-        format!("--data-dir={}", dir.join(data).display()),
-        format!("--listen-client-urls={}", url(port)),
-        format!("--listen-peer-urls={}", url(port + 1)),
-    ];
-    let node = Process::start(data, dir, [&own, flags].concat());
-    eventually("a ready node", WITHIN, || async {
-        let response = reqwest::get(format!("{}/readyz", url(port))).await;
-        response
-            .and_then(reqwest::Response::error_for_status)
-            .map_err(|error| error.to_string())
-    })
-    .await;
-    (node, url(port))
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
     let system = System::start(3).await;
-    let (balancer, nodes) = (system.kv_address(), system.node_urls());
+    let (balancer, nodes) = (system.kv_address(), system.cluster.urls());
     let (root, ada, bob) = (
         Person(&balancer, "root"),
         Person(&balancer, "ada"),
@@ -146,14 +126,15 @@ async fn one_user_deletes_a_prefix_and_another_finds_out_who_and_undoes_it() {
     for node in &nodes {
         assert_eq!(Person(node, "root").history("app/ --prefix"), whole);
     }
-    let (backup, restored) = (dir.path().join("backup"), dir.path().join("restored"));
+    let (backup, restored) = (dir.path().join("backup"), dir.path().join("n1"));
     root.run(&format!("snapshot save {}", backup.display()));
     anybody.run(&format!(
         "snapshot restore {} --data-dir {}",
         backup.display(),
         restored.display()
     ));
-    let (_node, url) = node(dir.path(), "restored", &[]).await;
+    let node = Launcher::new(1).in_dir(dir.path()).start().await;
+    let url = node.endpoints();
     let root = Person(&url, "root");
     assert_eq!(root.history("app/ --prefix"), whole);
 
@@ -197,7 +178,12 @@ async fn audited(file: &Path, key: &str) -> Vec<Value> {
 async fn the_audit_log_has_changes_and_refusals_but_no_secrets() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("audit.log");
-    let (_node, url) = node(dir.path(), "data", &[format!("--audit-log={}", file.display())]).await;
+    let node = Launcher::new(1)
+        .in_dir(dir.path())
+        .flags([format!("--audit-log={}", file.display())])
+        .start()
+        .await;
+    let url = node.endpoints();
     let (root, ada) = (Person(&url, "root"), Person(&url, "ada"));
     Person(&url, "").add_users();
     ada.run("put app/a secret");
@@ -260,7 +246,8 @@ async fn reads_are_audited_on_request_and_busy_clients_are_named() {
         format!("--audit-log={}", file.display()),
         "--audit-reads".to_owned(),
     ];
-    let (_node, url) = node(dir.path(), "data", &flags).await;
+    let node = Launcher::new(1).in_dir(dir.path()).flags(flags).start().await;
+    let url = node.endpoints();
     Person(&url, "").run("put app/large/1 secret");
     let client = kv_client::Client::new(kv_client::Config::new([url.clone()])).unwrap();
     let http = reqwest::Client::new();

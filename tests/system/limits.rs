@@ -148,7 +148,7 @@ async fn a_client_of_the_balancer_stops_no_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn too_many_watches_of_one_client_do_not_affect_others() {
     let system = system().await;
-    let node = system.node_urls()[0].trim_start_matches("http://").to_owned();
+    let node = system.cluster.urls()[0].trim_start_matches("http://").to_owned();
     let cases = [(system.kv_address(), 1_024, 3_000), (node, 4_096, 9_000)];
     for (address, had, asked) in cases {
         let mut greedy = Attacker::connect(&address).await;
@@ -189,8 +189,8 @@ async fn what_clients_leave_unfinished_costs_a_node_little() {
             .await
             .unwrap();
     }
-    let address = system.node_urls()[0].trim_start_matches("http://").to_owned();
-    let before = system.nodes[0].memory_mb();
+    let address = system.cluster.urls()[0].trim_start_matches("http://").to_owned();
+    let before = system.cluster.nodes[0].memory_mb();
 
     let mut careless = Attacker::connect(&address).await;
     let mut unread = Vec::new();
@@ -211,7 +211,7 @@ async fn what_clients_leave_unfinished_costs_a_node_little() {
             received += events.len();
         }
     }
-    let with_watches = system.nodes[0].memory_mb();
+    let with_watches = system.cluster.nodes[0].memory_mb();
     println!("1,000 unread watches: from {before} to {with_watches} MB");
     assert!(with_watches < before + 600, "from {before} to {with_watches} MB");
     drop((careless, unread));
@@ -222,12 +222,12 @@ async fn what_clients_leave_unfinished_costs_a_node_little() {
         puts.push(careless.call(PUT, half(&framed(&put("half", LARGE))), &[]).await);
     }
     is_served(client, "with 200 incomplete puts").await;
-    println!("200 incomplete puts: {} MB", system.nodes[0].memory_mb());
+    println!("200 incomplete puts: {} MB", system.cluster.nodes[0].memory_mb());
     for put in puts {
         let (status, _) = put.answer().await;
         assert_eq!(status, "4 the%20request%20did%20not%20arrive%20in%20time");
     }
-    println!("after their timeout: {} MB", system.nodes[0].memory_mb());
+    println!("after their timeout: {} MB", system.cluster.nodes[0].memory_mb());
 }
 
 /// A node with a limit of 1,024 open files gets 1,200 silent connections on each port.

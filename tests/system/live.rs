@@ -54,8 +54,8 @@ async fn open_pages_show_every_name_once_whatever_dies() {
     }
     register_and_hear(&browser, &mut pages, "Ada").await;
 
-    let leader = system.leader().await;
-    system.nodes[leader].kill();
+    let leader = system.cluster.leader().await;
+    system.cluster.nodes[leader].kill();
     register_and_hear(&browser, &mut pages, "Grace").await;
 
     // The pages of a dead web app reconnect to the other one. The balancer removes the dead one when its lease expires.

@@ -62,12 +62,12 @@ async fn exits_with_5(words: &str, endpoint: &str) {
 async fn refuses_until_the_quorum_is_back(after_leader: usize) {
     let mut system = System::start(3).await;
     put(system.client(), "kept").await.unwrap();
-    let survivor = (system.leader().await + after_leader) % 3;
+    let survivor = (system.cluster.leader().await + after_leader) % 3;
     let others = [(survivor + 1) % 3, (survivor + 2) % 3];
     for other in others {
-        system.nodes[other].kill();
+        system.cluster.nodes[other].kill();
     }
-    let url = &system.node_urls()[survivor];
+    let url = &system.cluster.urls()[survivor];
 
     // Its timeout is shorter than the time for which a node waits for an election.
     let impatient = client(url, Duration::from_secs(2));
@@ -93,11 +93,11 @@ async fn refuses_until_the_quorum_is_back(after_leader: usize) {
 
     let patient = client(url, WITHIN);
     let (waited, ()) = tokio::join!(put(&patient, "waited"), async {
-        system.nodes[others[0]].start_again()
+        system.cluster.nodes[others[0]].start_again()
     });
     waited.unwrap();
-    assert_eq!(system.keys_on(survivor, "kept").await, ["kept"]);
-    assert_eq!(system.keys_on(survivor, "refused").await, [""; 0]);
+    assert_eq!(system.cluster.keys_on(survivor, "kept").await, ["kept"]);
+    assert_eq!(system.cluster.keys_on(survivor, "refused").await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

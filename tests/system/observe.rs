@@ -166,7 +166,7 @@ impl Prometheus {
 
 /// The addresses of the nodes.
 fn instances(system: &System) -> Vec<String> {
-    let urls = system.node_urls();
+    let urls = system.cluster.urls();
     urls.iter().map(|url| url.replace("http://", "")).collect()
 }
 
@@ -254,18 +254,18 @@ async fn each_failure_raises_its_alerts_and_every_panel_has_data() {
     load.stop().await;
     prometheus.alerts_settle(&[]).await;
 
-    let leader = system.leader().await;
+    let leader = system.cluster.leader().await;
     let nodes = instances(&system);
     let [first, second] = [(leader + 1) % 3, leader];
     let down = |node: usize| format!("QuorateMemberDown {}", nodes[node]);
-    system.nodes[first].kill();
+    system.cluster.nodes[first].kill();
     prometheus
         .alerts_settle(&[down(first), "QuorateNoFailureTolerance ".to_owned()])
         .await;
     for expression in &late {
         prometheus.has_data(expression).await;
     }
-    system.nodes[second].kill();
+    system.cluster.nodes[second].kill();
     prometheus
         .alerts_settle(&[down(first), down(second), "QuorateNoLeader ".to_owned()])
         .await;

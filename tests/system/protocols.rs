@@ -3,11 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::PutRequest;
 use serde_json::json;
 
-use crate::harness::{Browser, Process, eventually, free_ports, peers};
+use crate::harness::{Browser, Launcher, Process, eventually, free_ports, peers};
 
 const WITHIN: Duration = Duration::from_secs(180);
 const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/protocols");
@@ -20,25 +19,21 @@ fn python(bin: &Path, dir: &Path, name: &str, args: &[&str]) -> Process {
 #[tokio::test]
 async fn services_are_reached_in_their_protocols() {
     let Some(bin) = peers() else { return };
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    let first = free_ports(8);
-    let [node, peer, kv, web, stats, app, one, two] =
+    let cluster = Launcher::new(1).start().await;
+    let dir = cluster.dir();
+    let node = cluster.addresses();
+    let first = free_ports(6);
+    let [kv, web, stats, app, one, two] =
         std::array::from_fn(|place| format!("127.0.0.1:{}", usize::from(first) + place));
     let quorate = |name: &str, flags: String| {
         let args = [name].into_iter().chain(flags.split_whitespace());
         Process::start(name, dir, args.map(str::to_owned).collect())
     };
-    let data = dir.join("data").display().to_string();
     let (asgi, rpc) = (
         format!("{PROGRAMS}/app.py:app"),
         format!("{PROGRAMS}/rpc_server.py"),
     );
     let _processes = [
-        quorate(
-            "node",
-            format!("--data-dir {data} --listen-client-urls http://{node} --listen-peer-urls http://{peer}"),
-        ),
         quorate(
             "balancer",
             format!(
@@ -56,7 +51,7 @@ async fn services_are_reached_in_their_protocols() {
         python(&bin, dir, "two", &[&rpc, &two]),
     ];
 
-    let client = Client::new(Config::new([node])).unwrap();
+    let client = cluster.client();
     for (instance, address, path, protocol, timeout) in [
         ("app/1", &app, "/app", "http2", "60s"),
         ("slow/1", &app, "/slow", "http2", "1s"),

@@ -44,8 +44,8 @@ async fn names_survive_the_leader_and_a_restart_of_everything() {
         "names are not case-sensitive"
     );
 
-    let leader = system.leader().await;
-    system.nodes[leader].kill();
+    let leader = system.cluster.leader().await;
+    system.cluster.nodes[leader].kill();
     let killed = Instant::now();
     register_in_the_end(&browser, "Grace Hopper").await;
     println!(
@@ -64,14 +64,14 @@ async fn names_survive_the_leader_and_a_restart_of_everything() {
     register_in_the_end(&browser, "Barbara Liskov").await;
     assert_eq!(browser.names().await.unwrap().len(), 3);
 
-    let hashes: Vec<StateHash> = system.hashes().await;
+    let hashes: Vec<StateHash> = system.cluster.hashes().await;
     assert!(hashes[0].revision > 3, "each name needs a revision: {hashes:?}");
     assert!(
         hashes.iter().all(|hash| *hash == hashes[0]),
         "the nodes differ: {hashes:?}"
     );
     for node in 0..3 {
-        let names = system.keys_on(node, webapp::BY_NAME).await;
+        let names = system.cluster.keys_on(node, webapp::BY_NAME).await;
         assert_eq!(names.len(), 3, "on n{}: {names:?}", node + 1);
     }
 }
@@ -134,10 +134,10 @@ async fn kill_leaders(system: &mut System, names: &Cell<usize>) {
     };
     for kills in 1..=KILLS_MAX {
         progress().await;
-        let leader = system.leader().await;
-        system.nodes[leader].kill();
+        let leader = system.cluster.leader().await;
+        system.cluster.nodes[leader].kill();
         progress().await;
-        system.nodes[leader].start_again();
+        system.cluster.nodes[leader].start_again();
         system.ready().await;
         if kills >= 2
             && system

@@ -5,25 +5,17 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::{Browser, Outcome, Process, eventually, free_ports};
+use crate::harness::{Browser, Launcher, Outcome, Process, eventually, free_ports};
 
 /// Timeout for each step. It is long because the build is not optimized and the machine is busy.
 const WITHIN: Duration = Duration::from_secs(60);
 
-/// The ports of three nodes, two balancers and a web app, from this one on.
+/// The ports of two balancers and a web app, from this one on.
 struct Ports(u16);
 
 impl Ports {
-    fn client(&self, node: u16) -> String {
-        format!("127.0.0.1:{}", self.0 + 2 * node)
-    }
-
-    fn peer(&self, node: u16) -> String {
-        format!("127.0.0.1:{}", self.0 + 2 * node + 1)
-    }
-
     fn at(&self, place: u16) -> String {
-        format!("127.0.0.1:{}", self.0 + 6 + place)
+        format!("127.0.0.1:{}", self.0 + place)
     }
 }
 
@@ -31,45 +23,13 @@ fn start(name: &str, dir: &Path, words: &[&str]) -> Process {
     Process::start(name, dir, words.iter().map(|word| (*word).to_owned()).collect())
 }
 
-fn node(ports: &Ports, node: u16, dir: &Path) -> Process {
-    let name = format!("n{node}");
-    let founders: Vec<String> = (0..3)
-        .map(|at| format!("n{at}=http://{}", ports.peer(at)))
-        .collect();
-    let (client, peer) = (ports.client(node), ports.peer(node));
-    let (client, peer) = (format!("http://{client}"), format!("http://{peer}"));
-    let data = dir.join(&name).display().to_string();
-    let words = [
-        "node",
-        "--name",
-        &name,
-        "--data-dir",
-        &data,
-        "--listen-client-urls",
-        &client,
-        "--advertise-client-urls",
-        &client,
-        "--listen-peer-urls",
-        &peer,
-        "--initial-advertise-peer-urls",
-        &peer,
-        "--initial-cluster",
-        &founders.join(","),
-        // Members connect to each other by IP addresses, which are not in this list.
-        "--host-whitelist",
-        "db.example",
-    ];
-    start(&name, dir, &words)
-}
-
-/// A balancer that initially knows only the first node.
-fn balancer(name: &str, ports: &Ports, first: u16, dir: &Path, user: &[&str]) -> Process {
+/// A balancer that initially knows only one node.
+fn balancer(name: &str, seed: &str, ports: &Ports, first: u16, dir: &Path, user: &[&str]) -> Process {
     let (client, http, stats) = (ports.at(first), ports.at(first + 1), ports.at(first + 2));
-    let seed = ports.client(0);
     let words = [
         "balancer",
         "--seed",
-        &seed,
+        seed,
         "--web-service",
         "webapp",
         "--listen-client",
@@ -121,11 +81,11 @@ async fn logs(process: &Process, text: &str) {
     .await;
 }
 
-/// Runs `quorate ARGS` on the first node as `root`. The user is ignored until authentication is enabled.
-fn quorate(ports: &Ports, words: &str) -> Result<String, String> {
+/// Runs `quorate ARGS` on a node as `root`. The user is ignored until authentication is enabled.
+fn quorate(node: &str, words: &str) -> Result<String, String> {
     let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args(words.split(' '))
-        .env("ETCDCTL_ENDPOINTS", ports.client(0))
+        .env("ETCDCTL_ENDPOINTS", node)
         .env("ETCDCTL_USER", "root:of-root")
         .output()
         .unwrap();
@@ -137,11 +97,13 @@ fn quorate(ports: &Ports, words: &str) -> Result<String, String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_authentication_on_each_program_has_its_user() {
-    let dir = tempfile::tempdir().unwrap();
-    let ports = Ports(free_ports(6 + 7));
-    let nodes: Vec<Process> = (0..3).map(|at| node(&ports, at, dir.path())).collect();
+    // Members connect to each other by IP addresses, which are not in this list.
+    let mut cluster = Launcher::new(3).flags(["--host-whitelist=db.example"]).prepare();
+    cluster.start_all();
+    let node = cluster.members[0].address();
+    let ports = Ports(free_ports(7));
     eventually("the cluster serves", WITHIN, || async {
-        quorate(&ports, "put a 1")
+        quorate(node, "put a 1")
     })
     .await;
     for words in [
@@ -155,10 +117,10 @@ async fn with_authentication_on_each_program_has_its_user() {
         "user grant-role web web",
         "auth enable",
     ] {
-        quorate(&ports, words).unwrap_or_else(|error| panic!("{words}: {error}"));
+        quorate(node, words).unwrap_or_else(|error| panic!("{words}: {error}"));
     }
 
-    let by_address = Browser::new(format!("http://{}", ports.client(0)));
+    let by_address = Browser::new(format!("http://{node}"));
     let (status, page) = by_address.page("/v1/kv/a").await.unwrap();
     assert!(
         status == 421 && page.contains("--host-whitelist"),
@@ -166,17 +128,17 @@ async fn with_authentication_on_each_program_has_its_user() {
     );
 
     // Without a user, a balancer serves only the nodes given by `--seed`, and logs a warning.
-    let mut anonymous = balancer("anonymous", &ports, 0, dir.path(), &[]);
+    let mut anonymous = balancer("anonymous", node, &ports, 0, cluster.dir(), &[]);
     uses(&mut anonymous, &ports.at(2), (1, 0)).await;
     logs(&anonymous, "specify --user, which needs no role").await;
 
     // A user without permissions is enough to discover the other members. Discovering web apps requires read
     // permission.
-    let password = dir.path().join("password");
+    let password = cluster.dir().join("password");
     std::fs::write(&password, "of-balancer\n").unwrap();
     let file = password.display().to_string();
     let user = ["--user", "balancer", "--password-file", &file];
-    let mut known = balancer("known", &ports, 3, dir.path(), &user);
+    let mut known = balancer("known", node, &ports, 3, cluster.dir(), &user);
     uses(&mut known, &ports.at(5), (3, 0)).await;
 
     let (listen, endpoint) = (ports.at(6), format!("http://{}", ports.at(3)));
@@ -192,7 +154,7 @@ async fn with_authentication_on_each_program_has_its_user() {
     ];
     let _web = start(
         "web",
-        dir.path(),
+        cluster.dir(),
         &[&words[..], &["--user", "web:of-web"]].concat(),
     );
     for words in [
@@ -200,16 +162,16 @@ async fn with_authentication_on_each_program_has_its_user() {
         "role grant-permission balancer read services/webapp/ --prefix",
         "user grant-role balancer balancer",
     ] {
-        quorate(&ports, words).unwrap_or_else(|error| panic!("{words}: {error}"));
+        quorate(node, words).unwrap_or_else(|error| panic!("{words}: {error}"));
     }
     uses(&mut known, &ports.at(5), (3, 1)).await;
     let browser = Browser::new(format!("http://{}", ports.at(4)));
     assert_eq!(browser.register("Ada").await, Outcome::Registered);
 
     // The node logs changes with their author and address, but no passwords.
-    let refused = quorate(&ports, "get a --user eve:guessed").unwrap_err();
+    let refused = quorate(node, "get a --user eve:guessed").unwrap_err();
     assert!(refused.contains("authentication failed"), "{refused}");
-    let log = nodes[0].log();
+    let log = cluster.nodes[0].log();
     for line in [
         r#"user "web" added by=anonymous from=127.0.0.1"#,
         "authentication enabled by=anonymous from=127.0.0.1",
@@ -218,7 +180,7 @@ async fn with_authentication_on_each_program_has_its_user() {
     ] {
         assert!(log.contains(line), "{line}\n{log}");
     }
-    for process in nodes.iter().chain([&anonymous, &known]) {
+    for process in cluster.nodes.iter().chain([&anonymous, &known]) {
         let log = process.log();
         assert!(!log.contains("guessed") && !log.contains("of-"), "{log}");
     }

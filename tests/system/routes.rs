@@ -8,13 +8,13 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
-use kv_client::{Client, Config};
+use kv_client::Client;
 use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use kv_serve::{Clients, Port, Security, Timing};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{Browser, Process, eventually, free_ports};
+use crate::harness::{Browser, Cluster, Launcher, Process, eventually, free_ports};
 
 pub(super) const WITHIN: Duration = Duration::from_secs(60);
 /// The limit of each path.
@@ -45,34 +45,30 @@ pub(super) struct Shop {
     public: Browser,
     pub(super) stats: Browser,
     pub(super) stats_address: String,
-    _node: Process,
+    _cluster: Cluster,
     pub(super) balancer: Process,
 }
 
 impl Shop {
     pub(super) fn start(dir: &Path) -> Shop {
-        let first = free_ports(5);
-        let [node, peer, kv, http, stats] =
-            [0, 1, 2, 3, 4].map(|place| format!("127.0.0.1:{}", first + place));
+        let mut cluster = Launcher::new(1).in_dir(dir).prepare();
+        cluster.start_all();
+        let node = cluster.addresses();
+        let first = free_ports(3);
+        let [kv, http, stats] = [0, 1, 2].map(|place| format!("127.0.0.1:{}", first + place));
         let start = |name: &str, command: String| {
             Process::start(name, dir, command.split(' ').map(str::to_owned).collect())
         };
-        let data = dir.join("data").display().to_string();
         let listen = format!("--listen-client {kv} --listen-http {http} --listen-stats {stats}");
         Shop {
-            _node: start(
-                "node",
-                format!(
-                    "node --name n1 --data-dir {data} --listen-client-urls http://{node} --listen-peer-urls http://{peer}"
-                ),
-            ),
             balancer: start(
                 "balancer",
                 format!(
                     "balancer --seed {node} --web-routes --max-in-flight-per-route {IN_FLIGHT_MAX} {listen}"
                 ),
             ),
-            client: Client::new(Config::new([node])).unwrap(),
+            client: cluster.client(),
+            _cluster: cluster,
             public: Browser::new(format!("http://{http}")),
             address: format!("http://{http}"),
             stats_address: format!("http://{stats}"),

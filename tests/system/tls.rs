@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_oracle as oracle;
 
-use crate::harness::{Process, eventually, free_ports};
+use crate::harness::{Cluster, Launcher, Process, eventually, free_ports};
 
 /// Timeout for a program to become ready. It is long because the build is not optimized and the machine is busy.
 const SERVES_WITHIN: Duration = Duration::from_secs(60);
@@ -44,31 +44,39 @@ async fn succeeds(dir: &Path, script: &str, processes: &mut [Process]) -> String
     .await
 }
 
-/// Starts member `at` of a cluster of `members`, with any program that accepts etcd's flags. Its port for clients is
-/// `first + 2 * at`, and the next one is for peers.
-fn member(dir: &Path, program: &str, first: u16, at: u16, members: u16, flags: &str) -> Process {
-    let url = |port| format!("https://127.0.0.1:{port}");
-    let (client, peer) = (url(first + 2 * at), url(first + 2 * at + 1));
-    let founders: Vec<String> = (0..members)
-        .map(|at| format!("m{at}={}", url(first + 2 * at + 1)))
-        .collect();
-    let command = format!(
-        "cd {} && exec {program} --name m{at} --data-dir {first}-{at} --listen-client-urls {client} \
-         --advertise-client-urls {client} --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} \
-         --initial-cluster {} {flags}",
-        dir.display(),
-        founders.join(",")
-    );
-    let name = format!("{first}-{at}");
-    Process::start_program(Path::new("/bin/sh"), &name, dir, vec!["-c".to_owned(), command])
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Server {
+    Node,
+    Etcd,
 }
 
-fn node() -> String {
-    format!("{} node", env!("CARGO_BIN_EXE_quorate"))
+/// Quorate, and etcd if it is installed.
+fn servers() -> Vec<Server> {
+    std::iter::once(Server::Node)
+        .chain(oracle::is_here().then_some(Server::Etcd))
+        .collect()
 }
 
-fn etcd() -> String {
-    oracle::dir().join("etcd").display().to_string()
+/// Starts a cluster with flags as a shell in `dir` reads them. Returns it with the client port of its first member.
+fn start(dir: &Path, server: Server, members: usize, flags: &str) -> (Cluster, u16) {
+    let launcher = Launcher::new(members).https();
+    let mut cluster = match server {
+        Server::Node => launcher.prepare(),
+        Server::Etcd => launcher.etcd().prepare(),
+    };
+    let script = format!(r#"cd "$0" && exec "$@" {flags}"#);
+    for node in &mut cluster.nodes {
+        node.program().prefix = ["/bin/sh", "-c", &script, dir.to_str().unwrap()]
+            .map(str::to_owned)
+            .into();
+    }
+    cluster.start_all();
+    let port = port_of(&cluster.members[0].client_url);
+    (cluster, port)
+}
+
+fn port_of(url: &str) -> u16 {
+    url.rsplit_once(':').unwrap().1.parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -95,13 +103,13 @@ async fn one_command_makes_all_certificates_and_clients_are_no_members() {
         .split("\n\n")
         .find(|part| part.starts_with("  quorate node "));
     let flags = command.unwrap().trim().trim_start_matches("quorate node");
-    let port = free_ports(2);
-    let mut nodes = [member(dir, &node(), port, 0, 1, flags)];
+    let (mut cluster, port) = start(dir, Server::Node, 1, flags);
+    let peer_port = port_of(&cluster.members[0].peer_url);
     let root = "--cacert certs/client-ca.pem --cert certs/user-root.pem --key certs/user-root-key.pem";
     succeeds(
         dir,
         &format!("quorate health https://localhost:{port}/readyz {root}"),
-        &mut nodes,
+        &mut cluster.nodes,
     )
     .await;
     sh(
@@ -110,7 +118,7 @@ async fn one_command_makes_all_certificates_and_clients_are_no_members() {
     )
     .unwrap();
     let hello = |cert: &str| {
-        let url = format!("https://localhost:{}/quorate/hello", port + 1);
+        let url = format!("https://localhost:{peer_port}/quorate/hello");
         sh(
             dir,
             &format!(
@@ -122,7 +130,7 @@ async fn one_command_makes_all_certificates_and_clients_are_no_members() {
     for client in ["client", "user-root", "server"] {
         hello(client).unwrap_err();
     }
-    let log = nodes[0].log();
+    let log = cluster.nodes[0].log();
     assert!(
         !log.contains("--trusted-ca-file") && !log.contains("--listen-peer-urls"),
         "{log}"
@@ -145,10 +153,9 @@ async fn members_can_have_another_certificate_as_clients() {
     let flags = "--cert-file server.pem --key-file server-key.pem --peer-trusted-ca-file ca.pem --peer-client-cert-auth \
         --peer-cert-file server.pem --peer-key-file server-key.pem \
         --peer-client-cert-file client.pem --peer-client-key-file client-key.pem";
-    let port = free_ports(4);
-    let mut members = [0, 1].map(|at| member(dir, &node(), port, at, 2, flags));
+    let (mut cluster, port) = start(dir, Server::Node, 2, flags);
     let put = format!("quorate put k v --endpoints https://127.0.0.1:{port} --cacert ca.pem");
-    succeeds(dir, &put, &mut members).await;
+    succeeds(dir, &put, &mut cluster.nodes).await;
 }
 
 /// `openssl req -x509` creates a self-signed CA certificate. All parts accept it, as with etcd.
@@ -164,16 +171,11 @@ async fn a_self_signed_certificate_will_do_for_everybody() {
     .unwrap();
     let flags = "--cert-file cert.pem --key-file key.pem --trusted-ca-file cert.pem --client-cert-auth \
         --peer-cert-file cert.pem --peer-key-file key.pem --peer-trusted-ca-file cert.pem --peer-client-cert-auth";
-    let mut programs = vec![node()];
-    if oracle::is_here() {
-        programs.push(etcd());
-    }
-    let port = free_ports(8);
-    for (first, program) in [port, port + 4].into_iter().zip(&programs) {
-        let mut members = [0, 1].map(|at| member(dir, program, first, at, 2, flags));
+    for server in servers() {
+        let (mut cluster, first) = start(dir, server, 2, flags);
         let client = "--cacert cert.pem --cert cert.pem --key key.pem";
         let put = format!("quorate put k v --endpoints https://localhost:{first} {client}");
-        succeeds(dir, &put, &mut members).await;
+        succeeds(dir, &put, &mut cluster.nodes).await;
         if oracle::is_here() {
             let get =
                 format!("etcdctl get k --print-value-only --endpoints https://localhost:{first} {client}");
@@ -184,11 +186,11 @@ async fn a_self_signed_certificate_will_do_for_everybody() {
             &format!("quorate get k --endpoints https://localhost:{first} --cacert cert.pem"),
         )
         .unwrap_err();
-        if program == &node() {
+        if server == Server::Node {
             assert!(
-                members[0].log().contains("have a CA in common"),
+                cluster.nodes[0].log().contains("have a CA in common"),
                 "{}",
-                members[0].log_tail()
+                cluster.nodes[0].log_tail()
             );
             behind_the_balancer(dir, first).await;
         }
@@ -238,21 +240,10 @@ async fn members_can_be_distinguished_from_clients_of_the_same_ca() {
         ("--peer-cert-allowed-cn node", &["user-node"]),
         ("--peer-cert-allowed-hostname a.example", &["server"]),
     ];
-    let mut programs = vec![node()];
-    if oracle::is_here() {
-        programs.push(etcd());
-    }
-    for program in &programs {
+    for server in servers() {
         for (restriction, expected) in restrictions {
-            let port = free_ports(2);
-            let mut members = [member(
-                dir,
-                program,
-                port,
-                0,
-                1,
-                &format!("{flags} {restriction}"),
-            )];
+            let (mut cluster, port) = start(dir, server, 1, &format!("{flags} {restriction}"));
+            let peer_port = port_of(&cluster.members[0].peer_url);
             // etcd's peer port negotiates HTTP/2, but does not support it.
             let ask = |port: u16, who: &str| {
                 format!(
@@ -260,13 +251,15 @@ async fn members_can_be_distinguished_from_clients_of_the_same_ca() {
                      https://localhost:{port}/version"
                 )
             };
-            succeeds(dir, &ask(port, "client"), &mut members).await;
+            succeeds(dir, &ask(port, "client"), &mut cluster.nodes).await;
             let all = ["client", "user-root", "user-node", "server"];
-            let let_in = all.into_iter().filter(|who| sh(dir, &ask(port + 1, who)).is_ok());
+            let let_in = all
+                .into_iter()
+                .filter(|who| sh(dir, &ask(peer_port, who)).is_ok());
             let let_in: Vec<&str> = let_in.filter(|who| *who != "client").collect();
-            assert_eq!(let_in, expected, "{program} {restriction}");
-            if program == &node() {
-                let log = members[0].log();
+            assert_eq!(let_in, expected, "{server:?} {restriction}");
+            if server == Server::Node {
+                let log = cluster.nodes[0].log();
                 assert_eq!(
                     log.contains("have a CA in common"),
                     restriction.is_empty(),

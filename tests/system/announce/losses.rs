@@ -58,7 +58,7 @@ async fn an_outage_of_the_store_ends_only_locks() {
     prints(&keeper, "keepalived").await;
     prints(&holder, "name/").await;
 
-    rig.nodes[0].kill();
+    rig.cluster.nodes[0].kill();
     let (during, port) = rig.announce("-- python -m server $port");
     assert_eq!(leaving.terminate(WITHIN).await.code(), Some(143));
     assert!(leaving.log().contains("cannot withdraw"));
@@ -70,7 +70,7 @@ async fn an_outage_of_the_store_ends_only_locks() {
 
     let renewals = || keeper.log().matches("keepalived").count();
     let renewed = renewals();
-    rig.nodes[0].start_again();
+    rig.cluster.nodes[0].start_again();
     eventually("a renewal", WITHIN, || async {
         (renewals() > renewed).then_some(()).ok_or_else(|| keeper.log())
     })

@@ -3,13 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kv_client::{Client, Config, prefix_end};
-use kv_process::child::NodeFlags;
+use kv_client::{Client, prefix_end};
 use kv_proto::etcdserverpb::RangeRequest;
 use kv_proto::mvccpb::KeyValue;
 use serde_json::Value;
 
-use crate::harness::{Browser, Process, eventually, free_ports, peers};
+use crate::harness::{Browser, Cluster, Launcher, Process, eventually, free_ports, peers};
 
 /// Timeout for everything. Nothing here is about speed, and the machine may be overloaded.
 pub(super) const WITHIN: Duration = Duration::from_secs(90);
@@ -17,13 +16,10 @@ pub(super) const WITHIN: Duration = Duration::from_secs(90);
 pub(super) const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/announce");
 
 pub(super) struct Rig {
-    pub(super) nodes: Vec<Process>,
-    pub(super) urls: Vec<String>,
+    pub(super) cluster: Cluster,
     pub(super) client: Client,
     /// The folder with `python` and `gunicorn`.
     pub(super) bin: PathBuf,
-    // The last field, because the processes must end before their data are deleted.
-    dir: tempfile::TempDir,
 }
 
 pub(super) fn url(port: u16) -> String {
@@ -32,41 +28,20 @@ pub(super) fn url(port: u16) -> String {
 
 impl Rig {
     /// Starts a store. `None` if the test is skipped.
-    pub(super) async fn start(nodes: u16) -> Option<Rig> {
+    pub(super) async fn start(nodes: usize) -> Option<Rig> {
         let bin = peers()?;
-        let (dir, first) = (tempfile::tempdir().unwrap(), free_ports(2 * nodes));
-        let urls: Vec<_> = (0..nodes).map(|at| url(first + at)).collect();
-        let members: Vec<_> = (0..nodes)
-            .map(|at| (format!("n{at}"), url(first + nodes + at)))
-            .collect();
-        let node = |((name, peer_url), client_url): (&(String, String), &String)| {
-            let flags = NodeFlags {
-                name,
-                data_dir: &dir.path().join(name),
-                client_url,
-                peer_url,
-                members: &members,
-                is_added: false,
-            };
-            Process::start(
-                name,
-                dir.path(),
-                [vec!["node".to_owned()], flags.arguments()].concat(),
-            )
-        };
+        let cluster = Launcher::new(nodes).start().await;
         let rig = Rig {
-            nodes: members.iter().zip(&urls).map(node).collect(),
-            client: Client::new(Config::new(&urls)).unwrap(),
-            urls,
+            client: cluster.client(),
+            cluster,
             bin,
-            dir,
         };
         rig.announced(0).await;
         Some(rig)
     }
 
     pub(super) fn dir(&self) -> &Path {
-        self.dir.path()
+        self.cluster.dir()
     }
 
     /// Runs a script in the folder of the test. It finds `quorate`, Python's programs, and the store.
@@ -80,7 +55,7 @@ impl Rig {
             quoted(quorate),
             quoted(&self.bin),
             quoted(Path::new(PROGRAMS)),
-            self.urls.join(","),
+            self.cluster.endpoints(),
         );
         Process::start_program(Path::new("bash"), name, self.dir(), vec!["-c".to_owned(), script])
     }

@@ -63,22 +63,6 @@ impl Visitors {
     }
 }
 
-async fn leader(rig: &Rig) -> usize {
-    eventually("a leader", WITHIN, || async {
-        for (at, url) in rig.urls.iter().enumerate() {
-            let status = rig.client.status(url).await.map_err(|error| error.to_string())?;
-            if status
-                .header
-                .is_some_and(|header| header.member_id == status.leader)
-            {
-                return Ok(at);
-            }
-        }
-        Err("no node is the leader".to_owned())
-    })
-    .await
-}
-
 /// Kills the server of an instance, with its workers.
 async fn crash(rig: &Rig, (announce, port): &mut (Process, u16)) {
     rig.output(&format!("kill -KILL -- -$(cat {port})")).await;
@@ -111,8 +95,8 @@ async fn a_site_and_a_chat_outlive_their_instances_and_the_leader() {
     writers.are_served().await;
     assert!(sites[0].0.terminate(WITHIN).await.success());
     sites[0].0.start_again();
-    let leader = leader(&rig).await;
-    rig.nodes[leader].kill();
+    let leader = rig.cluster.leader().await;
+    rig.cluster.nodes[leader].kill();
     all_answer(web, "/site", &ports).await;
     writers.are_served().await;
     drop(writers);

@@ -70,10 +70,11 @@ async fn a_destroyed_cluster_comes_back_at_a_chosen_time() {
     site.destroy();
     let restore = format!("snapshot restore {url} --to {time} --data-dir");
     world.fails(
-        &format!("{restore} {}", world.path("n0")),
+        &format!("{restore} {}", world.path("n1")),
         &["encrypted", "--identity"],
     );
-    for dir in site.data_dirs() {
+    for member in &site.cluster.members {
+        let dir = &member.data_dir;
         world.run(&format!("{restore} {} --identity {identity}", dir.display()));
     }
     site.start("").await;
@@ -149,7 +150,7 @@ async fn an_archive_that_hangs_stops_no_write_and_reports_its_gap() {
 
     site.destroy();
     assert!(world.run(&format!("archive list {url}")).contains("with gaps"));
-    let restore = format!("snapshot restore {url} --data-dir {}", world.path("n0"));
+    let restore = format!("snapshot restore {url} --data-dir {}", world.path("n1"));
     world.fails(
         &format!("{restore} --to {lost}"),
         &["compacted before", "the last point that can be reached"],
@@ -219,7 +220,7 @@ async fn after_a_change_of_keys_the_new_one_restores_the_newest_point() {
     site.start(&format!("--archive={url} --encrypt-to={old}")).await;
     site.has_archived(site.write("a", 1).await).await;
     site.kill();
-    site.nodes[0].program().arguments.pop();
+    site.cluster.nodes[0].program().arguments.pop();
     site.start(&format!("--encrypt-to={new}")).await;
     site.has_archived(site.write("b", 1).await).await;
     let kept = site.keys_at(0).await;
@@ -233,7 +234,7 @@ async fn after_a_change_of_keys_the_new_one_restores_the_newest_point() {
     site.destroy();
     world.run(&format!(
         "snapshot restore {url} --data-dir {} --identity {identity}",
-        world.path("n0")
+        world.path("n1")
     ));
     site.start("").await;
     assert_eq!(site.keys_at(0).await, kept);
@@ -264,7 +265,7 @@ async fn backups_can_be_at_urls_and_encrypted() {
         0
     );
     site.destroy();
-    world.run(&format!("snapshot restore {url} --data-dir {}", world.path("n0")));
+    world.run(&format!("snapshot restore {url} --data-dir {}", world.path("n1")));
     fs::create_dir(world.path("scheduled")).unwrap();
     site.start(&format!(
         "--backup-dir={} --backup-interval=1s --encrypt-to={public}",
@@ -285,7 +286,7 @@ async fn backups_can_be_at_urls_and_encrypted() {
     let restore = format!(
         "snapshot restore {} --data-dir {}",
         world.path("copy"),
-        world.path("n0")
+        world.path("n1")
     );
     world.fails(&format!("{restore} --identity {other}"), &["key"]);
     world.run(&format!("{restore} --identity {identity}"));
@@ -302,7 +303,7 @@ async fn an_archive_of_the_first_format_is_restored() {
         "/tests/system/copies/archive-1"
     );
     let mut site = world.site("n", 1);
-    world.run(&format!("snapshot restore {url} --data-dir {}", world.path("n0")));
+    world.run(&format!("snapshot restore {url} --data-dir {}", world.path("n1")));
     site.start("").await;
     assert_eq!(site.run("get --prefix app/"), "app/held\n3\napp/kept\n2\n");
     assert_eq!(

@@ -4,7 +4,7 @@ mod archive;
 mod standby;
 
 use std::{
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Output},
     time::Duration,
 };
@@ -20,7 +20,7 @@ use quorate_chaos::minio::Minio;
 use quorate_needs::Need;
 use tempfile::TempDir;
 
-use crate::harness::{Process, eventually, free_ports};
+use crate::harness::{Cluster, Launcher, eventually};
 
 const WITHIN: Duration = Duration::from_secs(90);
 
@@ -114,37 +114,20 @@ impl World {
     }
 
     /// A cluster that is not started yet.
-    fn site(&self, name: &str, size: u16) -> Site<'_> {
-        let first = free_ports(2 * size);
-        let url = |port| format!("http://127.0.0.1:{port}");
-        let members: Vec<String> = (0..size)
-            .map(|n| format!("{name}{n}={}", url(first + 2 * n + 1)))
-            .collect();
-        let node = |n| {
-            let name = format!("{name}{n}");
-            let flags = [
-                "node".to_owned(),
-                format!("--name={name}"),
-                format!("--data-dir={}", self.path(&name)),
-                format!("--listen-client-urls={}", url(first + 2 * n)),
-                format!("--listen-peer-urls={}", url(first + 2 * n + 1)),
-                format!("--initial-advertise-peer-urls={}", url(first + 2 * n + 1)),
-                format!("--initial-cluster={}", members.join(",")),
-                // Commands that meet an election fail, and a busy machine must not cause one.
-                "--election-timeout=3000".to_owned(),
-            ];
-            let mut node = Process::prepared(&name, self.dir.path(), flags.into());
-            node.program().environment = self.variables();
-            node
-        };
-        let urls: Vec<String> = (0..size).map(|n| url(first + 2 * n)).collect();
-        let mut config = Config::new(&urls);
+    fn site(&self, name: &str, size: usize) -> Site<'_> {
+        let cluster = Launcher::new(size)
+            .named(name)
+            .in_dir(self.dir.path())
+            .environment(self.variables())
+            // Commands that meet an election fail, and a busy machine must not cause one.
+            .flags(["--election-timeout=3000"])
+            .prepare();
+        let mut config = Config::new(cluster.urls());
         config.request_timeout = WITHIN / 3;
         Site {
             world: self,
-            nodes: (0..size).map(node).collect(),
+            cluster,
             client: Client::new(config).unwrap(),
-            urls,
         }
     }
 }
@@ -152,63 +135,38 @@ impl World {
 /// A cluster.
 struct Site<'a> {
     world: &'a World,
-    nodes: Vec<Process>,
-    urls: Vec<String>,
+    cluster: Cluster,
     client: Client,
 }
 
 impl Site<'_> {
     fn endpoints(&self) -> String {
-        self.urls.join(",")
+        self.cluster.endpoints()
     }
 
     /// Starts all nodes, with these flags in addition to the earlier ones, and waits for a leader.
     async fn start(&mut self, flags: &str) {
-        for node in &mut self.nodes {
-            node.program()
-                .arguments
-                .extend(flags.split_whitespace().map(str::to_owned));
+        for node in &mut self.cluster.nodes {
+            node.add_flags(flags.split_whitespace());
             node.start_again();
         }
-        self.leader().await;
+        self.cluster.agreed_leader().await;
     }
 
     fn kill(&mut self) {
-        self.nodes.iter_mut().for_each(Process::kill);
-    }
-
-    fn data_dirs(&self) -> Vec<PathBuf> {
-        self.nodes
-            .iter()
-            .map(|node| self.world.path(&node.name).into())
-            .collect()
+        self.cluster.kill_all();
     }
 
     fn destroy(&mut self) {
         self.kill();
-        self.data_dirs()
-            .iter()
-            .for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
-    }
-
-    async fn leader(&self) -> usize {
-        eventually("a leader", WITHIN, || async {
-            for (at, url) in self.urls.iter().enumerate() {
-                let status = self.client.status(url).await.map_err(|error| error.to_string())?;
-                if status.header.unwrap().member_id == status.leader {
-                    return Ok(at);
-                }
-            }
-            Err("there is none".to_owned())
-        })
-        .await
+        (0..self.cluster.nodes.len()).for_each(|at| self.cluster.wipe(at));
     }
 
     async fn kill_leader(&mut self) {
-        let leader = self.leader().await;
-        self.nodes[leader].kill();
-        self.nodes[leader].start_again();
-        self.leader().await;
+        let leader = self.cluster.agreed_leader().await;
+        self.cluster.nodes[leader].kill();
+        self.cluster.nodes[leader].start_again();
+        self.cluster.agreed_leader().await;
     }
 
     fn line(&self, line: &str) -> String {

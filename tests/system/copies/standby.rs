@@ -144,7 +144,7 @@ async fn a_fenced_primary_takes_nothing_from_a_successor_that_is_still_behind() 
     hand_over(&east, &west, "third").await;
     has_the_same(&east, &west, west.write("d", 1).await).await;
     assert_eq!(west.run("role list"), east.run("role list"));
-    for log in [east.nodes[0].log(), west.nodes[0].log()] {
+    for log in [east.cluster.nodes[0].log(), west.cluster.nodes[0].log()] {
         assert!(
             !log.contains("another history") && !log.contains("is behind"),
             "{log}"
@@ -164,7 +164,7 @@ async fn a_fenced_primary_keeps_its_last_role_after_a_failed_promotion() {
     has_the_same(&west, &east, east.write("a", 1).await).await;
     // The standby has fenced the primary, and then reaches it no more.
     west.kill();
-    west.nodes[0].program().arguments.pop();
+    west.cluster.nodes[0].program().arguments.pop();
     west.start(&format!("--standby-of={}", world.site("down", 1).endpoints()))
         .await;
     east.run("role add last");
@@ -385,7 +385,7 @@ async fn only_the_primary_renews_leases_and_keeps_watches_that_require_a_leader(
         format!("lease timetolive {lease:x}"),
     );
     world.fails(&west.line(&renew), &["is a standby"]);
-    let mut watches = WatchClient::connect(east.urls[0].clone()).await.unwrap();
+    let mut watches = WatchClient::connect(east.endpoints()).await.unwrap();
     let request = || {
         let mut request = tonic::Request::new(stream::pending::<WatchRequest>());
         request

@@ -55,7 +55,7 @@ fn difference(dir: &Path, expected: &str, found: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&diff.stdout).into_owned())
 }
 
-async fn same_as_etcd(script: &'static str, members: u16) {
+async fn same_as_etcd(script: &'static str, members: usize) {
     if !oracle::is_here() {
         return;
     }
@@ -157,12 +157,12 @@ async fn only_a_complete_data_directory_of_etcd_is_restored() {
         return;
     }
     for is_killed in [false, true] {
-        let dir = Target::stopped_etcd(is_killed).await;
+        let etcd = Target::stopped_etcd(is_killed).await;
         let restored = Command::new(env!("CARGO_BIN_EXE_quorate"))
             .args(["snapshot", "restore"])
-            .arg(dir.path().join("m0"))
+            .arg(&etcd.members[0].data_dir)
             .arg("--data-dir")
-            .arg(dir.path().join("new"))
+            .arg(etcd.dir().join("new"))
             .output()
             .unwrap();
         let said = String::from_utf8_lossy(&restored.stderr);

@@ -1,6 +1,6 @@
 //! Large reads wait until there is memory for their responses.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join_all, select_all};
@@ -13,12 +13,12 @@ use kv_proto::etcdserverpb::{
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{RANGE, is_served, put};
-use crate::harness::{Attacker, Process, eventually, framed, free_ports};
+use crate::harness::{Attacker, Cluster, Launcher, eventually, framed};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const WAITING: &str = "quorate_requests_waiting_for_memory";
 /// Two responses with one value fill the lane for those, and two with all values that for lists.
-const MEMORY: &str = "QUORATE_READ_MEMORY_BYTES=2000000";
+const MEMORY: usize = 2_000_000;
 const VALUE_BYTES: usize = 800_000;
 const VALUES: usize = 3;
 const LIST_BYTES: usize = VALUES * VALUE_BYTES;
@@ -28,37 +28,24 @@ const PATIENCE: Duration = Duration::from_secs(60);
 struct Node {
     address: String,
     client: Client,
-    _process: Process,
-    _dir: tempfile::TempDir,
+    _cluster: Cluster,
 }
 
 impl Node {
-    async fn start(memory: &str) -> Node {
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
-        let address = format!("127.0.0.1:{port}");
-        let args = vec![
-            memory.to_owned(),
-            env!("CARGO_BIN_EXE_quorate").to_owned(),
-            "node".to_owned(),
-            format!("--data-dir={}", dir.path().join("data").display()),
-            format!("--listen-client-urls=http://{address}"),
-            format!("--listen-peer-urls=http://127.0.0.1:{}", port + 1),
-            "--request-timeout=60000".to_owned(),
-        ];
-        let process = Process::start_program(Path::new("env"), "node", dir.path(), args);
-        let mut config = Config::new([format!("http://{address}")]);
+    async fn start(memory: usize) -> Node {
+        let cluster = Launcher::new(1)
+            .environment([("QUORATE_READ_MEMORY_BYTES".to_owned(), memory.to_string())])
+            .flags(["--request-timeout=60000"])
+            .start()
+            .await;
+        let mut config = Config::new(cluster.urls());
         config.request_timeout = PATIENCE;
         let client = Client::new(config).unwrap();
-        eventually("a node", PATIENCE, || async {
-            let written = client.put(put("first", 1)).await;
-            written.map_err(|error| error.to_string())
-        })
-        .await;
+        client.put(put("first", 1)).await.unwrap();
         let node = Node {
-            address,
+            address: cluster.addresses(),
             client,
-            _process: process,
-            _dir: dir,
+            _cluster: cluster,
         };
         node.fill().await;
         node
@@ -187,7 +174,7 @@ fn txn(ops: Vec<Op>) -> TxnRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_that_exceed_the_memory_together_all_succeed_at_the_first_attempt() {
-    let node = Node::start("QUORATE_READ_MEMORY_BYTES=16000000").await;
+    let node = Node::start(16_000_000).await;
     let read = Read::grpc(RANGE, &list());
     join_all((0..30).map(|_| read.succeeds(&node))).await;
     let handled = node.metric(r#"grpc_code="OK",grpc_method="Range","#).await;

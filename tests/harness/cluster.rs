@@ -1,0 +1,202 @@
+//! A cluster of real processes: its faults, and what tests wait for. [`Launcher`](super::Launcher) makes one.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use kv_client::{Client, Config, prefix_end};
+use kv_proto::etcdserverpb::RangeRequest;
+
+use super::{Process, eventually};
+
+/// Timeout for the nodes to elect a leader, or to catch up. The build is not optimized, and the machine is busy.
+const AGREE_WITHIN: Duration = Duration::from_secs(90);
+
+/// The hash of a node's data at a revision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct StateHash {
+    /// The revision.
+    pub(crate) revision: i64,
+    /// etcd's hash of all keys at that revision.
+    pub(crate) hash: u32,
+}
+
+/// What stays the same for a node over all its starts.
+pub(crate) struct Member {
+    pub(crate) name: String,
+    pub(crate) client_url: String,
+    pub(crate) peer_url: String,
+    pub(crate) data_dir: PathBuf,
+}
+
+impl Member {
+    /// The client URL as `HOST:PORT`.
+    pub(crate) fn address(&self) -> &str {
+        self.client_url.split_once("://").unwrap().1
+    }
+}
+
+/// Nodes that may or may not be running. Dropping it ends them.
+pub(crate) struct Cluster {
+    pub(crate) nodes: Vec<Process>,
+    /// In the same order as `nodes`.
+    pub(crate) members: Vec<Member>,
+    /// The path at which a node reports that it is ready.
+    pub(super) probe: &'static str,
+    pub(super) dir: PathBuf,
+    // The last field, because fields are dropped in order, and the processes must end before their data are deleted.
+    pub(super) _temporary: Option<tempfile::TempDir>,
+}
+
+impl Cluster {
+    /// The directory with the data and the output of all nodes.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The client URLs of all nodes, in the order of their ports.
+    pub(crate) fn urls(&self) -> Vec<String> {
+        self.members
+            .iter()
+            .map(|member| member.client_url.clone())
+            .collect()
+    }
+
+    /// The same as a value for `--endpoints` or `--standby-of`.
+    pub(crate) fn endpoints(&self) -> String {
+        self.urls().join(",")
+    }
+
+    /// The same without schemes, as a value for `--seed`.
+    pub(crate) fn addresses(&self) -> String {
+        self.members
+            .iter()
+            .map(Member::address)
+            .collect::<Vec<_>>()
+            .join(",")
+    }
+
+    /// A new client of all nodes.
+    pub(crate) fn client(&self) -> Client {
+        self.client_of(0..self.members.len())
+    }
+
+    /// A new client of some nodes.
+    pub(crate) fn client_of(&self, nodes: impl IntoIterator<Item = usize>) -> Client {
+        let urls = nodes.into_iter().map(|at| &self.members[at].client_url);
+        Client::new(Config::new(urls)).unwrap()
+    }
+
+    /// The nodes that the test has started, and not stopped since.
+    pub(crate) fn running(&self) -> Vec<usize> {
+        (0..self.nodes.len())
+            .filter(|at| self.nodes[*at].is_started())
+            .collect()
+    }
+
+    /// Starts all nodes, without waiting for them.
+    pub(crate) fn start_all(&mut self) {
+        self.nodes.iter_mut().for_each(Process::start_again);
+    }
+
+    pub(crate) fn kill_all(&mut self) {
+        self.nodes.iter_mut().for_each(Process::kill);
+    }
+
+    /// Deletes the data of a node that is not running.
+    pub(crate) fn wipe(&self, at: usize) {
+        assert!(!self.nodes[at].is_started());
+        std::fs::remove_dir_all(&self.members[at].data_dir).unwrap();
+    }
+
+    /// Panics if a node has ended although the test did not stop it.
+    pub(crate) fn check(&mut self) {
+        for node in &mut self.nodes {
+            node.check();
+        }
+    }
+
+    /// Waits until all running nodes are ready. Panics if one has ended unexpectedly.
+    pub(crate) async fn ready(&mut self) {
+        for at in self.running() {
+            let probe = format!("{}{}", self.members[at].client_url, self.probe);
+            self.nodes[at].until_ok(&probe).await;
+        }
+    }
+
+    /// Waits until a node reports itself as leader, and returns its index. Others may still be starting.
+    pub(crate) async fn leader(&self) -> usize {
+        let client = self.client();
+        eventually("a leader", AGREE_WITHIN, || async {
+            for at in self.running() {
+                let ids = self.own_id_and_leader(&client, at).await;
+                if ids.is_ok_and(|(own, leader)| own == leader) {
+                    return Ok(at);
+                }
+            }
+            Err("no node is the leader".to_owned())
+        })
+        .await
+    }
+
+    /// Waits until all running nodes name the same one of them as leader, and returns its index.
+    pub(crate) async fn agreed_leader(&self) -> usize {
+        let client = self.client();
+        let running = self.running();
+        eventually("a leader that all nodes agree on", AGREE_WITHIN, || async {
+            let mut ids = Vec::new();
+            for at in &running {
+                ids.push(self.own_id_and_leader(&client, *at).await?);
+            }
+            let leader = ids
+                .iter()
+                .position(|(own, _)| ids.iter().all(|(_, leader)| leader == own));
+            let leader = leader.ok_or(format!("nodes and their leaders: {ids:x?}"))?;
+            Ok(running[leader])
+        })
+        .await
+    }
+
+    async fn own_id_and_leader(&self, client: &Client, at: usize) -> Result<(u64, u64), String> {
+        let status = client.status(&self.members[at].client_url).await;
+        let status = status.map_err(|error| error.to_string())?;
+        Ok((status.header.ok_or("no header")?.member_id, status.leader))
+    }
+
+    /// The hashes of all running nodes, once they have reached the same revision.
+    pub(crate) async fn hashes(&self) -> Vec<StateHash> {
+        let client = self.client();
+        eventually("all nodes at one revision", AGREE_WITHIN, || async {
+            let mut hashes = Vec::new();
+            for at in self.running() {
+                let member = &self.members[at];
+                let answer = client.hash_kv(&member.client_url, 0).await;
+                let answer = answer.map_err(|error| format!("{}: {error}", member.name))?;
+                hashes.push(StateHash {
+                    revision: answer.hash_revision,
+                    hash: answer.hash,
+                });
+            }
+            if hashes.iter().any(|hash| hash.revision != hashes[0].revision) {
+                return Err(format!("{hashes:?}"));
+            }
+            Ok(hashes)
+        })
+        .await
+    }
+
+    /// The keys with a prefix in the local store of a node.
+    pub(crate) async fn keys_on(&self, at: usize, prefix: &str) -> Vec<String> {
+        let request = RangeRequest {
+            key: prefix.to_owned().into(),
+            range_end: prefix_end(prefix.as_bytes()),
+            serializable: true,
+            keys_only: true,
+            ..Default::default()
+        };
+        let found = self.client_of([at]).range(request).await.unwrap().kvs;
+        found
+            .iter()
+            .map(|kv| String::from_utf8_lossy(&kv.key).into_owned())
+            .collect()
+    }
+}

@@ -1,0 +1,184 @@
+//! Decides the names, ports, directories and flags of a [`Cluster`].
+
+use std::path::{Path, PathBuf};
+
+use kv_process::child::NodeFlags;
+
+use super::cluster::{Cluster, Member};
+use super::{Process, free_ports};
+
+/// Describes a cluster of processes. By default, the nodes `n1`, `n2`, … found it from a static list, on free ports and in
+/// a temporary directory.
+///
+/// ```ignore
+/// let mut cluster = Launcher::new(3).flags(["--snapshot-count=200"]).start().await;
+/// let leader = cluster.leader().await;
+/// cluster.nodes[leader].kill();
+/// ```
+#[must_use]
+pub(crate) struct Launcher {
+    size: usize,
+    prefix: String,
+    dir: Option<PathBuf>,
+    scheme: &'static str,
+    peer_urls: Option<Vec<String>>,
+    bootstrap_expect: Option<usize>,
+    is_etcd: bool,
+    flags: Vec<String>,
+    environment: Vec<(String, String)>,
+}
+
+impl Launcher {
+    pub(crate) fn new(size: usize) -> Launcher {
+        Launcher {
+            size,
+            prefix: "n".to_owned(),
+            dir: None,
+            scheme: "http",
+            peer_urls: None,
+            bootstrap_expect: None,
+            is_etcd: false,
+            flags: Vec::new(),
+            environment: Vec::new(),
+        }
+    }
+
+    /// Names the nodes `PREFIX1`, `PREFIX2`, …, so that several clusters can share a directory.
+    pub(crate) fn named(mut self, prefix: &str) -> Launcher {
+        self.prefix = prefix.to_owned();
+        self
+    }
+
+    /// Keeps the data of each node in `DIR/NAME`, which may exist, and its output in `DIR/NAME.log`.
+    pub(crate) fn in_dir(mut self, dir: &Path) -> Launcher {
+        self.dir = Some(dir.to_owned());
+        self
+    }
+
+    /// Uses these peer URLs, one for each node, because existing data contain them.
+    pub(crate) fn peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Launcher {
+        self.peer_urls = Some(urls.into_iter().map(Into::into).collect());
+        self
+    }
+
+    /// Uses `https://` in all URLs. The test supplies the certificates, and its own clients.
+    pub(crate) fn https(mut self) -> Launcher {
+        self.scheme = "https";
+        self
+    }
+
+    /// Lets the nodes find each other with `--join`. The first `founders` that start found the cluster.
+    pub(crate) fn joining(mut self, founders: usize) -> Launcher {
+        self.bootstrap_expect = Some(founders);
+        self
+    }
+
+    /// Runs etcd instead of `quorate node`.
+    pub(crate) fn etcd(mut self) -> Launcher {
+        self.is_etcd = true;
+        self
+    }
+
+    /// Adds flags for all nodes. [`Process::add_flags`] does so for one.
+    pub(crate) fn flags(mut self, flags: impl IntoIterator<Item = impl Into<String>>) -> Launcher {
+        self.flags.extend(flags.into_iter().map(Into::into));
+        self
+    }
+
+    /// Adds environment variables for all nodes.
+    pub(crate) fn environment(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Launcher {
+        self.environment.extend(variables);
+        self
+    }
+
+    /// Starts all nodes, and waits until they are ready.
+    pub(crate) async fn start(self) -> Cluster {
+        let mut cluster = self.prepare();
+        cluster.start_all();
+        cluster.ready().await;
+        cluster
+    }
+
+    /// The cluster, with no node running yet.
+    pub(crate) fn prepare(self) -> Cluster {
+        let mut temporary = None;
+        let dir = match &self.dir {
+            Some(dir) => dir.clone(),
+            None => temporary.insert(tempfile::tempdir().unwrap()).path().to_owned(),
+        };
+        let members = self.members(&dir);
+        let node = |member| self.node(member, &members, &dir);
+        Cluster {
+            nodes: members.iter().map(node).collect(),
+            members,
+            probe: if self.is_etcd { "/health" } else { "/readyz" },
+            dir,
+            _temporary: temporary,
+        }
+    }
+
+    fn members(&self, dir: &Path) -> Vec<Member> {
+        let first = usize::from(free_ports(u16::try_from(2 * self.size).unwrap()));
+        let url = |offset: usize| format!("{}://127.0.0.1:{}", self.scheme, first + offset);
+        let member = |at: usize| {
+            let name = format!("{}{}", self.prefix, at + 1);
+            Member {
+                data_dir: dir.join(&name),
+                name,
+                client_url: url(2 * at),
+                peer_url: match &self.peer_urls {
+                    Some(urls) => urls[at].clone(),
+                    None => url(2 * at + 1),
+                },
+            }
+        };
+        (0..self.size).map(member).collect()
+    }
+
+    fn node(&self, member: &Member, all: &[Member], dir: &Path) -> Process {
+        let mut node = Process::prepared(&member.name, dir, Vec::new());
+        if self.is_etcd {
+            node.program().binary = quorate_oracle::dir().join("etcd");
+        } else {
+            node.add_flags(["node"]);
+        }
+        node.add_flags(match self.bootstrap_expect {
+            Some(founders) => flags_to_join(member, all, founders),
+            None => flags_of_static_list(member, all),
+        });
+        node.add_flags(&self.flags);
+        node.program().environment = self.environment.clone();
+        node
+    }
+}
+
+fn flags_of_static_list(member: &Member, all: &[Member]) -> Vec<String> {
+    let listed = |member: &Member| (member.name.clone(), member.peer_url.clone());
+    let flags = NodeFlags {
+        name: &member.name,
+        data_dir: &member.data_dir,
+        client_url: &member.client_url,
+        peer_url: &member.peer_url,
+        members: &all.iter().map(listed).collect::<Vec<_>>(),
+        is_added: false,
+    };
+    flags.arguments()
+}
+
+fn flags_to_join(member: &Member, all: &[Member], founders: usize) -> Vec<String> {
+    let peers = all.iter().map(|peer| peer.peer_url.trim_start_matches("http://"));
+    vec![
+        format!("--name={}", member.name),
+        format!("--data-dir={}", member.data_dir.display()),
+        format!("--listen-client-urls={}", member.client_url),
+        format!("--listen-peer-urls={}", member.peer_url),
+        format!("--join={}", peers.collect::<Vec<_>>().join(",")),
+        format!("--bootstrap-expect={founders}"),
+    ]
+}
+
+/// Starts a node with its files in `dir`, for tests that need no cluster, and waits until it is ready.
+pub(crate) async fn single_node(dir: &Path) -> (Process, kv_client::Client) {
+    let mut cluster = Launcher::new(1).in_dir(dir).start().await;
+    (cluster.nodes.remove(0), cluster.client())
+}
