@@ -1,12 +1,11 @@
 //! Compares the log with a simple model after random requests, both at once and after reopening.
 
-mod support;
-
 use kv_wal::sim::{Crash, SimDisk};
 use kv_wal::{Entry, Position, Wal};
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
-use support::{Change, Model, entry, reply, small};
+
+use crate::support::{Change, Model, entry, reply, small};
 
 #[derive(Debug, Clone)]
 enum Step {

@@ -1,12 +1,11 @@
 //! A store of format 3 stays one until it is upgraded, and has the same contents either way.
 
-mod common;
-
 use std::{fs, path::Path};
 
-use common::{all, apply_log, sweep, transfer, transfer_in};
 use kv_core::{Command, Put};
 use kv_store::{Drive, Options, SnapshotEncoding, Store};
+
+use crate::common::{all, apply_log, sweep, transfer, transfer_in};
 
 const ENTRIES: u64 = 1_000;
 
@@ -14,7 +13,7 @@ const ENTRIES: u64 = 1_000;
 fn options() -> Options {
     Options {
         drive: Drive::Caller,
-        ..common::options()
+        ..crate::common::options()
     }
 }
 

@@ -2,8 +2,6 @@
 //!
 //! `QUORATE_SOAK_SECONDS` sets the duration, and `QUORATE_SEED` the random choices.
 
-mod common;
-
 use std::{
     fs,
     os::unix::fs::MetadataExt,
@@ -13,9 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use common::{Numbers, options, sweep};
 use kv_core::{Command, Compact, DeleteRange, Put};
 use kv_store::Store;
+
+use crate::common::{Numbers, options, sweep};
 
 const SECONDS: u64 = 12;
 const KEYS: u64 = 300;

@@ -1,12 +1,11 @@
 //! Purged segments become new ones. Their old records stay in the files, and must not matter.
 
-mod support;
-
 use std::sync::atomic::Ordering;
 
 use kv_wal::sim::{Crash, Fault, SimDisk};
 use kv_wal::{Disk, Driven, OpenError, Options, Position, Wal};
-use support::{Model, Run, driven, entry, has_leftovers, records_end, segments};
+
+use crate::support::{Model, Run, driven, entry, has_leftovers, records_end, segments};
 
 const SEGMENT_BYTES: u64 = 20 << 10;
 

@@ -1,8 +1,6 @@
 //! Kills a process that applies and syncs. The store must then open with a complete earlier state that is not
 //! older than the durable one.
 
-mod common;
-
 use std::{
     io::{BufRead, BufReader, Write},
     path::Path,
@@ -10,8 +8,9 @@ use std::{
     thread,
 };
 
-use common::{Numbers, all, apply_log, metadata, options};
 use kv_store::{Store, SweepStep};
+
+use crate::common::{Numbers, all, apply_log, metadata, options};
 
 const CHILD_DIR: &str = "KV_STORE_CRASH_TEST_DIR";
 const ROUNDS: u64 = 12;
@@ -60,7 +59,7 @@ fn child() {
 /// Runs a child until it has printed `lines` durable indexes, and kills it. Returns the last index printed.
 fn run_and_kill(dir: &Path, lines: u64) -> u64 {
     let mut child = Command::new(std::env::current_exe().expect("this test"))
-        .args(["--ignored", "--exact", "child", "--nocapture"])
+        .args(["--ignored", "--exact", "crash::child", "--nocapture"])
         .env(CHILD_DIR, dir)
         .stdout(Stdio::piped())
         .spawn()

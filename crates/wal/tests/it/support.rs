@@ -1,5 +1,4 @@
 //! A simple model of the log in a `BTreeMap`, and random requests that are sent to both.
-#![allow(dead_code, unreachable_pub, missing_docs)]
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +11,7 @@ use kv_wal::sim::SimDisk;
 use kv_wal::{Disk, Driven, Entry, Options, Position, Wal};
 
 /// Small segments, so that a short run uses many of them.
-pub fn small(segment_bytes: u64) -> Options {
+pub(crate) fn small(segment_bytes: u64) -> Options {
     Options {
         log_id: 0xfeed,
         segment_bytes,
@@ -25,7 +24,7 @@ pub fn small(segment_bytes: u64) -> Options {
 }
 
 /// As `small`, driven by the test.
-pub fn driven(segment_bytes: u64) -> Options {
+pub(crate) fn driven(segment_bytes: u64) -> Options {
     Options {
         drive: kv_wal::Drive::Caller,
         ..small(segment_bytes)
@@ -33,7 +32,7 @@ pub fn driven(segment_bytes: u64) -> Options {
 }
 
 /// A callback, and the receiver of its result.
-pub fn reply() -> (
+pub(crate) fn reply() -> (
     impl FnOnce(io::Result<()>) + Send + 'static,
     Receiver<io::Result<()>>,
 ) {
@@ -44,7 +43,7 @@ pub fn reply() -> (
     )
 }
 
-pub fn entry(term: u64, index: u64, payload: &[u8]) -> Entry {
+pub(crate) fn entry(term: u64, index: u64, payload: &[u8]) -> Entry {
     Entry {
         position: Position::new(term, index),
         payload: Bytes::copy_from_slice(payload),
@@ -52,7 +51,7 @@ pub fn entry(term: u64, index: u64, payload: &[u8]) -> Entry {
 }
 
 /// Everything that can be read from a log.
-pub fn read_all(wal: &Wal) -> io::Result<Vec<Entry>> {
+pub(crate) fn read_all(wal: &Wal) -> io::Result<Vec<Entry>> {
     let mut entries: Vec<Entry> = Vec::new();
     loop {
         let next = entries.last().map_or(0, |last| last.position.index + 1);
@@ -65,7 +64,7 @@ pub fn read_all(wal: &Wal) -> io::Result<Vec<Entry>> {
 }
 
 /// The names of the segments on a disk, oldest first.
-pub fn segments(disk: &SimDisk) -> Vec<String> {
+pub(crate) fn segments(disk: &SimDisk) -> Vec<String> {
     let mut names = disk.list().expect("a directory");
     names.retain(|name| name.ends_with(".wal"));
     names.sort();
@@ -73,7 +72,7 @@ pub fn segments(disk: &SimDisk) -> Vec<String> {
 }
 
 /// Where the records of an undamaged segment end.
-pub fn records_end(segment: &[u8]) -> usize {
+pub(crate) fn records_end(segment: &[u8]) -> usize {
     let mut end = 4096;
     while segment.get(end + 9..end + 12) == Some(b"qWr") {
         let length = segment[end + 4..end + 8].try_into().expect("4 bytes");
@@ -83,15 +82,15 @@ pub fn records_end(segment: &[u8]) -> usize {
 }
 
 /// Whether something follows the records of the newest segment. Without a crash, it is left from an earlier use.
-pub fn has_leftovers(disk: &SimDisk) -> bool {
+pub(crate) fn has_leftovers(disk: &SimDisk) -> bool {
     let newest = segments(disk).pop().and_then(|name| disk.contents(&name));
     newest.is_some_and(|bytes| bytes[records_end(&bytes)..].iter().any(|byte| *byte != 0))
 }
 
-pub struct Random(pub u64);
+pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
-    pub fn below(&mut self, limit: u64) -> u64 {
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
         // xorshift64*, seeded away from zero.
         let mut x = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15) | 1;
         x ^= x >> 12;
@@ -104,7 +103,7 @@ impl Random {
 
 /// A change of the log. A crash can happen between any two of them.
 #[derive(Debug, Clone)]
-pub enum Change {
+pub(crate) enum Change {
     Entry(Entry),
     Vote(Bytes),
     Truncate(Option<u64>),
@@ -113,14 +112,14 @@ pub enum Change {
 
 /// The expected contents of the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Model {
-    pub entries: BTreeMap<u64, Entry>,
-    pub purged: Option<Position>,
-    pub vote: Option<Bytes>,
+pub(crate) struct Model {
+    pub(crate) entries: BTreeMap<u64, Entry>,
+    pub(crate) purged: Option<Position>,
+    pub(crate) vote: Option<Bytes>,
 }
 
 impl Model {
-    pub fn of(wal: &Wal) -> io::Result<Model> {
+    pub(crate) fn of(wal: &Wal) -> io::Result<Model> {
         let entries = read_all(wal)?
             .into_iter()
             .map(|entry| (entry.position.index, entry))
@@ -137,7 +136,7 @@ impl Model {
         Ok(model)
     }
 
-    pub fn last(&self) -> Option<Position> {
+    pub(crate) fn last(&self) -> Option<Position> {
         self.entries
             .values()
             .next_back()
@@ -145,7 +144,7 @@ impl Model {
             .or(self.purged)
     }
 
-    pub fn apply(&mut self, change: &Change) {
+    pub(crate) fn apply(&mut self, change: &Change) {
         match change {
             Change::Entry(entry) => {
                 self.entries.insert(entry.position.index, entry.clone());
@@ -165,21 +164,21 @@ impl Model {
 }
 
 /// A log and its model, which receive the same requests.
-pub struct Run {
-    pub wal: Wal,
-    pub random: Random,
+pub(crate) struct Run {
+    pub(crate) wal: Wal,
+    pub(crate) random: Random,
     /// The model after each change, beginning with its initial state.
-    pub history: Vec<Model>,
+    pub(crate) history: Vec<Model>,
     /// How many changes are acknowledged.
-    pub acked: Arc<AtomicUsize>,
+    pub(crate) acked: Arc<AtomicUsize>,
     /// For each committed mark: how many changes were requested before it.
-    pub marks: Vec<usize>,
+    pub(crate) marks: Vec<usize>,
     seed: u64,
     term: u64,
 }
 
 impl Run {
-    pub fn new(wal: Wal, start: Model, seed: u64) -> Run {
+    pub(crate) fn new(wal: Wal, start: Model, seed: u64) -> Run {
         let term = start.last().map_or(1, |last| last.term);
         let acked = Arc::new(AtomicUsize::new(0));
         Run {
@@ -193,7 +192,7 @@ impl Run {
         }
     }
 
-    pub fn model(&self) -> &Model {
+    pub(crate) fn model(&self) -> &Model {
         &self.history[self.history.len() - 1]
     }
 
@@ -217,7 +216,7 @@ impl Run {
     }
 
     /// One random request.
-    pub fn request(&mut self) {
+    pub(crate) fn request(&mut self) {
         match self.random.below(12) {
             0..=5 => self.append(),
             6..=7 => {
@@ -283,7 +282,7 @@ impl Run {
 
     /// Appends and purges until the newest segment is a recycled one with some records, and with old ones after
     /// them. Everything is acknowledged then.
-    pub fn recycle(&mut self, disk: &SimDisk) {
+    pub(crate) fn recycle(&mut self, disk: &SimDisk) {
         loop {
             self.append();
             self.purge();
@@ -295,7 +294,7 @@ impl Run {
     }
 
     /// Sends `count` random requests, or fewer if the log fails, and drives the log after every few of them.
-    pub fn drive(&mut self, count: usize) {
+    pub(crate) fn drive(&mut self, count: usize) {
         for _ in 0..count {
             self.request();
             if self.random.below(2) == 0 {
@@ -311,7 +310,7 @@ impl Run {
 
     /// Checks a log that was opened after a crash: it must contain all acknowledged changes, then some of the
     /// following ones, in order. Returns its contents.
-    pub fn check_recovered(&self, wal: &Wal) -> Model {
+    pub(crate) fn check_recovered(&self, wal: &Wal) -> Model {
         let found = Model::of(wal).expect("what was recovered can be read");
         let acked = self.acked.load(Ordering::SeqCst);
         // If several states in a row are equal (a vote saved twice, an empty truncation), the last one allows

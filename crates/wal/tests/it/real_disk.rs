@@ -1,13 +1,12 @@
 //! The log in a real directory.
 
-mod support;
-
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::thread;
 
 use kv_wal::{Options, Position, RealDisk, Wal};
-use support::{Model, Run, entry, reply, small};
+
+use crate::support::{Model, Run, entry, reply, small};
 
 fn open(path: &std::path::Path, options: Options) -> (Wal, kv_wal::Recovery) {
     let disk = RealDisk::new(path).expect("a directory");

@@ -1,14 +1,13 @@
 //! Damage to a log on disk is detected or harmless, and never served.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
 
 use kv_wal::sim::{Crash, SimDisk};
 use kv_wal::{Disk, OpenError, Recovery, Wal};
-use support::{Model, Run, driven, entry, has_leftovers, records_end, reply, segments};
+
+use crate::support::{Model, Run, driven, entry, has_leftovers, records_end, reply, segments};
 
 const SEGMENT_BYTES: u64 = 12 << 10;
 

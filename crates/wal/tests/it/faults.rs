@@ -1,7 +1,5 @@
 //! Full disks, disk errors, limits, and closing a log.
 
-mod support;
-
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,7 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kv_wal::sim::{Crash, Fault, SimDisk};
 use kv_wal::{Disk, Drive, Driven, MAX_STATE_BYTES, OpenError, Options, Position, Wal};
-use support::{Model, Run, driven, entry, records_end, reply, segments, small};
+
+use crate::support::{Model, Run, driven, entry, records_end, reply, segments, small};
 
 const SEGMENT_BYTES: u64 = 12 << 10;
 

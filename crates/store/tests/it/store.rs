@@ -1,7 +1,5 @@
 //! The store's public API: opening, syncing, snapshots, compaction.
 
-mod common;
-
 use std::{
     fs,
     path::Path,
@@ -10,12 +8,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use common::{all, apply_log, options, sweep, transfer};
 use kv_core::{Caller, Command, Compact, KeyValue, Op, Put, Range, Txn};
 use kv_store::{
     AppliedPoint, Drive, Install, OpenError, Options, ReadError, SledOptions, SnapshotError,
     SnapshotProgress, Store, StoreFault, SweepStep, sim::SimDir,
 };
+
+use crate::common::{all, apply_log, options, sweep, transfer};
 
 fn put(key: &str, value: impl Into<Bytes>) -> Option<Command> {
     Some(Command::Put(Put {

@@ -1,5 +1,4 @@
 //! Random commands for the store's tests, and a long log that is the same in every process.
-#![allow(dead_code, reason = "each test uses a part of it")]
 
 use bytes::Bytes;
 use kv_core::{

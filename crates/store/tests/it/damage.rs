@@ -1,17 +1,16 @@
 //! Flips bits on disk. Each flip must be detected or harmless, and must never lead to a wrong value.
 //! `QUORATE_FLIPS` sets the number of flips.
 
-mod common;
-
 use std::{
     fs,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
 
-use common::{Numbers, all, apply_log, options, sweep};
 use kv_core::{Caller, Command, Op, Put, Range, Txn};
 use kv_store::{HistoryLimits, OpenError, ReadError, Scrub, Store, StoreFault};
+
+use crate::common::{Numbers, all, apply_log, options, sweep};
 
 const ENTRIES: u64 = 1_500;
 /// Default number of flips.

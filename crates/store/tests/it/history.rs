@@ -1,12 +1,11 @@
 //! History is read in order and in whole revisions, wherever its records are stored.
 
-mod common;
-
 use bytes::Bytes;
-use common::{command, options, sweep, transfer};
 use kv_core::{Caller, Command, KeyValue, Range, Record, Revision};
 use kv_store::{HistoryError, HistoryLimits, ReadError, Store};
 use proptest::prelude::*;
+
+use crate::common::{command, options, sweep, transfer};
 
 #[derive(Debug, Clone)]
 enum Step {

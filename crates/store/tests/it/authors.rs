@@ -1,12 +1,11 @@
 //! The authors of revisions survive everything that the revisions do, and go with them.
 
-mod common;
-
 use std::ops::RangeInclusive;
 
-use common::{options, sweep, transfer_in};
 use kv_core::{Author, Authorship, Caller, Command, Compact, Put};
 use kv_store::{Drive, Options, SnapshotEncoding, Store};
+
+use crate::common::{options, sweep, transfer_in};
 
 const START_MS: u64 = 1_700_000_000_000;
 

@@ -1,13 +1,12 @@
 //! Cuts the power at every disk operation, with every kind of data loss. Acknowledged requests must survive in
 //! order, and the log must remain usable, even if the power fails again during recovery.
 
-mod support;
-
 use std::sync::atomic::Ordering;
 
 use kv_wal::Wal;
 use kv_wal::sim::{Crash, Fault, SimDisk};
-use support::{Model, Run, driven};
+
+use crate::support::{Model, Run, driven};
 
 const SEGMENT_BYTES: u64 = 12 << 10;
 

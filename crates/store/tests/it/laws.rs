@@ -1,12 +1,11 @@
 //! The same commands have the same results on disk, in memory, after a restart, and from a snapshot.
 
-mod common;
-
 use bytes::Bytes;
-use common::{all, command, metadata, options, range, sweep, transfer_in};
 use kv_core::{Command, MetadataEntry, Range};
 use kv_store::{ReadError, SnapshotEncoding, Store};
 use proptest::{prelude::*, sample::Index};
+
+use crate::common::{all, command, metadata, options, range, sweep, transfer_in};
 
 /// An operation on the stores.
 #[derive(Debug, Clone)]

@@ -1,0 +1,9 @@
+//! Tests the log through its API, on simulated and real disks.
+
+mod crash;
+mod faults;
+mod flips;
+mod model;
+mod real_disk;
+mod recycling;
+mod support;
