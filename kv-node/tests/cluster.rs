@@ -1,131 +1,39 @@
 //! Clusters of nodes in this process, with real logs, stores and sockets: how nodes create and join a cluster, and
 //! return to it. The root package's tests cover killed processes.
 
-// Helper functions of tests may panic as well.
-#![allow(clippy::unwrap_used)]
-
-#[path = "cluster/auth.rs"]
 mod auth;
-#[path = "cluster/autopilot.rs"]
 mod autopilot;
-#[path = "cluster/backup.rs"]
 mod backup;
-#[path = "cluster/clocks.rs"]
 mod clocks;
-#[path = "cluster/corruption.rs"]
 mod corruption;
-#[path = "cluster/damage.rs"]
 mod damage;
-#[path = "cluster/errors.rs"]
 mod errors;
-#[path = "cluster/formats.rs"]
 mod formats;
-#[path = "cluster/full_disk.rs"]
 mod full_disk;
-#[path = "cluster/joining.rs"]
 mod joining;
-#[path = "cluster/leases.rs"]
 mod leases;
-#[path = "cluster/membership.rs"]
 mod membership;
-#[path = "cluster/moves.rs"]
 mod moves;
-#[path = "cluster/own_writes.rs"]
 mod own_writes;
-#[path = "cluster/partition.rs"]
 mod partition;
-#[path = "cluster/progress.rs"]
 mod progress;
-#[path = "cluster/recover.rs"]
 mod recover;
-#[path = "cluster/rolled_back.rs"]
+mod releases;
 mod rolled_back;
-#[path = "cluster/switches.rs"]
-mod switches;
-#[path = "cluster/upkeep.rs"]
 mod upkeep;
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use bytes::Bytes;
-use kv_core::{Command, Put, Range, Response};
-use kv_node::{
-    AuthOptions, Bootstrap, Browsers, Config, CorruptionChecks, Env, Limits, Node, Policy, Running, Tls,
-};
+use kv_core::{Command, Put, Range};
+use kv_node::{AuthOptions, Bootstrap, Config, CorruptionChecks, Env, Node, Policy, Running};
 use kv_process::words::with_causes;
 use tokio::time::Instant;
 
-use common::{DEADLINE, free_address, until, until_waiting_for};
-
-struct Machine {
-    dir: PathBuf,
-    peer: String,
-    client: String,
-}
-
-impl Machine {
-    fn new(root: &Path, name: &str) -> Machine {
-        Machine {
-            dir: root.join(name),
-            peer: free_address(),
-            client: free_address(),
-        }
-    }
-
-    fn config(&self, name: &str, bootstrap: Bootstrap) -> Config {
-        Config {
-            name: name.to_owned(),
-            data_dir: self.dir.clone(),
-            listen_client: vec![self.client.clone().into()],
-            listen_metrics: Vec::new(),
-            client_urls: vec![format!("http://{}", self.client)],
-            listen_peer: vec![self.peer.clone().into()],
-            peer_urls: vec![format!("http://{}", self.peer)],
-            tls: Tls::default(),
-            bootstrap,
-            zone: String::new(),
-            autopilot: Policy::default(),
-            shares_data_dir: false,
-            leave_on_terminate: false,
-            max_learners: 1,
-            retention: None,
-            backups: None,
-            corruption_checks: CorruptionChecks::OFF,
-            quota_bytes: 1 << 30,
-            heartbeat_interval_ms: 75,
-            election_timeout_ms: 300,
-            snapshot_count: 50,
-            log_bytes_max: 256 << 20,
-            watch_progress_interval: Duration::from_secs(600),
-            limits: Limits {
-                max_request_bytes: 1536 << 10,
-                max_txn_ops: 128,
-                request_timeout: Duration::from_secs(5),
-            },
-            auth: AuthOptions::default(),
-            browsers: Browsers::default(),
-        }
-    }
-}
-
-struct Up {
-    running: Running,
-    node: Node,
-}
-
-fn start(config: Config) -> impl Future<Output = Up> {
-    start_in(Env::real(), config)
-}
-
-async fn start_in(env: Env, config: Config) -> Up {
-    let mut running = Running::open(config).await.unwrap();
-    let node = running.start(env).await.unwrap();
-    Up { running, node }
-}
+use crate::common::{
+    self, DEADLINE, Launcher, Machine, Up, dynamic, free_address, leader_of, machines, refusal, start,
+    start_in, static_cluster, static_list, stop_all, switches, until, until_equal, until_waiting_for,
+};
 
 /// Runs a node that must not create a cluster, until it waits because it has found another one.
 async fn finds_another_cluster(machine: &Machine, config: Config) {
@@ -133,100 +41,10 @@ async fn finds_another_cluster(machine: &Machine, config: Config) {
     kv_node::run_node(config, Env::real(), found).await.unwrap();
 }
 
-impl Up {
-    async fn stop(self) {
-        self.running.stop(&self.node).await;
-    }
-
-    async fn put(&self, key: &str, value: &(impl AsRef<[u8]> + ?Sized)) {
-        let put = Put {
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            value: Bytes::copy_from_slice(value.as_ref()),
-            ..Put::default()
-        };
-        self.ask(Command::Put(put)).await;
-    }
-
-    async fn ask(&self, command: Command) -> Response {
-        let give_up = Instant::now() + DEADLINE;
-        loop {
-            match self.node.propose(command.clone(), give_up).await {
-                // It was not executed. On a busy machine, there can be an election at any time.
-                Err(kv_node::ProposeError::NoLeader) if Instant::now() < give_up => {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-                outcome => return outcome.unwrap().result.unwrap(),
-            }
-        }
-    }
-
-    async fn get(&self, key: &str) -> Option<Bytes> {
-        self.node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
-        let range = Range {
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            ..Range::default()
-        };
-        let read = self.node.store().range(&range).unwrap();
-        read.result.kvs.into_iter().next().map(|kv| kv.value)
-    }
-
-    fn leads(&self) -> bool {
-        self.node.status().leader == Some(self.node.identity().member_id)
-    }
-}
-
-fn static_list(machines: &[Machine]) -> Bootstrap {
-    let members = machines
-        .iter()
-        .enumerate()
-        .map(|(i, m)| (format!("n{i}"), vec![format!("http://{}", m.peer)]));
-    Bootstrap::Static {
-        members: members.collect::<BTreeMap<_, _>>(),
-        token: "test".to_owned(),
-        existing: false,
-    }
-}
-
-async fn static_cluster(machines: &[Machine]) -> Vec<Up> {
-    let list = static_list(machines);
-    let started = machines
-        .iter()
-        .enumerate()
-        .map(|(i, m)| start(m.config(&format!("n{i}"), list.clone())));
-    futures::future::join_all(started).await
-}
-
-fn dynamic(machines: &[Machine], expect: usize) -> Bootstrap {
-    Bootstrap::Dynamic {
-        join: machines.iter().map(|m| m.peer.clone()).collect(),
-        expect: Some(expect),
-    }
-}
-
-fn hashes(nodes: &[Up]) -> Vec<(i64, u32)> {
-    nodes
-        .iter()
-        .map(|up| {
-            let store = up.node.store();
-            (store.revision(), store.hash_kv(0).unwrap().hash)
-        })
-        .collect()
-}
-
-async fn until_equal(nodes: &[Up]) {
-    until("equal hashes on all nodes", || {
-        let hashes = hashes(nodes);
-        hashes.iter().all(|hash| *hash == hashes[0])
-    })
-    .await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_anywhere_reads_everywhere_and_survives_a_restart_of_all() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 3);
     let nodes = static_cluster(&machines).await;
     for (i, up) in nodes.iter().enumerate() {
         up.put(&format!("key{i}"), &format!("value{i}")).await;
@@ -245,23 +63,17 @@ async fn writes_anywhere_reads_everywhere_and_survives_a_restart_of_all() {
         })
     })
     .await;
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
     let nodes = static_cluster(&machines).await;
     assert_eq!(nodes[1].get("key2").await.unwrap(), "value2");
     until_equal(&nodes).await;
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_find_each_other_found_one_cluster_and_let_others_in() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..5)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 5);
     let config = |i: usize| machines[i].config(&format!("n{i}"), dynamic(&machines, 3));
     let mut nodes = futures::future::join_all((0..3).map(|i| start(config(i)))).await;
     nodes[0].put("a", "1").await;
@@ -281,17 +93,13 @@ async fn nodes_that_find_each_other_found_one_cluster_and_let_others_in() {
     })
     .await;
     until_equal(&nodes).await;
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_away_too_long_gets_a_snapshot() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 3);
     let mut nodes = static_cluster(&machines).await;
     nodes[0].put("a", "1").await;
     let away = nodes.pop().unwrap();
@@ -309,17 +117,13 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot() {
     nodes.push(start(machines[2].config("n2", static_list(&machines))).await);
     assert_eq!(nodes[2].get("k399").await.unwrap(), "v");
     until_equal(&nodes).await;
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_or_damaged_store_is_rebuilt_from_log_and_peers() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 3);
     let mut nodes = static_cluster(&machines).await;
     for i in 0..20 {
         nodes[0].put(&format!("k{i}"), "v").await;
@@ -348,9 +152,7 @@ async fn a_lost_or_damaged_store_is_rebuilt_from_log_and_peers() {
             .contains("damaged")
     });
     assert_eq!(aside.count(), 1, "the damaged store is kept");
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 /// A single node has no peer to copy a lost store from, so it must not wait for one.
@@ -392,9 +194,7 @@ fn damage(dir: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_writes_and_reads_are_refused_and_nothing_is_lost() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 3);
     let mut nodes = static_cluster(&machines).await;
     nodes[0].put("a", "1").await;
     for _ in 0..2 {
@@ -435,17 +235,13 @@ async fn without_a_majority_writes_and_reads_are_refused_and_nothing_is_lost() {
     assert_eq!(failing[0].name, "leader");
     nodes.push(start(machines[1].config("n1", static_list(&machines))).await);
     assert_eq!(nodes[0].get("a").await.unwrap(), "1");
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lost_its_data_is_not_let_in_under_its_old_id() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 3);
     let mut nodes = static_cluster(&machines).await;
     nodes[0].put("a", "1").await;
     until("all members announced and remembered", || {
@@ -469,9 +265,7 @@ async fn a_member_that_lost_its_data_is_not_let_in_under_its_old_id() {
     // The same directory is used again.
     nodes.push(start(machines[2].config("n2", dynamic(&machines, 3))).await);
     assert_ne!(nodes[2].node.identity().member_id, lost_id);
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -484,9 +278,7 @@ async fn a_longer_list_does_not_create_a_second_cluster() {
 /// A cluster of one node is to be extended, but the new nodes are started as if all three created a new cluster.
 async fn extend_with_a_new_list(alone: impl Fn(&[Machine]) -> Bootstrap) {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 3);
     let first = start(machines[0].config("n0", alone(&machines[..1]))).await;
     first.put("a", "1").await;
     let run = |i: usize| {
@@ -506,9 +298,7 @@ async fn extend_with_a_new_list(alone: impl Fn(&[Machine]) -> Bootstrap) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_stopped_before_it_found_a_cluster_starts_again() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 3);
     let config = |i: usize| machines[i].config(&format!("n{i}"), dynamic(&machines, 3));
     let (shutdown, stopped) = tokio::sync::oneshot::channel();
     let alone = tokio::spawn(kv_node::run_node(config(0), Env::real(), async {
@@ -526,9 +316,7 @@ async fn a_node_that_was_stopped_before_it_found_a_cluster_starts_again() {
     drop(lock);
     let nodes = futures::future::join_all((0..3).map(|i| start(config(i)))).await;
     nodes[0].put("a", "1").await;
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -546,9 +334,7 @@ async fn a_member_that_comes_back_at_another_address_is_found_there() {
     nodes.push(start(config(&machines, follower)).await);
     nodes[0].put("a", "2").await;
     until_equal(&nodes).await;
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -587,9 +373,7 @@ async fn a_stopped_node_has_unlocked_its_data_directory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_data_directory_in_the_wrong_place_is_refused() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 3);
     let mut nodes = static_cluster(&machines).await;
     nodes[0].put("a", "1").await;
 
@@ -616,16 +400,7 @@ async fn a_data_directory_in_the_wrong_place_is_refused() {
         refused.contains("belongs to member \"n2\", but --name says \"n1\""),
         "{refused}"
     );
-    for up in nodes {
-        up.stop().await;
-    }
-}
-
-async fn refusal(config: Config) -> String {
-    let refused = kv_node::run_node(config, Env::real(), std::future::pending())
-        .await
-        .unwrap_err();
-    with_causes(&refused)
+    stop_all(nodes).await;
 }
 
 /// Bytes that do not compress.

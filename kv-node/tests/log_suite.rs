@@ -3,9 +3,6 @@
 //! The suite also applies entries with gaps to a state machine. Ours rejects gaps, because openraft itself never
 //! creates them, so the suite gets a minimal state machine.
 
-// Helper functions of tests may panic as well.
-#![allow(clippy::unwrap_used)]
-
 use std::{io, sync::Arc};
 
 use futures::{Stream, TryStreamExt};

@@ -1,16 +1,11 @@
 //! Clusters with TLS: mutual authentication, rejected clients and members, and ports that accept both http and https.
 
-// Helper functions of tests may panic as well.
-#![allow(clippy::unwrap_used)]
-
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::{Extension, Router, routing::get};
-use common::{DEADLINE, free_address, until, until_waiting_for};
 use kv_core::{AuthCommand, Command, Permission, PermissionKind, PermissionRange, Secret};
 use kv_node::{
-    AuthOptions, Bootstrap, Browsers, Config, CorruptionChecks, Env, Limits, Listen, Node, Policy, Running,
-    Tls,
+    AuthOptions, Bootstrap, Config, Env, Listen, Running, Tls,
     internals::{Bounds, Security, listen_urls, serve},
 };
 use kv_proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
@@ -30,6 +25,8 @@ use tonic::{
     Code, Status,
     transport::{Channel, Endpoint},
 };
+
+use crate::common::{DEADLINE, Machine, free_address, start, stop_all, until, until_waiting_for};
 
 const FLAGS: Flags = Flags {
     cert: "--cert",
@@ -71,47 +68,18 @@ fn mutual(ca: &Authority, pair: &Pair) -> Tls {
 }
 
 fn config(dir: &TempDir, name: &str, peer: &str, bootstrap: Bootstrap, tls: Tls) -> Config {
-    let client = format!("https://{}", free_address());
+    let machine = Machine::new(dir.path(), name);
+    let client = format!("https://{}", machine.client);
     let peer = format!("https://{peer}");
     let listen = |url: &String| listen_urls(std::slice::from_ref(url), "").unwrap();
     Config {
-        name: name.to_owned(),
-        data_dir: dir.path().join(name),
         listen_client: listen(&client),
-        listen_metrics: Vec::new(),
         client_urls: vec![client],
         listen_peer: listen(&peer),
         peer_urls: vec![peer],
         tls,
-        bootstrap,
-        zone: String::new(),
-        autopilot: Policy::default(),
-        shares_data_dir: false,
-        leave_on_terminate: false,
-        max_learners: 1,
-        retention: None,
-        backups: None,
-        corruption_checks: CorruptionChecks::OFF,
-        quota_bytes: 1 << 30,
-        heartbeat_interval_ms: 75,
-        election_timeout_ms: 300,
-        snapshot_count: 1000,
-        log_bytes_max: 256 << 20,
-        watch_progress_interval: Duration::from_secs(600),
-        limits: Limits {
-            max_request_bytes: 1536 << 10,
-            max_txn_ops: 128,
-            request_timeout: Duration::from_secs(5),
-        },
-        auth: AuthOptions::default(),
-        browsers: Browsers::default(),
+        ..machine.config(name, bootstrap)
     }
-}
-
-async fn start(config: Config) -> (Running, Node) {
-    let mut running = Running::open(config).await.unwrap();
-    let node = running.start(Env::real()).await.unwrap();
-    (running, node)
 }
 
 /// A gRPC client of a node.
@@ -167,7 +135,7 @@ async fn a_cluster_with_client_certificates() {
         .unwrap();
     until("client URLs", || {
         let urls: Vec<String> = nodes[0]
-            .1
+            .node
             .members()
             .into_iter()
             .flat_map(|member| member.client_urls)
@@ -176,7 +144,7 @@ async fn a_cluster_with_client_certificates() {
     })
     .await;
     let urls: Vec<String> = nodes[0]
-        .1
+        .node
         .members()
         .into_iter()
         .flat_map(|member| member.client_urls)
@@ -246,11 +214,9 @@ async fn a_cluster_with_client_certificates() {
         () = until_waiting_for("no member of a cluster answers", &probes) => {}
     }
     drop(late);
-    assert_eq!(nodes[0].1.members().len(), 3);
+    assert_eq!(nodes[0].node.members().len(), 3);
 
-    for (running, node) in nodes {
-        running.stop(&node).await;
-    }
+    stop_all(nodes).await;
 }
 
 /// The certificates of the peers contain the name by which they are discovered, but none of their addresses.
@@ -283,11 +249,9 @@ async fn members_are_found_by_a_name_that_their_certificates_hold() {
     let nodes = timeout(DEADLINE, futures::future::join_all(starting))
         .await
         .unwrap();
-    until("a leader", || nodes[0].1.status().leader.is_some()).await;
-    assert_eq!(nodes[0].1.members().len(), 2);
-    for (running, node) in nodes {
-        running.stop(&node).await;
-    }
+    until("a leader", || nodes[0].node.status().leader.is_some()).await;
+    assert_eq!(nodes[0].node.members().len(), 2);
+    stop_all(nodes).await;
 }
 
 /// One port for http and https. The client's certificate is a request extension.
@@ -375,7 +339,7 @@ async fn a_certificate_says_who_asks() {
             )
         };
         let url = config.client_urls[0].clone();
-        let (running, node) = start(config).await;
+        let up = start(config).await;
         let certified = |name: &'static str| {
             let wanted = Wanted {
                 common_name: name,
@@ -386,7 +350,7 @@ async fn a_certificate_says_who_asks() {
         put(&mut certified("somebody"), "app").await.unwrap();
         for command in users() {
             let command = Command::Auth(command);
-            let done = node.propose(command, Instant::now() + DEADLINE).await.unwrap();
+            let done = up.node.propose(command, Instant::now() + DEADLINE).await.unwrap();
             done.result.unwrap();
         }
         let code = async |name, key| match put(&mut certified(name), key).await {
@@ -405,7 +369,7 @@ async fn a_certificate_says_who_asks() {
             [Code::InvalidArgument; 4]
         };
         assert_eq!(answers, expected);
-        running.stop(&node).await;
+        up.stop().await;
     }
 }
 

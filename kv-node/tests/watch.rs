@@ -1,21 +1,19 @@
 //! Watches on a store and a hub, without the rest of a node: their guarantees with slow readers, compactions,
 //! sweeps, and snapshots that replace the store; concurrent readers and writers; limits.
 
-// Helper functions of tests may panic as well.
-#![allow(clippy::unwrap_used)]
-
-#[path = "watch/property.rs"]
+mod planted;
 mod property;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use common::until;
 use futures::FutureExt;
 use kv_core::{Command, Compact, DeleteRange, Put, Record};
 use kv_node::watch::{Event, Feed, Filter, Hub, Interest, Notification, SubscriptionError, WatchSpec};
 use kv_store::{Options, Store};
 use proptest::prelude::ProptestConfig;
+
+use crate::common::until;
 
 #[test]
 fn watches_deliver_every_event_once_and_in_order() {

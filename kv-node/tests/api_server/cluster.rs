@@ -1,11 +1,11 @@
 //! etcd's Cluster and Maintenance services, on a cluster of one.
 
-use common::{DEADLINE, until};
 use kv_proto::etcdserverpb as pb;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::harness::Server;
+use crate::api_server::harness::Server;
+use crate::common::{DEADLINE, until};
 
 fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
     let status = result.unwrap_err();

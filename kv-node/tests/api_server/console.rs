@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use common::DEADLINE;
 use kv_proto::cluster::{Age, Cluster, Trace};
 use serde_json::{Value, json};
 
-use crate::harness::Server;
+use crate::api_server::harness::Server;
+use crate::common::DEADLINE;
 
 #[tokio::test]
 async fn the_page_loads_only_files_of_its_node() {

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::harness::{Answer, MAX_REQUEST_BYTES, Server};
+use crate::api_server::harness::{Answer, MAX_REQUEST_BYTES, Server};
 
 /// The JSON of a response, without fields that depend on the node.
 fn masked(answer: &Answer) -> (u16, Value) {

@@ -7,7 +7,7 @@ use kv_proto::etcdserverpb::{
 };
 use tonic::{Code, Status, codec::CompressionEncoding};
 
-use crate::harness::{MAX_REQUEST_BYTES, Server};
+use crate::api_server::harness::{MAX_REQUEST_BYTES, Server};
 
 fn put(key: &'static str, value: &'static str) -> PutRequest {
     PutRequest {

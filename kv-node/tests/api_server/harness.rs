@@ -1,19 +1,16 @@
-//! Starts nodes for the tests.
+//! The nodes of these tests, and clients for them.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use common::{DEADLINE, free_address, until};
-use kv_node::{
-    AuthOptions, Bootstrap, Browsers, Config, CorruptionChecks, Env, Limits, Node, Policy, Running, Tls,
-};
+use kv_node::{Env, Limits, Node, Policy};
 use kv_proto::etcdserverpb::{
     auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
     maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
 use serde_json::Value;
-use tempfile::TempDir;
-use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
+
+use crate::common::{DEADLINE, Launcher, Up, start_in, until, until_ready};
 
 /// Maximum size of a request to the nodes of the tests, the same as in etcd.
 pub(crate) const MAX_REQUEST_BYTES: usize = 1536 << 10;
@@ -23,26 +20,11 @@ pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A running node, and clients for it.
 pub(crate) struct Server {
-    running: Box<Running>,
+    up: Up,
     pub(crate) node: Node,
     pub(crate) address: String,
     pub(crate) http: reqwest::Client,
-    _dir: TempDir,
-}
-
-/// The addresses that a node listens on.
-struct Ports {
-    client: String,
-    peer: String,
-}
-
-impl Ports {
-    fn free() -> Ports {
-        Ports {
-            client: free_address(),
-            peer: free_address(),
-        }
-    }
+    _launcher: Arc<Launcher>,
 }
 
 /// Timeouts of a node.
@@ -69,6 +51,20 @@ impl Times {
     };
 }
 
+fn launcher(count: usize, times: Times) -> Arc<Launcher> {
+    Arc::new(Launcher::new(count).with_settings(move |_, settings| {
+        settings.autopilot = Policy::default();
+        settings.election_timeout_ms = times.election_ms;
+        settings.snapshot_count = 1000;
+        settings.watch_progress_interval = PROGRESS_INTERVAL;
+        settings.limits = Limits {
+            max_request_bytes: MAX_REQUEST_BYTES,
+            max_txn_ops: 128,
+            request_timeout: times.request,
+        };
+    }))
+}
+
 impl Server {
     /// Starts a cluster of one node.
     pub(crate) async fn start() -> Server {
@@ -77,8 +73,8 @@ impl Server {
 
     /// Starts a cluster of one node.
     pub(crate) async fn start_in(env: Env) -> Server {
-        let ports = [Ports::free()];
-        let server = Server::launch_in(env, &ports, 0, Times::USUAL).await;
+        let launcher = launcher(1, Times::USUAL);
+        let server = Server::new(start_in(env, launcher.settings(0)).await, &launcher, 0);
         // The first request waits for the election.
         let put = kv_proto::etcdserverpb::PutRequest {
             key: "started".into(),
@@ -90,28 +86,20 @@ impl Server {
 
     /// Starts a cluster of one node to which nothing has been written.
     pub(crate) async fn start_unused() -> Server {
-        let server = Server::launch(&[Ports::free()], 0, Times::USUAL).await;
-        until("a leader", || server.leads()).await;
-        server
+        Server::found(1, Times::USUAL).await.remove(0)
     }
 
     /// Starts two nodes and stops the follower. Returns the other one, once it has noticed that there is no leader.
     pub(crate) async fn start_without_quorum() -> Server {
-        let ports = [Ports::free(), Ports::free()];
         let times = Times {
             request: Duration::from_millis(300),
             ..Times::USUAL
         };
-        let launch = |at| Server::launch(&ports, at, times);
-        let (one, other) = tokio::join!(launch(0), launch(1));
-        until("a leader", || one.leads() || other.leads()).await;
-        let (leader, follower) = if one.leads() { (one, other) } else { (other, one) };
+        let mut servers = Server::found(2, times).await;
+        let leader = servers.remove(usize::from(!servers[0].leads()));
+        let follower = servers.remove(0);
         // A node only serves serializable reads without a quorum if it has been ready since its start.
-        let deadline = Instant::now() + DEADLINE;
-        while leader.get("/readyz").await.status != 200 {
-            assert!(Instant::now() < deadline, "the leader does not become ready");
-            tokio::time::sleep(common::POLL).await;
-        }
+        until_ready(&leader.address).await;
         follower.stop().await;
         until("no leader", || leader.node.status().leader.is_none()).await;
         leader
@@ -119,88 +107,39 @@ impl Server {
 
     /// Starts a cluster of three nodes and waits for a leader.
     pub(crate) async fn start_three() -> Vec<Server> {
-        Server::launch_three(Times::PATIENT).await
+        Server::found(3, Times::PATIENT).await
     }
 
     /// Like [`Server::start_three`], but requests time out long before a leader that lost its followers steps down.
     pub(crate) async fn start_three_impatient() -> Vec<Server> {
-        Server::launch_three(Times::IMPATIENT).await
+        Server::found(3, Times::IMPATIENT).await
     }
 
-    async fn launch_three(times: Times) -> Vec<Server> {
-        let ports = [Ports::free(), Ports::free(), Ports::free()];
-        let launch = |at| Server::launch(&ports, at, times);
-        let servers = futures::future::join_all((0..ports.len()).map(launch)).await;
+    /// Starts a cluster and waits for a leader.
+    async fn found(count: usize, times: Times) -> Vec<Server> {
+        let launcher = launcher(count, times);
+        let nodes = launcher.found().await.into_iter().enumerate();
+        let servers: Vec<Server> = nodes.map(|(at, up)| Server::new(up, &launcher, at)).collect();
         until("a leader", || servers.iter().any(Server::leads)).await;
         servers
     }
 
     pub(crate) fn leads(&self) -> bool {
-        self.node.status().leader == Some(self.node.identity().member_id)
+        self.up.leads()
     }
 
-    async fn launch(cluster: &[Ports], at: usize, times: Times) -> Server {
-        Box::pin(Server::launch_in(Env::real(), cluster, at, times)).await
-    }
-
-    async fn launch_in(env: Env, cluster: &[Ports], at: usize, times: Times) -> Server {
-        let dir = tempfile::tempdir().unwrap();
-        let url = |address: &str| vec![format!("http://{address}")];
-        let members = cluster
-            .iter()
-            .enumerate()
-            .map(|(at, ports)| (format!("n{at}"), url(&ports.peer)));
-        let members: BTreeMap<_, _> = members.collect();
-        let Ports { client, peer } = &cluster[at];
-        let config = Config {
-            name: format!("n{at}"),
-            data_dir: dir.path().to_owned(),
-            listen_client: vec![client.clone().into()],
-            listen_metrics: Vec::new(),
-            client_urls: url(client),
-            listen_peer: vec![peer.clone().into()],
-            peer_urls: url(peer),
-            tls: Tls::default(),
-            bootstrap: Bootstrap::Static {
-                members,
-                token: "test".to_owned(),
-                existing: false,
-            },
-            zone: String::new(),
-            autopilot: Policy::default(),
-            shares_data_dir: false,
-            leave_on_terminate: false,
-            max_learners: 1,
-            retention: None,
-            backups: None,
-            corruption_checks: CorruptionChecks::OFF,
-            quota_bytes: 1 << 30,
-            heartbeat_interval_ms: 75,
-            election_timeout_ms: times.election_ms,
-            snapshot_count: 1000,
-            log_bytes_max: 256 << 20,
-            watch_progress_interval: PROGRESS_INTERVAL,
-            limits: Limits {
-                max_request_bytes: MAX_REQUEST_BYTES,
-                max_txn_ops: 128,
-                request_timeout: times.request,
-            },
-            auth: AuthOptions::default(),
-            browsers: Browsers::default(),
-        };
-        let mut running = Box::new(Running::open(config).await.unwrap());
-        let node = running.start(env).await.unwrap();
+    fn new(up: Up, launcher: &Arc<Launcher>, at: usize) -> Server {
         Server {
-            running,
-            node,
-            address: client.clone(),
+            node: up.node.clone(),
+            up,
+            address: launcher.machines[at].client.clone(),
             http: reqwest::Client::new(),
-            _dir: dir,
+            _launcher: launcher.clone(),
         }
     }
 
     pub(crate) async fn stop(self) {
-        self.running.stop(&self.node).await;
+        self.up.stop().await;
     }
 
     pub(crate) fn channel(&self) -> Channel {

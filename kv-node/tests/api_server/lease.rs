@@ -7,8 +7,8 @@ use kv_proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
 use tokio::time::timeout;
 use tonic::{Code, Request, Status, transport::Channel};
 
-use crate::harness::Server;
-use common::{DEADLINE, HandClock, in_own_process, until};
+use crate::api_server::harness::Server;
+use crate::common::{DEADLINE, HandClock, in_own_process, until};
 
 impl Server {
     fn lease(&self) -> LeaseClient<Channel> {
@@ -219,7 +219,7 @@ async fn clients_that_require_a_leader_get_an_error_without_one() {
 #[tokio::test]
 async fn leases_are_counted() {
     // These metrics count the leases of all nodes in the process.
-    in_own_process("lease::leases_are_counted", count_leases).await;
+    in_own_process("api_server::lease::leases_are_counted", count_leases).await;
 }
 
 async fn count_leases() {

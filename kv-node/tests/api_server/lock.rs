@@ -10,8 +10,8 @@ use kv_proto::{
 use tokio::{task::JoinHandle, time::timeout};
 use tonic::{Code, Status, transport::Channel};
 
-use crate::harness::Server;
-use common::{DEADLINE, until};
+use crate::api_server::harness::Server;
+use crate::common::{DEADLINE, until};
 
 fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
     let status = result.unwrap_err();

@@ -7,8 +7,8 @@ use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
-use crate::harness::Server;
-use common::until;
+use crate::api_server::harness::Server;
+use crate::common::until;
 
 #[tokio::test]
 async fn a_node_that_can_serve() {

@@ -3,7 +3,7 @@
 use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use prost::Message;
 
-use crate::harness::Server;
+use crate::api_server::harness::Server;
 
 const EVIL: (&str, &str) = ("origin", "http://evil.example");
 /// A content type that a page may send without a preflight request.

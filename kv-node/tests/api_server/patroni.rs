@@ -5,7 +5,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use quorate_oracle::Etcd;
 use serde_json::{Value, json};
 
-use crate::harness::Server;
+use crate::api_server::harness::Server;
 
 /// A server, as one member of a Patroni cluster sees it.
 struct Member {

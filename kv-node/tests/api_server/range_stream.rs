@@ -7,7 +7,7 @@ use kv_proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-use crate::harness::Server;
+use crate::api_server::harness::Server;
 
 fn put(key: String, bytes: usize) -> pb::PutRequest {
     pb::PutRequest {

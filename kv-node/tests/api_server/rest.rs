@@ -6,7 +6,7 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use serde_json::{Value, json};
 
-use crate::harness::{MAX_REQUEST_BYTES, Server};
+use crate::api_server::harness::{MAX_REQUEST_BYTES, Server};
 
 #[tokio::test]
 async fn any_bytes_in_and_out() {

@@ -3,7 +3,7 @@
 use kv_proto::etcdserverpb::CompactionRequest;
 use serde_json::{Value, json};
 
-use crate::harness::Server;
+use crate::api_server::harness::Server;
 
 struct Events {
     response: reqwest::Response,

@@ -6,7 +6,7 @@ use kv_proto::etcdserverpb::{
 };
 use serde_json::{Value, json};
 
-use crate::harness::{Answer, Server};
+use crate::api_server::harness::{Answer, Server};
 
 async fn put(server: &Server, target: &str, value: &'static str) -> i64 {
     revision(&server.ask("PUT", &format!("/v1/kv/{target}"), &[], value).await)

@@ -3,7 +3,7 @@
 use kv_core::{Copied, KeyValue, Record, Revision, Source, StandbyChange};
 use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
 
-use crate::harness::Server;
+use crate::api_server::harness::Server;
 
 const PATH: &str = "/v1/cluster/standby";
 const SOURCE: Source = Source {

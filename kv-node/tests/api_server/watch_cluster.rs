@@ -11,8 +11,8 @@ use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, transport::Channel};
 
-use crate::harness::Server;
-use common::DEADLINE;
+use crate::api_server::harness::Server;
+use crate::common::DEADLINE;
 
 /// The key of the last put.
 const END: &[u8] = b"end";

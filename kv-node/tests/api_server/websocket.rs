@@ -10,8 +10,8 @@ use tokio_tungstenite::{
     tungstenite::{Error, Message, client::IntoClientRequest, protocol::frame::coding::CloseCode},
 };
 
-use crate::harness::{MAX_REQUEST_BYTES, Server};
-use common::DEADLINE;
+use crate::api_server::harness::{MAX_REQUEST_BYTES, Server};
+use crate::common::DEADLINE;
 
 const WATCH: &str = r#"{"create_request": {"key": "YQ=="}}"#;
 

@@ -136,9 +136,7 @@ pub(super) async fn enable(client: &Client) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_of_one_node_counts_on_all_and_changes_take_effect_in_order() {
     let root_dir = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root_dir.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root_dir.path(), 3);
     let nodes = static_cluster(&machines).await;
     let clients: Vec<Client> = machines.iter().map(Client::of).collect();
     // The first request waits for the election.
@@ -183,9 +181,7 @@ async fn a_token_of_one_node_counts_on_all_and_changes_take_effect_in_order() {
     }
 
     // Users and tokens survive a restart of all nodes.
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
     let nodes = static_cluster(&machines).await;
     let clients: Vec<Client> = machines.iter().map(Client::of).collect();
     nodes[2].put("first", "").await;
@@ -193,18 +189,14 @@ async fn a_token_of_one_node_counts_on_all_and_changes_take_effect_in_order() {
         assert_eq!(client.with(&alice).put().await, Ok(()));
         assert_eq!(client.get().await, Err(Code::InvalidArgument));
     }
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 /// Users and roles are part of a snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_comes_later_knows_the_users() {
     let root_dir = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..2)
-        .map(|i| Machine::new(root_dir.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root_dir.path(), 2);
     let first = start(machines[0].config("n0", dynamic(&machines[..1], 1))).await;
     first.put("first", "").await;
     let client = Client::of(&machines[0]);

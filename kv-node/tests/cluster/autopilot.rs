@@ -5,53 +5,21 @@ use std::sync::{
     atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
-use common::POLL;
 use kv_node::internals::{MemberHealth, Report, Role};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::{membership::existing, *};
+use crate::common::POLL;
 
 /// Longer than any running node is silent, but short enough for a test.
 const REAP_AFTER: Duration = Duration::from_secs(3);
 
-fn machines(root: &Path, count: usize) -> Vec<Machine> {
-    (0..count).map(|i| Machine::new(root, &format!("n{i}"))).collect()
-}
-
-/// Nodes that discover each other, with this autopilot policy.
-struct Cluster {
-    machines: Vec<Machine>,
-    founders: usize,
-    policy: Policy,
-}
-
-impl Cluster {
-    fn new(root: &Path, count: usize, founders: usize) -> Cluster {
-        Cluster {
-            machines: machines(root, count),
-            founders,
-            policy: Policy {
-                reap_after: Some(REAP_AFTER),
-                ..Policy::default()
-            },
-        }
-    }
-
-    fn config(&self, i: usize) -> Config {
-        Config {
-            autopilot: self.policy,
-            ..self.machines[i].config(&format!("n{i}"), dynamic(&self.machines, self.founders))
-        }
-    }
-
-    async fn start(&self, i: usize) -> Up {
-        start(self.config(i)).await
-    }
-
-    async fn found(&self) -> Vec<Up> {
-        futures::future::join_all((0..self.founders).map(|i| self.start(i))).await
-    }
+/// Nodes that discover each other, and soon remove a dead member.
+fn reaping(count: usize, founders: usize) -> Launcher {
+    Launcher::new(count)
+        .joining(founders)
+        .with_settings(|_, settings| settings.autopilot.reap_after = Some(REAP_AFTER))
 }
 
 impl Up {
@@ -100,12 +68,6 @@ async fn until_members(nodes: &[Up], names: &[&str], voters: usize) {
             .all(|up| up.names() == names && up.node.voters() == voters)
     })
     .await;
-}
-
-async fn stop_all(nodes: Vec<Up>) {
-    for up in nodes {
-        up.stop().await;
-    }
 }
 
 /// Writes one key after another, on any node that accepts the write.
@@ -192,8 +154,7 @@ async fn write(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_voter_is_replaced_by_a_learner_and_the_last_three_stay() {
-    let root = tempfile::tempdir().unwrap();
-    let cluster = Cluster::new(root.path(), 4, 3);
+    let cluster = reaping(4, 3);
     let mut nodes = cluster.found().await;
     nodes.push(cluster.start(3).await);
     until_members(&nodes, &["n0", "n1", "n2", "n3"], 3).await;
@@ -226,7 +187,7 @@ async fn a_dead_voter_is_replaced_by_a_learner_and_the_last_three_stay() {
     assert_eq!(decisions, [("replace", "n0n3".to_owned())]);
 
     // It was removed for good, and no more voters can be removed.
-    let refused = refusal(cluster.config(0)).await;
+    let refused = refusal(cluster.settings(0)).await;
     assert!(refused.contains("was removed from its cluster"), "{refused}");
     nodes.remove(0).stop().await;
     // The leader has had several opportunities to remove the member.
@@ -243,8 +204,7 @@ async fn a_dead_voter_is_replaced_by_a_learner_and_the_last_three_stay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_stops_hands_over_first() {
-    let root = tempfile::tempdir().unwrap();
-    let cluster = Cluster::new(root.path(), 3, 3);
+    let cluster = reaping(3, 3);
     let mut nodes = cluster.found().await;
     for load in ["first", "second", "third"] {
         nodes[0].put("a", "1").await;
@@ -270,9 +230,8 @@ async fn a_leader_that_stops_hands_over_first() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lost_its_data_replaces_itself() {
-    let root = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::new(root.path(), 3, 3);
-    cluster.policy.reap_after = Some(Duration::from_secs(600));
+    let cluster = reaping(3, 3)
+        .with_settings(|_, settings| settings.autopilot.reap_after = Some(Duration::from_secs(600)));
     let mut nodes = cluster.found().await;
     nodes[0].put("a", "1").await;
     let lost = nodes.pop().unwrap();
@@ -292,8 +251,7 @@ async fn a_member_that_lost_its_data_replaces_itself() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_cluster_keeps_all_members_and_dead_learners_go() {
-    let root = tempfile::tempdir().unwrap();
-    let cluster = Cluster::new(root.path(), 6, 5);
+    let cluster = reaping(6, 5);
     let mut nodes = cluster.found().await;
     nodes.push(cluster.start(5).await);
     let all = ["n0", "n1", "n2", "n3", "n4", "n5"];
@@ -321,16 +279,13 @@ async fn a_stopped_cluster_keeps_all_members_and_dead_learners_go() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_voter_is_replaced_from_the_zone_that_has_none() {
-    let root = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::new(root.path(), 6, 3);
-    cluster.policy.max_voters = 3;
-    let config = |i: usize| Config {
-        zone: ["a", "b", "b", "a", "c", "b"][i].to_owned(),
-        ..cluster.config(i)
-    };
-    let mut nodes = futures::future::join_all((0..3).map(|i| start(config(i)))).await;
+    let mut cluster = reaping(6, 3).with_settings(|_, settings| settings.autopilot.max_voters = 3);
+    for (flags, zone) in cluster.flags.iter_mut().zip(["a", "b", "b", "a", "c", "b"]) {
+        flags.push(format!("--zone={zone}"));
+    }
+    let mut nodes = cluster.found().await;
     for i in 3..6 {
-        nodes.push(start(config(i)).await);
+        nodes.push(cluster.start(i).await);
     }
     until_members(&nodes, &["n0", "n1", "n2", "n3", "n4", "n5"], 3).await;
     nodes.remove(2).stop().await;
@@ -346,7 +301,7 @@ async fn a_dead_voter_is_replaced_from_the_zone_that_has_none() {
     stop_all(nodes).await;
 }
 
-async fn grow(cluster: &Cluster, nodes: &mut Vec<Up>, count: usize, load: &'static str) {
+async fn grow(cluster: &Launcher, nodes: &mut Vec<Up>, count: usize, load: &'static str) {
     let writes = Load::start(nodes, load);
     let joining = futures::future::join_all((nodes.len()..count).map(|i| cluster.start(i))).await;
     nodes.extend(joining);
@@ -379,8 +334,7 @@ async fn shrink(nodes: &mut Vec<Up>, count: usize, load: &'static str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_five_three_under_load_and_who_leaves_comes_back_as_another() {
-    let root = tempfile::tempdir().unwrap();
-    let cluster = Cluster::new(root.path(), 5, 3);
+    let cluster = reaping(5, 3);
     let mut nodes = cluster.found().await;
     grow(&cluster, &mut nodes, 5, "three-five").await;
     let ids = |nodes: &[Up]| -> Vec<u64> { nodes.iter().map(|up| up.node.identity().member_id).collect() };
@@ -404,9 +358,7 @@ async fn three_five_three_under_load_and_who_leaves_comes_back_as_another() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_three_five_one_under_load() {
-    let root = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::new(root.path(), 5, 1);
-    cluster.policy.min_voters = 1;
+    let cluster = reaping(5, 1).with_settings(|_, settings| settings.autopilot.min_voters = 1);
     let mut nodes = cluster.found().await;
     nodes[0].put("a", "1").await;
     grow(&cluster, &mut nodes, 3, "one-three").await;

@@ -1,6 +1,5 @@
 //! Backups: created while the cluster is in use, and restored to a new cluster.
 
-use common::POLL;
 use kv_backup::{
     Changes, RESTORE_FILE,
     etcd::{Database, Summary},
@@ -12,13 +11,10 @@ use kv_proto::{
 };
 
 use super::*;
+use crate::common::POLL;
 
 /// How the timeline mentions a backup.
 const TAKEN: &str = "A backup of revision";
-
-fn machines(root: &Path, count: usize) -> Vec<Machine> {
-    (0..count).map(|i| Machine::new(root, &format!("n{i}"))).collect()
-}
 
 /// Fetches a backup like a client. Only the last piece may say that no bytes remain.
 async fn backup(machine: &Machine) -> Vec<u8> {
@@ -116,9 +112,7 @@ async fn a_cluster_is_made_of_a_backup_taken_under_writes() {
     assert_eq!(nodes[3].get("new").await.unwrap(), "1");
     until_equal(&nodes).await;
     assert!(!new[0].dir.join(RESTORE_FILE).exists());
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 async fn small_backup(root: &Path, value: &str) -> Vec<u8> {
@@ -166,9 +160,7 @@ async fn members_that_do_not_have_the_same_backup_refuse_each_other() {
     std::fs::remove_dir_all(&new[2].dir).unwrap();
     let refused = refusal(new[2].config("n2", static_list(&new))).await;
     assert!(refused.contains("its data directory is lost"), "{refused}");
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -225,9 +217,7 @@ async fn a_wrong_flag_can_be_corrected_while_a_founder_waits() {
     assert_eq!(nodes[2].get("a").await.unwrap(), "1");
     nodes[2].put("a", "2").await;
     until_equal(&nodes).await;
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 /// Clients may have seen revisions that the backup does not contain. They must not wait until those are reached again.
@@ -298,7 +288,5 @@ async fn the_timeline_keeps_the_backups_of_a_node_that_is_gone() {
     tokio::time::timeout(DEADLINE, shown)
         .await
         .expect("the timeline shows the backup");
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }

@@ -49,7 +49,7 @@ fn forged(mib: usize) -> Env {
 /// Starts three nodes with two keys, and forges the data of the last one. `own` are the checks of that node,
 /// `others` those of the other two. `mib` MiB of history come before the difference.
 async fn with_forged(root: &Path, mib: usize, others: CorruptionChecks, own: CorruptionChecks) -> Vec<Up> {
-    let machines: Vec<Machine> = (0..3).map(|i| Machine::new(root, &format!("n{i}"))).collect();
+    let machines = machines(root, 3);
     let config = |i: usize, checks| Config {
         corruption_checks: checks,
         ..machines[i].config(&format!("n{i}"), static_list(&machines))
@@ -62,10 +62,9 @@ async fn with_forged(root: &Path, mib: usize, others: CorruptionChecks, own: Cor
     nodes[0].put("b", "1").await;
     until_equal(&nodes).await;
     nodes.pop().unwrap().stop().await;
-    let mut running = Running::open(config(2, own)).await.unwrap();
-    let node = running.start(forged(mib)).await.unwrap();
-    assert_eq!(node.store().revision(), 3 + mib as i64);
-    nodes.push(Up { running, node });
+    let up = start_in(forged(mib), config(2, own)).await;
+    assert_eq!(up.node.store().revision(), 3 + mib as i64);
+    nodes.push(up);
     nodes
 }
 
@@ -82,9 +81,7 @@ async fn is_found(nodes: Vec<Up>) {
         .propose(put("c", "1"), Instant::now() + DEADLINE)
         .await;
     assert_eq!(refused.unwrap().result, Err(kv_core::Error::Corrupt));
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -81,9 +81,7 @@ async fn fill(up: &Up) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_finds_damage_rebuilds_its_store_from_a_peer() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 3);
     let mut nodes = static_cluster(&machines).await;
     fill(&nodes[2]).await;
     nodes.pop().unwrap().stop().await;
@@ -104,9 +102,7 @@ async fn a_member_that_finds_damage_rebuilds_its_store_from_a_peer() {
     nodes.push(up);
     until_equal(&nodes).await;
     assert!(!victim.dir.join("store.damaged-2").exists());
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

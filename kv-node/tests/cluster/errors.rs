@@ -18,35 +18,25 @@ use tonic::{Code, Status};
 
 use super::{
     auth::{Client, enable},
-    switches::{Passage, Switches, leader_of, port, start_switched},
+    switches::{Passage, Switches, port},
     *,
 };
 
 /// Three nodes behind switches, with a leader.
 struct Cluster {
-    machines: Vec<Machine>,
     switches: Switches,
     nodes: Vec<Up>,
     leader: usize,
-    _root: tempfile::TempDir,
+    launcher: Launcher,
 }
 
 impl Cluster {
     async fn start(election_timeout_ms: u64) -> Cluster {
-        let root = tempfile::tempdir().unwrap();
-        let machines: Vec<Machine> = (0..3)
-            .map(|i| Machine::new(root.path(), &format!("n{i}")))
-            .collect();
         let switches = Switches::default();
-        let list = static_list(&machines);
-        let start = |i: usize| {
-            let config = Config {
-                election_timeout_ms,
-                ..machines[i].config(&format!("n{i}"), list.clone())
-            };
-            start_switched(config, &switches, port(&machines[i]))
-        };
-        let nodes = futures::future::join_all((0..3).map(start)).await;
+        let launcher = Launcher::new(3)
+            .behind(&switches)
+            .with_settings(move |_, settings| settings.election_timeout_ms = election_timeout_ms);
+        let nodes = launcher.found().await;
         until("a leader", || leader_of(&nodes, None).is_some()).await;
         let leader = leader_of(&nodes, None).unwrap();
         nodes[leader].put("first", "").await;
@@ -58,10 +48,9 @@ impl Cluster {
         .await;
         Cluster {
             leader,
-            machines,
             switches,
             nodes,
-            _root: root,
+            launcher,
         }
     }
 
@@ -70,17 +59,15 @@ impl Cluster {
     }
 
     fn port(&self, at: usize) -> u16 {
-        port(&self.machines[at])
+        port(&self.launcher.machines[at])
     }
 
     fn client(&self, at: usize) -> Client {
-        Client::of(&self.machines[at])
+        Client::of(&self.launcher.machines[at])
     }
 
     async fn stop(self) {
-        for up in self.nodes {
-            up.stop().await;
-        }
+        stop_all(self.nodes).await;
     }
 }
 

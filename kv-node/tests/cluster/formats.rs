@@ -30,9 +30,7 @@ fn noted(machine: &Machine, id: &Value) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_field_of_a_member_is_passed_on() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 3);
     let mut nodes = static_cluster(&machines).await;
     until("all members announced", || {
         let members = nodes[0].node.members();
@@ -84,9 +82,7 @@ async fn a_new_field_of_a_member_is_passed_on() {
     nodes.push(start_again().await);
     assert_eq!(nodes[2].get("k399").await.unwrap(), "v");
     assert!(everywhere());
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 /// Serves the peer port of a node of release 0.1.0.

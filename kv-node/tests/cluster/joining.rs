@@ -7,10 +7,6 @@ use kv_node::internals::{ControlClient, MemberAnswer, MemberRequest, Speaks, dia
 
 use super::{formats::former_release, *};
 
-fn machines(root: &Path, count: usize) -> Vec<Machine> {
-    (0..count).map(|i| Machine::new(root, &format!("n{i}"))).collect()
-}
-
 fn join(hosts: &[&Machine]) -> Bootstrap {
     Bootstrap::Dynamic {
         join: hosts.iter().map(|machine| machine.peer.clone()).collect(),
@@ -87,7 +83,7 @@ async fn a_founder_without_a_log_does_not_need_its_list_again() {
     assert_eq!(first.node.identity().cluster_id, ids.cluster_id);
     let node = second.start(Env::real()).await.unwrap();
     let second = Up {
-        running: second,
+        running: Box::new(second),
         node,
     };
     first.put("a", "1").await;

@@ -2,71 +2,37 @@
 
 use std::time::Duration;
 
-use common::{DEADLINE, HandClock, POLL};
 use kv_core::{Command, LeaseGrant, LeaseTerm, Put};
-use kv_node::Env;
-use tokio::{
-    runtime::{Builder, Runtime},
-    time::Instant,
-};
+use tokio::time::Instant;
 
-use super::{
-    Config, Machine, Up, start, start_in, static_list,
-    switches::{Passage, Switches, port},
+use crate::common::{
+    DEADLINE, HandClock, Launcher, OwnRuntime, POLL, Up, free_address, killable,
+    switches::{Passage, Switches},
     until,
 };
 
 /// Nodes with separate runtimes, so that one can be killed. They share a clock.
 struct Cluster {
-    nodes: Vec<(Up, Own)>,
+    nodes: Vec<(Up, OwnRuntime)>,
     clock: HandClock,
     switches: Switches,
-    _root: tempfile::TempDir,
-}
-
-/// A node's runtime. Dropping it ends all tasks of the node immediately.
-struct Own(Option<Runtime>);
-
-impl Drop for Own {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
+    _launcher: Launcher,
 }
 
 impl Cluster {
     async fn start() -> Cluster {
-        let root = tempfile::tempdir().unwrap();
-        let machines: Vec<Machine> = (0..3)
-            .map(|i| Machine::new(root.path(), &format!("n{i}")))
-            .collect();
-        let list = static_list(&machines);
-        let (clock, switches) = (HandClock::default(), Switches::default());
-        let mut starting = Vec::new();
-        for (i, machine) in machines.iter().enumerate() {
-            let runtime = Builder::new_multi_thread()
-                .worker_threads(2)
-                .enable_all()
-                .build()
-                .unwrap();
-            let env = Env {
-                monotonic: clock.monotonic(),
-                ..switches.env(port(machine))
-            };
-            let config = machine.config(&format!("n{i}"), list.clone());
-            let up = runtime.spawn(start_in(env, config));
-            starting.push((up, runtime));
-        }
-        let mut nodes = Vec::new();
-        for (up, runtime) in starting {
-            nodes.push((up.await.unwrap(), Own(Some(runtime))));
-        }
+        let clock = HandClock::default();
+        let monotonic = clock.monotonic();
+        let switches = Switches::default();
+        let launcher = Launcher::new(3)
+            .behind(&switches)
+            .with_env(move |_, env| env.monotonic = monotonic.clone());
+        let nodes = futures::future::join_all((0..3).map(|at| killable(launcher.start(at)))).await;
         let cluster = Cluster {
             nodes,
             clock,
             switches,
-            _root: root,
+            _launcher: launcher,
         };
         cluster.leader().await;
         cluster
@@ -280,7 +246,7 @@ async fn renewals_go_through_the_log_while_a_member_is_unknown() {
     let cluster = Cluster::start().await;
     let up = &cluster.nodes[0].0;
     up.grant(7, 60).await;
-    up.add_learner(&common::free_address()).await;
+    up.add_learner(&free_address()).await;
     for up in cluster.ups() {
         cluster.clock.advance(TTL / 4);
         assert_eq!(up.renew(7).await, 60);
@@ -291,16 +257,13 @@ async fn renewals_go_through_the_log_while_a_member_is_unknown() {
 /// etcd has the same minimum TTL with these timeouts.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_lasts_longer_than_an_election() {
-    let root = tempfile::tempdir().unwrap();
-    let machines = [Machine::new(root.path(), "n0")];
-    let config = Config {
-        heartbeat_interval_ms: 500,
-        election_timeout_ms: 5000,
-        ..machines[0].config("n0", static_list(&machines))
-    };
-    let up = start(config).await;
+    let launcher = Launcher::new(1).with_settings(|_, settings| {
+        settings.heartbeat_interval_ms = 500;
+        settings.election_timeout_ms = 5000;
+    });
+    let up = launcher.start(0).await;
     let granted = reqwest::Client::new()
-        .post(format!("http://{}/v3/lease/grant", machines[0].client))
+        .post(format!("http://{}/v3/lease/grant", launcher.machines[0].client))
         .body(r#"{"TTL": 1}"#)
         .send()
         .await

@@ -5,10 +5,6 @@ use kv_proto::etcdserverpb::{MoveLeaderRequest, maintenance_client::MaintenanceC
 
 use super::*;
 
-fn machines(root: &Path, count: usize) -> Vec<Machine> {
-    (0..count).map(|i| Machine::new(root, &format!("n{i}"))).collect()
-}
-
 /// The static list of founders, for a node that joins the existing cluster.
 pub(super) fn existing(machines: &[Machine]) -> Bootstrap {
     match static_list(machines) {
@@ -53,12 +49,6 @@ impl Up {
 fn is_noted_as_removed(machine: &Machine) -> bool {
     let identity = std::fs::read_to_string(machine.dir.join("identity.json")).unwrap();
     serde_json::from_str::<serde_json::Value>(&identity).unwrap()["removed"] == true
-}
-
-async fn stop_all(nodes: Vec<Up>) {
-    for up in nodes {
-        up.stop().await;
-    }
 }
 
 /// Waits until all members have announced themselves, which membership changes require.

@@ -4,10 +4,6 @@ use kv_node::Change;
 
 use super::*;
 
-fn machines(root: &Path) -> Vec<Machine> {
-    (0..3).map(|i| Machine::new(root, &format!("n{i}"))).collect()
-}
-
 fn url(address: &str) -> Vec<String> {
     vec![format!("http://{address}")]
 }
@@ -83,7 +79,7 @@ async fn until_all_have_arrived(machines: &[Machine]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_update_stops_nobody_and_outlives_stale_flags() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path());
+    let machines = machines(root.path(), 3);
     let mut nodes = static_cluster(&machines).await;
     let addresses = update_all(&nodes).await;
     all_serve(&nodes, &addresses, "updated").await;
@@ -112,16 +108,14 @@ async fn an_update_stops_nobody_and_outlives_stale_flags() {
     };
     restart(&mut nodes, 1, config, "by-flag").await;
     all_serve(&nodes, &addresses, "moved by its flag").await;
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 /// There is no leader that could tell them where the others are.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_members_move_at_once_after_their_updates() {
     let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path());
+    let machines = machines(root.path(), 3);
     let nodes = static_cluster(&machines).await;
     let addresses = update_all(&nodes).await;
     all_serve(&nodes, &addresses, "updated").await;
@@ -131,7 +125,5 @@ async fn all_members_move_at_once_after_their_updates() {
     let nodes = futures::future::join_all(started).await;
     until_all_have_arrived(&machines).await;
     all_serve(&nodes, &addresses, "moved").await;
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }

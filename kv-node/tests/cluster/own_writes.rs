@@ -11,9 +11,7 @@ const ROUNDS: usize = 50;
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_node_acknowledged_it_has_applied() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 3);
     let nodes = static_cluster(&machines).await;
     let value = "v".repeat(VALUE_BYTES);
     for round in 0..ROUNDS {
@@ -48,9 +46,7 @@ async fn what_a_node_acknowledged_it_has_applied() {
             assert_eq!(store.with_state(|state| state.compacted()), revision, "on n{i}");
         }
     }
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 /// The leader answers a former member with indexes that it never sends there. Its clients must not wait for those.
@@ -81,9 +77,7 @@ async fn assert_gives_up(former: &Up, member: &Up) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_removed_or_has_left_does_not_wait_for_entries() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..5)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 5);
     let mut nodes = static_cluster(&machines).await;
     until("all have announced themselves", || {
         let members = nodes[0].node.members();
@@ -111,7 +105,5 @@ async fn a_node_that_was_removed_or_has_left_does_not_wait_for_entries() {
     assert!(leaver.running.leave(&leaver.node).await);
     assert_gives_up(&leaver, &nodes[0]).await;
     leaver.stop().await;
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use kv_node::Change;
 
 use super::{
-    switches::{Passage, Switches, leader_of, port, start_switched},
+    switches::{Passage, Switches, port},
     *,
 };
 
@@ -16,21 +16,12 @@ const CUT_AFTER: [usize; 8] = [0, 10, 20, 30, 40, 60, 80, 120];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
-    let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..NODES + 1)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
     let switches = Switches::default();
-    let policy = Policy {
-        reap_after: None,
-        ..Policy::default()
-    };
-    let config = |i: usize| Config {
-        autopilot: policy,
-        ..machines[i].config(&format!("n{i}"), dynamic(&machines, NODES))
-    };
-    let started = (0..NODES).map(|i| start_switched(config(i), &switches, port(&machines[i])));
-    let nodes = futures::future::join_all(started).await;
+    let launcher = Launcher::new(NODES + 1)
+        .joining(NODES)
+        .behind(&switches)
+        .with_settings(|_, settings| settings.autopilot.reap_after = None);
+    let nodes = launcher.found().await;
     nodes[0].put("a", "1").await;
     let all_announced = || {
         nodes[0]
@@ -53,11 +44,11 @@ async fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
         let change = match place.first() {
             Some(id) => Change::Remove { id: *id },
             None => Change::Add {
-                peer_urls: vec![format!("http://{}", machines[NODES].peer)],
+                peer_urls: vec![format!("http://{}", launcher.machines[NODES].peer)],
                 is_learner: true,
             },
         };
-        let (cut_off, uses) = (port(&machines[leader]), AtomicUsize::new(0));
+        let (cut_off, uses) = (port(&launcher.machines[leader]), AtomicUsize::new(0));
         switches.set(move |from, to| {
             let is_used = from == cut_off || to == cut_off;
             match is_used && uses.fetch_add(1, Ordering::Relaxed) >= cut_after {
@@ -101,9 +92,7 @@ async fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
             );
         }
     }
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 /// Number of values of 1 MiB in the snapshot.
@@ -117,16 +106,9 @@ const IN_VAIN: usize = 25 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_is_cut_off_goes_on_where_it_was() {
-    let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..4)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
     let switches = Switches::default();
-    let start = |i: usize| {
-        let config = machines[i].config(&format!("n{i}"), dynamic(&machines, 3));
-        start_switched(config, &switches, port(&machines[i]))
-    };
-    let mut nodes = futures::future::join_all((0..3).map(start)).await;
+    let launcher = Launcher::new(4).joining(3).behind(&switches);
+    let mut nodes = launcher.found().await;
     let value = noise(1 << 20);
     for i in 0..VALUES {
         nodes[0].put(&format!("k{i}"), &value).await;
@@ -136,9 +118,9 @@ async fn a_snapshot_that_is_cut_off_goes_on_where_it_was() {
     }
     let is_purged = || nodes.iter().all(|up| up.node.wal().purged().is_some());
     until("purged logs", is_purged).await;
-    let to = port(&machines[3]);
+    let to = port(&launcher.machines[3]);
     switches.hold_after(to, SENT_BEFORE);
-    let newcomer = start(3).await;
+    let newcomer = launcher.start(3).await;
     until("more than half of the snapshot", || {
         switches.sent_bytes(to) > SENT_BEFORE
     })
@@ -168,7 +150,5 @@ async fn a_snapshot_that_is_cut_off_goes_on_where_it_was() {
         "{sent_bytes} bytes: the transfer started from the beginning"
     );
     until_equal(&nodes).await;
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }

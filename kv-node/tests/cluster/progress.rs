@@ -45,23 +45,24 @@ fn holding(port: u16, held: watch::Receiver<Held>) -> Dial {
 
 /// Three nodes. The log of the last one is on a disk that can be full, and it does not lead.
 struct Three {
-    machines: Vec<Machine>,
     nodes: Vec<Up>,
     disk: SimDisk,
     held: watch::Sender<Held>,
-    _root: tempfile::TempDir,
+    launcher: Launcher,
 }
 
 impl Three {
     async fn start() -> Three {
-        let root = tempfile::tempdir().unwrap();
-        let machine = |i| Machine::new(root.path(), &format!("n{i}"));
+        let launcher = Launcher::new(4).joining(3).with_settings(|_, settings| {
+            settings.autopilot.reap_after = Some(Duration::from_secs(3));
+            settings.election_timeout_ms = 1000;
+            settings.limits.request_timeout = Duration::from_secs(2);
+        });
         let mut three = Three {
-            machines: (0..4).map(machine).collect(),
             nodes: Vec::new(),
             disk: SimDisk::new(),
             held: watch::Sender::new(Held::Nothing),
-            _root: root,
+            launcher,
         };
         three.nodes = futures::future::join_all((0..3).map(|i| three.start_node(i))).await;
         for i in 0..3 {
@@ -76,12 +77,8 @@ impl Three {
     }
 
     async fn start_node(&self, i: usize) -> Up {
-        let mut config = self.machines[i].config(&format!("n{i}"), dynamic(&self.machines, 3));
-        config.autopilot.reap_after = Some(Duration::from_secs(3));
-        config.election_timeout_ms = 1000;
-        config.limits.request_timeout = Duration::from_secs(2);
         let mut env = Env {
-            dial: holding(port(&self.machines[2]), self.held.subscribe()),
+            dial: holding(port(&self.launcher.machines[2]), self.held.subscribe()),
             ..Env::real()
         };
         if i == 2 {
@@ -95,11 +92,11 @@ impl Three {
                 Ok(Wal::open(disk.clone(), options)?)
             });
         }
-        start_in(env, config).await
+        start_in(env, self.launcher.settings(i)).await
     }
 
     fn url(&self, i: usize, path: &str) -> String {
-        format!("http://{}{path}", self.machines[i].client)
+        format!("http://{}{path}", self.launcher.machines[i].client)
     }
 
     /// Waits until the response of a node to a GET satisfies `is_wanted`.
@@ -174,7 +171,7 @@ async fn a_node_that_is_catching_up_turns_clients_away_but_tells_its_state() {
         (&go[..1], catching_up, None),
         (&[], "etcdserver: no leader", Some(catching_up)),
     ] {
-        let response = put(&three.machines[2], headers).await;
+        let response = put(&three.launcher.machines[2], headers).await;
         let status = tonic::Status::from_header_map(&response).unwrap();
         assert_eq!(
             (status.code(), status.message()),
@@ -208,7 +205,10 @@ async fn a_node_that_is_catching_up_turns_clients_away_but_tells_its_state() {
 
     three.held.send_replace(Held::Nothing);
     three.until_ready(2).await;
-    assert_eq!(put(&three.machines[2], &go).await.get("grpc-status"), None);
+    assert_eq!(
+        put(&three.launcher.machines[2], &go).await.get("grpc-status"),
+        None
+    );
     assert_eq!(three.nodes[0].get("a").await.unwrap(), "");
     three.stop().await;
 }
@@ -216,9 +216,7 @@ async fn a_node_that_is_catching_up_turns_clients_away_but_tells_its_state() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_list_of_members_has_the_urls_of_the_node_that_makes_it() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..4)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 4);
     let start_and_list = async |i: usize| {
         let mut config = machines[i].config(&format!("n{i}"), dynamic(&machines, 3));
         (config.limits.request_timeout, config.election_timeout_ms) = (DEADLINE, 2000);

@@ -20,9 +20,7 @@ fn refused(args: &Args) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_is_made_of_the_best_survivor() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..5)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 5);
     let mut nodes = static_cluster(&machines).await;
     nodes[0].put("early", "1").await;
     until_equal(&nodes).await;
@@ -36,9 +34,7 @@ async fn a_new_cluster_is_made_of_the_best_survivor() {
     let revision = nodes[0].node.store().revision();
     let running = refused(&args(&[&machines[1]], &["n2"], None));
     assert!(running.contains("is in use by another process"), "{running}");
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 
     let new = Machine::new(root.path(), "new");
     let both = [&machines[0], &machines[1]];
@@ -91,25 +87,19 @@ async fn a_new_cluster_is_made_of_the_best_survivor() {
     until_equal(&nodes).await;
     let stranger = refusal(machines[3].config("n3", join)).await;
     assert!(stranger.contains("belongs to cluster"), "{stranger}");
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_never_acknowledged_is_kept_too() {
     let root = tempfile::tempdir().unwrap();
-    let machines: Vec<Machine> = (0..3)
-        .map(|i| Machine::new(root.path(), &format!("n{i}")))
-        .collect();
+    let machines = machines(root.path(), 3);
     let mut nodes = static_cluster(&machines).await;
     nodes[0].put("a", "1").await;
     until("a leader", || nodes.iter().any(Up::leads)).await;
     let leader = nodes.iter().position(Up::leads).unwrap();
     let leader_up = nodes.remove(leader);
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
     // This write is only in the leader's log, and no other node can acknowledge it.
     let put = Command::Put(Put {
         key: "b".into(),

@@ -4,10 +4,6 @@ use kv_node::RunError;
 
 use super::*;
 
-fn three_machines(root: &Path) -> Vec<Machine> {
-    (0..3).map(|i| Machine::new(root, &format!("n{i}"))).collect()
-}
-
 fn copy_dir(from: &Path, to: &Path) {
     let copied = std::process::Command::new("cp")
         .arg("-a")
@@ -49,7 +45,7 @@ async fn run(config: Config) -> Result<(), RunError> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_a_static_list_exits_with_the_cure_and_does_so_again_without_witnesses() {
     let root = tempfile::tempdir().unwrap();
-    let machines = three_machines(root.path());
+    let machines = machines(root.path(), 3);
     let config = |i: usize| machines[i].config(&format!("n{i}"), static_list(&machines));
     let mut nodes = static_cluster(&machines).await;
     let id = roll_back(&mut nodes, &config(2)).await;
@@ -62,16 +58,14 @@ async fn a_member_of_a_static_list_exits_with_the_cure_and_does_so_again_without
     );
     assert_eq!(nodes[1].get("after").await.unwrap(), "the copy");
 
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
     assert!(matches!(run(config(2)).await, Err(RunError::RolledBack(same)) if same == id));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_found_its_cluster_replaces_itself_once_the_others_have_a_quorum() {
     let root = tempfile::tempdir().unwrap();
-    let machines = three_machines(root.path());
+    let machines = machines(root.path(), 3);
     let config = |i: usize| machines[i].config(&format!("n{i}"), dynamic(&machines, 3));
     let mut nodes = futures::future::join_all((0..3).map(|i| start(config(i)))).await;
     let id = roll_back(&mut nodes, &config(2)).await;
@@ -93,7 +87,5 @@ async fn a_member_that_found_its_cluster_replaces_itself_once_the_others_have_a_
         .unwrap();
     nodes.push(start(config(2)).await);
     assert_eq!(nodes[2].get("after").await.unwrap(), "the copy");
-    for up in nodes {
-        up.stop().await;
-    }
+    stop_all(nodes).await;
 }

@@ -62,9 +62,7 @@ async fn start_with_log(
         log: Arc::new(move |dir, options| open(dir, change(options))),
         ..real
     };
-    let mut running = Running::open(config).await.unwrap();
-    let node = running.start(env).await.unwrap();
-    Up { running, node }
+    start_in(env, config).await
 }
 
 /// A failed disk may never respond again. A quorum does not need the leader's own log, but waiting entries would

@@ -27,7 +27,7 @@ use kv_proto::{
 };
 use tonic::{Code, Request, Status};
 
-use crate::harness::Server;
+use crate::api_server::harness::Server;
 
 /// The request with a token.
 fn with<T>(token: &str, message: T) -> Request<T> {

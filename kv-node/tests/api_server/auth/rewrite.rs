@@ -1,7 +1,7 @@
 //! Undo, revert, import and watches over HTTP need the permissions of the reads and writes that they stand for.
 
 use super::enable;
-use crate::harness::Server;
+use crate::api_server::harness::Server;
 
 #[tokio::test]
 async fn nobody_restores_or_sees_keys_without_permission() {

@@ -8,7 +8,7 @@
 //!
 //! `scripts/oracle` installs etcd. Without it, the test prints a note and passes, except in CI. `QUORATE_SEQUENCES`
 //! and `QUORATE_SEED` set the number of sequences and the random seed. A long run is
-//! `QUORATE_SEQUENCES=20000 cargo test -p kv-node-tests --test api_server differential`.
+//! `QUORATE_SEQUENCES=20000 cargo test -p kv-node-tests differential`.
 //!
 //! docs/reference/etcd-compatibility.md lists the intentional differences. The test sends no requests that would reveal them.
 
@@ -38,7 +38,7 @@ use self::{
     watches::{Last, Watches, finish},
     wire::{BROKEN, Wire},
 };
-use crate::harness::Server;
+use crate::api_server::harness::Server;
 
 /// Default number of sequences.
 const SEQUENCES: u32 = 120;

@@ -26,7 +26,7 @@ use tonic::{
 use tonic_prost::ProstEncoder;
 
 use super::requests::Via;
-use common::DEADLINE;
+use crate::common::DEADLINE;
 
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(kv_proto::FILE_DESCRIPTOR_SET).unwrap());

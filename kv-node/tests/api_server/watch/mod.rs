@@ -28,8 +28,8 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::harness::Server;
-use common::{DEADLINE, until};
+use crate::api_server::harness::Server;
+use crate::common::{DEADLINE, until};
 
 /// A client with one watch stream, and its transcript. Revisions are relative to the start of the stream.
 struct Talk {

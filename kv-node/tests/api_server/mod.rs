@@ -1,7 +1,5 @@
 //! Tests everything that a node serves on its client port, on real nodes and over real sockets.
 
-#![allow(clippy::unwrap_used, reason = "a test that panics fails")]
-
 mod auth;
 mod cluster;
 mod compatibility;

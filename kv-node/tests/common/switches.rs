@@ -16,11 +16,11 @@ use tokio::{
 };
 use tonic::transport::Endpoint;
 
-use super::*;
+use super::{Machine, until};
 
 /// What happens to data that two nodes exchange over the connections of the first one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Passage {
+pub(crate) enum Passage {
     Open,
     /// Data is held back, as in a network partition.
     Still,
@@ -33,7 +33,7 @@ type Rule = Box<dyn Fn(u16, u16) -> Passage + Send>;
 
 /// The connections of all nodes to their peers.
 #[derive(Clone)]
-pub(super) struct Switches(Arc<Mutex<Board>>);
+pub(crate) struct Switches(Arc<Mutex<Board>>);
 
 struct Board {
     rule: Rule,
@@ -61,14 +61,14 @@ impl Default for Switches {
 
 impl Switches {
     /// Replaces the rule for all connections.
-    pub(super) fn set(&self, rule: impl Fn(u16, u16) -> Passage + Send + 'static) {
+    pub(crate) fn set(&self, rule: impl Fn(u16, u16) -> Passage + Send + 'static) {
         let mut board = self.0.lock().unwrap();
         (board.rule, board.allowance) = (Box::new(rule), None);
         board.waiting.drain(..).for_each(Waker::wake);
     }
 
     /// Cuts off a node from all others, and heals all other connections.
-    pub(super) fn cut_off(&self, node: u16) {
+    pub(crate) fn cut_off(&self, node: u16) {
         self.set(move |from, to| match node == from || node == to {
             true => Passage::Still,
             false => Passage::Open,
@@ -76,21 +76,21 @@ impl Switches {
     }
 
     /// Holds back what is sent to a node after this many bytes, until the rule is replaced.
-    pub(super) fn hold_after(&self, to: u16, bytes: usize) {
+    pub(crate) fn hold_after(&self, to: u16, bytes: usize) {
         self.0.lock().unwrap().allowance = Some((to, bytes));
     }
 
-    pub(super) fn heal(&self) {
+    pub(crate) fn heal(&self) {
         self.set(|_, _| Passage::Open);
     }
 
     /// Number of bytes sent to a node. Some may not have arrived.
-    pub(super) fn sent_bytes(&self, to: u16) -> usize {
+    pub(crate) fn sent_bytes(&self, to: u16) -> usize {
         self.0.lock().unwrap().sent_bytes.get(&to).copied().unwrap_or(0)
     }
 
     /// Waits until all present connections to a node are closed.
-    pub(super) async fn until_closed(&self, to: u16) {
+    pub(crate) async fn until_closed(&self, to: u16) {
         let lines = self.0.lock().unwrap().lines.remove(&to).unwrap_or_default();
         until("the connections are closed", || {
             lines.iter().all(|line| line.strong_count() == 0)
@@ -113,16 +113,8 @@ impl Switches {
         passage
     }
 
-    /// The environment of a node that reaches its peers through the switches. `own` is its peer port.
-    pub(super) fn env(&self, own: u16) -> Env {
-        Env {
-            dial: self.dial(own),
-            ..Env::real()
-        }
-    }
-
     /// Connects a node to its peers through the switches.
-    fn dial(&self, from: u16) -> Dial {
+    pub(super) fn dial(&self, from: u16) -> Dial {
         let switches = self.clone();
         Arc::new(move |endpoint: Endpoint, _| {
             let to = endpoint.uri().port_u16().unwrap();
@@ -197,19 +189,6 @@ impl AsyncWrite for Line {
     }
 }
 
-pub(super) fn port(machine: &Machine) -> u16 {
+pub(crate) fn port(machine: &Machine) -> u16 {
     machine.peer.rsplit_once(':').unwrap().1.parse().unwrap()
-}
-
-/// Starts a node that reaches its peers through the switches.
-pub(super) fn start_switched(config: Config, switches: &Switches, own: u16) -> impl Future<Output = Up> {
-    start_in(switches.env(own), config)
-}
-
-/// The node that leads, ignoring one of them.
-pub(super) fn leader_of(nodes: &[Up], except: Option<usize>) -> Option<usize> {
-    nodes
-        .iter()
-        .enumerate()
-        .position(|(i, up)| Some(i) != except && up.leads())
 }

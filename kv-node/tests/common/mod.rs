@@ -1,10 +1,9 @@
-//! Helpers for the tests of whole nodes.
+//! Helpers for the tests of whole nodes. [`Launcher`] starts their clusters.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::missing_panics_doc,
-    reason = "a test that panics fails"
-)]
+mod launcher;
+mod machine;
+pub(crate) mod switches;
+mod up;
 
 use std::{
     env,
@@ -18,15 +17,21 @@ use std::{
 
 use tokio::time::Instant;
 
+pub(crate) use launcher::Launcher;
+pub(crate) use machine::{Machine, dynamic, machines, static_list};
+pub(crate) use up::{
+    OwnRuntime, Up, killable, leader_of, refusal, start, start_in, static_cluster, stop_all, until_equal,
+};
+
 /// Timeout for every step of these tests.
-pub const DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Pause between two checks of a condition.
-pub const POLL: Duration = Duration::from_millis(10);
+pub(crate) const POLL: Duration = Duration::from_millis(10);
 
 /// Runs a test in a child process, for tests of process-wide state: `cargo test` runs all tests of a binary in one
 /// process. `name` is the full name of the calling test, with its module.
-pub async fn in_own_process(name: &str, test: impl AsyncFnOnce()) {
+pub(crate) async fn in_own_process(name: &str, test: impl AsyncFnOnce()) {
     const IS_CHILD: &str = "QUORATE_TEST_OWN_PROCESS";
     if env::var_os(IS_CHILD).is_some() {
         return test().await;
@@ -43,12 +48,12 @@ pub async fn in_own_process(name: &str, test: impl AsyncFnOnce()) {
 }
 
 /// An address for a server of this test.
-pub fn free_address() -> String {
+pub(crate) fn free_address() -> String {
     format!("127.0.0.1:{}", kv_process::ports::reserve(1).unwrap())
 }
 
 /// Polls a condition on the state of nodes until it is true.
-pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting for: {what}");
@@ -57,7 +62,7 @@ pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Waits until a node that is starting reports on its port for clients or metrics that it waits for `what`.
-pub async fn until_waiting_for(what: &str, address: &str) {
+pub(crate) async fn until_waiting_for(what: &str, address: &str) {
     let url = format!("http://{address}/readyz");
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -73,18 +78,31 @@ pub async fn until_waiting_for(what: &str, address: &str) {
     }
 }
 
+/// Waits until the node with this address for clients is ready.
+pub(crate) async fn until_ready(address: &str) {
+    let url = format!("http://{address}/readyz");
+    let deadline = Instant::now() + DEADLINE;
+    while let Err(error) = reqwest::get(&url)
+        .await
+        .and_then(reqwest::Response::error_for_status)
+    {
+        assert!(Instant::now() < deadline, "it does not become ready: {error}");
+        tokio::time::sleep(POLL).await;
+    }
+}
+
 /// A monotonic clock that only moves when a test advances it. Leases expire by the clock of a node.
 #[derive(Clone, Default)]
-pub struct HandClock(Arc<AtomicU64>);
+pub(crate) struct HandClock(Arc<AtomicU64>);
 
 impl HandClock {
     /// Advances the clock.
-    pub fn advance(&self, by: Duration) {
+    pub(crate) fn advance(&self, by: Duration) {
         self.0.fetch_add(by.as_millis() as u64, Ordering::SeqCst);
     }
 
     /// The clock for [`kv_node::Env::monotonic`].
-    pub fn monotonic(&self) -> Arc<dyn Fn() -> Duration + Send + Sync> {
+    pub(crate) fn monotonic(&self) -> Arc<dyn Fn() -> Duration + Send + Sync> {
         let clock = self.0.clone();
         Arc::new(move || Duration::from_millis(clock.load(Ordering::SeqCst)))
     }

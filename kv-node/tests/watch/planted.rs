@@ -1,16 +1,12 @@
 //! Checks that the property test of watches finds the known mistakes in watches (tests/planted). Each mistake is
 //! enabled in a separate process.
 
-// Helper functions of tests may panic as well.
-#![allow(clippy::unwrap_used)]
-
-#[path = "watch/property.rs"]
-mod property;
-
 use std::{env, process::Command};
 
 use proptest::prelude::ProptestConfig;
 use quorate_planted::{MISTAKES, plant};
+
+use super::property;
 
 /// The environment variable with the name of the mistake to enable.
 const MISTAKE: &str = "QUORATE_TEST_MISTAKE";
@@ -36,7 +32,12 @@ fn make_a_mistake() {
 
 fn is_found(mistake: &str) {
     let output = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "make_a_mistake", "--ignored", "--nocapture"])
+        .args([
+            "--exact",
+            "watch::planted::make_a_mistake",
+            "--ignored",
+            "--nocapture",
+        ])
         .env(MISTAKE, mistake)
         .output()
         .unwrap();

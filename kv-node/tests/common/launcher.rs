@@ -1,0 +1,151 @@
+//! Starts the nodes of a cluster, each from flags, settings and an environment that the test can change.
+
+use clap::{Args as _, FromArgMatches as _};
+use futures::future::{BoxFuture, join_all};
+use kv_node::{
+    Env,
+    cli::Args,
+    internals::{self, Settings},
+};
+use tempfile::TempDir;
+
+use super::{
+    Machine, Up,
+    machine::{ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, QUOTA_BYTES, SNAPSHOT_COUNT, TOKEN},
+    machines, start_in,
+    switches::{Switches, port},
+};
+
+/// Changes something of the node with this index, before each of its starts.
+type Adjustment<T> = Box<dyn Fn(usize, &mut T) + Send + Sync>;
+
+/// The machines `n0`, `n1`, … and what their nodes start with. It owns their data, so it must outlive the nodes.
+///
+/// ```ignore
+/// let mut launcher = Launcher::new(3).with_settings(|_, settings| settings.quota_bytes = 100_000);
+/// let mut nodes = launcher.found().await;
+/// nodes.pop().unwrap().stop().await;
+/// launcher.flags[2].push("--zone=b".to_owned());
+/// nodes.push(launcher.start(2).await);
+/// ```
+///
+/// For a change to one start only, pass [`Launcher::env`] and [`Launcher::settings`] to [`start_in`].
+pub(crate) struct Launcher {
+    pub(crate) machines: Vec<Machine>,
+    /// Further flags for each node. They win over those of the launcher.
+    pub(crate) flags: Vec<Vec<String>>,
+    bootstrap_expect: Option<usize>,
+    settings: Vec<Adjustment<Settings>>,
+    env: Vec<Adjustment<Env>>,
+    _root: TempDir,
+}
+
+impl Launcher {
+    /// Machines that all found a cluster, from a static list.
+    pub(crate) fn new(count: usize) -> Launcher {
+        let root = tempfile::tempdir().unwrap();
+        Launcher {
+            machines: machines(root.path(), count),
+            flags: vec![Vec::new(); count],
+            bootstrap_expect: None,
+            settings: Vec::new(),
+            env: Vec::new(),
+            _root: root,
+        }
+    }
+
+    /// Lets the nodes find each other with `--join`. Only the first `founders` found the cluster.
+    pub(crate) fn joining(mut self, founders: usize) -> Launcher {
+        self.bootstrap_expect = Some(founders);
+        self
+    }
+
+    /// Changes the settings that the flags result in, also to values that no flag allows.
+    pub(crate) fn with_settings(
+        mut self,
+        adjust: impl Fn(usize, &mut Settings) + Send + Sync + 'static,
+    ) -> Launcher {
+        self.settings.push(Box::new(adjust));
+        self
+    }
+
+    /// Replaces the disk, the network or the clocks of nodes.
+    pub(crate) fn with_env(mut self, adjust: impl Fn(usize, &mut Env) + Send + Sync + 'static) -> Launcher {
+        self.env.push(Box::new(adjust));
+        self
+    }
+
+    /// Lets the nodes reach their peers through the switches.
+    pub(crate) fn behind(self, switches: &Switches) -> Launcher {
+        let dials: Vec<_> = self
+            .machines
+            .iter()
+            .map(|machine| switches.dial(port(machine)))
+            .collect();
+        self.with_env(move |at, env| env.dial = dials[at].clone())
+    }
+
+    /// The command line of a node.
+    pub(crate) fn args(&self, at: usize) -> Args {
+        let machine = &self.machines[at];
+        let own = [
+            format!("--name=n{at}"),
+            format!("--data-dir={}", machine.dir.display()),
+            format!("--listen-client-urls=http://{}", machine.client),
+            format!("--listen-peer-urls=http://{}", machine.peer),
+            format!("--heartbeat-interval={HEARTBEAT_INTERVAL_MS}"),
+            format!("--election-timeout={ELECTION_TIMEOUT_MS}"),
+            format!("--snapshot-count={SNAPSHOT_COUNT}"),
+            format!("--quota-backend-bytes={QUOTA_BYTES}"),
+            "--initial-corrupt-check=false".to_owned(),
+            "--corrupt-check-time=0".to_owned(),
+        ];
+        let flags = [&own[..], &self.bootstrap_flags(), &self.flags[at]].concat();
+        let command = Args::augment_args(clap::Command::new("node"));
+        let matches = command
+            .no_binary_name(true)
+            .args_override_self(true)
+            .try_get_matches_from(flags);
+        Args::from_arg_matches(&matches.unwrap_or_else(|error| panic!("{error}"))).unwrap()
+    }
+
+    fn bootstrap_flags(&self) -> [String; 2] {
+        let peers = self.machines.iter().map(|machine| machine.peer.as_str());
+        if let Some(founders) = self.bootstrap_expect {
+            return [
+                format!("--join={}", peers.collect::<Vec<_>>().join(",")),
+                format!("--bootstrap-expect={founders}"),
+            ];
+        }
+        let members = peers.enumerate().map(|(at, peer)| format!("n{at}=http://{peer}"));
+        [
+            format!("--initial-cluster={}", members.collect::<Vec<_>>().join(",")),
+            format!("--initial-cluster-token={TOKEN}"),
+        ]
+    }
+
+    /// The settings for the next start of a node. They also depend on what its data directory remembers.
+    pub(crate) fn settings(&self, at: usize) -> Settings {
+        let mut settings = internals::settings(self.args(at)).unwrap();
+        self.settings.iter().for_each(|adjust| adjust(at, &mut settings));
+        settings
+    }
+
+    /// The environment for the next start of a node.
+    pub(crate) fn env(&self, at: usize) -> Env {
+        let mut env = Env::real();
+        self.env.iter().for_each(|adjust| adjust(at, &mut env));
+        env
+    }
+
+    /// Starts a node, or starts it again.
+    pub(crate) fn start(&self, at: usize) -> BoxFuture<'static, Up> {
+        start_in(self.env(at), self.settings(at))
+    }
+
+    /// Starts all founders. They wait for each other, but not for a leader.
+    pub(crate) async fn found(&self) -> Vec<Up> {
+        let founders = self.bootstrap_expect.unwrap_or(self.machines.len());
+        join_all((0..founders).map(|at| self.start(at))).await
+    }
+}

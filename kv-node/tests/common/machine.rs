@@ -1,0 +1,95 @@
+//! The directory and the addresses that a node keeps over its starts.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use kv_node::{AuthOptions, Bootstrap, Browsers, Config, CorruptionChecks, Limits, Policy, Tls};
+
+use super::free_address;
+
+// Elections and snapshots come much sooner than by default.
+pub(super) const HEARTBEAT_INTERVAL_MS: u64 = 75;
+pub(super) const ELECTION_TIMEOUT_MS: u64 = 300;
+pub(super) const SNAPSHOT_COUNT: u64 = 50;
+pub(super) const QUOTA_BYTES: u64 = 1 << 30;
+pub(super) const TOKEN: &str = "test";
+
+pub(crate) struct Machine {
+    pub(crate) dir: PathBuf,
+    pub(crate) peer: String,
+    pub(crate) client: String,
+}
+
+impl Machine {
+    pub(crate) fn new(root: &Path, name: &str) -> Machine {
+        Machine {
+            dir: root.join(name),
+            peer: free_address(),
+            client: free_address(),
+        }
+    }
+
+    /// A node as a program describes it, without flags. It is for tests in which a machine starts under other names or
+    /// with other lists of members than [`Launcher`](super::Launcher) would give it.
+    pub(crate) fn config(&self, name: &str, bootstrap: Bootstrap) -> Config {
+        Config {
+            name: name.to_owned(),
+            data_dir: self.dir.clone(),
+            listen_client: vec![self.client.clone().into()],
+            listen_metrics: Vec::new(),
+            client_urls: vec![format!("http://{}", self.client)],
+            listen_peer: vec![self.peer.clone().into()],
+            peer_urls: vec![format!("http://{}", self.peer)],
+            tls: Tls::default(),
+            bootstrap,
+            zone: String::new(),
+            autopilot: Policy::default(),
+            shares_data_dir: false,
+            leave_on_terminate: false,
+            max_learners: 1,
+            retention: None,
+            backups: None,
+            corruption_checks: CorruptionChecks::OFF,
+            quota_bytes: QUOTA_BYTES,
+            heartbeat_interval_ms: HEARTBEAT_INTERVAL_MS,
+            election_timeout_ms: ELECTION_TIMEOUT_MS,
+            snapshot_count: SNAPSHOT_COUNT,
+            log_bytes_max: 256 << 20,
+            watch_progress_interval: Duration::from_secs(600),
+            limits: Limits {
+                max_request_bytes: 1536 << 10,
+                max_txn_ops: 128,
+                request_timeout: Duration::from_secs(5),
+            },
+            auth: AuthOptions::default(),
+            browsers: Browsers::default(),
+        }
+    }
+}
+
+pub(crate) fn static_list(machines: &[Machine]) -> Bootstrap {
+    let members = machines
+        .iter()
+        .enumerate()
+        .map(|(i, m)| (format!("n{i}"), vec![format!("http://{}", m.peer)]));
+    Bootstrap::Static {
+        members: members.collect::<BTreeMap<_, _>>(),
+        token: TOKEN.to_owned(),
+        existing: false,
+    }
+}
+
+pub(crate) fn dynamic(machines: &[Machine], expect: usize) -> Bootstrap {
+    Bootstrap::Dynamic {
+        join: machines.iter().map(|m| m.peer.clone()).collect(),
+        expect: Some(expect),
+    }
+}
+
+/// Machines with the directories `n0`, `n1`, …
+pub(crate) fn machines(root: &Path, count: usize) -> Vec<Machine> {
+    (0..count).map(|i| Machine::new(root, &format!("n{i}"))).collect()
+}
