@@ -25,7 +25,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: Swatinem/rust-cache@v2
       - run: etcd=$(scripts/oracle 3.5) && echo "ETCD=$etcd/etcd" >>"$GITHUB_ENV"
-      - run: QUORATE_SEED=$RUN QUORATE_SEQUENCES=5000 cargo test --profile ci --locked -p kv-node-tests --test api_server the_same_answers
+      - run: QUORATE_SEED=$RUN QUORATE_SEQUENCES=5000 cargo test --profile ci --locked -p kv-node-tests --test it the_same_answers
 
   kubernetes:
     runs-on: ubuntu-24.04
