@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Build, Cluster, Elections, Part};
+use crate::upgrade::{self, Features};
 
 /// Interval between the jumps of a wall clock that goes back and forth.
 const STROBE: Duration = Duration::from_secs(2);
@@ -172,11 +173,12 @@ impl Fault {
     }
 
     /// Injects the fault, undoes it, and waits until every node serves requests again. The fault `Busy` ends early
-    /// if the run is interrupted.
+    /// if the run is interrupted. An upgrade checks `features` at each stage.
     pub(crate) async fn run(
         &self,
         cluster: &mut Cluster,
         interrupted: &Cell<bool>,
+        features: Option<&mut Features>,
     ) -> anyhow::Result<Course> {
         let hold = Duration::from_millis(self.hold_ms);
         let mut course = Course::default();
@@ -278,7 +280,7 @@ impl Fault {
                     tokio::time::sleep(hold).await;
                 }
             }
-            What::Upgrade { order } => upgrade(cluster, order, hold).await?,
+            What::Upgrade { order } => upgrade::run(cluster, order, hold, features).await?,
         }
         cluster.is_whole().await?;
         Ok(course)
@@ -332,27 +334,6 @@ async fn watch_elections(
         }
     }
     Ok(cluster.elections().await?.since(before))
-}
-
-/// Replaces the nodes by this build, one after the other. While there are nodes of both builds, each build leads
-/// for a while, and sends its data to an empty node of the other build.
-async fn upgrade(cluster: &mut Cluster, order: &[String], hold: Duration) -> anyhow::Result<()> {
-    for (index, node) in order.iter().enumerate() {
-        cluster.terminate(node).await?;
-        cluster.start_upgraded(node)?;
-        cluster.serves().await?;
-        tokio::time::sleep(hold).await;
-        let Some(old) = order.get(index + 1) else { break };
-        for (leader, newcomer) in [(old, Build::This), (node, Build::First)] {
-            cluster.hand_over_to(leader).await?;
-            tokio::time::sleep(hold).await;
-            let added = cluster.add_node(newcomer).await?;
-            cluster.is_whole().await?;
-            tokio::time::sleep(hold).await;
-            cluster.remove_node(&added).await?;
-        }
-    }
-    Ok(())
 }
 
 async fn move_clock(

@@ -23,6 +23,7 @@ mod report;
 mod run;
 mod sandbox;
 mod steadiness;
+mod upgrade;
 mod workload;
 
 /// For `quorate demo`. Not a public API.

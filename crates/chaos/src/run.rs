@@ -17,6 +17,7 @@ use crate::{
     kind::{Kind, Wishes},
     loss::{self, Loss},
     observer::{Observer, Reign},
+    upgrade::Features,
     workload::{self, Load, Recorder, Workload},
 };
 
@@ -79,6 +80,10 @@ pub(crate) async fn run(
 ) -> anyhow::Result<Run> {
     let recorder = Recorder::new();
     let before = final_state::members(cluster).await?;
+    let mut features = match schedule.kind {
+        Kind::Upgrade => Features::start(cluster, &recorder).await?,
+        _ => None,
+    };
     let observer = Observer::start(cluster.endpoints(), &recorder);
     let workload = Workload::start(load, &cluster.endpoints(), &recorder);
     let mut faults = Vec::new();
@@ -90,7 +95,7 @@ pub(crate) async fn run(
         std::future::pending::<()>().await;
     };
     let came_back = tokio::select! {
-        outcome = faults_in_turn(cluster, schedule, &recorder, &interrupted, &mut faults) => outcome,
+        outcome = faults_in_turn(cluster, schedule, &recorder, &interrupted, features.as_mut(), &mut faults) => outcome,
         () = asked_to_end => Ok(()),
     };
     let is_obstructed = came_back.as_ref().is_err_and(anyhow::Error::is::<Obstacle>);
@@ -118,6 +123,9 @@ pub(crate) async fn run(
     let reigns = observer.stop().await?;
     if !is_obstructed {
         checks.extend(final_state::check(cluster, &before).await);
+        if let Some(features) = features {
+            checks.extend(features.finish(cluster).await?);
+        }
     }
     Ok(Run {
         recorder,
@@ -174,6 +182,7 @@ async fn faults_in_turn(
     schedule: &Schedule,
     recorder: &Recorder,
     interrupted: &Cell<bool>,
+    mut features: Option<&mut Features>,
     faults: &mut Vec<Injected>,
 ) -> anyhow::Result<()> {
     let mut rng = StdRng::seed_from_u64(schedule.seed);
@@ -196,7 +205,15 @@ async fn faults_in_turn(
         if !cluster.is_own() {
             fault = fault.sparing_members(view.nodes.len(), faults.len());
         }
-        one(cluster, fault, recorder, interrupted, faults).await?;
+        one(
+            cluster,
+            fault,
+            recorder,
+            interrupted,
+            features.as_deref_mut(),
+            faults,
+        )
+        .await?;
         tokio::time::sleep(schedule.pause).await;
     }
 }
@@ -206,6 +223,7 @@ async fn one(
     fault: Fault,
     recorder: &Recorder,
     interrupted: &Cell<bool>,
+    features: Option<&mut Features>,
     faults: &mut Vec<Injected>,
 ) -> anyhow::Result<()> {
     let words = fault.to_string();
@@ -219,7 +237,7 @@ async fn one(
         end_ns: start_ns,
         elections: None,
     });
-    let done = fault.run(cluster, interrupted).await;
+    let done = fault.run(cluster, interrupted, features).await;
     if let Some(last) = faults.last_mut() {
         last.end_ns = recorder.now_ns();
         if let Ok(course) = &done {

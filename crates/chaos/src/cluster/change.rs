@@ -31,10 +31,18 @@ pub(super) async fn change_members<F>(attempt: impl Fn() -> F) -> anyhow::Result
 where
     F: Future<Output = anyhow::Result<()>>,
 {
+    retry(attempt).await
+}
+
+/// Repeats an attempt until it succeeds, for as long as a membership change may take.
+pub(crate) async fn retry<T, F>(attempt: impl Fn() -> F) -> anyhow::Result<T>
+where
+    F: Future<Output = anyhow::Result<T>>,
+{
     let started = Instant::now();
     loop {
         match attempt().await {
-            Ok(()) => return Ok(()),
+            Ok(value) => return Ok(value),
             Err(refusal) if started.elapsed() > CHANGE_WITHIN => return Err(refusal),
             Err(_) => tokio::time::sleep(PAUSE).await,
         }

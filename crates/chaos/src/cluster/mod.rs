@@ -4,6 +4,7 @@
 //! and log file.
 
 mod archive;
+mod builds;
 mod change;
 mod clock;
 mod command;
@@ -31,6 +32,7 @@ use kv_client::{Client, prefix_end};
 use kv_proto::etcdserverpb::DeleteRangeRequest;
 use tokio::sync::watch;
 
+pub(crate) use change::retry;
 pub(crate) use clock::library as clock_library;
 pub(crate) use command::run_line;
 use compose::Project;
@@ -193,16 +195,17 @@ impl Cluster {
         }
     }
 
-    /// Waits until every node serves linearizable reads.
+    /// Waits until every node serves linearizable reads or, in a standby, serializable ones.
     ///
     /// # Errors
     /// If a node exited unexpectedly, or does not serve reads in time.
     pub(crate) async fn serves(&mut self) -> anyhow::Result<()> {
         let started = Instant::now();
+        let is_standby = matches!(&self.home, Home::Own(site) if site.is_standby());
         for index in 0..self.nodes.len() {
             loop {
                 self.check_alive()?;
-                match self.nodes[index].serves(started.elapsed()).await {
+                match self.nodes[index].serves(started.elapsed(), is_standby).await {
                     Ok(()) => break,
                     Err(refusal) if started.elapsed() > SERVES_WITHIN => {
                         bail!(

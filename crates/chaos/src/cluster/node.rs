@@ -121,25 +121,31 @@ impl Node {
         }
     }
 
+    /// A client that only connects to this node, and allows for an overloaded machine.
+    pub(crate) fn patient_client(&self) -> anyhow::Result<Client> {
+        asker_within(PATIENCE, &self.client_url)
+    }
+
     /// The status of the node, if it responds.
     pub(crate) async fn status(&self) -> Option<StatusResponse> {
         if let Ok(status) = self.client.status(&self.client_url).await {
             return Some(status);
         }
-        let patient = asker_within(PATIENCE, &self.client_url).ok()?;
+        let patient = self.patient_client().ok()?;
         patient.status(&self.client_url).await.ok()
     }
 
-    /// Checks that the node serves linearizable reads, so it is connected to the quorum and up to date. `waited` is how long
-    /// the caller has been trying.
-    pub(crate) async fn serves(&self, waited: Duration) -> Result<(), String> {
+    /// Checks that the node serves reads. Unless they are serializable, it is then connected to the quorum and up to date.
+    /// `waited` is how long the caller has been trying.
+    pub(crate) async fn serves(&self, waited: Duration, serializable: bool) -> Result<(), String> {
         let client = if waited < PATIENCE {
             self.client.clone()
         } else {
-            asker_within(PATIENCE, &self.client_url).map_err(|error| error.to_string())?
+            self.patient_client().map_err(|error| error.to_string())?
         };
         let request = RangeRequest {
             key: "chaos/ready".into(),
+            serializable,
             ..RangeRequest::default()
         };
         let answer = client.range(request).await;

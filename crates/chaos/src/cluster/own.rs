@@ -68,6 +68,8 @@ pub(crate) fn this_program() -> anyhow::Result<PathBuf> {
 pub(crate) struct Site {
     plan: Plan,
     layout: Layout,
+    /// The client URLs of the primary, if this is a standby.
+    standby_of: Option<String>,
 }
 
 /// Name and peer URL of each member.
@@ -80,7 +82,30 @@ impl Site {
             Cutting::Packets => Layout::namespaces()?,
             Cutting::Nothing | Cutting::Nodes => Layout::loopback()?,
         };
-        Ok(Site { plan, layout })
+        Ok(Site {
+            plan,
+            layout,
+            standby_of: None,
+        })
+    }
+
+    /// Prepares a cluster like this one, which follows the primary at these URLs.
+    pub(crate) fn for_standby(&self, primary: String) -> anyhow::Result<Site> {
+        let plan = Plan {
+            dir: self.plan.dir.clone(),
+            binary: self.plan.binary.clone(),
+            archive: None,
+            ..self.plan
+        };
+        Ok(Site {
+            standby_of: Some(primary),
+            ..Site::new(plan)?
+        })
+    }
+
+    /// Whether the nodes have `--standby-of`.
+    pub(crate) fn is_standby(&self) -> bool {
+        self.standby_of.is_some()
     }
 
     /// The parent directory of the nodes' data directories.
@@ -151,6 +176,7 @@ impl Site {
         arguments.extend(flags.arguments());
         let snapshot_count = self.plan.snapshot_count;
         arguments.extend(snapshot_count.map(|count| format!("--snapshot-count={count}")));
+        arguments.extend(self.standby_of.iter().map(|urls| format!("--standby-of={urls}")));
         if let Some(server) = self.archive() {
             arguments.push(format!("--archive={}", server.url(ARCHIVE)));
             own.process.program.environment.extend(server.variables());
@@ -162,7 +188,9 @@ impl Site {
     fn new_node(&mut self, number: u16, build: Build) -> anyhow::Result<Node> {
         let name = name(number);
         self.layout.plug_in(number)?;
-        let place = self.data_dir().join(&name);
+        // A standby shares the directory of the run.
+        let role = if self.is_standby() { "standby-" } else { "" };
+        let place = self.data_dir().join(format!("{role}{name}"));
         let abilities = self.plan.abilities;
         let disk = abilities.disks.then(|| Disk::mount(&place)).transpose()?;
         let clock = abilities
@@ -183,7 +211,7 @@ impl Site {
             arguments: Vec::new(),
             environment: environment.unwrap_or_default(),
         };
-        let log = self.plan.dir.join(format!("{name}.log"));
+        let log = self.plan.dir.join(format!("{role}{name}.log"));
         let client_url = self.layout.client_url(number);
         Ok(Node {
             client: asker(&client_url)?,

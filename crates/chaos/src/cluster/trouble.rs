@@ -7,10 +7,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use kv_process::child::Signal;
 use rand::rngs::StdRng;
 
-use super::{
-    Body, Build, Cluster, Home, PAUSE, Part, SERVES_WITHIN, STOP_WITHIN, State, asker, damage, own,
-    this_program,
-};
+use super::{Body, Build, Cluster, Home, PAUSE, Part, SERVES_WITHIN, STOP_WITHIN, State, asker, damage, own};
 
 impl Cluster {
     /// Kills a node with SIGKILL.
@@ -54,13 +51,6 @@ impl Cluster {
             // The demo restarts its nodes itself.
             Body::Demo(_) => Ok(()),
         }
-    }
-
-    /// Starts a stopped node of our own with this program and its existing data.
-    pub(crate) fn start_upgraded(&mut self, name: &str) -> anyhow::Result<()> {
-        let own = self.node(name)?.own()?;
-        own.process.program.binary = this_program()?;
-        self.start_node(name)
     }
 
     /// Stops a node with SIGSTOP, or continues it with SIGCONT.
@@ -201,7 +191,7 @@ impl Cluster {
                 self.add_node(Build::First).await?;
                 return Ok("it rejected its files and was replaced by an empty node".to_owned());
             }
-            match node.serves(started.elapsed()).await {
+            match node.serves(started.elapsed(), false).await {
                 Ok(()) => break,
                 Err(refusal) if started.elapsed() > SERVES_WITHIN => {
                     bail!("it neither rejected its files nor served requests: {refusal}")

@@ -8,6 +8,7 @@ mod clients;
 mod execute;
 mod holders;
 mod recorder;
+mod undo;
 mod watcher;
 
 use std::time::Duration;
@@ -22,6 +23,7 @@ use tokio::time::Instant;
 
 use crate::cluster::{Endpoint, config};
 pub(crate) use recorder::{Counts, Recorder};
+pub(crate) use undo::put_and_undo;
 
 /// Request timeout of a client. It is short so that clients of a stopped node recover quickly.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,0 +1,62 @@
+//! Checks that a standby has the data of its primary, and can take over.
+
+use anyhow::{Context, ensure};
+use kv_proto::etcdserverpb::{PutRequest, RangeRequest};
+
+use crate::cluster::{Build, Cluster, LOAD_PREFIX, retry};
+
+/// Makes a node the leader of the standby, which must then copy what the primary has written since.
+pub(super) async fn follows_under(leader: &str, standby: &Cluster, primary: &Cluster) -> anyhow::Result<()> {
+    standby.hand_over_to(leader).await?;
+    let any_key = RangeRequest {
+        key: LOAD_PREFIX.into(),
+        ..RangeRequest::default()
+    };
+    let header = primary.client()?.range(any_key).await?.header;
+    let revision = header.context("a response without a header")?.revision;
+    // The load soon writes the next revision, which the previous leader cannot have copied.
+    have_same_data(standby, primary, revision + 1).await
+}
+
+/// Promotes the standby. It must have every revision of the primary, and be the only one that accepts writes.
+pub(super) async fn takes_over(standby: &Cluster, primary: &Cluster) -> anyhow::Result<()> {
+    let promote = ["standby", "promote", "--endpoints", &standby.client_urls()];
+    standby.quorate(Build::This, &promote).await?;
+    let write = PutRequest {
+        key: format!("{LOAD_PREFIX}promoted").into(),
+        ..PutRequest::default()
+    };
+    let answer = primary.client()?.put(write.clone()).await;
+    ensure!(
+        answer
+            .as_ref()
+            .is_err_and(|error| error.to_string().contains("is a standby")),
+        "the former primary is not fenced: {answer:?}"
+    );
+    let mut last = 0;
+    for node in primary.nodes() {
+        last = last.max(node.hash_kv(0).await?.hash_revision);
+    }
+    have_same_data(standby, primary, last).await?;
+    let written = standby.client()?.put(write).await;
+    written
+        .map(drop)
+        .context("the new primary does not accept writes")
+}
+
+/// Waits until all nodes of the standby have a revision, and compares the history up to there.
+async fn have_same_data(standby: &Cluster, primary: &Cluster, revision: i64) -> anyhow::Result<()> {
+    let expected = retry(|| primary.nodes()[0].hash_kv(revision)).await?.hash;
+    for node in standby.nodes() {
+        let answer = retry(|| node.hash_kv(revision)).await;
+        let found = answer
+            .with_context(|| format!("the standby does not reach revision {revision}"))?
+            .hash;
+        ensure!(
+            found == expected,
+            "at revision {revision}, the primary has the hash {expected:08x}, and {} of the standby {found:08x}",
+            node.name
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,60 @@
+//! Checks that `quorate status` tells an operator how far an upgrade is.
+
+use anyhow::{Context, ensure};
+use kv_proto::cluster::Cluster as Report;
+
+use crate::cluster::{Build, Cluster, Node, retry};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const WARNING: &str = "The members run different releases";
+
+/// Whether the first build has another version than this one.
+pub(super) async fn differ(cluster: &Cluster) -> anyhow::Result<bool> {
+    let line = cluster.quorate(Build::First, &["--version"]).await?;
+    Ok(!line.split_whitespace().any(|word| word == VERSION))
+}
+
+/// Waits until the status from a node shows this version for exactly the members in `current`, because reports are a little
+/// behind. Returns the warning, which must be there as long as there are other members.
+pub(super) async fn are_shown(
+    cluster: &Cluster,
+    node: &Node,
+    current: &[String],
+) -> anyhow::Result<Option<String>> {
+    retry(|| async {
+        let status = ["status", "-w", "json", "--endpoints", &node.client_url];
+        let report: Report = serde_json::from_str(&cluster.quorate(Build::This, &status).await?)?;
+        warning_in(&report, &cluster.names(), current)
+    })
+    .await
+}
+
+fn warning_in(report: &Report, members: &[String], current: &[String]) -> anyhow::Result<Option<String>> {
+    let mut problems = report.problems.iter().map(|problem| &problem.text);
+    let warning = problems.find(|text| text.starts_with(WARNING));
+    ensure!(
+        warning.is_some() == (current.len() < members.len()),
+        "the warning about different releases is {}",
+        if warning.is_some() {
+            "still there"
+        } else {
+            "missing"
+        }
+    );
+    for name in members {
+        let member = report.members.iter().find(|member| member.name == *name);
+        let node = member.and_then(|member| member.node.as_ref());
+        let version = &node
+            .with_context(|| format!("{name} is shown without a version"))?
+            .version;
+        ensure!(
+            (version == VERSION) == current.contains(name),
+            "{name} is shown with version {version}"
+        );
+        ensure!(
+            warning.is_none_or(|text| text.contains(version)),
+            "the warning does not name {version}"
+        );
+    }
+    Ok(warning.cloned())
+}

@@ -1,0 +1,55 @@
+//! Undoes writes. The history gets the ordinary write that each undo must amount to, so the checkers compare its effect with
+//! what readers and watchers see.
+
+use anyhow::{bail, ensure};
+use kv_client::{Client, Error, Rewrite};
+use quorate_checkers::history::{Answer, Keys, Outcome, Reply, Request};
+
+use super::{Recorder, execute::execute};
+use crate::{cluster::Node, finding::Obstacle};
+
+/// Creates a key through one node, undoes that, and undoes the undo.
+pub(crate) async fn put_and_undo(node: &Node, recorder: &Recorder) -> anyhow::Result<()> {
+    let client = node.patient_client()?;
+    let number = recorder.client_number();
+    let record = |start_ns, request, outcome: Outcome| {
+        recorder.take(number, &node.name, start_ns, request, outcome.clone());
+        match outcome {
+            Outcome::Ok(answer) => Ok(answer),
+            Outcome::Failed(error) => bail!("{error}"),
+            Outcome::Unknown(error) => bail!(Obstacle(format!("the outcome is unknown: {error}"))),
+        }
+    };
+    let key = format!("{}undo/{number}", recorder.prefix());
+    let put = Request::Put {
+        key: key.clone(),
+        value: recorder.unique().to_string(),
+        lease: None,
+    };
+    let delete = Request::Delete { keys: Keys::Key(key) };
+    let start_ns = recorder.now_ns();
+    let mut revision = record(start_ns, put.clone(), execute(&client, &put).await)?.revision;
+    for (effect, reply) in [(delete, Reply::Delete { deleted: 1 }), (put, Reply::Put)] {
+        let start_ns = recorder.now_ns();
+        revision = record(start_ns, effect, undo(&client, revision, reply).await?)?.revision;
+    }
+    Ok(())
+}
+
+async fn undo(client: &Client, revision: u64, reply: Reply) -> anyhow::Result<Outcome> {
+    match client
+        .rewrite(&Rewrite::undo(revision.cast_signed(), false), None)
+        .await
+    {
+        Ok(report) => {
+            ensure!(
+                report.applied && report.changed() == 1,
+                "the undo of one key reports {report:?}"
+            );
+            let revision = report.revision.cast_unsigned();
+            Ok(Outcome::Ok(Answer { revision, reply }))
+        }
+        Err(Error::OutcomeUnknown { message }) => Ok(Outcome::Unknown(message)),
+        Err(error) => Ok(Outcome::Failed(error.to_string())),
+    }
+}
