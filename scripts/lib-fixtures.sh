@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Functions for the parts of scripts/make-fixtures that run nodes, to be sourced. $out (the folder for the results), $quorate
 # (the binary) and $network (the first three numbers of the peer addresses) must be set. The data contains these addresses,
-# so tests/system/upgrade.rs uses the same ones. No other program uses them.
+# so tests/system/upgrade uses the same ones. No other program uses them.
 
 work=$(mktemp -d "${TMPDIR:-/var/tmp}/quorate-fixtures.XXXXXX")
 nodes=127.0.0.1:32001,127.0.0.1:32002,127.0.0.1:32003
@@ -29,19 +29,20 @@ await() {
   done
 }
 
-# start_nodes SNAPSHOT_COUNT: starts n1, n2 and n3, and waits until each of them knows a leader.
+# start_node NUMBER NAME FLAG…: the number determines the addresses.
+start_node() {
+  local client=http://127.0.0.1:3200$1 peer=http://${network:?}.$1:14380
+  "${quorate:?}" node --name "$2" --data-dir "$work/$2" --listen-client-urls "$client" --advertise-client-urls "$client" \
+    --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" \
+    --initial-cluster-token fixture --log-level warn "${@:3}" >>"$work/$2.log" 2>&1 &
+  node_pids+=($!)
+}
+
+# start_nodes SNAPSHOT_COUNT [FLAG…]: starts n1, n2 and n3, and waits until each of them knows a leader.
 start_nodes() {
-  local n zone
-  for n in 1 2 3; do
-    zone=()
-    [ "$n" != 1 ] || zone=(--zone rack-1)
-    "${quorate:?}" node --name "n$n" --data-dir "$work/n$n" --snapshot-count "$1" "${zone[@]}" \
-      --listen-client-urls "http://127.0.0.1:3200$n" --advertise-client-urls "http://127.0.0.1:3200$n" \
-      --listen-peer-urls "http://${network:?}.$n:14380" --initial-advertise-peer-urls "http://$network.$n:14380" \
-      --initial-cluster "n1=http://$network.1:14380,n2=http://$network.2:14380,n3=http://$network.3:14380" \
-      --initial-cluster-token fixture --log-level warn >>"$work/n$n.log" 2>&1 &
-    node_pids+=($!)
-  done
+  local n members=n1=http://$network.1:14380,n2=http://$network.2:14380,n3=http://$network.3:14380
+  start_node 1 n1 --zone rack-1 --initial-cluster "$members" --snapshot-count "$@"
+  for n in 2 3; do start_node "$n" "n$n" --initial-cluster "$members" --snapshot-count "$@"; done
   for n in 1 2 3; do await knows_leader "$n"; done
 }
 
@@ -89,6 +90,13 @@ ask_metadata() {
   ask role get app
 }
 
+# ask_everything: asks for keys, leases, users, roles, and the history with its times and authors.
+ask_everything() {
+  ask_keys "$compacted"
+  ask_metadata
+  ask history '' --prefix
+}
+
 # revision CONSISTENCY
 revision() {
   q get greeting --consistency "$1" -w json | python3 -c 'import json, sys; print(json.load(sys.stdin)["header"]["revision"])'
@@ -99,7 +107,8 @@ grant() { q lease grant "$1" -w simple | awk '{print $2}'; }
 # Prints about this many bytes. The lines are numbered, so that mix-ups are detected, and compress well.
 text() { awk -v bytes="$1" 'BEGIN { for (n = 0; n < bytes / 500; n++) printf "%07d%492s\n", n, "" }'; }
 
-# Writes the data that tests/fixtures/README.md lists. Sets $compacted and $leases.
+# Writes the data that tests/fixtures/README.md lists. Sets $compacted and $leases. $largest is the size of one value,
+# and $before_compaction names a function.
 fill() {
   local n
   q put greeting hello
@@ -110,12 +119,13 @@ fill() {
   for n in $(seq 20); do q put "many/$n" "$n"; done
   text 10000 | q put large/1
   text 10000 | q put large/2
-  text 300000 | q put large/3
+  text "${largest:-300000}" | q put large/3
   q put gone before
   q del gone
   q del many/1 many/15
   compacted=$(revision l)
   q put many/3 'written again'
+  "${before_compaction:-true}"
   q compact "$compacted"
   q txn <<'T'
 version("gone") = "0"
