@@ -1,0 +1,149 @@
+//! The clusters east and west before and after a failover by an earlier build, and their archive.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::fixtures::{difference, recorded, unpacked};
+use super::nodes::{DATA_AND_HISTORY, Nodes, SERVES_WITHIN, peers};
+use crate::harness::{Launcher, eventually};
+
+/// The beginning of the peer addresses in the archives.
+const NETWORK: &str = "127.77.3";
+
+fn prepared(name: &str, dir: &Path, peer_url: &str) -> Nodes {
+    Nodes::prepared(Launcher::new(1).named(name).in_dir(dir).peer_urls([peer_url]))
+}
+
+fn follow(standby: &mut Nodes, primary: &Nodes) {
+    standby.cluster.nodes[0].add_flags(["--standby-of", &primary.cluster.endpoints()]);
+}
+
+/// Waits until `quorate status` has these fields.
+async fn reports(nodes: &Nodes, fields: Value) {
+    eventually(&format!("the status {fields}"), SERVES_WITHIN, || async {
+        let status = nodes.ask(0, &["status", "-w", "json"])?;
+        difference(&fields, &serde_json::from_str(&status).unwrap()).map_or(Ok(()), Err)
+    })
+    .await;
+}
+
+/// Starts a cluster that must accept no writes, and checks that it has its keys.
+async fn start_read_only(nodes: &mut Nodes, state: &str) {
+    nodes.is_standby = true;
+    nodes.start(0..1).await;
+    reports(nodes, json!({"standby": {"state": state}})).await;
+    nodes.refuses_clients(0);
+    nodes.answers_as_before(0, &recorded(&nodes.cluster.dir().join("answers.jsonl")), &["get"]);
+}
+
+/// Waits until the standby has caught up, and promotes it. It must then give the recorded answers of the primary.
+async fn fail_over(primary: &Nodes, standby: &Nodes, answers: &[Value]) {
+    primary.answers_as_before(0, answers, &DATA_AND_HISTORY);
+    let revision = &answers[0]["answer"]["header"]["revision"];
+    reports(
+        standby,
+        json!({"standby": {"state": "following", "revision": revision}}),
+    )
+    .await;
+    standby.ask(0, &["standby", "promote"]).unwrap();
+    standby.answers_as_before(0, answers, &DATA_AND_HISTORY);
+    standby.ask(0, &["put", "greeting", "promoted"]).unwrap();
+    primary.refuses_clients(0);
+}
+
+/// Unpacks each archive twice. The second time, a node has lost its store, and rebuilds it from its log.
+fn with_and_without_store(archive: &str, node: &str) -> impl Iterator<Item = tempfile::TempDir> {
+    let without = unpacked(archive)
+        .inspect(move |dir| fs::remove_dir_all(dir.path().join(node).join("store")).unwrap());
+    unpacked(archive).chain(without)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_of_an_earlier_build_follows_and_is_promoted() {
+    let (peer_urls, _turn) = peers(NETWORK).await;
+    for dir in with_and_without_store("following", "west1") {
+        let mut east = prepared("east", dir.path(), &peer_urls[0]);
+        let mut west = prepared("west", dir.path(), &peer_urls[1]);
+        follow(&mut west, &east);
+        start_read_only(&mut west, "following").await;
+        east.start(0..1).await;
+        fail_over(&east, &west, &recorded(&dir.path().join("east.jsonl"))).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_that_an_earlier_build_fenced_stays_so_until_it_takes_over_again() {
+    let (peer_urls, _turn) = peers(NETWORK).await;
+    for dir in with_and_without_store("fenced", "east1") {
+        let mut east = prepared("east", dir.path(), &peer_urls[0]);
+        let mut west = prepared("west", dir.path(), &peer_urls[1]);
+        // While west is down, only its own data tell east that it has handed over.
+        start_read_only(&mut east, "fenced").await;
+        east.cluster.kill_all();
+        follow(&mut east, &west);
+        follow(&mut west, &east);
+        west.start(0..1).await;
+        east.start(0..1).await;
+        fail_over(&west, &east, &recorded(&dir.path().join("west.jsonl"))).await;
+    }
+}
+
+/// Starts a new cluster from the end of a timeline.
+async fn restored(url: &str, identity: &str, timeline: &str) -> Nodes {
+    let mut nodes = Nodes::prepared(Launcher::new(1));
+    let data_dir = nodes.cluster.members[0].data_dir.to_str().unwrap();
+    let restore = [
+        "snapshot",
+        "restore",
+        url,
+        identity,
+        "--timeline",
+        timeline,
+        "--data-dir",
+        data_dir,
+    ];
+    nodes.ask(0, &restore).unwrap();
+    nodes.start(0..1).await;
+    nodes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
+    let (peer_urls, _turn) = peers(NETWORK).await;
+    for dir in unpacked("archive") {
+        let dir = dir.path();
+        let url = format!("file://{}", dir.join("archive").display());
+        let identity = format!("--identity={}", dir.join("archive.key").display());
+        for (timeline, answers) in [("1", "east.jsonl"), ("2", "west.jsonl")] {
+            let nodes = restored(&url, &identity, timeline).await;
+            nodes.answers_as_before(0, &recorded(&dir.join(answers)), &DATA_AND_HISTORY);
+        }
+
+        let mut west = prepared("west", dir, &peer_urls[1]);
+        let recipient = fs::read_to_string(dir.join("archive.pub")).unwrap();
+        west.cluster.nodes[0].add_flags(["--archive", &url, "--encrypt-to", recipient.trim()]);
+        west.start(0..1).await;
+        let revision = west.json(0, &["put", "greeting", "continued"])["header"]["revision"].take();
+        reports(
+            &west,
+            json!({"archive": {"timeline": 2, "revision": revision, "gap": null}}),
+        )
+        .await;
+        west.ask(
+            0,
+            &["archive", "verify", &url, &identity, "--all", "--against-cluster"],
+        )
+        .unwrap();
+        let refused = west.ask(0, &["archive", "verify", &url]).unwrap_err();
+        assert!(refused.contains("encrypted"), "{refused}");
+
+        let history = ["history", "", "--prefix"];
+        let nodes = restored(&url, &identity, "2").await;
+        assert_eq!(
+            difference(&west.json(0, &history), &nodes.json(0, &history)),
+            None
+        );
+    }
+}
