@@ -25,7 +25,7 @@ fn backup() -> Vec<u8> {
 
 /// An archive of tar and gzip, with a backup in the format of release 0.1.
 fn legacy_archive() -> String {
-    format!("{FIXTURES}/b429a3b/backup.tar.gz")
+    format!("{FIXTURES}/0.1.0/backup.tar.gz")
 }
 
 fn legacy_backup() -> Vec<u8> {
