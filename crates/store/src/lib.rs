@@ -38,6 +38,7 @@ mod home;
 mod install;
 #[doc(hidden)]
 pub mod internals;
+mod job;
 mod journal;
 mod live;
 mod load;

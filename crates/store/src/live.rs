@@ -13,7 +13,7 @@ use std::{
 };
 
 use foldhash::fast::FixedState;
-use kv_core::{Caller, KeyRange, KeyValue, Plan, Range, Record, Request, Revision, State, Values};
+use kv_core::{Caller, Effects, KeyRange, KeyValue, Plan, Range, Record, Request, Revision, State, Values};
 use parking_lot::{Mutex, RwLock};
 use quick_cache::{
     Weighter,
@@ -27,9 +27,10 @@ use crate::{
     engine::{Engine, EngineError},
     error::{ReadError, StoreFault},
     home::{Generation, Home},
+    job::{Edit, Job},
     journal::Journal,
     load::Contents,
-    queue::Queue,
+    queue::{Change, Item, Queue},
     saved_index::Staleness,
     sweep::{Sweep, Upkeep},
     writer::Writer,
@@ -211,6 +212,25 @@ impl Live {
     pub(crate) fn wait_written(&self, items: u64) -> Result<(), StoreFault> {
         while !self.queue.has_written(items) && self.drive()? {}
         self.queue.wait_written(items)
+    }
+
+    /// Lets `work` prepare a batch, and waits until that is in the engine. If `work` fails, nothing is written, and the store
+    /// continues. On a full disk this returns early, and `work` runs again until there is space.
+    pub(crate) fn edit<T: Send + 'static>(
+        &self,
+        work: impl Fn(Edit<'_>) -> Result<T, StoreFault> + Send + Sync + 'static,
+    ) -> Result<T, StoreFault> {
+        // Otherwise jobs would pile up on a full disk.
+        self.queue.trouble().map_or(Ok(()), Err)?;
+        let result = Arc::new(Mutex::new(None));
+        let shared = result.clone();
+        let job = Job(Arc::new(move |edit| shared.lock().insert(work(edit)).is_ok()));
+        self.queue.push(Item::new(Effects::default(), Change::Job(job)));
+        self.wait_written(self.queue.pushed())?;
+        result
+            .lock()
+            .take()
+            .expect("a job has run before its batch is written")
     }
 
     /// Waits until there is space for another item.

@@ -19,7 +19,7 @@ use crate::{
     block::Block,
     codec::{self, Damage, Key},
     compression::Dictionaries,
-    engine::{Batch, Engine, EngineError},
+    engine::{Batch, Engine, EngineError, Schema},
     error::StoreFault,
     meta::{BlockTally, Meta, MetadataTally, SavedIndex, Tally},
     options::Tuning,
@@ -29,6 +29,18 @@ use crate::{
 
 /// The largest log index that is accepted. It leaves enough room to keep counting.
 const INDEX_MAX: u64 = u64::MAX / 2;
+
+/// What an engine on disk has to know about a store.
+pub(crate) const SCHEMA: Schema = Schema {
+    progress: applied_index,
+    is_vital: |key| matches!(Key::from_bytes(key), Ok(Key::Meta | Key::Metadata(_))),
+};
+
+/// The last log index that an engine claims to have; 0 if it does not say.
+pub(crate) fn applied_index(engine: &dyn Engine) -> u64 {
+    let applied = load_meta(engine, 0).ok().and_then(|meta| meta.applied);
+    applied.map_or(0, |point| point.index)
+}
 
 /// What was found when the store was opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,9 +61,25 @@ pub(crate) struct Contents {
     /// The time that a current saved index would have spared, see [`replay_ns`].
     pub(crate) replay_ns: u64,
     pub(crate) loaded: Loaded,
+    /// What the engine is to forget, see [`Contents::tidy`].
+    discarded: Batch,
 }
 
 impl Contents {
+    /// Removes what [`read`] has done without.
+    pub(crate) fn tidy(&mut self, engine: &dyn Engine) -> Result<(), StoreFault> {
+        let mut batch = std::mem::take(&mut self.discarded);
+        if batch.is_empty() {
+            return Ok(());
+        }
+        batch.put(Key::Meta.to_bytes(), self.meta.encode());
+        match engine.batch(&batch) {
+            // The next batch writes `meta`, and the next copy removes the parts.
+            Ok(()) | Err(EngineError::NoSpace { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
     pub(crate) fn staleness(&self, tuning: Tuning) -> Staleness {
         Staleness::new(tuning.replay_ns, self.replay_ns, self.meta.tally.records)
     }
@@ -66,8 +94,19 @@ pub(crate) enum Reading {
     Everything,
 }
 
-/// Builds the state from an engine. The state of a new engine is empty.
+/// [`read`], and then [`Contents::tidy`].
 pub(crate) fn load(
+    engine: &dyn Engine,
+    durable_index: u64,
+    reading: Reading,
+) -> Result<Contents, StoreFault> {
+    let mut contents = read(engine, durable_index, reading)?;
+    contents.tidy(engine)?;
+    Ok(contents)
+}
+
+/// Builds the state from an engine, and writes nothing. The state of a new engine is empty.
+pub(crate) fn read(
     engine: &dyn Engine,
     durable_index: u64,
     reading: Reading,
@@ -75,15 +114,16 @@ pub(crate) fn load(
     let start = Instant::now();
     let mut meta = load_meta(engine, durable_index)?;
     let dictionaries = Arc::new(Dictionaries::load(engine)?);
+    let mut discarded = Batch::default();
     let saved = meta.saved.filter(|_| reading == Reading::Quick);
     let (state, replay_ns) = match saved.map(|saved| from_saved_index(engine, &meta, saved, &dictionaries)) {
         Some(Ok(found)) => found,
         Some(Err(StoreFault::Damaged(reason))) => {
             tracing::warn!("cannot use the saved index ({reason}), reading the whole store");
-            from_blocks(engine, &mut meta, &dictionaries)?
+            from_blocks(engine, &mut meta, &dictionaries, &mut discarded)?
         }
         Some(Err(fault)) => return Err(fault),
-        None => from_blocks(engine, &mut meta, &dictionaries)?,
+        None => from_blocks(engine, &mut meta, &dictionaries, &mut discarded)?,
     };
     let loaded = Loaded {
         keys: state.keys(),
@@ -96,6 +136,7 @@ pub(crate) fn load(
         dictionaries,
         replay_ns,
         loaded,
+        discarded,
     })
 }
 
@@ -131,27 +172,19 @@ fn from_saved_index(
     Ok((restoring.finish(engine, meta)?, replay_ns))
 }
 
-/// Reads every block, and makes `meta` and the engine forget the saved index, and authors that are damaged.
+/// Reads every block, and makes `meta` and `batch` forget the saved index, and authors that are damaged.
 fn from_blocks(
     engine: &dyn Engine,
     meta: &mut Meta,
     dictionaries: &Dictionaries,
+    batch: &mut Batch,
 ) -> Result<(State, u64), StoreFault> {
     let mut restoring = Restoring::default();
     let replay_ns = restoring.push_after(engine, -1, dictionaries)?;
     let state = restoring.finish(engine, meta)?;
     meta.blocks = tally_blocks(engine)?;
-    let mut batch = Batch::default();
-    saved_index::discard(engine, meta, &mut batch)?;
-    authors::drop_damaged(engine, &mut batch)?;
-    if !batch.is_empty() {
-        batch.put(Key::Meta.to_bytes(), meta.encode());
-        match engine.batch(&batch) {
-            // The next batch writes `meta`, and the next copy removes the parts.
-            Ok(()) | Err(EngineError::NoSpace { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
+    saved_index::discard(engine, meta, batch)?;
+    authors::drop_damaged(engine, batch)?;
     Ok((state, replay_ns))
 }
 

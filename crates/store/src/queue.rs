@@ -19,7 +19,7 @@ use bytes::Bytes;
 use kv_core::{Authorship, Effects, MetadataChange, Record, Revision};
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use crate::{AppliedPoint, error::StoreFault};
+use crate::{AppliedPoint, error::StoreFault, job::Job};
 
 /// Bytes of records and metadata beyond which an applier waits for the engine.
 const QUEUED_BYTES_MAX: u64 = 8 << 20;
@@ -63,6 +63,8 @@ pub(crate) enum Change {
         dropped: Vec<Revision>,
         through: Option<i64>,
     },
+    /// Other work, which has a batch of its own.
+    Job(Job),
 }
 
 impl Item {
@@ -335,15 +337,15 @@ fn first_batch(items: &VecDeque<Arc<Item>>) -> Vec<Arc<Item>> {
     let (mut writes, mut bytes) = (0, 0);
     let mut batch: Vec<Arc<Item>> = Vec::new();
     for item in items {
-        let sweep = matches!(item.change, Change::Swept { .. });
+        let is_alone = matches!(item.change, Change::Swept { .. } | Change::Job(_));
         writes += item.writes();
         bytes += item.bytes;
         let full = writes > BATCH_WRITES || bytes > BATCH_BYTES;
-        if !batch.is_empty() && (full || sweep) {
+        if !batch.is_empty() && (full || is_alone) {
             break;
         }
         batch.push(item.clone());
-        if sweep {
+        if is_alone {
             break;
         }
     }

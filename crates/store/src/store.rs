@@ -21,11 +21,11 @@ use crate::{
     apply::{self, Applied, CurrentValues, LogEntry},
     compat::{self, Entry, Provenance},
     current::FORMAT,
-    engine::Size,
+    engine::{EngineError, Size},
     error::{OpenError, ReadError, StoreFault},
     home::{self, Home, open_error},
     live::{Live, Missing},
-    load::{Reading, load},
+    load::{self, Reading},
     options::Options,
     prefetch::{fetch, may_take_long, plan_txn},
     sim::SimDir,
@@ -92,13 +92,17 @@ impl Store {
 
     pub(crate) fn open_in(home: Home, options: Options, dir: &Path) -> Result<Store, OpenError> {
         let durable = home.current().durable_index;
-        let (engine, generation) = home.open_live()?;
         let reading = if home.is_distrusted() {
             Reading::Everything
         } else {
             Reading::Quick
         };
-        let mut contents = load(&*engine, durable, reading).map_err(|fault| open_fault(dir, fault))?;
+        let (engine, generation, mut contents) = home
+            .open_live(&|engine| load::read(engine, durable, reading).map_err(engine_error))
+            .map_err(|error| open_error(dir, error))?;
+        contents
+            .tidy(&*engine)
+            .map_err(|fault| open_error(dir, engine_error(fault)))?;
         if reading == Reading::Everything {
             home.set_distrusted(false)
                 .map_err(|error| open_error(dir, error.into()))?;
@@ -132,7 +136,7 @@ impl Store {
             live: RwLock::new(Arc::new(live)),
             applier: Mutex::new(()),
             syncing: Mutex::new(()),
-            durable: AtomicU64::new(durable),
+            durable: AtomicU64::new(home.current().durable_index),
             loaded,
             home,
         };
@@ -470,12 +474,17 @@ impl Store {
     }
 }
 
-fn open_fault(dir: &Path, fault: StoreFault) -> OpenError {
-    let dir = dir.to_owned();
+fn engine_error(fault: StoreFault) -> EngineError {
     match fault {
-        StoreFault::Engine(error) => open_error(&dir, error),
-        StoreFault::Damaged(reason) => OpenError::Damaged { dir, reason },
-        StoreFault::NoSpace { free_bytes, .. } => OpenError::NoSpace { dir, free_bytes },
+        StoreFault::Engine(error) => error,
+        StoreFault::Damaged(reason) => EngineError::Corrupt(reason),
+        StoreFault::NoSpace {
+            free_bytes,
+            needed_bytes,
+        } => EngineError::NoSpace {
+            free_bytes,
+            needed_bytes,
+        },
     }
 }
 

@@ -17,6 +17,7 @@ use crate::{
     codec::{self, Key},
     engine::{Batch, Engine, EngineError},
     error::StoreFault,
+    job::Edit,
     meta::Meta,
     queue::{Change, Item, Queue},
     removal::{Removal, put_block},
@@ -82,7 +83,8 @@ impl Writer {
     pub(crate) fn run(&mut self) {
         // Waiting callers must be notified when this thread ends, even because of a failed assertion.
         let last_word = LastWord(self.queue.clone());
-        let mut upkeep_due = None;
+        // The engine may have to rebuild its index.
+        let mut upkeep_due = Some(Instant::now());
         while let Some(items) = self.queue.next_batch(upkeep_due) {
             if !items.is_empty() && !matches!(self.take(&items), Ok(true)) {
                 break;
@@ -214,6 +216,19 @@ impl Writer {
             }
             Change::IndexSaved { through, parts } => {
                 saved_index::publish(&*self.engine, *through, *parts, meta, batch)?;
+            }
+            Change::Job(job) => {
+                let edit = Edit {
+                    engine: &*self.engine,
+                    builder: &mut self.builder,
+                    meta,
+                    batch,
+                };
+                if !job.0(edit) {
+                    self.builder.finish().for_each(drop);
+                    *meta = self.meta.clone();
+                    *batch = Batch::default();
+                }
             }
             Change::Swept { dropped, through } => {
                 meta.swept = through.unwrap_or(meta.swept);

@@ -150,12 +150,24 @@ pub trait Engine: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Frees all disk space that is not needed. Writes continue meanwhile.
+    /// Frees all disk space that is not needed, so that no file has bytes of values that were removed before. Writes continue meanwhile.
     ///
     /// # Errors
     /// As [`Engine::batch`].
     fn defragment(&self) -> Result<(), EngineError> {
         Ok(())
+    }
+
+    /// Lets the next calls of [`Engine::upkeep`] do the work of [`Engine::defragment`]. Not public.
+    #[doc(hidden)]
+    fn begin_defragmenting(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// Whether some of that work is left. Not public.
+    #[doc(hidden)]
+    fn is_defragmenting(&self) -> bool {
+        false
     }
 }
 

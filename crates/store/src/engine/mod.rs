@@ -18,4 +18,5 @@ pub use interface::{Batch, Engine, EngineError, KeyRange, Scan, Size};
 pub use mem::MemEngine;
 pub(crate) use sled_engine::{CLOSING_POLL, CLOSING_WAIT_MAX};
 pub use sled_engine::{SledEngine, SledOptions};
+pub(crate) use value_log::Schema;
 pub use value_log::ValueLog;

@@ -91,6 +91,7 @@ impl SledEngine {
     /// [`EngineError::Corrupt`] if sled rejects the files or panics on them, [`EngineError::Locked`] and
     /// [`EngineError::NotWritable`].
     pub fn open(dir: &Path, options: &SledOptions) -> Result<Self, EngineError> {
+        remove_unfinished_snapshots(dir)?;
         let deadline = Instant::now() + CLOSING_WAIT_MAX;
         let db = loop {
             let config = sled::Config::new()
@@ -194,6 +195,23 @@ impl SledEngine {
         *synced = present;
         Ok(())
     }
+}
+
+/// sled leaves such a file if the disk is full or the process dies while it opens, and then takes it for its snapshot (sled#1527).
+fn remove_unfinished_snapshots(dir: &Path) -> io::Result<()> {
+    if !dir.try_exists()? {
+        return Ok(());
+    }
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path
+            .extension()
+            .is_some_and(|extension| extension == "generating")
+        {
+            std::fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Frees the memory of the pages that a batch has replaced, about 3 kB for each write.

@@ -161,7 +161,7 @@ fn a_store_that_lost_durable_data_is_damaged_and_can_be_set_aside() {
             panic!("opened")
         };
         assert!(
-            error.to_string().contains("ends at log index 0, although 50"),
+            error.to_string().contains("log index 50 had been made durable"),
             "{error}"
         );
         if number == 1 {
@@ -174,8 +174,7 @@ fn a_store_that_lost_durable_data_is_damaged_and_can_be_set_aside() {
             store.sync().expect("syncs");
             drop(store);
             fs::remove_file(dir.join("CURRENT")).expect("removes");
-            let error = Store::open(&dir, options()).err().expect("refused");
-            assert!(error.to_string().contains("no file CURRENT"), "{error}");
+            assert_eq!(open(&dir).durable_index(), 60);
             assert_eq!(
                 Store::set_aside(&dir).expect("renames"),
                 parent.path().join("store.damaged-2")

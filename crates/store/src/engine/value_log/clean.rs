@@ -82,9 +82,9 @@ fn choose(mut fills: Vec<Fill>, effort: Effort, options: &ValueLogOptions) -> BT
 
 impl ValueLog {
     /// Does a slice of the work; false if there is nothing to do.
-    pub(super) fn clean(&self, writer: &mut WriterState, effort: Effort) -> Result<bool, EngineError> {
+    pub(super) fn clean(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
         let Some(mut cleaning) = writer.cleaning.take() else {
-            return self.begin_cleaning(writer, effort);
+            return self.begin_cleaning(writer);
         };
         match cleaning.next.take() {
             Some(from) => {
@@ -96,9 +96,12 @@ impl ValueLog {
         Ok(true)
     }
 
-    fn begin_cleaning(&self, writer: &mut WriterState, effort: Effort) -> Result<bool, EngineError> {
-        let files = choose(self.files.fills(), effort, &self.options);
+    fn begin_cleaning(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
+        let mut fills = self.files.fills();
+        fills.retain(|fill| fill.live_bytes == 0 || self.files.is_readable(fill.number));
+        let files = choose(fills, writer.effort, &self.options);
         if files.is_empty() {
+            writer.effort = Effort::Usual;
             return Ok(false);
         }
         writer.tail.avoid(&files);
@@ -130,7 +133,10 @@ impl ValueLog {
             if let Location::Extent(extent) = location
                 && files.contains(&extent.file)
             {
-                let value = self.files.of(extent).read(extent)?;
+                // It stays where it is until it is repaired or deleted, and so does its file.
+                let Ok(value) = self.files.of(extent).read(extent) else {
+                    continue;
+                };
                 bytes += value.len();
                 moved.push((Bytes::copy_from_slice(key), Some(value)));
             }
@@ -147,9 +153,11 @@ impl ValueLog {
     /// Deletes the files once an index without references to them is durable.
     fn finish_cleaning(&self, writer: &mut WriterState, files: &BTreeSet<u32>) -> Result<(), EngineError> {
         self.commit(writer)?;
-        self.index().sync()?;
-        for &file in files {
-            self.files.remove(file)?;
+        self.sync_index()?;
+        for fill in self.files.fills() {
+            if fill.live_bytes == 0 && files.contains(&fill.number) {
+                self.files.remove(fill.number)?;
+            }
         }
         Ok(())
     }
@@ -168,6 +176,7 @@ mod tests {
         pending_bytes: 0,
         pending_entries: 0,
         slice_entries: 0,
+        schema: super::super::Schema::NONE,
     };
 
     fn fills() -> impl Strategy<Value = Vec<Fill>> {

@@ -1,8 +1,16 @@
-//! Commits pending writes to the index: syncs the value files, then writes one batch.
+//! Commits pending writes: syncs the value files, then makes one batch durable in the manifest, and writes it to the index.
 
 use std::time::{Duration, Instant};
 
-use super::{EngineError, ValueLog, clean::Cleaning, files::Tail, rebuild::Rebuilding};
+use super::{
+    EngineError, ValueLog,
+    checkpoint::{self, Checkpoint},
+    clean::{Cleaning, Effort},
+    digest::Digest,
+    files::Tail,
+    manifest::Manifest,
+    rebuild::Rebuilding,
+};
 use crate::engine::Batch;
 
 /// Maximum age of pending writes. If the process is killed, they are replayed from the log.
@@ -10,7 +18,15 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State that only the writer needs.
 pub(super) struct WriterState {
+    /// False while the engine is only a candidate, see `open`.
+    pub(super) is_adopted: bool,
     pub(super) tail: Tail,
+    /// `None` if the file does not describe the committed state.
+    pub(super) manifest: Option<Manifest>,
+    /// That of the index after the next commit.
+    pub(super) digest: Digest,
+    /// Size on disk of the index.
+    pub(super) sled_bytes: u64,
     pub(super) pending_bytes: u64,
     pending_since: Option<Instant>,
     /// Bytes of all index entries after the next commit, without garbage.
@@ -20,18 +36,31 @@ pub(super) struct WriterState {
     pub(super) index_began_with_bytes: u64,
     pub(super) cleaning: Option<Cleaning>,
     pub(super) rebuilding: Option<Rebuilding>,
+    pub(super) checkpoint: Option<Checkpoint>,
+    pub(super) effort: Effort,
+    /// Whether the index, or the manifest, is to be replaced whatever its size.
+    pub(super) wants_rebuild: bool,
+    pub(super) wants_checkpoint: bool,
 }
 
 impl WriterState {
-    pub(super) fn new(tail: Tail, index_bytes: u64) -> WriterState {
+    pub(super) fn new(tail: Tail, index_bytes: u64, digest: Digest) -> WriterState {
         WriterState {
+            is_adopted: false,
             tail,
+            manifest: None,
+            digest,
+            sled_bytes: 0,
             pending_bytes: 0,
             pending_since: None,
             index_bytes,
             index_began_with_bytes: 0,
             cleaning: None,
             rebuilding: None,
+            checkpoint: None,
+            effort: Effort::Usual,
+            wants_rebuild: false,
+            wants_checkpoint: false,
         }
     }
 
@@ -58,12 +87,12 @@ impl ValueLog {
     ///
     /// After [`EngineError::NoSpace`] they are still pending.
     pub(super) fn commit(&self, writer: &mut WriterState) -> Result<(), EngineError> {
+        self.ensure_manifest(writer)?;
         if writer.pending_since.is_none() {
             return Ok(());
         }
         let synced = writer.tail.sync(&self.files).map_err(failed_sync);
         self.guard.stop_writes_on_error(synced)?;
-        let index = self.index();
         let mut batch = Batch::default();
         for (key, slot) in &self.contents.read().pending {
             match slot {
@@ -71,14 +100,28 @@ impl ValueLog {
                 None => batch.delete(key.clone()),
             }
         }
-        index.batch(&batch)?;
+        self.add_to_manifest(writer, &batch)?;
+        self.with_index(|index| index.batch(&batch))?;
         // Freed after the lock is released.
         let committed = std::mem::take(&mut self.contents.write().pending);
         drop(committed);
         (writer.pending_bytes, writer.pending_since) = (0, None);
         self.keep_up(writer, &batch);
-        self.note_index_size(index.size()?.disk_bytes, writer.index_bytes);
+        checkpoint::keep_up(writer, &batch);
+        writer.sled_bytes = self.with_index(|index| index.size())?.disk_bytes;
+        self.note_index_size(writer);
         Ok(())
+    }
+
+    fn add_to_manifest(&self, writer: &mut WriterState, batch: &Batch) -> Result<(), EngineError> {
+        let manifest = writer.manifest.as_mut().expect("a commit begins by ensuring it");
+        // It has the batch already if the index had no space for it, or was behind at the start.
+        if manifest.digest == Some(writer.digest) {
+            return Ok(());
+        }
+        manifest.append(batch, Some(writer.digest))?;
+        self.guard
+            .stop_writes_on_error(manifest.sync().map_err(failed_sync))
     }
 }
 

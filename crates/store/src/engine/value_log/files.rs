@@ -5,7 +5,7 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -24,7 +24,10 @@ pub(super) struct Files {
 }
 
 pub(super) struct ValueFile {
-    handle: Arc<dyn DiskFile>,
+    /// `None` if the file is missing.
+    handle: Option<Arc<dyn DiskFile>>,
+    /// Whether a live value is known to be unreadable, so that cleaning the file would not free it.
+    is_unreadable: AtomicBool,
     size_bytes: AtomicU64,
     /// Bytes of current values. The index may refer to others until the next commit.
     live_bytes: AtomicU64,
@@ -59,58 +62,67 @@ fn name(number: u32) -> String {
     format!("{number:08}{SUFFIX}")
 }
 
+/// The numbers of the files that exist.
+pub(super) fn numbers(disk: &dyn Disk) -> io::Result<Vec<u32>> {
+    let number = |found: String| {
+        found
+            .strip_suffix(SUFFIX)?
+            .parse()
+            .ok()
+            .filter(|number| name(*number) == found)
+    };
+    Ok(disk.list()?.into_iter().filter_map(number).collect())
+}
+
 impl ValueFile {
+    /// Opens a file whose last live value ends at `end`. It may be missing or shorter, which only affects its own values.
+    fn open(disk: &dyn Disk, number: u32, live_bytes: u64, end: u64) -> io::Result<ValueFile> {
+        let handle = match disk.open(&name(number)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            handle => Some(handle?),
+        };
+        let size_bytes = handle.as_ref().map_or(Ok(0), |handle| handle.size())?;
+        Ok(ValueFile {
+            handle,
+            is_unreadable: (size_bytes < end).into(),
+            size_bytes: size_bytes.max(end).into(),
+            live_bytes: live_bytes.into(),
+        })
+    }
+
+    fn handle(&self) -> io::Result<&dyn DiskFile> {
+        self.handle
+            .as_deref()
+            .ok_or_else(|| io::Error::other("the file is missing"))
+    }
+
+    /// A sector that the disk cannot read is damage, like one with wrong bytes.
     pub(super) fn read(&self, extent: Extent) -> Result<Bytes, EngineError> {
-        let value = self
-            .handle
-            .read_vec_at(extent.bytes as usize, extent.offset.into())?;
-        Ok(value.into())
+        let read = self
+            .handle()
+            .and_then(|handle| handle.read_vec_at(extent.bytes as usize, extent.offset.into()));
+        read.map(Bytes::from).map_err(|error| {
+            self.is_unreadable.store(true, Ordering::Relaxed);
+            EngineError::Corrupt(format!("cannot read the {extent}: {error}"))
+        })
     }
 }
 
 impl Files {
-    /// Opens the files that the index refers to. `named` contains their live bytes and the end of their last
-    /// value. All other files are deleted, after `sync_index` has made it durable that the index does not
-    /// refer to them.
+    /// Opens the files that the index refers to, and changes nothing. `named` contains their live bytes and the end of their last
+    /// value.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         named: &BTreeMap<u32, (u64, u64)>,
-        sync_index: impl FnOnce() -> Result<(), EngineError>,
     ) -> Result<(Files, Tail), EngineError> {
-        let mut next_number = named
-            .last_key_value()
-            .map_or(1, |(last, _)| last.saturating_add(1));
-        let mut unnamed = Vec::new();
-        for found in disk.list()? {
-            let Some(number) = found.strip_suffix(SUFFIX).and_then(|number| number.parse().ok()) else {
-                continue;
-            };
-            next_number = next_number.max(u32::saturating_add(number, 1));
-            if !named.contains_key(&number) {
-                unnamed.push(found);
-            }
-        }
-        if !unnamed.is_empty() {
-            sync_index()?;
-            unnamed.iter().try_for_each(|name| disk.remove(name))?;
-        }
+        let last = numbers(&*disk)?.into_iter().chain(named.keys().copied()).max();
+        let next_number = last.unwrap_or(0).saturating_add(1);
         let mut open = BTreeMap::new();
         for (&number, &(live_bytes, end)) in named {
-            let handle = disk.open(&name(number)).map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => EngineError::Corrupt(format!("value file {number} is missing")),
-                _ => error.into(),
-            })?;
-            let size_bytes = handle.size()?;
-            if size_bytes < end || size_bytes < live_bytes {
-                let reason = format!("value file {number} has {size_bytes} bytes instead of {end}");
-                return Err(EngineError::Corrupt(reason));
-            }
-            let file = ValueFile {
-                handle,
-                size_bytes: size_bytes.into(),
-                live_bytes: live_bytes.into(),
-            };
-            open.insert(number, Arc::new(file));
+            open.insert(
+                number,
+                Arc::new(ValueFile::open(&*disk, number, live_bytes, end)?),
+            );
         }
         let files = Files {
             disk,
@@ -125,6 +137,46 @@ impl Files {
             has_new_name: false,
         };
         Ok((files, tail))
+    }
+
+    /// Deletes all other files, after `sync_index` has made it durable that the index does not refer to them.
+    pub(super) fn remove_unused(
+        &self,
+        sync_index: impl FnOnce() -> Result<(), EngineError>,
+    ) -> Result<(), EngineError> {
+        let mut unused = numbers(&*self.disk)?;
+        unused.retain(|number| !self.open.read().contains_key(number));
+        if !unused.is_empty() {
+            sync_index()?;
+        }
+        Ok(unused
+            .into_iter()
+            .try_for_each(|number| self.disk.remove(&name(number)))?)
+    }
+
+    /// False if a live value of the file is known to be unreadable.
+    pub(super) fn is_readable(&self, number: u32) -> bool {
+        self.open
+            .read()
+            .get(&number)
+            .is_some_and(|file| !file.is_unreadable.load(Ordering::Relaxed))
+    }
+
+    /// Lets cleaning try all files again, because an error of the disk may have passed.
+    pub(super) fn forget_damage(&self) {
+        for file in self.open.read().values() {
+            file.is_unreadable.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// An error for each file that is not readable.
+    pub(super) fn damage(&self) -> impl Iterator<Item = EngineError> {
+        let damaged = self
+            .fills()
+            .into_iter()
+            .filter(|fill| !self.is_readable(fill.number));
+        damaged
+            .map(|fill| EngineError::Corrupt(format!("value file {} is missing or too short", fill.number)))
     }
 
     /// The file of a live value.
@@ -142,7 +194,10 @@ impl Files {
     /// If the extent was released before, or never written.
     pub(super) fn release(&self, extent: Extent) {
         let bytes = u64::from(extent.bytes);
-        let before = self.of(extent).live_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        let file = self.of(extent);
+        // This may have been the unreadable one.
+        file.is_unreadable.store(false, Ordering::Relaxed);
+        let before = file.live_bytes.fetch_sub(bytes, Ordering::Relaxed);
         assert!(before >= bytes, "{extent} was released twice");
     }
 
@@ -180,7 +235,10 @@ impl Files {
             live_bytes, 0,
             "value file {number} is deleted, but {live_bytes} bytes in it are live"
         );
-        self.disk.remove(&name(number))
+        match self.disk.remove(&name(number)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
     }
 }
 
@@ -211,11 +269,11 @@ impl Tail {
             offset += bytes;
         }
         match values {
-            [value] => file.handle.write_all_at(value, start)?,
+            [value] => file.handle()?.write_all_at(value, start)?,
             values => {
                 let mut joined = Vec::with_capacity((offset - start) as usize);
                 values.iter().for_each(|value| joined.extend_from_slice(value));
-                file.handle.write_all_at(&joined, start)?;
+                file.handle()?.write_all_at(&joined, start)?;
             }
         }
         file.live_bytes.fetch_add(offset - start, Ordering::Relaxed);
@@ -239,7 +297,8 @@ impl Tail {
             .checked_add(1)
             .ok_or_else(|| io::Error::other("no number is left for a value file"))?;
         let file = Arc::new(ValueFile {
-            handle: files.disk.create(&name(number))?,
+            handle: Some(files.disk.create(&name(number))?),
+            is_unreadable: false.into(),
             size_bytes: 0.into(),
             live_bytes: 0.into(),
         });
@@ -262,7 +321,7 @@ impl Tail {
         // full with the first write to it.
         let is_live = |file: &&Arc<ValueFile>| file.live_bytes.load(Ordering::Relaxed) > 0;
         for file in self.unsynced.iter().filter(is_live) {
-            file.handle.sync_data()?;
+            file.handle()?.sync_data()?;
         }
         if self.has_new_name {
             files.disk.sync_dir()?;

@@ -14,14 +14,21 @@ use crate::engine::{Engine, EngineError, SledEngine, SledOptions, sled_engine::c
 const PREFIX: &str = "index-";
 /// Name of the file that marks an index as complete.
 const COMPLETE: &str = "COMPLETE";
+/// Exists while sled opens the index. If damage makes it hang or abort there, the next start does without it.
+const OPENING: &str = "OPENING";
+/// Free space without which sled is not opened.
+const OPEN_BYTES: u64 = 2 << 20;
 
 /// Creates indexes, and knows which one is live.
 pub(super) trait Indexes: Send + Sync + 'static {
-    /// Opens the live index, or creates the first one.
-    ///
-    /// # Errors
-    /// [`EngineError`]
-    fn open(&self) -> Result<Arc<dyn Engine>, EngineError>;
+    /// Opens the live index, if there is one.
+    fn open(&self) -> Result<Option<Arc<dyn Engine>>, EngineError>;
+
+    /// Like [`Indexes::create`], with the contents of the live index, whose files do not change.
+    fn open_copy(&self) -> Result<Option<Arc<dyn Engine>>, EngineError>;
+
+    /// Deletes the indexes that are not open, provided that the live one is.
+    fn remove_unused(&self) -> Result<(), EngineError>;
 
     /// Creates an empty index that is not live yet.
     ///
@@ -52,7 +59,9 @@ pub(super) struct SledIndexes {
 
 #[derive(Default)]
 struct Known {
-    live: Option<Arc<SledEngine>>,
+    live: Option<(Arc<SledEngine>, PathBuf)>,
+    /// The one before, which deletes itself once its readers are done.
+    retired: Option<PathBuf>,
     next: Option<(Arc<SledEngine>, PathBuf)>,
 }
 
@@ -81,12 +90,30 @@ impl SledIndexes {
         Ok(found)
     }
 
-    /// Creates a directory with an empty index.
-    fn make(&self) -> Result<(Arc<SledEngine>, PathBuf), EngineError> {
+    /// The last index that is marked as complete.
+    fn live(&self) -> io::Result<Option<(u64, PathBuf)>> {
+        for (number, dir) in self.present()?.into_iter().rev() {
+            if dir.join(COMPLETE).try_exists()? {
+                return Ok(Some((number, dir)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Opens the next index in a new directory, after `fill` has put its files there.
+    fn make(&self, fill: impl FnOnce(&Path) -> io::Result<()>) -> Result<Arc<dyn Engine>, EngineError> {
+        let mut known = self.known.lock();
         let last = self.present()?.last().map_or(0, |(number, _)| *number);
+        known.give_up_next();
         let dir = self.dir.join(format!("{PREFIX}{}", last + 1));
         fs::create_dir(&dir)?;
-        Ok((Arc::new(SledEngine::open(&dir, &self.options)?), dir))
+        let opened = fill(&dir)
+            .map_err(EngineError::from)
+            .and_then(|()| SledEngine::open(&dir, &self.options));
+        // If this fails too, `remove_unused` does it later.
+        let next = Arc::new(opened.inspect_err(|_| drop(fs::remove_dir_all(&dir)))?);
+        known.next = Some((next.clone(), dir));
+        Ok(next)
     }
 
     fn complete(&self, dir: &Path) -> io::Result<()> {
@@ -96,36 +123,91 @@ impl SledIndexes {
     }
 }
 
+impl Known {
+    fn give_up_next(&mut self) {
+        if let Some((next, _)) = self.next.take() {
+            next.remove_when_dropped();
+        }
+    }
+}
+
+impl Drop for Known {
+    fn drop(&mut self) {
+        self.give_up_next();
+    }
+}
+
+/// Copies sled's files durably.
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let target = to.join(&name);
+        if entry.file_type()?.is_dir() {
+            fs::create_dir(&target)?;
+            copy(&entry.path(), &target)?;
+        } else if name != COMPLETE && name != OPENING {
+            fs::copy(entry.path(), &target)?;
+            File::open(target)?.sync_all()?;
+        }
+    }
+    Ok(())
+}
+
 impl Indexes for SledIndexes {
-    fn open(&self) -> Result<Arc<dyn Engine>, EngineError> {
-        let mut live = None;
-        for (_, dir) in self.present()?.into_iter().rev() {
-            if live.is_none() && dir.join(COMPLETE).try_exists()? {
-                live = Some(SledEngine::open(&dir, &self.options)?);
-            } else {
+    fn open(&self) -> Result<Option<Arc<dyn Engine>>, EngineError> {
+        let Some((_, dir)) = self.live()? else {
+            return Ok(None);
+        };
+        // sled writes when it opens.
+        check_space(&dir, OPEN_BYTES)?;
+        let marker = dir.join(OPENING);
+        let opened = match File::create_new(&marker) {
+            Ok(_) => SledEngine::open(&dir, &self.options),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(EngineError::Stopped(
+                "the last start ended while sled opened its files".into(),
+            )),
+            Err(error) => return Err(error.into()),
+        };
+        fs::remove_file(marker)?;
+        let live = Arc::new(opened?);
+        self.known.lock().live = Some((live.clone(), dir));
+        Ok(Some(live))
+    }
+
+    fn open_copy(&self) -> Result<Option<Arc<dyn Engine>>, EngineError> {
+        let present = self.present()?;
+        // If the mark is lost, the oldest is the live one, and any other an unfinished copy of it.
+        let Some((live, original)) = self.live()?.or_else(|| present.first().cloned()) else {
+            return Ok(None);
+        };
+        // One is what a rebuild leaves. Further ones are from starts that were killed, and must not fill the disk.
+        for (_, dir) in present.iter().filter(|(number, _)| *number > live).skip(1) {
+            fs::remove_dir_all(dir)?;
+        }
+        self.make(|dir| copy(&original, dir)).map(Some)
+    }
+
+    fn remove_unused(&self) -> Result<(), EngineError> {
+        let known = self.known.lock();
+        let Some((_, live)) = &known.live else {
+            return Ok(());
+        };
+        let used = [
+            Some(live),
+            known.next.as_ref().map(|(_, dir)| dir),
+            known.retired.as_ref(),
+        ];
+        for (_, dir) in self.present()? {
+            if !used.contains(&Some(&dir)) {
                 fs::remove_dir_all(dir)?;
             }
         }
-        let live = match live {
-            Some(live) => Arc::new(live),
-            None => {
-                let (first, dir) = self.make()?;
-                self.complete(&dir)?;
-                first
-            }
-        };
-        self.known.lock().live = Some(live.clone());
-        Ok(live)
+        Ok(())
     }
 
     fn create(&self) -> Result<Arc<dyn Engine>, EngineError> {
-        let mut known = self.known.lock();
-        if let Some((given_up, _)) = known.next.take() {
-            given_up.remove_when_dropped();
-        }
-        let (next, dir) = self.make()?;
-        known.next = Some((next.clone(), dir));
-        Ok(next)
+        self.make(|_| Ok(()))
     }
 
     fn switch(&self) -> Result<(), EngineError> {
@@ -134,7 +216,8 @@ impl Indexes for SledIndexes {
             return Err(EngineError::Stopped("there is no index to switch to".into()));
         };
         self.complete(&dir)?;
-        if let Some(old) = known.live.replace(next) {
+        if let Some((old, dir)) = known.live.replace((next, dir)) {
+            known.retired = Some(dir);
             old.remove_when_dropped();
         }
         Ok(())

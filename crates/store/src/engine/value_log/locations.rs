@@ -32,7 +32,7 @@ struct Page {
 struct Entry {
     /// Where its key ends in [`Page::keys`], and the next one begins.
     key_end: u32,
-    /// In file 0, which does not exist, for an inline value.
+    /// See [`Location::packed`].
     extent: Extent,
 }
 
@@ -95,14 +95,7 @@ impl Locations {
 
     /// Sets the location of a key, and returns the previous one.
     pub(super) fn insert(&mut self, key: &[u8], location: Location) -> Option<Location> {
-        let extent = match location {
-            Location::Extent(extent) => extent,
-            Location::Inline { bytes } => Extent {
-                file: 0,
-                offset: 0,
-                bytes,
-            },
-        };
+        let extent = location.packed();
         let ((number, at), is_there) = self.search(key);
         if self.pages.is_empty() {
             self.pages.push(Page::default());
@@ -196,10 +189,7 @@ impl Page {
     }
 
     fn location(&self, at: usize) -> Location {
-        match self.entries[at].extent {
-            Extent { file: 0, bytes, .. } => Location::Inline { bytes },
-            extent => Location::Extent(extent),
-        }
+        Location::unpacked(self.entries[at].extent)
     }
 
     fn insert(&mut self, at: usize, key: &[u8], extent: Extent) {
@@ -305,7 +295,10 @@ mod tests {
 
     fn location() -> impl Strategy<Value = Location> {
         any::<(u32, u32)>().prop_map(|(offset, bytes)| match offset % 3 {
-            0 => Location::Inline { bytes },
+            0 => Location::Inline {
+                bytes,
+                checksum: !bytes,
+            },
             file => Location::Extent(Extent { file, offset, bytes }),
         })
     }
@@ -341,7 +334,13 @@ mod tests {
     fn pages_are_merged_when_their_keys_are_removed() {
         let mut locations = Locations::default();
         for key in 0..=255 {
-            locations.insert(&[key], Location::Inline { bytes: 0 });
+            locations.insert(
+                &[key],
+                Location::Inline {
+                    bytes: 0,
+                    checksum: 0,
+                },
+            );
         }
         for key in (0..=255).filter(|key| key % 8 != 0) {
             locations.remove(&[key]);

@@ -7,26 +7,36 @@
 //! files:
 //!
 //! ```text
-//! batch ─→ append to value files ─→ locations, pending ─→ commit: sync files, then one batch to the index
+//! batch ─→ append to value files ─→ locations, pending ─→ commit: sync files, then one batch to the manifest and the index
 //! get ───→ locations ─→ value file
 //! ```
 //!
 //! A lookup in sled takes longer than reading the value, so all keys and their `locations` are also in memory. The index
 //! is read only when the engine opens, and for small values, which it stores itself.
 //!
-//! Guarantees: the index never refers to a value that a power cut can destroy, because value files are synced
-//! first. A file is deleted only after an index without references to it is durable. If the process is
-//! killed, all pending writes are lost together: the index contains the state after one of the batches.
+//! sled does not survive every power cut, full disk or wrong bit, so it never has the only copy: each of its batches is first
+//! made durable in the `manifest`. Either is rebuilt from the other (`open`, `fallback`).
 //!
-//! Space: [`upkeep`](Engine::upkeep) cleans files with much garbage (`clean`) and rebuilds an overgrown index
-//! (`rebuild`), in small slices. When the engine opens, it determines from the index what is live in each
+//! Guarantees: neither refers to a value that a power cut can destroy, because value files are synced
+//! first. A file is deleted only after both are durable without references to it. If the process is
+//! killed, all pending writes are lost together: the engine opens with the state after one of the batches.
+//!
+//! Space: [`upkeep`](Engine::upkeep) cleans files with much garbage (`clean`), and replaces an overgrown index
+//! (`rebuild`) or manifest (`checkpoint`), in small slices. When the engine opens, it determines from the index what is live in each
 //! file, so nothing else has to be durable.
 
+mod checkpoint;
 mod clean;
 mod commit;
+mod digest;
+mod fallback;
 mod files;
+mod image;
 mod indexes;
 mod locations;
+mod manifest;
+mod open;
+mod options;
 mod read;
 mod rebuild;
 mod slot;
@@ -34,32 +44,30 @@ mod slot;
 use std::{
     collections::BTreeMap,
     ops::Bound,
-    path::Path,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
-use kv_wal::{Disk, RealDisk};
-use parking_lot::{Mutex, RwLock};
+use kv_wal::Disk;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
+pub(crate) use self::options::Schema;
 use self::{
     clean::Effort,
     commit::WriterState,
+    digest::Digest,
     files::Files,
-    indexes::{Indexes, SledIndexes},
+    indexes::Indexes,
     locations::Locations,
+    options::ValueLogOptions,
     slot::{Extent, Location, Slot},
 };
-#[cfg(doc)]
-use super::SledEngine;
 use super::{Batch, Engine, EngineError, KeyRange, Scan, Size, SledOptions, guard::Guard};
 
-/// Values up to this many bytes are stored in the index. These are mostly the applied point and leases.
-const INLINE_BYTES_MAX: usize = 256;
 /// Maximum size on disk of an index with hardly any entries.
 const INDEX_LEAST_BYTES: u64 = 256 << 10;
 
@@ -68,44 +76,6 @@ const SLICE_PAUSE: Duration = Duration::from_millis(10);
 /// … which is skipped while garbage exceeds the live bytes by more than this.
 const GARBAGE_BYTES_MAX: u64 = 48 << 20;
 
-/// Limits, which tests reduce.
-#[derive(Debug, Clone)]
-struct ValueLogOptions {
-    /// See [`ValueLogOptions::file_bytes`].
-    file_bytes_max: u64,
-    /// Garbage that is tolerated even if there is little live data.
-    garbage_bytes: u64,
-    /// Size up to which the index is not rebuilt during normal upkeep.
-    index_bytes: u64,
-    /// Pending writes are committed once they reach this many bytes, which a sync of the log may have to wait for …
-    pending_bytes: u64,
-    /// … or this many entries. Reads of the index wait while it applies them, and it keeps every page that they replace.
-    pending_entries: usize,
-    /// Index entries that a slice of background work examines. Writes wait meanwhile.
-    slice_entries: usize,
-}
-
-impl Default for ValueLogOptions {
-    fn default() -> Self {
-        Self {
-            file_bytes_max: 32 << 20,
-            garbage_bytes: 4 << 20,
-            index_bytes: 16 << 20,
-            pending_bytes: 2 << 20,
-            pending_entries: 1024,
-            slice_entries: 1024,
-        }
-    }
-}
-
-impl ValueLogOptions {
-    /// Size from which on a value file accepts no further batch. Space is freed in whole files, so a small store has
-    /// smaller ones.
-    fn file_bytes(&self, live_bytes: u64) -> u64 {
-        (live_bytes / 16).clamp(self.file_bytes_max / 8, self.file_bytes_max)
-    }
-}
-
 /// The state after the last batch.
 struct Contents {
     locations: Locations,
@@ -113,86 +83,38 @@ struct Contents {
     pending: BTreeMap<Bytes, Option<Slot>>,
 }
 
+impl Contents {
+    /// Adds a pending write. Returns the previous location of the key, and the new one.
+    fn set(&mut self, key: Bytes, slot: Option<Slot>, digest: &mut Digest) -> [Option<Location>; 2] {
+        let new = slot.as_ref().map(Slot::location);
+        let old = match new {
+            Some(location) => self.locations.insert(&key, location),
+            None => self.locations.remove(&key),
+        };
+        digest.replace(&key, old, new);
+        self.pending.insert(key, slot);
+        [old, new]
+    }
+}
+
 /// An engine in a directory, with values in files and an index of them.
 pub struct ValueLog {
     options: ValueLogOptions,
     files: Files,
+    /// Has the manifest.
+    directory: Arc<dyn Disk>,
     /// Changed only with `writer` locked.
     contents: RwLock<Contents>,
     index: RwLock<Arc<dyn Engine>>,
+    is_index_damaged: AtomicBool,
     /// Locked during writes, syncs and background work.
     writer: Mutex<WriterState>,
     guard: Guard,
-    /// Size on disk of the index, and how much of it is in use, as of the last commit.
+    /// Size on disk of the index and the manifest, and how much of it is in use, as of the last commit.
     index_disk_bytes: AtomicU64,
     index_used_bytes: AtomicU64,
     /// Dropped after the index, whose files it may remove.
-    indexes: Box<dyn Indexes>,
-}
-
-impl ValueLog {
-    /// Opens the engine in `dir`, or creates an empty one there.
-    ///
-    /// # Errors
-    /// As [`SledEngine::open`], and [`EngineError::Corrupt`] if the index refers to missing values.
-    pub fn open(dir: &Path, options: &SledOptions) -> Result<ValueLog, EngineError> {
-        let disk = RealDisk::new(dir.join("values"))?;
-        let indexes = SledIndexes::new(dir, options.clone());
-        ValueLog::open_with(Arc::new(disk), Box::new(indexes), ValueLogOptions::default())
-    }
-
-    /// Opens value files and their index; both may be empty.
-    ///
-    /// # Errors
-    /// [`EngineError::Corrupt`] if the index refers to missing values.
-    fn open_with(
-        disk: Arc<dyn Disk>,
-        indexes: Box<dyn Indexes>,
-        options: ValueLogOptions,
-    ) -> Result<ValueLog, EngineError> {
-        let index = indexes.open()?;
-        let mut named = BTreeMap::new();
-        let (mut locations, mut index_bytes) = (Locations::default(), 0);
-        for pair in index.scan((Bound::Unbounded, Bound::Unbounded)) {
-            let (key, value) = pair?;
-            let location = Slot::decode(&value)?.location();
-            locations.insert(&key, location);
-            index_bytes += location.entry_bytes(&key);
-            if let Location::Extent(extent) = location {
-                let (live, end) = named.entry(extent.file).or_insert((0, 0));
-                *live += u64::from(extent.bytes);
-                *end = extent.end().max(*end);
-            }
-        }
-        let (files, tail) = Files::open(disk, &named, || index.sync())?;
-        let index_disk_bytes = index.size()?.disk_bytes;
-        let log = ValueLog {
-            writer: Mutex::new(WriterState::new(tail, index_bytes)),
-            options,
-            files,
-            contents: RwLock::new(Contents {
-                locations,
-                pending: BTreeMap::new(),
-            }),
-            index: RwLock::new(index),
-            guard: Guard::default(),
-            index_disk_bytes: AtomicU64::new(0),
-            index_used_bytes: AtomicU64::new(0),
-            indexes,
-        };
-        log.note_index_size(index_disk_bytes, index_bytes);
-        Ok(log)
-    }
-
-    fn note_index_size(&self, disk_bytes: u64, entries_bytes: u64) {
-        let used_bytes = disk_bytes.min(INDEX_LEAST_BYTES + 2 * entries_bytes);
-        self.index_disk_bytes.store(disk_bytes, Ordering::Relaxed);
-        self.index_used_bytes.store(used_bytes, Ordering::Relaxed);
-    }
-
-    fn index(&self) -> Arc<dyn Engine> {
-        self.index.read().clone()
-    }
+    indexes: Arc<dyn Indexes>,
 }
 
 fn as_slice(bound: &Bound<Bytes>) -> Bound<&[u8]> {
@@ -201,7 +123,7 @@ fn as_slice(bound: &Bound<Bytes>) -> Bound<&[u8]> {
 
 impl Engine for ValueLog {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.read_value(key)
+        self.with_fallback(|| self.read_value(key))
     }
 
     fn scan(&self, range: KeyRange<'_>) -> Scan<'_> {
@@ -211,8 +133,7 @@ impl Engine for ValueLog {
     fn lengths(&self, range: KeyRange<'_>, visit: &mut dyn FnMut(&[u8], u64)) -> Result<(), EngineError> {
         let contents = self.contents.read();
         for (key, location) in contents.locations.range(range) {
-            let (Location::Inline { bytes } | Location::Extent(Extent { bytes, .. })) = location;
-            visit(key, bytes.into());
+            visit(key, location.packed().bytes.into());
         }
         Ok(())
     }
@@ -222,23 +143,23 @@ impl Engine for ValueLog {
     }
 
     fn batch(&self, batch: &Batch) -> Result<(), EngineError> {
-        let mut writer = self.writer.lock();
-        self.guard.writable()?;
-        self.indexes.check_space(batch.bytes())?;
-        if self.is_full(&writer) {
-            self.commit(&mut writer)?;
-        }
-        self.write(&mut writer, &batch.writes)
+        self.with_fallback(|| {
+            let mut writer = self.lock_writer()?;
+            self.indexes.check_space(batch.bytes())?;
+            if self.is_full(&writer) {
+                self.commit(&mut writer)?;
+            }
+            self.write(&mut writer, &batch.writes)
+        })
     }
 
     fn sync(&self) -> Result<(), EngineError> {
-        let mut writer = self.writer.lock();
-        self.guard.writable()?;
-        self.commit(&mut writer)?;
-        // Unlocked, so that others can write. The committed writes are in this index, or in a newer one that
-        // was synced.
-        drop(writer);
-        self.index().sync()
+        self.with_fallback(|| {
+            self.commit(&mut *self.lock_writer()?)?;
+            // Unlocked, so that others can write. The committed writes are in this index, or in a newer one that
+            // was synced.
+            self.sync_index()
+        })
     }
 
     fn size(&self) -> Result<Size, EngineError> {
@@ -250,46 +171,49 @@ impl Engine for ValueLog {
     }
 
     fn upkeep(&self) -> Result<Option<Duration>, EngineError> {
-        let mut writer = self.writer.lock();
-        self.guard.writable()?;
-        if writer.commit_due_in().is_some_and(|due| due.is_zero()) {
-            self.commit(&mut writer)?;
+        if !self.with_fallback(|| self.tidy())? {
+            return Ok(self.writer.lock().commit_due_in());
         }
-        if self.tidy(&mut writer, Effort::Usual)? {
-            let Size {
-                disk_bytes,
-                used_bytes,
-            } = self.files.size();
-            let is_behind = disk_bytes > 2 * used_bytes + GARBAGE_BYTES_MAX;
-            return Ok(Some(if is_behind { Duration::ZERO } else { SLICE_PAUSE }));
-        }
-        Ok(writer.commit_due_in())
+        let size = self.files.size();
+        let is_behind = size.disk_bytes > 2 * size.used_bytes + GARBAGE_BYTES_MAX;
+        Ok(Some(if is_behind { Duration::ZERO } else { SLICE_PAUSE }))
     }
 
     fn defragment(&self) -> Result<(), EngineError> {
-        let mut effort = None;
-        loop {
-            // Unlocked after each slice, so that writes can continue.
-            let mut writer = self.writer.lock();
-            self.guard.writable()?;
-            let effort = match effort {
-                Some(effort) => effort,
-                None => {
-                    self.commit(&mut writer)?;
-                    let through = self.files.fills().last().map_or(0, |fill| fill.number);
-                    *effort.insert(Effort::Thorough { through })
-                }
-            };
-            if !self.tidy(&mut writer, effort)? {
-                return Ok(());
-            }
+        self.begin_defragmenting()?;
+        // Unlocked after each slice, so that writes can continue.
+        while self.is_defragmenting() {
+            self.with_fallback(|| self.tidy())?;
         }
+        Ok(())
+    }
+
+    fn begin_defragmenting(&self) -> Result<(), EngineError> {
+        self.with_fallback(|| {
+            let mut writer = self.lock_writer()?;
+            self.remove_unused(&mut writer)?;
+            self.files.forget_damage();
+            let through = self.files.fills().last().map_or(0, |fill| fill.number);
+            writer.effort = Effort::Thorough { through };
+            // Both keep small values that were deleted, and so may their successors that are under way.
+            writer.rebuilding = None;
+            writer.wants_rebuild = true;
+            writer.checkpoint = None;
+            writer.wants_checkpoint = true;
+            Ok(())
+        })
+    }
+
+    fn is_defragmenting(&self) -> bool {
+        let writer = self.writer.lock();
+        writer.effort != Effort::Usual || writer.wants_rebuild || writer.wants_checkpoint
     }
 }
 
 impl Drop for ValueLog {
     fn drop(&mut self) {
-        if self.guard.writable().is_ok()
+        if self.writer.get_mut().is_adopted
+            && self.guard.writable().is_ok()
             && let Err(error) = self.commit(&mut self.writer.lock())
         {
             tracing::warn!("cannot commit the last writes, which will be replayed from the log: {error}");
@@ -298,48 +222,71 @@ impl Drop for ValueLog {
 }
 
 impl ValueLog {
+    /// Begins a change.
+    fn lock_writer(&self) -> Result<MutexGuard<'_, WriterState>, EngineError> {
+        let mut writer = self.writer.lock();
+        assert!(writer.is_adopted, "a state is verified before it is changed");
+        self.guard.writable()?;
+        self.ensure_manifest(&mut writer)?;
+        Ok(writer)
+    }
+
+    fn note_index_size(&self, writer: &WriterState) {
+        let disk_bytes = writer.sled_bytes + writer.manifest.as_ref().map_or(0, |manifest| manifest.bytes);
+        let used_bytes = disk_bytes.min(INDEX_LEAST_BYTES + 3 * writer.index_bytes);
+        self.index_disk_bytes.store(disk_bytes, Ordering::Relaxed);
+        self.index_used_bytes.store(used_bytes, Ordering::Relaxed);
+    }
+
     /// Does a slice of background work; false if there is nothing to do.
-    fn tidy(&self, writer: &mut WriterState, effort: Effort) -> Result<bool, EngineError> {
-        Ok(self.clean(writer, effort)? || self.rebuild(writer, effort)?)
+    fn tidy(&self) -> Result<bool, EngineError> {
+        let writer = &mut *self.lock_writer()?;
+        if writer.commit_due_in().is_some_and(|due| due.is_zero()) {
+            self.commit(writer)?;
+        }
+        // Under load, cleaning may never end, so the others do not wait for it. It may free the space that they need.
+        let has_cleaned = self.clean(writer)?;
+        match self
+            .rebuild(writer)
+            .and_then(|has_rebuilt| Ok(has_rebuilt || self.checkpoint(writer)?))
+        {
+            Err(EngineError::NoSpace { .. }) if has_cleaned => Ok(true),
+            has_worked => Ok(has_worked? || has_cleaned),
+        }
     }
 
     /// Appends values to the files and records their locations.
     fn write(&self, writer: &mut WriterState, writes: &[(Bytes, Option<Bytes>)]) -> Result<(), EngineError> {
-        let is_large = |value: &&Bytes| value.len() > INLINE_BYTES_MAX;
-        let values: Vec<&Bytes> = writes
+        let large: Vec<&Bytes> = writes
             .iter()
-            .filter_map(|(_, value)| value.as_ref())
-            .filter(is_large)
+            .filter_map(|(key, value)| value.as_ref().filter(|value| !self.options.is_inline(key, value)))
             .collect();
         let mut extents = writer
             .tail
-            .append(&self.files, &values, &self.options)?
+            .append(&self.files, &large, &self.options)?
             .into_iter();
         let mut contents = self.contents.write();
         for (key, value) in writes {
-            let slot = value
-                .as_ref()
-                .map(|value| match is_large(&value).then(|| extents.next()).flatten() {
-                    Some(extent) => Slot::Extent(extent),
-                    None => Slot::Inline(value.clone()),
-                });
-            writer.wrote((key.len() + value.as_ref().map_or(0, Bytes::len)) as u64);
-            let previous = match slot.as_ref().map(Slot::location) {
-                Some(location) => {
-                    writer.index_bytes += location.entry_bytes(key);
-                    contents.locations.insert(key, location)
+            let slot = value.as_ref().map(|value| {
+                if self.options.is_inline(key, value) {
+                    Slot::Inline(value.clone())
+                } else {
+                    Slot::Extent(extents.next().expect("each large value was appended"))
                 }
-                None => contents.locations.remove(key),
-            };
-            writer.index_bytes -= previous.map_or(0, |previous| previous.entry_bytes(key));
-            if let Some(Location::Extent(extent)) = previous {
+            });
+            writer.wrote((key.len() + value.as_ref().map_or(0, Bytes::len)) as u64);
+            let [old, new] = contents.set(key.clone(), slot, &mut writer.digest);
+            writer.index_bytes += new.map_or(0, |new| new.entry_bytes(key));
+            writer.index_bytes -= old.map_or(0, |old| old.entry_bytes(key));
+            if let Some(Location::Extent(extent)) = old {
                 self.files.release(extent);
             }
-            contents.pending.insert(key.clone(), slot);
         }
         Ok(())
     }
 }
 
+#[cfg(test)]
+mod damage_tests;
 #[cfg(test)]
 mod tests;

@@ -42,15 +42,17 @@ impl ValueLog {
     /// The pair that `choose` selects.
     pub(super) fn read_pair(
         &self,
-        choose: impl FnOnce(&Locations) -> Option<(&[u8], Location)>,
+        choose: impl Fn(&Locations) -> Option<(&[u8], Location)>,
     ) -> Result<Option<(Bytes, Bytes)>, EngineError> {
-        let contents = self.contents.read();
-        let Some((key, location)) = choose(&contents.locations) else {
-            return Ok(None);
-        };
-        let (found, key) = (self.find(&contents, key, location)?, Bytes::copy_from_slice(key));
-        drop(contents);
-        Ok(Some((key, found.read()?)))
+        self.with_fallback(|| {
+            let contents = self.contents.read();
+            let Some((key, location)) = choose(&contents.locations) else {
+                return Ok(None);
+            };
+            let (found, key) = (self.find(&contents, key, location)?, Bytes::copy_from_slice(key));
+            drop(contents);
+            Ok(Some((key, found.read()?)))
+        })
     }
 
     /// The pairs of a range. Each is looked up when it is needed, so that no lock is held in between.
@@ -70,16 +72,29 @@ impl ValueLog {
     /// While `contents` is locked, the file of an extent is not removed, and the index does not change for a key that
     /// is not pending.
     fn find(&self, contents: &Contents, key: &[u8], location: Location) -> Result<Found, EngineError> {
+        Ok(match self.slot(contents, key, location)? {
+            Slot::Inline(value) => Found::Value(value),
+            Slot::Extent(extent) => Found::In(self.files.of(extent), extent),
+        })
+    }
+
+    /// The index entry of a key at this location.
+    pub(super) fn slot(
+        &self,
+        contents: &Contents,
+        key: &[u8],
+        location: Location,
+    ) -> Result<Slot, EngineError> {
         if let Location::Extent(extent) = location {
-            return Ok(Found::In(self.files.of(extent), extent));
+            return Ok(Slot::Extent(extent));
         }
-        let slot = match contents.pending.get(key) {
-            Some(slot) => slot.clone(),
-            None => self.index().get(key)?.as_ref().map(Slot::decode).transpose()?,
-        };
-        match slot {
-            Some(Slot::Inline(value)) => Ok(Found::Value(value)),
-            _ => Err(EngineError::Corrupt("the index has lost a value".into())),
+        if let Some(Some(slot)) = contents.pending.get(key) {
+            return Ok(slot.clone());
         }
+        self.with_index(|index| {
+            let slot = index.get(key)?.as_ref().map(Slot::decode).transpose()?;
+            slot.filter(|slot| slot.location() == location)
+                .ok_or_else(|| EngineError::Corrupt("the index has lost a value".into()))
+        })
     }
 }

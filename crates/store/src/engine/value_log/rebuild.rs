@@ -1,15 +1,11 @@
-//! Rebuilds an overgrown index: sled reuses free space, but hardly ever returns it to the file system.
+//! Rebuilds an index that is in memory, or overgrown: sled reuses free space, but hardly ever returns it to the file system.
 
-use std::{
-    ops::Bound,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{
     EngineError, ValueLog, as_slice,
-    clean::Effort,
     commit::{WriterState, failed_sync},
 };
 use crate::engine::{Batch, Engine};
@@ -22,9 +18,9 @@ pub(super) struct Rebuilding {
 
 impl ValueLog {
     /// Does a slice of the work; false if there is nothing to do.
-    pub(super) fn rebuild(&self, writer: &mut WriterState, effort: Effort) -> Result<bool, EngineError> {
+    pub(super) fn rebuild(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
         match writer.rebuilding.take() {
-            None if !self.is_overgrown(writer, effort) => return Ok(false),
+            None if !writer.wants_rebuild && !self.is_overgrown(writer) => return Ok(false),
             None => self.begin_rebuilding(writer)?,
             Some(Rebuilding {
                 index,
@@ -41,8 +37,13 @@ impl ValueLog {
                 let switched = self.indexes.switch().map_err(failed_sync);
                 self.guard.stop_writes_on_error(switched)?;
                 writer.index_began_with_bytes = disk_bytes;
-                self.note_index_size(disk_bytes, writer.index_bytes);
-                *self.index.write() = index;
+                writer.sled_bytes = disk_bytes;
+                writer.wants_rebuild = false;
+                self.note_index_size(writer);
+                // Closing the old one deletes its files, for which readers should not wait.
+                let old = std::mem::replace(&mut *self.index.write(), index);
+                drop(old);
+                self.indexes.remove_unused()?;
             }
         }
         Ok(true)
@@ -60,14 +61,9 @@ impl ValueLog {
 
     /// sled tolerates up to five times the space that it needs. After a rebuild, the index must double in
     /// size before the next one, which would otherwise free nothing.
-    fn is_overgrown(&self, writer: &WriterState, effort: Effort) -> bool {
-        let disk_bytes = self.index_disk_bytes.load(Ordering::Relaxed);
-        let (least_bytes, times) = match effort {
-            Effort::Usual => (self.options.index_bytes, 5),
-            Effort::Thorough { .. } => (self.options.index_bytes / 8, 2),
-        };
-        disk_bytes > least_bytes + times * writer.index_bytes
-            && disk_bytes / 2 > writer.index_began_with_bytes
+    fn is_overgrown(&self, writer: &WriterState) -> bool {
+        writer.sled_bytes > self.options.index_bytes + 5 * writer.index_bytes
+            && writer.sled_bytes / 2 > writer.index_began_with_bytes
     }
 
     fn copy_entries(
@@ -78,8 +74,13 @@ impl ValueLog {
         let count = self.options.slice_entries;
         let mut batch = Batch::default();
         let mut last = None;
-        for pair in self.index().scan((as_slice(from), Bound::Unbounded)).take(count) {
-            let (key, value) = pair?;
+        let pairs: Vec<_> = self.with_index(|index| {
+            index
+                .scan((as_slice(from), Bound::Unbounded))
+                .take(count)
+                .collect()
+        })?;
+        for (key, value) in pairs {
             last = Some(key.clone());
             batch.put(key, value);
         }

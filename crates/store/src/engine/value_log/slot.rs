@@ -26,8 +26,8 @@ pub(super) enum Slot {
 /// What memory keeps of a [`Slot`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Location {
-    /// In the index, or pending.
-    Inline { bytes: u32 },
+    /// In the index, or pending. The checksum tells whether the index returns the right value.
+    Inline { bytes: u32, checksum: u32 },
     /// In a value file.
     Extent(Extent),
 }
@@ -47,10 +47,33 @@ impl Extent {
 }
 
 impl Location {
+    /// An inline value as an extent in file 0, which does not exist.
+    pub(super) fn packed(self) -> Extent {
+        match self {
+            Location::Extent(extent) => extent,
+            Location::Inline { bytes, checksum } => Extent {
+                file: 0,
+                offset: checksum,
+                bytes,
+            },
+        }
+    }
+
+    /// Reverses [`Location::packed`].
+    pub(super) fn unpacked(extent: Extent) -> Location {
+        match extent.file {
+            0 => Location::Inline {
+                bytes: extent.bytes,
+                checksum: extent.offset,
+            },
+            _ => Location::Extent(extent),
+        }
+    }
+
     /// Approximate size of the index entry of a key.
     pub(super) fn entry_bytes(self, key: &[u8]) -> u64 {
         let slot_bytes = match self {
-            Location::Inline { bytes } => 1 + u64::from(bytes),
+            Location::Inline { bytes, .. } => 1 + u64::from(bytes),
             Location::Extent(_) => TYPICAL_EXTENT_BYTES,
         };
         key.len() as u64 + slot_bytes + ENTRY_OVERHEAD_BYTES
@@ -72,6 +95,7 @@ impl Slot {
         match self {
             Slot::Inline(value) => Location::Inline {
                 bytes: value.len() as u32,
+                checksum: crc32c::crc32c(value),
             },
             Slot::Extent(extent) => Location::Extent(*extent),
         }

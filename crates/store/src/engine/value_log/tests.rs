@@ -3,7 +3,7 @@
 use kv_wal::sim::{Crash, Fault, SimDisk};
 use proptest::prelude::*;
 
-use super::*;
+use super::{open::Parts, options::INLINE_BYTES_MAX, *};
 use crate::{current::Current, sim::SimDir};
 
 type Map = BTreeMap<Bytes, Bytes>;
@@ -16,6 +16,10 @@ const OPTIONS: ValueLogOptions = ValueLogOptions {
     pending_bytes: 6 << 10,
     pending_entries: 12,
     slice_entries: 5,
+    schema: Schema {
+        progress: |_| 1,
+        is_vital: |key| key == [23],
+    },
 };
 
 /// Indexes as generations of a simulated directory.
@@ -25,8 +29,17 @@ struct SimIndexes {
 }
 
 impl Indexes for SimIndexes {
-    fn open(&self) -> Result<Arc<dyn Engine>, EngineError> {
-        Ok(self.dir.engine(self.dir.current().generation))
+    fn open(&self) -> Result<Option<Arc<dyn Engine>>, EngineError> {
+        Ok(Some(self.dir.engine(self.dir.current().generation)))
+    }
+
+    fn open_copy(&self) -> Result<Option<Arc<dyn Engine>>, EngineError> {
+        *self.next.lock() = Some(self.dir.current().generation);
+        self.open()
+    }
+
+    fn remove_unused(&self) -> Result<(), EngineError> {
+        Ok(())
     }
 
     fn create(&self) -> Result<Arc<dyn Engine>, EngineError> {
@@ -57,6 +70,8 @@ enum Step {
     /// Rebuilds the index, whether it is overgrown or not.
     Rebuild,
     Reopen,
+    /// The index silently loses an entry.
+    DamageIndex(u8),
     /// The power fails at one of the next writes to a file, or right after the next step.
     PowerCut {
         after: u64,
@@ -75,6 +90,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Defragment),
         1 => Just(Step::Rebuild),
         1 => Just(Step::Reopen),
+        1 => (0..24_u8).prop_map(Step::DamageIndex),
         2 => (0..12_u64, 0..4_usize, any::<u64>()).prop_map(|(after, kept, seed)| Step::PowerCut { after, kept, seed }),
     ]
 }
@@ -109,8 +125,14 @@ impl World {
             dir: self.dir.mount(),
             next: Mutex::default(),
         };
-        let engine = ValueLog::open_with(self.disk.mount(), Box::new(indexes), OPTIONS);
-        self.engine = Some(engine.expect("opens"));
+        let disk = self.disk.mount();
+        let parts = Parts {
+            values: disk.clone(),
+            directory: disk,
+            indexes: Arc::new(indexes),
+            options: OPTIONS,
+        };
+        self.engine = Some(parts.open(|_| Ok(())).expect("opens").0);
     }
 
     fn engine(&self) -> &ValueLog {
@@ -158,7 +180,7 @@ impl World {
             Step::Defragment => {
                 self.engine().defragment()?;
                 let size = self.engine().size()?;
-                let index_bytes = self.engine().index().size()?.disk_bytes;
+                let index_bytes = self.engine().with_index(|index| index.size())?.disk_bytes;
                 assert!(
                     size.disk_bytes <= size.used_bytes,
                     "{size:?} with {index_bytes} of the index"
@@ -171,6 +193,11 @@ impl World {
                     None => self.engine().begin_rebuilding(&mut writer),
                     Some(_) => Ok(()),
                 }
+            }
+            &Step::DamageIndex(key) => {
+                let mut batch = Batch::default();
+                batch.delete(vec![key].into());
+                self.engine().with_index(|index| index.batch(&batch))
             }
             Step::Reopen => {
                 if self.power_cut.is_none() {
@@ -196,6 +223,10 @@ impl World {
         };
         self.disk.crash(crash);
         self.dir.crash(kept);
+        if seed.is_multiple_of(5) {
+            // sled does not survive it.
+            self.dir = SimDir::new();
+        }
         self.open();
         let found = self.scan();
         assert!(
@@ -296,6 +327,7 @@ fn the_space_of_overwritten_values_is_freed() {
             .list()
             .expect("lists")
             .iter()
+            .filter(|name| name.ends_with(".values"))
             .filter_map(|name| Some(world.disk.contents(name)?.len()))
             .sum();
         assert_eq!(on_disk as u64, files.disk_bytes);

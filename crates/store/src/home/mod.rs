@@ -4,19 +4,20 @@
 //! <dir>/LOCK              locked while a process has the store open
 //! <dir>/CURRENT           names the live generation and its durable index
 //! <dir>/VERIFY            exists if the next open has to read everything, because damage was found
-//! <dir>/generation-N/     an engine: values/ and index-N/, see `engine::value_log`
+//! <dir>/generation-N/     an engine: values/, MANIFEST and index-N/, see `engine::value_log`
 //! ```
 //!
 //! A store of format 2, whose engine was sled alone, is copied into a new generation when it is opened. A store of format 3
 //! stays in that format, so that release 0.1.1 can still open it, until [`Home::upgrade`] is called.
 //!
 //! `CURRENT` is replaced by an atomic rename, synced before and after, so a crash leaves either the old text
-//! or the new one. All other generations are abandoned, and removed at the next open.
+//! or the new one. All other generations are abandoned, and removed once the next open has verified the live one.
+
+mod recovery;
 
 use std::{
     fs::{self, File, TryLockError},
     io,
-    ops::Bound,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -29,20 +30,18 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    current::{Current, FIRST, FORMAT, Format, PLAIN_FORMAT, SLED_FORMAT, parse, write},
-    engine::{
-        Batch, CLOSING_POLL, CLOSING_WAIT_MAX, Engine, EngineError, MemEngine, SledEngine, SledOptions,
-        ValueLog,
-    },
+    current::{Current, FIRST, FORMAT, Format, PLAIN_FORMAT, parse, write},
+    engine::{CLOSING_POLL, CLOSING_WAIT_MAX, Engine, EngineError, MemEngine, SledOptions, ValueLog},
     error::OpenError,
+    load::SCHEMA,
     options::Tuning,
     sim::SimDir,
 };
 
 const VERIFY: &str = "VERIFY";
 
-/// Size of the batches in which a store of the old format is copied.
-const COPY_BYTES: u64 = 1 << 20;
+/// Accepts or rejects the contents of an engine, without changing them.
+pub(crate) type Verify<'a, T> = &'a dyn Fn(&dyn Engine) -> Result<T, EngineError>;
 
 /// Where generations are stored.
 #[derive(Debug)]
@@ -63,6 +62,8 @@ pub(crate) struct DiskHome {
     current: Mutex<Current>,
     /// Changed only while `current` is locked.
     format: Format,
+    /// The format that `CURRENT` named at the start; `None` if that file was missing or damaged.
+    found_format: Option<u32>,
     /// Closing the file unlocks it.
     _lock: File,
 }
@@ -110,7 +111,7 @@ impl Drop for Generation {
 }
 
 impl Home {
-    /// Opens a directory, which is created in `new_format` if it is missing, and removes abandoned generations.
+    /// Locks a directory, which is created in `new_format` if it is missing.
     pub(crate) fn open(dir: &Path, sled: SledOptions, new_format: u32) -> Result<Home, OpenError> {
         assert!(
             (PLAIN_FORMAT..=FORMAT).contains(&new_format),
@@ -128,38 +129,29 @@ impl Home {
             TryLockError::WouldBlock => OpenError::Locked { dir: dir.to_owned() },
             TryLockError::Error(error) => failed(error),
         })?;
-        let (format, current) = match fs::read(dir.join("CURRENT")) {
-            Ok(text) => parse(dir, &text)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if !generations(dir).map_err(failed)?.is_empty() {
-                    let reason = "there is data, but no file CURRENT that names the valid generation".into();
-                    return Err(OpenError::Damaged {
-                        dir: dir.to_owned(),
-                        reason,
-                    });
-                }
+        let found = match fs::read(dir.join("CURRENT")) {
+            Ok(text) => match parse(dir, &text) {
+                Err(OpenError::Damaged { .. }) => None,
+                parsed => Some(parsed?),
+            },
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
+            Err(_) if generations(dir).map_err(failed)?.is_empty() => {
+                sync_parent(dir).map_err(failed)?;
                 write(dir, new_format, FIRST).map_err(failed)?;
-                (new_format, FIRST)
+                Some((new_format, FIRST))
             }
-            Err(error) => return Err(failed(error)),
+            Err(_) => None,
         };
-        for (number, path) in generations(dir).map_err(failed)? {
-            if number != current.generation {
-                tracing::info!(dir = %path.display(), "removing an abandoned generation");
-                fs::remove_dir_all(path).map_err(failed)?;
-            }
-        }
-        let home = DiskHome {
+        // The newest format includes format 3, so it is right for both.
+        let (format, current) = found.unwrap_or((FORMAT, FIRST));
+        Ok(Home::Disk(DiskHome {
             dir: dir.to_owned(),
             sled,
             current: Mutex::new(current),
             format: Format::new(format == FORMAT),
+            found_format: found.map(|(format, _)| format),
             _lock: lock,
-        };
-        if format == SLED_FORMAT {
-            home.convert().map_err(|error| open_error(dir, error))?;
-        }
-        Ok(Home::Disk(home))
+        }))
     }
 
     /// The contents of `CURRENT`.
@@ -227,35 +219,30 @@ impl Home {
         Ok(())
     }
 
-    /// Opens the engine of the live generation.
-    pub(crate) fn open_live(&self) -> Result<(Arc<dyn Engine>, Generation), OpenError> {
-        let number = self.current().generation;
-        let home = match self {
-            Home::Memory => {
-                return Ok((
-                    Arc::new(MemEngine::default()),
-                    Generation::in_memory(number, false),
-                ));
+    /// Opens the engine of the live generation. Nothing is deleted unless `verify` accepts it.
+    pub(crate) fn open_live<T>(
+        &self,
+        verify: Verify<'_, T>,
+    ) -> Result<(Arc<dyn Engine>, Generation, T), EngineError> {
+        let engine: Arc<dyn Engine> = match self {
+            Home::Memory => Arc::new(MemEngine::default()),
+            Home::Simulated(dir) => dir.open_live()?,
+            Home::Disk(home) => {
+                let (engine, verified) = home.recover(verify)?;
+                let number = self.current().generation;
+                let generation = Generation {
+                    number,
+                    dir: Some(home.generation_dir(number)),
+                    abandoned: false.into(),
+                };
+                return Ok((Arc::new(engine), generation, verified));
             }
-            Home::Simulated(dir) => {
-                let engine = dir
-                    .open_live()
-                    .map_err(|error| open_error(Path::new("simulated"), error))?;
-                return Ok((engine, Generation::in_memory(number, false)));
-            }
-            Home::Disk(home) => home,
         };
-        let dir = home.generation_dir(number);
-        let engine = home
-            .open_engine(&dir)
-            .map_err(|error| open_error(&home.dir, error))?;
+        let verified = verify(&*engine)?;
         Ok((
-            Arc::new(engine),
-            Generation {
-                number,
-                dir: Some(dir),
-                abandoned: false.into(),
-            },
+            engine,
+            Generation::in_memory(self.current().generation, false),
+            verified,
         ))
     }
 
@@ -282,7 +269,7 @@ impl Home {
             abandoned: true.into(),
         };
         fs::create_dir(&dir)?;
-        Ok((Arc::new(home.open_engine(&dir)?), generation))
+        Ok((Arc::new(home.open_engine(number, &|_| Ok(()))?.0), generation))
     }
 
     /// Makes a generation the live one, with `durable_index` as its durable index.
@@ -291,7 +278,7 @@ impl Home {
             generation: to.number,
             durable_index,
         };
-        // Before `CURRENT` names it, see `convert`.
+        // Before the write, which may replace `CURRENT` even if it fails.
         to.keep();
         match self {
             Home::Memory => {}
@@ -342,55 +329,16 @@ impl DiskHome {
         self.dir.join(format!("generation-{number}"))
     }
 
-    fn open_engine(&self, dir: &Path) -> Result<ValueLog, EngineError> {
-        let engine = ValueLog::open(dir, &self.sled)?;
+    fn open_engine<T>(&self, number: u64, verify: Verify<'_, T>) -> Result<(ValueLog, T), EngineError> {
+        let opened = ValueLog::open_verified(&self.generation_dir(number), &self.sled, SCHEMA, verify)?;
         File::open(&self.dir)?.sync_all()?;
-        Ok(engine)
+        Ok(opened)
     }
+}
 
-    /// Copies the live generation from the old format to a new generation. After a crash, one of the two is
-    /// live.
-    fn convert(&self) -> Result<(), EngineError> {
-        let Current {
-            generation,
-            durable_index,
-        } = *self.current.lock();
-        let old_dir = self.generation_dir(generation);
-        let start = Instant::now();
-        tracing::info!(dir = %self.dir.display(), "converting the store to format {PLAIN_FORMAT}");
-        let old = SledEngine::open(&old_dir, &self.sled)?;
-        let next = Current {
-            generation: generation + 1,
-            durable_index,
-        };
-        let dir = self.generation_dir(next.generation);
-        // Created before the engine, so that after a failure the files are removed once the engine is closed.
-        let copy = Generation {
-            number: next.generation,
-            dir: Some(dir.clone()),
-            abandoned: true.into(),
-        };
-        let engine = self.open_engine(&dir)?;
-        let mut batch = Batch::default();
-        for pair in old.scan((Bound::Unbounded, Bound::Unbounded)) {
-            let (key, value) = pair?;
-            batch.put(key, value);
-            if batch.bytes() >= COPY_BYTES {
-                engine.batch(&std::mem::take(&mut batch))?;
-            }
-        }
-        engine.batch(&batch)?;
-        engine.sync()?;
-        // Before the write, because a failing write may already have replaced `CURRENT`. If it has not, the
-        // next open removes the copy.
-        copy.keep();
-        self.write(next)?;
-        *self.current.lock() = next;
-        drop(old);
-        fs::remove_dir_all(old_dir)?;
-        tracing::info!(duration_ms = start.elapsed().as_millis(), "converted the store");
-        Ok(())
-    }
+/// Makes the name of a directory durable.
+fn sync_parent(dir: &Path) -> io::Result<()> {
+    File::open(dir.join(".."))?.sync_all()
 }
 
 /// Locks the file. An earlier store of this process may take a moment to close.
@@ -411,8 +359,9 @@ pub(crate) fn open_error(dir: &Path, error: EngineError) -> OpenError {
         EngineError::Locked(_) => OpenError::Locked { dir },
         EngineError::NotWritable(reason) => OpenError::NotWritable { dir, reason },
         EngineError::NoSpace { free_bytes, .. } => OpenError::NoSpace { dir, free_bytes },
-        EngineError::Corrupt(reason) | EngineError::Stopped(reason) => OpenError::Damaged { dir, reason },
-        EngineError::Io(reason) | EngineError::SpaceRanOut(reason) => OpenError::Io { dir, reason },
+        EngineError::Corrupt(reason) => OpenError::Damaged { dir, reason },
+        EngineError::SpaceRanOut(_) => OpenError::NoSpace { dir, free_bytes: 0 },
+        EngineError::Io(reason) | EngineError::Stopped(reason) => OpenError::Io { dir, reason },
     }
 }
 
@@ -436,7 +385,7 @@ pub(crate) fn set_aside(dir: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// The existing generations and their numbers.
+/// The existing generations and their numbers, the oldest first.
 fn generations(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -449,56 +398,6 @@ fn generations(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
             found.push((number, entry.path()));
         }
     }
+    found.sort();
     Ok(found)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::current::text;
-
-    #[test]
-    fn a_store_of_the_old_format_is_copied() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let dir = dir.path();
-        let options = SledOptions::default();
-        let mut batch = Batch::default();
-        for (number, bytes) in [0, 10, 2_000, 300_000].into_iter().enumerate() {
-            batch.put(vec![number as u8].into(), vec![7; bytes].into());
-        }
-        let everything = (Bound::Unbounded, Bound::Unbounded);
-        let pairs = |engine: &dyn Engine| {
-            engine
-                .scan(everything)
-                .collect::<Result<Vec<_>, _>>()
-                .expect("reads")
-        };
-        let old = SledEngine::open(&dir.join("generation-4"), &options).expect("opens");
-        old.batch(&batch).expect("room");
-        let expected = pairs(&old);
-        drop(old);
-        let current = Current {
-            generation: 4,
-            durable_index: 17,
-        };
-        fs::write(dir.join("CURRENT"), text(SLED_FORMAT, current)).expect("writes");
-        // The remains of an interrupted copy.
-        fs::create_dir_all(dir.join("generation-5/values")).expect("makes a directory");
-        fs::write(dir.join("generation-5/values/00000001.values"), "half").expect("writes");
-
-        let home = Home::open(dir, options.clone(), FORMAT).expect("opens");
-        assert_eq!(
-            home.current(),
-            Current {
-                generation: 5,
-                durable_index: 17
-            }
-        );
-        let (engine, generation) = home.open_live().expect("opens");
-        assert_eq!(pairs(&*engine), expected);
-        assert!(!dir.join("generation-4").exists());
-        drop((engine, generation, home));
-        let home = Home::open(dir, options, FORMAT).expect("opens again");
-        assert_eq!(pairs(&*home.open_live().expect("opens").0), expected);
-    }
 }

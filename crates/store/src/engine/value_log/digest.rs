@@ -1,0 +1,29 @@
+//! A sum over all entries of an index. It tells whether sled and the manifest describe the same state.
+
+use super::slot::{Extent, Location};
+
+/// Independent of the order of the writes that led to the entries. It is stored, so its function never changes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Digest(pub(super) u64);
+
+impl Digest {
+    /// Notes that a key has moved; `None` stands for no entry.
+    pub(super) fn replace(&mut self, key: &[u8], old: Option<Location>, new: Option<Location>) {
+        let key = crc32c::crc32c(key);
+        let term = |location: Option<Location>| location.map_or(0, |location| hash(key, location.packed()));
+        self.0 = self.0.wrapping_sub(term(old)).wrapping_add(term(new));
+    }
+}
+
+fn hash(key: u32, extent: Extent) -> u64 {
+    let join = |high: u32, low: u32| u64::from(high) << 32 | u64::from(low);
+    mix(mix(join(key, extent.bytes)) ^ join(extent.file, extent.offset))
+}
+
+/// A step of splitmix64.
+fn mix(number: u64) -> u64 {
+    let mut x = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    x ^ (x >> 31)
+}

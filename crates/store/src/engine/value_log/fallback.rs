@@ -1,0 +1,60 @@
+//! If sled turns out to be damaged while the engine is open, an index in memory, read from the manifest, takes its place until
+//! a new one is built.
+
+use std::sync::atomic::Ordering;
+
+use super::{Engine, EngineError, ValueLog, image::Image};
+
+impl ValueLog {
+    /// Calls the index, and remembers if it is damaged.
+    pub(super) fn with_index<T>(
+        &self,
+        call: impl FnOnce(&dyn Engine) -> Result<T, EngineError>,
+    ) -> Result<T, EngineError> {
+        let index = self.index.read().clone();
+        call(&*index).inspect_err(|error| {
+            if matches!(error, EngineError::Corrupt(_)) {
+                self.is_index_damaged.store(true, Ordering::Relaxed);
+            }
+        })
+    }
+
+    pub(super) fn sync_index(&self) -> Result<(), EngineError> {
+        self.with_index(|index| index.sync())
+    }
+
+    /// Runs an operation, and once more if the index may have caused its failure. The caller must hold no lock of the engine.
+    pub(super) fn with_fallback<T>(
+        &self,
+        operation: impl Fn() -> Result<T, EngineError>,
+    ) -> Result<T, EngineError> {
+        match operation() {
+            // Another thread may have replaced the index already.
+            Err(error @ (EngineError::Corrupt(_) | EngineError::Stopped(_))) => {
+                if self.is_index_damaged.load(Ordering::Relaxed) {
+                    self.replace_index(error)?;
+                }
+                operation()
+            }
+            result => result,
+        }
+    }
+
+    fn replace_index(&self, cause: EngineError) -> Result<(), EngineError> {
+        let mut writer = self.writer.lock();
+        if !self.is_index_damaged.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let committed = writer.manifest.as_ref().and_then(|manifest| manifest.digest);
+        let Some(image) = Image::replay(&*self.directory)?.filter(|image| Some(image.digest) == committed)
+        else {
+            return Err(cause);
+        };
+        tracing::warn!("rebuilding the store's index from the manifest; check the disk: {cause}");
+        *self.index.write() = image.index;
+        self.is_index_damaged.store(false, Ordering::Relaxed);
+        writer.rebuilding = None;
+        writer.wants_rebuild = true;
+        Ok(())
+    }
+}

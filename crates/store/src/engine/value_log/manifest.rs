@@ -1,0 +1,223 @@
+//! The file `MANIFEST`: a second copy of the index, as the batches that lead to it.
+//!
+//! ```text
+//! record  = length u32, CRC32C of the offset and the payload u32, payload
+//! payload = 0 writes | 1 digest u64 writes
+//! writes  = { length varint, key, length varint, slot }*        an empty slot removes the key
+//! ```
+//!
+//! A record has a digest if the records up to it describe a whole index. The first ones, a checkpoint, do not. Nothing is ever
+//! appended behind a record that is torn or damaged: the file is replaced instead, see `checkpoint`.
+
+use std::{io, sync::Arc};
+
+use bytes::{BufMut, Bytes};
+use kv_wal::{Disk, DiskFile};
+
+use super::digest::Digest;
+use crate::{
+    codec::{Damage, put_varint, take_bytes, take_varint},
+    engine::{Batch, EngineError},
+};
+
+const NAME: &str = "MANIFEST";
+/// The name of one that is being written.
+const NEXT: &str = "MANIFEST.new";
+const HEADER_BYTES: usize = 8;
+/// How much is read at a time, unless a record is larger.
+const READ_BYTES: u64 = 256 << 10;
+
+/// A manifest that can be appended to.
+#[derive(Clone)]
+pub(super) struct Manifest {
+    file: Arc<dyn DiskFile>,
+    pub(super) bytes: u64,
+    /// That of the last record.
+    pub(super) digest: Option<Digest>,
+}
+
+/// A record with a valid checksum.
+pub(super) struct Record {
+    pub(super) digest: Option<Digest>,
+    pub(super) writes: Bytes,
+}
+
+impl Manifest {
+    /// Begins the next manifest, in place of one that was given up.
+    pub(super) fn create(disk: &dyn Disk) -> io::Result<Manifest> {
+        Manifest::remove_next(disk)?;
+        Ok(Manifest {
+            file: disk.create(NEXT)?,
+            bytes: 0,
+            digest: None,
+        })
+    }
+
+    /// Removes what [`Manifest::create`] has begun.
+    pub(super) fn remove_next(disk: &dyn Disk) -> io::Result<()> {
+        match disk.remove(NEXT) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// Puts the next manifest, which must be synced, in the place of the present one.
+    pub(super) fn switch(disk: &dyn Disk) -> io::Result<()> {
+        disk.rename(NEXT, NAME)?;
+        disk.sync_dir()
+    }
+
+    /// After an error, the next record takes the place of this one.
+    pub(super) fn append(&mut self, batch: &Batch, digest: Option<Digest>) -> io::Result<()> {
+        let record = encode(self.bytes, batch, digest)?;
+        self.file.write_all_at(&record, self.bytes)?;
+        self.bytes += record.len() as u64;
+        self.digest = digest;
+        Ok(())
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    /// Visits the records up to the first one that is torn or damaged. Returns the manifest if it exists and is whole.
+    pub(super) fn read(
+        disk: &dyn Disk,
+        mut visit: impl FnMut(Record) -> Result<(), EngineError>,
+    ) -> Result<Option<Manifest>, EngineError> {
+        let file = match disk.open(NAME) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+        let bytes = file.size()?;
+        let mut reader = Reader {
+            file: &*file,
+            size: bytes,
+            offset: 0,
+            ahead: Bytes::new(),
+        };
+        let mut digest = None;
+        while reader.offset < bytes {
+            let Some(record) = reader.record()? else {
+                return Ok(None);
+            };
+            digest = record.digest;
+            visit(record)?;
+        }
+        Ok(digest.is_some().then_some(Manifest { file, bytes, digest }))
+    }
+}
+
+impl Record {
+    /// Its writes, as the index takes them.
+    pub(super) fn batch(&self) -> Result<Batch, EngineError> {
+        let mut batch = Batch::default();
+        let mut input = &self.writes[..];
+        while !input.is_empty() {
+            let key = take_part(&mut input)?;
+            match take_part(&mut input)? {
+                slot if slot.is_empty() => batch.delete(key),
+                slot => batch.put(key, slot),
+            }
+        }
+        Ok(batch)
+    }
+
+    fn decode(payload: &Bytes) -> Option<Record> {
+        let (digest, writes) = match payload.split_first()? {
+            (0, writes) => (None, writes),
+            (1, rest) => {
+                let (digest, writes) = rest.split_first_chunk()?;
+                (Some(Digest(u64::from_le_bytes(*digest))), writes)
+            }
+            _ => return None,
+        };
+        let writes = payload.slice_ref(writes);
+        Some(Record { digest, writes })
+    }
+}
+
+/// Copies, so that an entry does not keep the buffer of many records in memory.
+fn take_part(input: &mut &[u8]) -> Result<Bytes, EngineError> {
+    let part = take_varint(input).and_then(|length| take_bytes(input, length));
+    part.map(Bytes::copy_from_slice)
+        .map_err(|damage: Damage| EngineError::Corrupt(format!("the manifest has {damage}")))
+}
+
+fn encode(offset: u64, batch: &Batch, digest: Option<Digest>) -> io::Result<Vec<u8>> {
+    let mut record = vec![0; HEADER_BYTES];
+    record.put_u8(digest.is_some().into());
+    if let Some(digest) = digest {
+        record.put_u64_le(digest.0);
+    }
+    for (key, slot) in &batch.writes {
+        for part in [key, slot.as_deref().unwrap_or_default()] {
+            put_varint(&mut record, part.len() as u64);
+            record.put_slice(part);
+        }
+    }
+    let (mut header, payload) = record.split_at_mut(HEADER_BYTES);
+    header.put_u32_le(u32::try_from(payload.len()).map_err(|_| io::ErrorKind::FileTooLarge)?);
+    header.put_u32_le(checksum(offset, payload));
+    Ok(record)
+}
+
+fn checksum(offset: u64, payload: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&offset.to_le_bytes()), payload)
+}
+
+struct Reader<'a> {
+    file: &'a dyn DiskFile,
+    size: u64,
+    offset: u64,
+    /// The bytes at `offset`.
+    ahead: Bytes,
+}
+
+impl Reader<'_> {
+    fn record(&mut self) -> io::Result<Option<Record>> {
+        use bytes::Buf;
+
+        let start = self.offset;
+        let Some(mut header) = self.take(HEADER_BYTES as u64)? else {
+            return Ok(None);
+        };
+        let payload = self.take(header.get_u32_le().into())?;
+        let verified = payload.filter(|payload| checksum(start, payload) == header.get_u32_le());
+        Ok(verified.as_ref().and_then(Record::decode))
+    }
+
+    /// `None` beyond the end of the file, which also limits what a damaged length can allocate.
+    fn take(&mut self, bytes: u64) -> io::Result<Option<Bytes>> {
+        let left = self.size - self.offset;
+        if bytes > left {
+            return Ok(None);
+        }
+        if bytes > self.ahead.len() as u64 {
+            let length = bytes.max(READ_BYTES).min(left) as usize;
+            self.ahead = self.file.read_vec_at(length, self.offset)?.into();
+        }
+        self.offset += bytes;
+        Ok(Some(self.ahead.split_to(bytes as usize)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::slot::Slot, *};
+
+    #[test]
+    fn a_record_keeps_its_bytes() {
+        let slot = Slot::Inline("v".into());
+        let mut digest = Digest::default();
+        digest.replace(b"a", None, Some(slot.location()));
+        let mut batch = Batch::default();
+        batch.put("a".into(), slot.encode());
+        batch.delete("b".into());
+        let record = Bytes::from(encode(7, &batch, Some(digest)).unwrap());
+        assert_eq!(
+            format!("{record:x}"),
+            "1100000023fba52a017f6f27b28adfaedc0161020076016200"
+        );
+    }
+}

@@ -1,0 +1,69 @@
+//! The settings of the engine.
+
+use crate::engine::Engine;
+
+/// Values up to this many bytes are stored in the index. These are mostly the applied point and leases.
+pub(super) const INLINE_BYTES_MAX: usize = 256;
+/// The same for vital values, which thus have two copies.
+const VITAL_INLINE_BYTES_MAX: usize = 8 << 10;
+
+/// What the owner of an engine knows about its contents.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Schema {
+    /// A number that grows with the batches; 0 if it is unknown.
+    pub(crate) progress: fn(&dyn Engine) -> u64,
+    /// Whether the loss of a key's value would cost more than that value.
+    pub(crate) is_vital: fn(&[u8]) -> bool,
+}
+
+impl Schema {
+    pub(super) const NONE: Schema = Schema {
+        progress: |_| 0,
+        is_vital: |_| false,
+    };
+}
+
+/// Limits, which tests reduce.
+#[derive(Debug, Clone)]
+pub(super) struct ValueLogOptions {
+    /// See [`ValueLogOptions::file_bytes`].
+    pub(super) file_bytes_max: u64,
+    /// Garbage that is tolerated even if there is little live data.
+    pub(super) garbage_bytes: u64,
+    /// Size up to which the index is not rebuilt during normal upkeep.
+    pub(super) index_bytes: u64,
+    /// Pending writes are committed once they reach this many bytes, which a sync of the log may have to wait for …
+    pub(super) pending_bytes: u64,
+    /// … or this many entries. Reads of the index wait while it applies them, and it keeps every page that they replace.
+    pub(super) pending_entries: usize,
+    /// Index entries that a slice of background work examines. Writes wait meanwhile.
+    pub(super) slice_entries: usize,
+    pub(super) schema: Schema,
+}
+
+impl Default for ValueLogOptions {
+    fn default() -> Self {
+        Self {
+            file_bytes_max: 32 << 20,
+            garbage_bytes: 4 << 20,
+            index_bytes: 16 << 20,
+            pending_bytes: 2 << 20,
+            pending_entries: 1024,
+            slice_entries: 1024,
+            schema: Schema::NONE,
+        }
+    }
+}
+
+impl ValueLogOptions {
+    pub(super) fn is_inline(&self, key: &[u8], value: &[u8]) -> bool {
+        value.len() <= INLINE_BYTES_MAX
+            || (value.len() <= VITAL_INLINE_BYTES_MAX && (self.schema.is_vital)(key))
+    }
+
+    /// Size from which on a value file accepts no further batch. Space is freed in whole files, so a small store has
+    /// smaller ones.
+    pub(super) fn file_bytes(&self, live_bytes: u64) -> u64 {
+        (live_bytes / 16).clamp(self.file_bytes_max / 8, self.file_bytes_max)
+    }
+}
