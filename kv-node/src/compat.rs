@@ -77,6 +77,7 @@ pub struct Config {
     pub browsers: Browsers,
 }
 
+#[doc(hidden)]
 impl From<Config> for Settings {
     fn from(config: Config) -> Settings {
         Settings {

@@ -149,17 +149,17 @@ pub const MISTAKES: [Mistake; 28] = [
     mistake(
         "leaving-voter-never-campaigns",
         "a voter stops campaigning as soon as its removal is in its log",
-        "Quorate at revision 6e312c1",
+        "Quorate at release 0.1.1",
     ),
     mistake(
         "given-up-leader-stays-lost",
         "a follower that has lost its leader once votes for others although the leader is back",
-        "Quorate at revision 6e312c1",
+        "Quorate at release 0.1.1",
     ),
     mistake(
         "older-disk-goes-on",
         "a member that returns with an older copy of its disk takes part as before",
-        "Quorate at revision 6e312c1",
+        "Quorate at release 0.1.1",
     ),
 ];
 

@@ -14,7 +14,7 @@ use quorate_oracle as oracle;
 
 use super::target::Target;
 
-/// What `quorate snapshot save` of revision 6e312c1 wrote for 124 leaves: the second branch has only one child.
+/// What `quorate snapshot save` of release 0.1.1 wrote for 124 leaves: the second branch has only one child.
 const LONE_CHILD: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/tests/system/etcdctl/lone-child.db.gz"

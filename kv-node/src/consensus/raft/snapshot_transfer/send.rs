@@ -57,7 +57,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// Chunks waiting between the store's reader and the network.
 const QUEUE_CHUNKS: usize = 4;
 
-/// What revision 6e312c1 says to a packed snapshot.
+/// What release 0.1.1 says to a packed snapshot.
 const PACKED_REFUSAL: &str = "the snapshot has format 3, this version reads 2";
 /// A node that fetches a snapshot sets this header if it can read a packed one.
 pub(crate) const PACKED_HEADER: &str = "quorate-packed-snapshot";
