@@ -43,7 +43,7 @@ fn tolerated_bytes(live_bytes: u64, options: &ValueLogOptions) -> u64 {
 ///
 /// Freeing a byte of garbage costs copying at most two and a half live bytes. At most one file or an eighth of the live
 /// bytes is copied at a time, because the copies need space on the disk.
-fn choose(mut fills: Vec<Fill>, effort: Effort, options: &ValueLogOptions) -> BTreeSet<u32> {
+fn choose(mut fills: Vec<Fill>, effort: Effort, has_room: bool, options: &ValueLogOptions) -> BTreeSet<u32> {
     if fills.iter().any(|fill| fill.live_bytes == 0) {
         // Deleting these costs nothing.
         fills.retain(|fill| fill.live_bytes == 0);
@@ -61,13 +61,17 @@ fn choose(mut fills: Vec<Fill>, effort: Effort, options: &ValueLogOptions) -> BT
     if excess_bytes > 0 {
         // Files with the highest share of garbage first.
         fills.sort_by_key(|fill| fill.live_bytes.saturating_mul(1 << 16) / fill.size_bytes);
-    } else if fills.len() as u64 > few {
+    } else if has_room && fills.len() as u64 > few {
         // Restarts left many small files: merge the smaller half of them.
         fills.sort_by_key(|fill| fill.size_bytes);
         fills.truncate(fills.len() / 2);
         excess_bytes = u64::MAX;
     }
-    let mut room_bytes = file_bytes.max(live_bytes / 8);
+    let mut room_bytes = if has_room {
+        options.copied_bytes(live_bytes)
+    } else {
+        0
+    };
     let mut chosen = BTreeSet::new();
     for fill in fills {
         if excess_bytes == 0 || (fill.live_bytes > room_bytes && !chosen.is_empty()) {
@@ -99,7 +103,13 @@ impl ValueLog {
     fn begin_cleaning(&self, writer: &mut WriterState) -> Result<bool, EngineError> {
         let mut fills = self.files.fills();
         fills.retain(|fill| fill.live_bytes == 0 || self.files.is_readable(fill.number));
-        let files = choose(fills, writer.effort, &self.options);
+        let live_bytes: u64 = fills.iter().map(|fill| fill.live_bytes).sum();
+        // Nothing is freed before all chosen files are copied, so with little space they go one by one.
+        let has_room = self
+            .indexes
+            .check_space(self.options.copied_bytes(live_bytes))
+            .is_ok();
+        let files = choose(fills, writer.effort, has_room, &self.options);
         if files.is_empty() {
             writer.effort = Effort::Usual;
             return Ok(false);
@@ -195,13 +205,13 @@ mod tests {
     proptest! {
         /// Repeated cleaning ends, and leaves few files and little garbage.
         #[test]
-        fn garbage_and_files_become_few(mut fills in fills(), is_thorough: bool) {
+        fn garbage_and_files_become_few(mut fills in fills(), is_thorough: bool, has_room: bool) {
             let through = fills.len() as u32;
             let effort = if is_thorough { Effort::Thorough { through } } else { Effort::Usual };
             let live_bytes: u64 = fills.iter().map(|fill| fill.live_bytes).sum();
             for number in through + 1.. {
                 prop_assert!(number < 3 * through + 3, "cleaning does not end: {fills:?}");
-                let chosen = choose(fills.clone(), effort, &OPTIONS);
+                let chosen = choose(fills.clone(), effort, has_room, &OPTIONS);
                 if chosen.is_empty() {
                     break;
                 }
@@ -209,6 +219,7 @@ mod tests {
                     fills.into_iter().partition(|fill| chosen.contains(&fill.number));
                 let moved: u64 = emptied.iter().map(|fill| fill.live_bytes).sum();
                 prop_assert!(moved <= OPTIONS.file_bytes(live_bytes).max(live_bytes / 8) || chosen.len() == 1);
+                prop_assert!(has_room || moved == 0 || chosen.len() == 1);
                 if moved > 0 {
                     rest.push(Fill { number, size_bytes: moved, live_bytes: moved });
                 }
@@ -219,7 +230,7 @@ mod tests {
                 prop_assert_eq!(garbage_bytes, 0);
             } else {
                 prop_assert!(garbage_bytes <= tolerated_bytes(live_bytes, &OPTIONS));
-                prop_assert!(fills.len() as u64 <= FEW_FILES + 4 * (live_bytes + garbage_bytes) / OPTIONS.file_bytes(live_bytes));
+                prop_assert!(!has_room || fills.len() as u64 <= FEW_FILES + 4 * (live_bytes + garbage_bytes) / OPTIONS.file_bytes(live_bytes));
             }
         }
     }

@@ -20,6 +20,8 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct WriterState {
     /// False while the engine is only a candidate, see `open`.
     pub(super) is_adopted: bool,
+    /// Whether both copies of the index agreed at the start.
+    pub(super) is_confirmed: bool,
     pub(super) tail: Tail,
     /// `None` if the file does not describe the committed state.
     pub(super) manifest: Option<Manifest>,
@@ -47,6 +49,7 @@ impl WriterState {
     pub(super) fn new(tail: Tail, index_bytes: u64, digest: Digest) -> WriterState {
         WriterState {
             is_adopted: false,
+            is_confirmed: false,
             tail,
             manifest: None,
             digest,

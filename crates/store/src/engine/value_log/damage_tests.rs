@@ -8,7 +8,8 @@ use std::{
 
 use kv_core::{Command, LeaseGrant, Put};
 
-use crate::{HashKv, OpenError, Options, Store};
+use super::Schema;
+use crate::{Batch, Engine, HashKv, OpenError, Options, SledOptions, Store, ValueLog};
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
@@ -167,4 +168,26 @@ fn an_older_copy_of_current_does_not_cost_the_live_generation() {
     fs::write(dir.path().join("CURRENT"), &older[Path::new("CURRENT")]).unwrap();
     assert_eq!(advance(dir.path(), 0).unwrap(), state);
     assert!(!dir.path().join("generation-3").exists());
+}
+
+#[test]
+fn an_outdated_index_does_not_cost_the_values_that_have_moved_since() {
+    let open = |dir: &Path| ValueLog::open_verified(dir, &SledOptions::default(), Schema::NONE, |_| Ok(()));
+    let dir = tempfile::tempdir().unwrap();
+    let mut batch = Batch::default();
+    batch.put("key".into(), vec![1; 500].into());
+    batch.put("key".into(), vec![2; 500].into());
+    open(dir.path()).unwrap().0.batch(&batch).unwrap();
+    let mut outdated = read_all(dir.path());
+    open(dir.path()).unwrap().0.defragment().unwrap();
+
+    outdated.retain(|path, _| !is_values(path) && !path.ends_with("MANIFEST"));
+    outdated.extend(
+        read_all(dir.path())
+            .into_iter()
+            .filter(|(path, _)| is_values(path)),
+    );
+    let dir = directory_of(&outdated);
+    assert!(open(dir.path()).is_err());
+    assert!(read_all(dir.path()) == outdated, "a file has changed");
 }

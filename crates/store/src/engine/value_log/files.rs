@@ -175,8 +175,12 @@ impl Files {
             .fills()
             .into_iter()
             .filter(|fill| !self.is_readable(fill.number));
-        damaged
-            .map(|fill| EngineError::Corrupt(format!("value file {} is missing or too short", fill.number)))
+        damaged.map(|fill| {
+            EngineError::Corrupt(format!(
+                "value file {} is missing, too short or unreadable",
+                fill.number
+            ))
+        })
     }
 
     /// The file of a live value.

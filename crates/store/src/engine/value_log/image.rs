@@ -36,6 +36,8 @@ pub(super) struct Image {
     pub(super) index: Arc<dyn Engine>,
     pub(super) contents: Contents,
     pub(super) digest: Digest,
+    /// Whether both copies agree on it.
+    pub(super) is_confirmed: bool,
 }
 
 /// The last records of a manifest.
@@ -73,6 +75,7 @@ impl Image {
             index,
             contents: Contents { locations, pending },
             digest,
+            is_confirmed: false,
         })
     }
 
@@ -88,11 +91,11 @@ impl Image {
         Ok((Some(image.digest) == expected).then_some(image))
     }
 
-    /// Adds the commits that the index has missed, as pending writes. False if the manifest does not know its state.
-    pub(super) fn catch_up(&mut self, recent: &Recent) -> Result<bool, EngineError> {
+    /// Adds the commits that the index has missed, as pending writes, if the manifest knows its state.
+    pub(super) fn catch_up(&mut self, recent: &Recent) -> Result<(), EngineError> {
         let is_own = |record: &Record| record.digest == Some(self.digest);
         let Some(own) = recent.records.iter().rposition(is_own) else {
-            return Ok(false);
+            return Ok(());
         };
         for record in recent.records.range(own + 1..) {
             for (key, slot) in record.batch()?.writes {
@@ -105,6 +108,7 @@ impl Image {
                 ));
             }
         }
-        Ok(true)
+        self.is_confirmed = true;
+        Ok(())
     }
 }

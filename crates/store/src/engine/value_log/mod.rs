@@ -39,6 +39,7 @@ mod open;
 mod options;
 mod read;
 mod rebuild;
+pub(super) mod salvage;
 mod slot;
 
 use std::{
@@ -185,7 +186,8 @@ impl Engine for ValueLog {
         while self.is_defragmenting() {
             self.with_fallback(|| self.tidy())?;
         }
-        Ok(())
+        // Such a file has kept its garbage.
+        self.files.damage().next().map_or(Ok(()), Err)
     }
 
     fn begin_defragmenting(&self) -> Result<(), EngineError> {
@@ -233,7 +235,8 @@ impl ValueLog {
 
     fn note_index_size(&self, writer: &WriterState) {
         let disk_bytes = writer.sled_bytes + writer.manifest.as_ref().map_or(0, |manifest| manifest.bytes);
-        let used_bytes = disk_bytes.min(INDEX_LEAST_BYTES + 3 * writer.index_bytes);
+        // Without the manifest, because the quota counts this, and must not be reached by an upgrade.
+        let used_bytes = writer.sled_bytes.min(INDEX_LEAST_BYTES + 2 * writer.index_bytes);
         self.index_disk_bytes.store(disk_bytes, Ordering::Relaxed);
         self.index_used_bytes.store(used_bytes, Ordering::Relaxed);
     }

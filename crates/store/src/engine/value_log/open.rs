@@ -55,6 +55,17 @@ impl ValueLog {
         Parts::real(dir, options, schema)?.open(|log| verify(log))
     }
 
+    /// An index that is out of date names files that were cleaned since, and takes their moved values for garbage. So a file only
+    /// counts as lost if both copies name it.
+    fn check_files(&self) -> Result<(), EngineError> {
+        let is_confirmed = self.writer.lock().is_confirmed;
+        self.files
+            .damage()
+            .next()
+            .filter(|_| !is_confirmed)
+            .map_or(Ok(()), Err)
+    }
+
     /// Makes a verified state durable in both copies of the index, and then removes what it does not need.
     fn adopt(&self, source: Source) -> Result<(), EngineError> {
         let writer = &mut *self.writer.lock();
@@ -110,7 +121,7 @@ impl Parts {
         let mut errors = Vec::new();
         let mut candidates = self.candidates(&mut errors)?.into_iter();
         while let Some((log, source)) = candidates.next() {
-            match verify(&log) {
+            match log.check_files().and_then(|()| verify(&log)) {
                 Ok(verified) => {
                     drop(candidates);
                     for error in errors {
@@ -142,8 +153,8 @@ impl Parts {
         });
         let manifest = tolerate(manifest, errors)?;
         let sled = tolerate(self.read_sled(manifest.is_some(), &recent), errors)?;
-        let is_confirmed = matches!(sled, Some((_, true)));
-        let mut images = Vec::from_iter(sled.map(|(image, _)| image));
+        let is_confirmed = sled.as_ref().is_some_and(|image| image.is_confirmed);
+        let mut images = Vec::from_iter(sled);
         if !is_confirmed && let Some(image) = tolerate(Image::replay(&*self.directory), errors)? {
             if errors.is_empty() {
                 errors.push(EngineError::Corrupt("sled and the manifest differ".into()));
@@ -166,8 +177,7 @@ impl Parts {
         Ok(candidates)
     }
 
-    /// sled's state, and whether the manifest confirms it.
-    fn read_sled(&self, is_dispensable: bool, recent: &Recent) -> Result<Option<(Image, bool)>, EngineError> {
+    fn read_sled(&self, is_dispensable: bool, recent: &Recent) -> Result<Option<Image>, EngineError> {
         let image = if is_dispensable {
             self.indexes.open()?.map(|index| Image::scan(index, Source::Sled))
         } else {
@@ -178,8 +188,8 @@ impl Parts {
         let Some(mut image) = image.transpose()? else {
             return Ok(None);
         };
-        let is_confirmed = image.catch_up(recent)?;
-        Ok(Some((image, is_confirmed)))
+        image.catch_up(recent)?;
+        Ok(Some(image))
     }
 
     fn assemble(&self, image: Image, manifest: Option<Manifest>) -> Result<(ValueLog, Source), EngineError> {
@@ -196,6 +206,7 @@ impl Parts {
         let (files, tail) = Files::open(self.values.clone(), &named)?;
         let mut writer = WriterState::new(tail, index_bytes, image.digest);
         writer.manifest = manifest.filter(|manifest| manifest.digest == Some(image.digest));
+        writer.is_confirmed = image.is_confirmed;
         writer.sled_bytes = image.index.size()?.disk_bytes;
         writer.wants_rebuild = image.source == Source::Memory;
         if !image.contents.pending.is_empty() {

@@ -61,6 +61,11 @@ impl ValueLogOptions {
             || (value.len() <= VITAL_INLINE_BYTES_MAX && (self.schema.is_vital)(key))
     }
 
+    /// How much cleaning may copy before it deletes a file.
+    pub(super) fn copied_bytes(&self, live_bytes: u64) -> u64 {
+        self.file_bytes(live_bytes).max(live_bytes / 8)
+    }
+
     /// Size from which on a value file accepts no further batch. Space is freed in whole files, so a small store has
     /// smaller ones.
     pub(super) fn file_bytes(&self, live_bytes: u64) -> u64 {

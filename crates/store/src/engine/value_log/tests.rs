@@ -179,12 +179,8 @@ impl World {
             Step::Upkeep => self.engine().upkeep().map(drop),
             Step::Defragment => {
                 self.engine().defragment()?;
-                let size = self.engine().size()?;
-                let index_bytes = self.engine().with_index(|index| index.size())?.disk_bytes;
-                assert!(
-                    size.disk_bytes <= size.used_bytes,
-                    "{size:?} with {index_bytes} of the index"
-                );
+                let size = self.engine().files.size();
+                assert_eq!(size.disk_bytes, size.used_bytes);
                 Ok(())
             }
             Step::Rebuild => {
