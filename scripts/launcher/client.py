@@ -74,6 +74,9 @@ class Client:
         self._connection.close()
         return response
 
+    def close(self) -> None:
+        self._connection.close()
+
     def stream(self, path: str) -> Iterator[Any]:
         """The lines of a response, until it ends or breaks."""
         try:

@@ -1,0 +1,64 @@
+"""What must hold after a cut."""
+
+from base64 import b64decode
+from typing import Any
+
+from launcher.cluster import Cluster
+from launcher.node import Node
+from launcher.processes import Failure
+
+from .ledger import Ledger
+from .load import PRESENT, state_of_key
+
+ALL_KEYS = {"key": "AA==", "range_end": "AA=="}
+DIFFERENCES_SHOWN = 10
+
+
+def nothing_is_set_aside(nodes: list[Node]) -> None:
+    for node in nodes:
+        for path in node.data.glob("store.damaged-*"):
+            raise Failure(f"{node.name} has set its store aside as {path.name}:\n{node.process.last_lines()}")
+
+
+def nothing_is_lost(cluster: Cluster, ledger: Ledger) -> None:
+    """Asks each node, because each answers from its own store."""
+    hashes: dict[str, int] = {}
+    for node in cluster.nodes:
+        if differences := ledger.compare(_contents(cluster, node)):
+            raise Failure("\n  ".join([f"{node.name} has {len(differences)} wrong items:", *differences[:DIFFERENCES_SHOWN]]))
+        # The hash covers the history, too.
+        hashed = _read(cluster, node, "maintenance/hashkv", {})
+        revision = int(hashed["header"]["revision"])
+        compacted = max(0, int(hashed.get("compact_revision", 0)))
+        history = f"the revisions {compacted} to {revision}"
+        if revision < ledger.revision or compacted < ledger.compacted:
+            raise Failure(f"{node.name} has {history}, but {ledger.compacted} to {ledger.revision} were acknowledged")
+        if hashes.setdefault(history, hashed["hash"]) != hashed["hash"]:
+            raise Failure(f"{node.name} differs from another node in {history}")
+    if alarms := _read(cluster, cluster.nodes[0], "maintenance/alarm", {}).get("alarms"):
+        raise Failure(f"the cluster has alarms: {alarms}")
+
+
+def _contents(cluster: Cluster, node: Node) -> dict[str, str]:
+    keys = _read(cluster, node, "kv/range", ALL_KEYS).get("kvs", [])
+    leases = _read(cluster, node, "lease/leases", {}).get("leases", [])
+    users = _read(cluster, node, "auth/user/list", {}).get("users", [])
+    return (
+        {f"key {b64decode(kv['key']).decode()}": state_of_key(kv.get("value", ""), int(kv.get("lease", 0))) for kv in keys}
+        | {f"lease {lease['ID']}": PRESENT for lease in leases}
+        | {f"user {name.rstrip('-')}": PRESENT for name in users}
+    )
+
+
+def _read(cluster: Cluster, node: Node, method: str, request: object) -> Any:
+    """Waits out an election, but no internal error, which is how damage shows."""
+    responses = []
+
+    def is_answered() -> bool:
+        responses.append(node.call(method, request))
+        return not responses[-1].is_outage or responses[-1].status == 500
+
+    cluster.wait_until(f"{node.name} answers {method}", is_answered)
+    if not responses[-1].is_ok:
+        raise Failure(f"{node.name} answers {method} with {responses[-1]}")
+    return responses[-1].json()

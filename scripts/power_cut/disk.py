@@ -1,0 +1,96 @@
+"""ext4 on a loop device, whose power can be cut.
+
+A cut shuts the file system down without writing its journal or its dirty pages. What the device has received stays, as on a disk
+without a volatile cache.
+"""
+
+import ctypes
+import fcntl
+import os
+import struct
+from pathlib import Path
+from random import Random
+
+from launcher.processes import Failure, output_of
+
+IMAGE_BYTES = 1 << 30
+PAGE_BYTES = 4096
+EXT4_IOC_SHUTDOWN = 0x8004587D
+EXT4_GOING_FLAGS_NOLOGFLUSH = 2
+SYNC_FILE_RANGE_WRITE_AND_WAIT = 7
+SYNCED = b"synced  "
+UNSYNCED = b"unsynced"
+
+
+class Undecided(Exception):
+    """The run cannot prove anything, which is not the fault of a node."""
+
+
+class Disk:
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self._image = folder.with_suffix(".image")
+        self._control = folder / "control"
+
+    def create(self) -> None:
+        self.folder.mkdir()
+        with self._image.open("xb") as image:
+            image.truncate(IMAGE_BYTES)
+        _run("mkfs.ext4", "-q", "-b", str(PAGE_BYTES), "-E", "lazy_itable_init=0", self._image)
+        self._mount()
+        _write_durably(self._control, SYNCED)
+
+    def unmount(self) -> None:
+        """Also frees the loop device."""
+        if self.folder.is_mount():
+            _run("umount", self.folder)
+
+    def write_some_pages(self, random: Random) -> None:
+        """Does what the kernel may do at any time, in any order."""
+        sync_file_range = ctypes.CDLL(None, use_errno=True).sync_file_range
+        sync_file_range.argtypes = [ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint]
+        for path in sorted(filter(Path.is_file, self.folder.rglob("*"))):
+            step = PAGE_BYTES * random.choice([1, 4, 64])
+            with path.open("rb") as file:
+                for offset in range(0, path.stat().st_size, step):
+                    if random.random() < 0.5 and sync_file_range(file.fileno(), offset, step, SYNC_FILE_RANGE_WRITE_AND_WAIT):
+                        raise Undecided(f"cannot write pages of {path}: {os.strerror(ctypes.get_errno())}")
+
+    def commit_journal(self) -> None:
+        """Makes all renames and deletions durable, but not the contents of files, as a sync by any other program does."""
+        _write_durably(self.folder / "other", SYNCED)
+
+    def cut(self) -> None:
+        with self._control.open("r+b", buffering=0) as control:
+            if os.fstat(control.fileno()).st_dev == self._image.stat().st_dev:
+                raise Undecided(f"{self.folder} is not mounted, so a cut would hit the machine's own disk")
+            control.write(UNSYNCED)
+            fcntl.ioctl(control, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
+
+    def power_on(self) -> bool:
+        """Returns whether the cut has dropped the unsynced write to the control file."""
+        self.unmount()
+        self._mount()
+        found = self._control.read_bytes()
+        if found == UNSYNCED:
+            _write_durably(self._control, SYNCED)
+        elif found != SYNCED:
+            raise Undecided(f"the file system has lost synced data: {self._control} contains {found!r}")
+        return found == SYNCED
+
+    def _mount(self) -> None:
+        # Without noauto_da_alloc, ext4 makes up for a sync that is missing before a rename.
+        _run("mount", "-t", "ext4", "-o", "loop,noauto_da_alloc", self._image, self.folder)
+
+
+def _write_durably(path: Path, contents: bytes) -> None:
+    with path.open("wb", buffering=0) as file:
+        file.write(contents)
+        os.fsync(file.fileno())
+
+
+def _run(*command: str | Path) -> None:
+    try:
+        output_of(command)
+    except Failure as failure:
+        raise Undecided(str(failure)) from None

@@ -1,0 +1,169 @@
+"""Clients that change keys, leases and users, compact and defragment, and note every outcome in a ledger."""
+
+import itertools
+import zlib
+from base64 import b64encode
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from random import Random
+from threading import Event
+
+from launcher.client import Client
+from launcher.node import Node
+from launcher.processes import Failure
+
+from .ledger import Change, Ledger
+
+PRESENT = "present"
+# No lease expires during a run.
+TTL_SECONDS = 1_000_000
+# For each client. They limit the time for a start and a check.
+LEASES_MAX = 1000
+USERS_MAX = 100
+KEY_GROUPS_MAX = 40
+NAME_BYTES = 1000
+OUTAGE_PAUSE_SECONDS = 0.1
+
+
+def state_of_key(value_in_base64: str, lease: int) -> str:
+    return f"a value with checksum {zlib.crc32(value_in_base64.encode()):08x} and lease {lease}"
+
+
+class Outage(Exception):
+    """The outcome of a request is unknown."""
+
+
+class Writer:
+    """Has items of its own. It takes one from `_owned` to change it, and puts it back only after a response."""
+
+    def __init__(self, number: int, ledger: Ledger, random: Random) -> None:
+        self._ledger = ledger
+        self._random = random
+        self._numbers = itertools.count((number + 1) * 10**9)
+        self._owned: list[int] = []
+
+    def change_keys(self, client: Client) -> None:
+        old = self._take(KEY_GROUPS_MAX)
+        group = old or next(self._numbers)
+        keys = [f"{group}/{index}" for index in range(1 + group % 4)]
+        if old and self._random.random() < 0.3:
+            request = {"key": _encode(f"{group}/"), "range_end": _encode(f"{group}0")}
+            self._call(client, "kv/deleterange", request, {f"key {key}": None for key in keys})
+        else:
+            self._put(client, {key: self._value() for key in keys}, lease=0)
+            self._owned.append(group)
+
+    def change_lease(self, client: Client, has_key: bool = False) -> None:
+        old = self._take(KEY_GROUPS_MAX if has_key else LEASES_MAX)
+        lease = old or next(self._numbers)
+        keys = [f"leased/{lease}"] if has_key else []
+        if old:
+            self._call(client, "lease/revoke", {"ID": lease}, dict.fromkeys([f"lease {lease}", *(f"key {key}" for key in keys)]))
+            return
+        self._call(client, "lease/grant", {"ID": lease, "TTL": TTL_SECONDS}, {f"lease {lease}": PRESENT})
+        for key in keys:
+            self._put(client, {key: _encode(key)}, lease)
+        self._owned.append(lease)
+
+    def change_lease_with_key(self, client: Client) -> None:
+        self.change_lease(client, has_key=True)
+
+    def change_user(self, client: Client) -> None:
+        old = self._take(USERS_MAX)
+        user = old or next(self._numbers)
+        # Names are keys in sled, so long ones fill its segments with few requests.
+        name = str(user).ljust(NAME_BYTES, "-")
+        if old:
+            self._call(client, "auth/user/delete", {"name": name}, {f"user {user}": None})
+        else:
+            self._call(client, "auth/user/add", {"name": name, "options": {"no_password": True}}, {f"user {user}": PRESENT})
+            self._owned.append(user)
+
+    def maintain(self, client: Client) -> None:
+        choice = self._random.random()
+        if choice < 0.03:
+            self._call(client, "maintenance/defragment", {}, {})
+        elif choice < 0.15:
+            # Each attempt gets a new revision, because the previous one may have succeeded unnoticed.
+            self.change_keys(client)
+            revision = self._ledger.revision
+            self._call(client, "kv/compaction", {"revision": revision}, {})
+            self._ledger.compacted = revision
+
+    def _take(self, owned_max: int) -> int | None:
+        """The more items there are, the more likely it returns one."""
+        index = self._random.randrange(owned_max)
+        return self._owned.pop(index) if index < len(self._owned) else None
+
+    def _value(self) -> str:
+        """Values are inline, share a block or fill some, and half of them can be compressed."""
+        (size,) = self._random.choices([16, 200, 3000, 100_000], weights=[30, 40, 27, 3])
+        repeats = self._random.choice([1, 2])
+        return b64encode(self._random.randbytes(size // repeats) * repeats).decode()
+
+    def _put(self, client: Client, values: dict[str, str], lease: int) -> None:
+        puts = [{"request_put": {"key": _encode(key), "value": value, "lease": lease}} for key, value in values.items()]
+        self._call(client, "kv/txn", {"success": puts}, {f"key {key}": state_of_key(value, lease) for key, value in values.items()})
+
+    def _call(self, client: Client, method: str, request: object, change: Change) -> None:
+        response = client.call("POST", f"/v3/{method}", request)
+        if response.is_outage:
+            self._ledger.unknown.append(change)
+            raise Outage
+        if not response.is_ok:
+            raise Failure(f"{method} of {list(change) or request} was refused: {response}")
+        self._ledger.acknowledge(change, int(response.json().get("header", {}).get("revision", 0)))
+
+
+Step = Callable[[Writer, Client], None]
+# What each client does, and the seconds between its requests.
+METADATA_CLIENTS: list[tuple[Step, float]] = [(Writer.change_user, 0.02), (Writer.change_lease, 0.02)] * 8
+CLIENTS: list[tuple[Step, float]] = [
+    *METADATA_CLIENTS,
+    *[(Writer.change_keys, 0.02)] * 2,
+    (Writer.change_lease_with_key, 0.02),
+    (Writer.maintain, 0.1),
+]
+
+
+class Load:
+    def __init__(self, nodes: list[Node], ledger: Ledger, random: Random) -> None:
+        self._nodes = nodes
+        self._stop = Event()
+        self._random = random
+        self._writers = [Writer(number, ledger, Random(random.random())) for number in range(len(CLIENTS))]
+
+    def stop(self) -> None:
+        """Does not wait for the requests that are under way."""
+        self._stop.set()
+
+    @contextmanager
+    def running(self, has_keys: bool) -> Iterator[None]:
+        self._stop.clear()
+        with ThreadPoolExecutor(len(CLIENTS)) as threads:
+            try:
+                results = [
+                    threads.submit(_repeat, writer, step, pause, self._random.choice(self._nodes), self._stop)
+                    for writer, (step, pause) in zip(self._writers, CLIENTS if has_keys else METADATA_CLIENTS, strict=False)
+                ]
+                yield
+            finally:
+                self.stop()
+        for result in results:
+            result.result()
+
+
+def _repeat(writer: Writer, step: Step, pause_seconds: float, node: Node, stop: Event) -> None:
+    with closing(node.client()) as client:
+        while not stop.wait(pause_seconds):
+            try:
+                step(writer, client)
+            except Outage:
+                # Each further attempt would cost the writer an item.
+                while not stop.wait(OUTAGE_PAUSE_SECONDS) and not node.is_ready():
+                    pass
+
+
+def _encode(text: str) -> str:
+    return b64encode(text.encode()).decode()

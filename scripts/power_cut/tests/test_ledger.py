@@ -1,0 +1,25 @@
+import unittest
+
+from power_cut.ledger import Ledger
+
+
+class LedgerTest(unittest.TestCase):
+    def test_lost_stale_and_resurrected_items_are_found(self) -> None:
+        ledger = Ledger()
+        ledger.acknowledge({"a": "1", "b": "1", "c": "1"}, 2)
+        ledger.acknowledge({"b": "2", "c": None}, 3)
+        self.assertEqual(ledger.compare({"a": "1", "b": "2"}), [])
+        self.assertEqual(
+            ledger.compare({"b": "1", "c": "1"}),
+            ["a should be 1, but is absent", "b should be 2, but is 1", "c should be absent, but is 1"],
+        )
+
+    def test_an_unknown_change_may_come_late_but_not_go_again(self) -> None:
+        ledger = Ledger(unknown=[{"a": "1"}])
+        self.assertEqual(ledger.compare({}), [])
+        self.assertEqual(ledger.compare({"a": "1"}), [])
+        self.assertEqual(ledger.compare({}), ["a should be 1, but is absent"])
+
+    def test_half_of_an_unknown_change_is_wrong(self) -> None:
+        ledger = Ledger(items={"lease": "1", "key": "1"}, unknown=[{"lease": None, "key": None}])
+        self.assertEqual(ledger.compare({"key": "1"}), ["lease should be 1, but is absent"])

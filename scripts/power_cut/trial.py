@@ -1,0 +1,160 @@
+"""One cluster on disks of its own, and the cuts that it goes through."""
+
+import json
+import shutil
+import signal
+from contextlib import closing
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from random import Random
+
+from launcher.cluster import Cluster
+from launcher.node import Node
+from launcher.processes import Processes, say
+
+from . import checks
+from .disk import Disk
+from .file_changes import FileChanges
+from .ledger import Ledger
+from .load import Load
+from .plan import SNAPSHOT_COUNTS, Cut, Round
+
+# A cut under load waits no longer for the next change of a file, so some cuts come between two commits.
+QUIET_SECONDS = 0.4
+# How long a remaining majority continues alone.
+ABSENCE_SECONDS = 1
+TIMEOUTS = ["--heartbeat-interval=50", "--election-timeout=500"]
+# Without a line for each user.
+LOG_LEVEL = "--log-level=kv_node::api::etcd::auth=warn,openraft=off,info"
+RESTORED = "restoring one copy"
+
+
+@dataclass
+class Counts:
+    cuts: int = 0
+    cuts_of_single_nodes: int = 0
+    cuts_during_starts: int = 0
+    controls: int = 0
+    controls_dropped: int = 0
+    acknowledged: int = 0
+    indexes_restored: int = 0
+
+
+class Trial:
+    def __init__(self, program: Path, size: int, processes: Processes, random: Random, counts: Counts) -> None:
+        self._processes = processes
+        self._random = random
+        self._counts = counts
+        self._disks: dict[Node, Disk] = {}
+        for number in range(1, size + 1):
+            self._add_node(f"n{number}")
+        self._nodes = list(self._disks)
+        self._cluster = Cluster(processes, [str(program), "node", *TIMEOUTS, LOG_LEVEL], self._nodes)
+        self._cluster.ready_poll_seconds = 0.05
+        self._ledger = Ledger()
+        self._load = Load(self._nodes, self._ledger, Random(random.random()))
+        processes.checks.append(lambda: checks.nothing_is_set_aside(self._nodes))
+
+    def run(self, rounds: list[Round]) -> None:
+        self._cluster.start({"snapshot-count": min(SNAPSHOT_COUNTS)})
+        # Otherwise a node could replace a lost store from its log.
+        with self._load.running(has_keys=True):
+            self._processes.wait_until("all logs are purged", self._are_logs_purged)
+        for planned in rounds:
+            self._run_round(planned)
+
+    def keep_logs(self, out: Path) -> None:
+        out.mkdir()
+        self._counts.acknowledged += self._ledger.acknowledged
+        for log in self._processes.folder.glob("*.log"):
+            self._counts.indexes_restored += log.read_text(errors="replace").count(RESTORED)
+            shutil.copy(log, out)
+
+    def keep_evidence(self, out: Path) -> None:
+        self._cluster.kill()
+        out.mkdir()
+        (out / "expected.json").write_text(json.dumps(asdict(self._ledger), indent=1))
+        for node in self._nodes:
+            for folder in filter(Path.exists, [node.data, self._store_after_cut(node)]):
+                shutil.copytree(folder, out / folder.name, ignore=shutil.ignore_patterns("store.reserve"))
+
+    def _add_node(self, name: str) -> None:
+        disk = Disk(self._processes.folder / f"{name}-disk")
+        # Cleanups run in reverse, so the node is killed first.
+        self._processes.cleanups.append(disk.unmount)
+        disk.create()
+        node = Node.on_free_ports(name, self._processes)
+        node.data = disk.folder / name
+        self._disks[node] = disk
+
+    def _are_logs_purged(self) -> bool:
+        response = self._nodes[0].client().call_once("GET", "/v1/cluster")
+        return response.is_ok and all(member.get("node") and member["node"]["log"]["first"] > 1 for member in response.json()["members"])
+
+    def _run_round(self, planned: Round) -> None:
+        cut = planned.under_load
+        before = self._ledger.acknowledged
+        with self._load.running(planned.has_keys):
+            self._cluster.wait_until("a write is acknowledged", lambda: self._ledger.acknowledged > before)
+            self._processes.sleep(planned.load_seconds)
+            with closing(FileChanges(self._nodes[cut.victims[0]].data / "store")) as changes:
+                changes.reach(cut.file_changes, QUIET_SECONDS)
+                self._cut(cut, "under load")
+            if 2 * len(cut.victims) < len(self._nodes):
+                self._processes.sleep(ABSENCE_SECONDS)
+            # A node without a quorum holds its clients' requests until the others are back.
+            self._load.stop()
+            for next_cut in planned.during_starts:
+                self._interrupt_start(next_cut)
+            self._start(cut)
+            self._cluster.wait_until_ready()
+        checks.nothing_is_lost(self._cluster, self._ledger)
+        self._processes.check()
+
+    def _interrupt_start(self, cut: Cut) -> None:
+        node = self._nodes[cut.victims[0]]
+        with closing(FileChanges(node.data)) as changes:
+            self._start(cut)
+            self._processes.wait_until(
+                f"{node.name} starts", lambda: changes.reach(cut.file_changes, QUIET_SECONDS) or node.is_ready(), poll_seconds=0.001
+            )
+            self._cut(cut, "during the start")
+        self._counts.cuts_during_starts += 1
+
+    def _cut(self, cut: Cut, when: str) -> None:
+        victims = [self._nodes[index] for index in cut.victims]
+        for node in victims:
+            node.process.check()
+        # A node must not live to see its disk fail. Not waiting for its end lets the cut interrupt a sync.
+        for node in victims:
+            node.process.send(signal.SIGKILL)
+        for node in victims:
+            if cut.writes_some_pages:
+                node.process.kill()
+                self._disks[node].write_some_pages(Random(self._random.random()))
+            if cut.commits_journal:
+                self._disks[node].commit_journal()
+            self._disks[node].cut()
+        self._counts.cuts += 1
+        self._counts.cuts_of_single_nodes += len(self._nodes) == 1
+        say(f"cut {self._counts.cuts}: {', '.join(node.name for node in victims)} of {len(self._nodes)}, {when}")
+        for node in victims:
+            node.process.kill()
+            with node.process.log.open("a") as log:
+                log.write(f"--- cut {self._counts.cuts}, {when}: {cut}\n")
+            self._power_on(node)
+
+    def _power_on(self, node: Node) -> None:
+        self._counts.controls_dropped += self._disks[node].power_on()
+        self._counts.controls += 1
+        # A start that goes wrong may destroy the evidence.
+        shutil.rmtree(self._store_after_cut(node), ignore_errors=True)
+        if (node.data / "store").exists():
+            shutil.copytree(node.data / "store", self._store_after_cut(node))
+
+    def _start(self, cut: Cut) -> None:
+        for index in cut.victims:
+            self._cluster.start_node(self._nodes[index], {"snapshot-count": cut.snapshot_count})
+
+    def _store_after_cut(self, node: Node) -> Path:
+        return self._processes.folder / f"{node.name}-store-after-cut"
