@@ -106,8 +106,9 @@ impl SledEngine {
             }
         };
         let tree = (*db).clone();
-        for dir in [dir, &dir.join(BLOBS)] {
-            File::open(dir)?.sync_all()?;
+        // sled syncs none of these.
+        for path in [&dir.join("conf"), dir, &dir.join(BLOBS)] {
+            File::open(path)?.sync_all()?;
         }
         Ok(Self {
             db: Some(db),
