@@ -22,13 +22,14 @@ pub enum OpenError {
     #[error(
         "the log of this node is missing, and with it the votes and entries that it acknowledged. If the log has a \
          disk of its own, mount that, or name it with --wal-dir. Otherwise remove the member, and let it join again with an \
-         empty data directory"
+         empty data directory. If it is the last member, save what can be read: `quorate salvage DATA_DIR --to FILE`"
     )]
     Missing,
     /// Durable records are damaged or missing.
     #[error(
         "the log is damaged: segment {segment}, byte {offset}: {reason}; the log of this node cannot be \
-         trusted: remove the member from the cluster and let it join again with an empty data directory"
+         trusted: remove the member from the cluster and let it join again with an empty data directory. If it is \
+         the last member, save what can be read: `quorate salvage DATA_DIR --to FILE`"
     )]
     Damaged {
         /// File name of the segment.

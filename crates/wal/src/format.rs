@@ -134,7 +134,8 @@ pub(crate) fn checksum_ok(seed: u32, offset: u32, record: &[u8]) -> bool {
     record.len() >= RECORD_HEADER_BYTES as usize && u32_at(record, 0) == checksum(seed, offset, &record[4..])
 }
 
-fn checksum(seed: u32, offset: u32, rest: &[u8]) -> u32 {
+/// The checksum of a record at `offset`, from all its other bytes.
+pub(crate) fn checksum(seed: u32, offset: u32, rest: &[u8]) -> u32 {
     crc32c_append(crc32c_append(seed, &offset.to_le_bytes()), rest)
 }
 
@@ -323,7 +324,7 @@ impl Cursor<'_> {
 }
 
 /// Reads a number. The caller has checked the length.
-fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     let mut number = [0; 4];
     number.copy_from_slice(&bytes[offset..offset + 4]);
     u32::from_le_bytes(number)

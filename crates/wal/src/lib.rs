@@ -35,12 +35,14 @@
 //!
 //! Modules, in the order of a write: `wal` (requests) → `state` (what callers see; the queue) → `writer`
 //! (batches; `shared` has its thread) → `format` (bytes) and `segment` (files) → [`Disk`]. When a log is
-//! opened: `recovery` → `scan` and `replay` → `index`. `read` returns entries from `cache` or disk.
+//! opened: `recovery` → `scan` and `replay` → `index`. `read` returns entries from `cache` or disk. `salvage`
+//! reads and mends a log that does not open.
 
 #[macro_use]
 mod planted;
 
 mod cache;
+mod correction;
 mod disk;
 mod error;
 mod format;
@@ -48,11 +50,13 @@ mod format;
 pub mod fuzz;
 mod index;
 mod names;
+mod newest;
 mod options;
 mod read;
 mod real;
 mod recovery;
 mod replay;
+mod salvage;
 mod scan;
 mod segment;
 mod shared;
@@ -70,3 +74,11 @@ pub use real::RealDisk;
 pub use types::{Entry, Position};
 pub use wal::Wal;
 pub use writer::Driven;
+
+/// For the other crates of Quorate. Not public: it can change in any release.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::newest::NotingNewest;
+    pub use crate::salvage::mend::{Loss, Rewrite};
+    pub use crate::salvage::{Salvaged, log_id, salvage, salvage_of};
+}

@@ -30,6 +30,7 @@ const GIVING_BACK_MAX: usize = 16;
 #[derive(Debug)]
 pub struct RealDisk {
     directory: PathBuf,
+    is_writable: bool,
     removed: Arc<Removed>,
 }
 
@@ -48,13 +49,23 @@ impl RealDisk {
         }
         Ok(RealDisk {
             directory,
+            is_writable: true,
             removed: Arc::default(),
         })
     }
 
+    /// A directory whose files are opened only for reading.
+    pub(crate) fn read_only(path: &Path) -> RealDisk {
+        RealDisk {
+            directory: path.to_path_buf(),
+            is_writable: false,
+            removed: Arc::default(),
+        }
+    }
+
     fn file(&self, file: File) -> Arc<dyn DiskFile> {
         Arc::new(RealFile {
-            had_name: file.metadata().is_ok_and(|metadata| metadata.nlink() > 0),
+            had_name: self.is_writable && file.metadata().is_ok_and(|metadata| metadata.nlink() > 0),
             file,
             removed: Arc::clone(&self.removed),
         })
@@ -86,7 +97,7 @@ impl Disk for RealDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new()
             .read(true)
-            .write(true)
+            .write(self.is_writable)
             .open(self.directory.join(name))?;
         Ok(self.file(file))
     }
@@ -155,7 +166,7 @@ fn shorten(file: &File, pause: Duration) {
 
 struct RealFile {
     file: File,
-    /// Whether the file had a link when it was opened. Some file systems do not count links.
+    /// Whether the file had a link when it was opened for writing. Some file systems do not count links.
     had_name: bool,
     removed: Arc<Removed>,
 }
@@ -166,7 +177,10 @@ impl Drop for RealFile {
             .file
             .metadata()
             .is_ok_and(|metadata| metadata.nlink() == 0 && metadata.len() > GIVEN_BACK_BYTES);
-        if is_removed && let Ok(file) = self.file.try_clone() {
+        if self.had_name
+            && is_removed
+            && let Ok(file) = self.file.try_clone()
+        {
             self.removed.give_back(file);
         }
     }

@@ -14,8 +14,8 @@
 //!
 //! So only one kind of damage to records goes unnoticed: damage to the last batch, if its durability mark is
 //! damaged too or did not reach the disk (a power cut within moments of the batch). It is removed like a torn
-//! write and reported as [`Torn`]. Deletion of the newest segment is not noticed here either, but deletion of
-//! an older one is. Damaged entries are never served: every record is verified again when it is read.
+//! write and reported as [`Torn`]. Deletion of a segment is noticed, that of the newest with the help of
+//! `newest`. Damaged entries are never served: every record is verified again when it is read.
 //!
 //! The same rules hold for a recycled segment, whose old records fail their checksums. Parts of a torn write may
 //! lie anywhere among them, so all of them are overwritten with zeros too. That is reported as [`Torn`] only if
@@ -37,6 +37,7 @@ use crate::format::{
 };
 use crate::index::LogIndex;
 use crate::names::{SPARE_NAMES, file_name, parse_name};
+use crate::newest::noted;
 use crate::options::{MAX_SEGMENT_BYTES, Options, Recovery, Torn};
 use crate::replay::Replay;
 use crate::scan::Scanner;
@@ -73,8 +74,19 @@ pub(crate) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, O
     let numbers = segment_numbers(&names)?;
     let mut recovered = match numbers.first() {
         None if !options.create => return Err(OpenError::Missing),
-        None => create(disk, options)?,
-        Some(_) => read(disk, options, &numbers)?,
+        None => {
+            if let Some((_, note)) = noted(&names) {
+                let removed = disk.remove(note);
+                removed.map_err(OpenError::io("removing what is left of an earlier log"))?;
+            }
+            create(disk, options)?
+        }
+        Some(_) => {
+            let recovered = read(disk, options, &numbers)?;
+            // The process may have ended before the name of the last segment was durable.
+            disk.sync_dir().map_err(OpenError::io("syncing the directory"))?;
+            recovered
+        }
     };
     for name in names.iter().filter(|name| SPARE_NAMES.contains(&name.as_str())) {
         remove_spare(disk, name).map_err(OpenError::io("removing a spare segment"))?;
@@ -99,7 +111,12 @@ fn segment_numbers(names: &[String]) -> Result<Vec<u32>, OpenError> {
             return Err(OpenError::damaged(pair[0] + 1, 0, "the segment is missing"));
         }
     }
-    Ok(numbers)
+    match (numbers.last(), noted(names)) {
+        (Some(last), Some((newest, _))) if *last < newest => {
+            Err(OpenError::damaged(newest, 0, "the segment is missing"))
+        }
+        _ => Ok(numbers),
+    }
 }
 
 /// Creates the first segment.

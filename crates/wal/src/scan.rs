@@ -19,6 +19,22 @@ pub(crate) struct ScannedRecord<'a> {
     pub(crate) payload: &'a [u8],
 }
 
+impl ScannedRecord<'_> {
+    /// The intact record at the start of `bytes`, which are at `offset` in their segment.
+    pub(crate) fn parse(bytes: &[u8], seed: u32, offset: u32) -> Option<ScannedRecord<'_>> {
+        let (fixed, rest) = bytes.split_first_chunk()?;
+        let header = RecordHeader::parse(fixed).ok()?;
+        let payload = rest.get(..header.payload_bytes as usize)?;
+        let record = bytes.get(..encoded_bytes(header.payload_bytes) as usize)?;
+        checksum_ok(seed, offset, record).then_some(ScannedRecord {
+            kind: header.kind,
+            durable: header.durable,
+            sequence: header.sequence,
+            payload,
+        })
+    }
+}
+
 /// What follows the last whole record of the last segment.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Behind {
@@ -84,17 +100,8 @@ impl<'a> Scanner<'a> {
             return Ok(Err("a record is longer than its segment"));
         }
         let (seed, count) = (self.seed, encoded_bytes(header.payload_bytes));
-        let record = self.bytes(offset, count)?;
-        if !checksum_ok(seed, offset, record) {
-            return Ok(Err("the checksum of a record is wrong"));
-        }
-        let payload_end = (RECORD_HEADER_BYTES + header.payload_bytes) as usize;
-        Ok(Ok(ScannedRecord {
-            kind: header.kind,
-            durable: header.durable,
-            sequence: header.sequence,
-            payload: &record[RECORD_HEADER_BYTES as usize..payload_end],
-        }))
+        let record = ScannedRecord::parse(self.bytes(offset, count)?, seed, offset);
+        Ok(record.ok_or("the checksum of a record is wrong"))
     }
 
     /// Searches everything from `start`, where the record with the number `sequence` belongs, to the end of the

@@ -26,6 +26,8 @@ use crate::types::{Location, Position, Record};
 
 /// Size of a write. A batch may need several writes before its sync.
 const WRITE_BYTES: usize = 4 << 20;
+/// The vote is written again after this many bytes, which shows that damage before it hides no later vote.
+const REPEAT_VOTE_BYTES: u32 = 64 << 10;
 /// Interval between warnings about a full disk.
 const STALL_WARNING_EVERY: Duration = Duration::from_secs(10);
 /// Why a log accepts no more records: see [`NUMBER_MAX`] and [`SEGMENT_MAX`].
@@ -57,6 +59,8 @@ pub(crate) struct Writer {
     end: End,
     /// Offset up to which the active segment is cleared.
     cleared: u32,
+    /// Offset in the active segment at which the vote was written last.
+    voted: u32,
     /// State of the log after the last encoded record.
     state: LogState,
     spares: Spares,
@@ -105,6 +109,7 @@ impl Writer {
             segments,
             end,
             cleared: 0,
+            voted: 0,
             purged: state.purged.map(|position| position.index),
             state,
             spares: Spares::new(options.segment_size()),
@@ -152,7 +157,13 @@ impl Writer {
     }
 
     fn take(&self, shared: &Mutex<State>, all: bool) -> Option<Progress> {
-        let batch = shared.lock().take_batch(self.batch_bytes, all)?;
+        let mut batch = shared.lock().take_batch(self.batch_bytes, all)?;
+        if self.end.written > self.voted + REPEAT_VOTE_BYTES
+            && !batch.records.is_empty()
+            && let Some(vote) = &self.state.vote
+        {
+            batch.records.insert(0, Record::Vote(vote.clone()));
+        }
         Some(Progress {
             batch,
             encoded: 0,
@@ -216,6 +227,7 @@ impl Writer {
             Record::Vote(vote) => {
                 encode(buffer, placement, Kind::Vote, &[vote]);
                 self.state.vote = Some(vote.clone());
+                self.voted = offset;
             }
             Record::Committed(committed) => {
                 encode(buffer, placement, Kind::Committed, &[committed]);
@@ -335,6 +347,7 @@ impl Writer {
             marked: false,
         };
         self.cleared = 0;
+        self.voted = 0;
         Ok(())
     }
 

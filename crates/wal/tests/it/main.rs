@@ -3,6 +3,7 @@
 mod crash;
 mod faults;
 mod flips;
+mod mending;
 mod model;
 mod real_disk;
 mod recycling;

@@ -1,0 +1,79 @@
+//! Corrects one wrong bit, which a checksum can locate.
+//!
+//! Other damage can look like one wrong bit, with a probability that grows with the length: 2 in a million for 1 KiB of
+//! random bytes. So only headers, and records that are short enough to be a vote, are corrected. A longer record is an
+//! entry, which the store or other members have as well.
+
+use crc32c::crc32c;
+
+use crate::format::{
+    HEADER_BLOCK_BYTES, MAGIC, MAX_STATE_BYTES, RECORD_HEADER_BYTES, SegmentHeader, checksum, encoded_bytes,
+    u32_at,
+};
+use crate::scan::ScannedRecord;
+
+/// Records above this size are entries.
+pub(crate) const SHORT_RECORD_BYTES: u32 = RECORD_HEADER_BYTES + MAX_STATE_BYTES as u32;
+
+/// The polynomial of CRC32C, with its bits reversed.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+
+/// The bits of a record that contain its length.
+const LENGTH_BITS: std::ops::Range<usize> = 32..64;
+
+/// Corrects the record at the start of `bytes`, which are at `offset` in their segment. Returns which byte has changed.
+pub(crate) fn correct_record(bytes: &mut [u8], seed: u32, offset: u32) -> Option<usize> {
+    let end = bytes.len().min(SHORT_RECORD_BYTES as usize);
+    let bytes = &mut bytes[..end];
+    let length = u32_at(bytes.get(..8)?, 4).min(SHORT_RECORD_BYTES);
+    let located = bytes
+        .get(..encoded_bytes(length) as usize)
+        .and_then(|record| locate(record, checksum(seed, offset, &record[4..])));
+    // With a wrong length, the checksum was computed from other bytes.
+    try_bits(bytes, LENGTH_BITS.chain(located), |bytes| {
+        ScannedRecord::parse(bytes, seed, offset).is_some()
+    })
+}
+
+/// Corrects the header at the start of a segment. Returns which byte has changed.
+pub(crate) fn correct_header(segment: &mut [u8]) -> Option<usize> {
+    let block = segment.get_mut(..HEADER_BLOCK_BYTES as usize)?;
+    let magic_bits = 8 * MAGIC.len();
+    let checked = &block[MAGIC.len()..];
+    let located = locate(checked, crc32c(&checked[4..])).map(|bit| magic_bits + bit);
+    try_bits(block, (0..magic_bits).chain(located), |block| {
+        SegmentHeader::decode(block).is_ok_and(|header| header.encode() == block)
+    })
+}
+
+/// The bit that explains why `bytes` do not begin with `computed`, the checksum of their rest.
+fn locate(bytes: &[u8], computed: u32) -> Option<usize> {
+    let syndrome = u32_at(bytes, 0) ^ computed;
+    if syndrome == 0 {
+        return None;
+    }
+    if syndrome.is_power_of_two() {
+        return Some(syndrome.trailing_zeros() as usize);
+    }
+    // A CRC is linear: the effect of a bit depends only on its distance from the end.
+    let mut effect = 1;
+    (32..8 * bytes.len()).rev().find(|_| {
+        effect = (effect >> 1) ^ ((effect & 1) * POLYNOMIAL);
+        effect == syndrome
+    })
+}
+
+fn try_bits(
+    bytes: &mut [u8],
+    bits: impl Iterator<Item = usize>,
+    is_valid: impl Fn(&[u8]) -> bool,
+) -> Option<usize> {
+    for bit in bits {
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        if is_valid(bytes) {
+            return Some(bit / 8);
+        }
+        bytes[bit / 8] ^= 1 << (bit % 8);
+    }
+    None
+}

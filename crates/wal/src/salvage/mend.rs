@@ -1,0 +1,171 @@
+//! Makes a damaged log open again, if it has lost nothing that is still needed.
+//!
+//! Wrong bits are corrected in place. Otherwise the vote and the entries that are not applied yet are copied to a new
+//! segment, whose header says that all others are purged. The old segments are removed once it is durable. It does not
+//! continue them, so after an interruption the log still counts as damaged, and is mended again.
+
+use std::io;
+
+use bytes::Bytes;
+
+use super::Salvaged;
+use super::survey::Tail;
+use super::trace::{VoteDoubt, after};
+use crate::disk::{Disk, DiskFile};
+use crate::format::{
+    ENTRY_PREFIX_BYTES, HEADER_BLOCK_BYTES, Kind, LogState, PAGE_BYTES, Placement, SEGMENT_MAX,
+    SegmentHeader, encode, encode_position, encoded_bytes, segment_seed,
+};
+use crate::names::{SPARE_NAMES, file_name};
+use crate::options::MAX_SEGMENT_BYTES;
+use crate::segment::{remove_segment, remove_spare};
+use crate::types::Position;
+
+/// Why a log cannot be mended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Loss {
+    /// It is unknown where the log ended.
+    #[error("acknowledged entries may be missing at its end")]
+    End,
+    /// The entry with this index is lost or doubtful, and not applied.
+    #[error("entry {0} may be lost, and the store does not have it")]
+    Entry(u64),
+    /// A lost record may be the latest vote.
+    #[error("the latest vote may be lost")]
+    Vote,
+    /// The remaining entries may belong to another history than the applied ones.
+    #[error("its entries may not continue those in the store")]
+    Continuity,
+    /// There can be no segment for the remaining entries.
+    #[error("the entries that the store lacks do not fit into a new segment")]
+    Room,
+}
+
+/// A rewrite of a log that loses nothing.
+pub struct Rewrite<'a> {
+    log: &'a Salvaged,
+    header: SegmentHeader,
+}
+
+impl Salvaged {
+    /// Writes the corrected bits to the disk, and returns their number. That mends a log without other `damage`.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn correct(&self, disk: &dyn Disk) -> io::Result<usize> {
+        for correction in &self.survey.corrections {
+            let file = disk.open(&file_name(correction.segment))?;
+            file.write_all_at(&[correction.byte], correction.offset as u64)?;
+            file.sync_data()?;
+        }
+        Ok(self.survey.corrections.len())
+    }
+
+    /// Plans a log that is purged up to `applied`. If the vote may be lost, it gets `spare_vote`. No I/O.
+    ///
+    /// # Errors
+    /// If that log might lack something that this one had.
+    pub fn plan(&self, applied: Option<Position>, spare_vote: Option<Bytes>) -> Result<Rewrite<'_>, Loss> {
+        let purged = std::cmp::max_by_key(self.purged, applied, |position| after(*position));
+        self.check_entries_after(purged)?;
+        let trace = &self.survey.trace;
+        let vote = if trace.vote_doubt == VoteDoubt::None {
+            self.vote.clone()
+        } else {
+            Some(spare_vote.ok_or(Loss::Vote)?)
+        };
+        let entry_bytes: u64 = self
+            .slots(after(purged))
+            .map(|(_, location)| u64::from(encoded_bytes(ENTRY_PREFIX_BYTES + location.payload_bytes)))
+            .sum();
+        // No larger than necessary, because the disk may be nearly full until the old segments are gone.
+        let bytes =
+            entry_bytes.next_multiple_of(PAGE_BYTES.into()) + u64::from(HEADER_BLOCK_BYTES + PAGE_BYTES);
+        let newest = self.segments[self.segments.len() - 1];
+        if bytes > MAX_SEGMENT_BYTES || newest >= SEGMENT_MAX {
+            return Err(Loss::Room);
+        }
+        let header = SegmentHeader {
+            log_id: self.survey.log_id,
+            segment: newest + 1,
+            segment_bytes: bytes as u32,
+            previous_end: 0,
+            state: LogState {
+                // Only an empty log begins with 0.
+                next_sequence: trace.state.next_sequence + 1,
+                last: purged,
+                purged,
+                vote,
+                committed: self.committed.clone(),
+            },
+            is_recycled: false,
+        };
+        Ok(Rewrite { log: self, header })
+    }
+
+    fn check_entries_after(&self, purged: Option<Position>) -> Result<(), Loss> {
+        let trace = &self.survey.trace;
+        // Two lost records can be a purge that leads anywhere, and an entry there.
+        if trace.is_contradictory || self.survey.tail == Tail::Lost || trace.lost > 1 {
+            return Err(Loss::End);
+        }
+        let ends = self.gaps.iter().chain(&self.doubtful).map(|range| range.end);
+        let needed_end = ends.chain((trace.lost == 1).then(|| after(self.last) + 1)).max();
+        if let Some(end) = needed_end.filter(|end| *end > after(purged)) {
+            return Err(Loss::Entry(end - 1));
+        }
+        let Some(purged) = purged.filter(|purged| Some(*purged) != self.purged) else {
+            return Ok(());
+        };
+        // An entry of the same term, at that index or the next, shows that the log contained the applied one.
+        let mut witnesses = self.slots(purged.index.max(trace.doubtful_end));
+        match witnesses.next() {
+            Some((witness, _)) if witness.term != purged.term => Err(Loss::Continuity),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Rewrite<'_> {
+    /// Replaces the log. What was applied must be durable.
+    ///
+    /// # Errors
+    /// Any I/O error. Nothing that is needed is lost then.
+    pub fn run(&self, disk: &dyn Disk) -> io::Result<()> {
+        SPARE_NAMES.iter().try_for_each(|name| remove_spare(disk, name))?;
+        let file = disk.create(SPARE_NAMES[0])?;
+        self.fill(file.as_ref())?;
+        disk.rename(SPARE_NAMES[0], &file_name(self.header.segment))?;
+        disk.sync_dir()?;
+        let mut old = self.log.segments.iter();
+        old.try_for_each(|number| remove_segment(disk, *number))
+    }
+
+    fn fill(&self, file: &dyn DiskFile) -> io::Result<()> {
+        let header = &self.header;
+        file.allocate(header.segment_bytes.into())?;
+        file.write_all_at(&header.encode(), 0)?;
+        let mut placement = Placement {
+            seed: segment_seed(header.log_id, header.segment),
+            offset: HEADER_BLOCK_BYTES,
+            durable: HEADER_BLOCK_BYTES,
+            sequence: header.state.next_sequence,
+        };
+        let mut append = |kind, parts: &[&[u8]]| {
+            let mut record = Vec::new();
+            encode(&mut record, placement, kind, parts);
+            file.write_all_at(&record, placement.offset.into())?;
+            placement.offset += record.len() as u32;
+            // All of the file is durable before it becomes a segment.
+            placement.durable = placement.offset;
+            placement.sequence += 1;
+            io::Result::Ok(())
+        };
+        for entry in self.log.entries(after(header.state.purged)) {
+            let entry = entry?;
+            append(Kind::Entry, &[&encode_position(entry.position), &entry.payload])?;
+        }
+        append(Kind::Durable, &[])?;
+        file.sync_data()
+    }
+}
