@@ -32,6 +32,10 @@ pub(crate) enum Key<'a> {
     Dropped(Revision),
     /// The authors of a group of revisions, see `authors`.
     Authors(u64),
+    /// A piece of the second copy of a dictionary, see `compression::copies`.
+    DictionaryPiece { number: u32, piece: u32 },
+    /// What has been erased, see `erasure`.
+    Erasure,
     /// A metadata entry, with its key from kv-core.
     Metadata(&'a [u8]),
     /// A block of records, with the revision of the first one, see `block`.
@@ -43,6 +47,9 @@ const DICTIONARY_PREFIX: u8 = 0x02;
 const INDEX_PART_PREFIX: u8 = 0x03;
 const DROPPED_PREFIX: u8 = 0x04;
 const AUTHORS_PREFIX: u8 = 0x05;
+// Releases 0.1.1 and 0.1.2 ignore the keys between authors and metadata.
+const DICTIONARY_PIECE_PREFIX: u8 = 0x06;
+const ERASURE_PREFIX: u8 = 0x07;
 const METADATA_PREFIX: u8 = 0x08;
 const BLOCK_PREFIX: u8 = 0x10;
 
@@ -69,6 +76,14 @@ impl<'a> Key<'a> {
             }
             Key::Dropped(revision) => [&[DROPPED_PREFIX][..], &revision.to_bytes()].concat().into(),
             Key::Authors(group) => [&[AUTHORS_PREFIX][..], &group.to_be_bytes()].concat().into(),
+            Key::DictionaryPiece { number, piece } => [
+                &[DICTIONARY_PIECE_PREFIX][..],
+                &number.to_be_bytes(),
+                &piece.to_be_bytes(),
+            ]
+            .concat()
+            .into(),
+            Key::Erasure => Bytes::from_static(&[ERASURE_PREFIX]),
             Key::Metadata(key) => [&[METADATA_PREFIX], key].concat().into(),
             Key::Block(revision) => Bytes::copy_from_slice(&Key::block_bytes(revision)),
         }
@@ -106,6 +121,14 @@ impl<'a> Key<'a> {
                     .map_err(|_| Damage("a key that is not a number"))?;
                 Ok(Key::Authors(u64::from_be_bytes(group)))
             }
+            Some((&DICTIONARY_PIECE_PREFIX, rest)) => {
+                let (dictionary, piece) = rest.split_at(rest.len() / 2);
+                Ok(Key::DictionaryPiece {
+                    number: number(dictionary)?,
+                    piece: number(piece)?,
+                })
+            }
+            Some((&ERASURE_PREFIX, [])) => Ok(Key::Erasure),
             Some((&METADATA_PREFIX, key)) => Ok(Key::Metadata(key)),
             Some((&BLOCK_PREFIX, rest)) => revision(rest).map(Key::Block),
             _ => Err(Damage("an unknown key")),
@@ -218,6 +241,8 @@ mod tests {
             (0..300_u64, any::<u32>()).prop_map(|(copy, part)| Key::IndexPart { copy, part }),
             (number.clone(), number.clone()).prop_map(|(main, sub)| Key::Dropped(Revision { main, sub })),
             any::<u64>().prop_map(Key::Authors),
+            (0..3_u32, any::<u32>()).prop_map(|(number, piece)| Key::DictionaryPiece { number, piece }),
+            Just(Key::Erasure),
             prop::sample::select(metadata.to_vec()).prop_map(Key::Metadata),
             (number.clone(), number).prop_map(|(main, sub)| Key::Block(Revision { main, sub })),
         ]

@@ -344,7 +344,7 @@ impl Install {
         for item in packed::items(payload) {
             match item? {
                 Item::Record(at, encoded) => self.put_record(at, encoded)?,
-                Item::Dictionary(dictionary) => self.put_dictionary(Bytes::copy_from_slice(dictionary))?,
+                Item::Dictionary(dictionary) => self.put_dictionary(dictionary)?,
                 Item::Frame(frame) => self.put_frame(frame)?,
             }
             self.items += 1;
@@ -353,10 +353,11 @@ impl Install {
         Ok(())
     }
 
-    fn put_dictionary(&mut self, dictionary: Bytes) -> Result<(), SnapshotError> {
+    fn put_dictionary(&mut self, dictionary: &[u8]) -> Result<(), SnapshotError> {
+        let dictionary = Bytes::copy_from_slice(dictionary);
         self.dictionaries.add(dictionary.clone())?;
         let number = match self.builder.layout() {
-            Layout::Frames => Some(self.builder.compressor.adopt(&*self.engine, dictionary)?),
+            Layout::Frames => Some(self.builder.compressor.adopt(&*self.engine, &dictionary)?),
             Layout::Plain => None,
         };
         self.adopted.push(number);

@@ -4,7 +4,7 @@
 //! writes continue. It contains garbage that has not been swept yet; the receiver sweeps it. Metadata is
 //! mutable, so it is copied from the state when the view is created.
 //!
-//! While a view exists, nothing in it is swept, so its chunks are always the same. An interrupted transfer
+//! While a view exists, nothing in it is swept or recompressed, so its chunks are always the same. An interrupted transfer
 //! continues after the chunks that the receiver has, which it describes by their number and hash.
 //!
 //! ```text
@@ -34,7 +34,7 @@ use crate::{
     Store, authors,
     block::{Block, packed::Packer},
     codec::{self, Damage, Key, put_varint},
-    compression::Dictionaries,
+    compression::{Dictionaries, Hold},
     error::{SnapshotError, StoreFault},
     live::{Live, Pin},
     record::RecordView,
@@ -114,6 +114,7 @@ pub struct SnapshotProgress {
 /// soon as it has been read.
 pub struct SnapshotView {
     pin: Pin,
+    _hold: Hold,
     header: SnapshotHeader,
     metadata: Vec<MetadataEntry>,
     /// Positions between the chunks that were read so far.
@@ -129,6 +130,8 @@ impl Store {
     /// [`StoreFault`] if the engine cannot write it.
     pub fn snapshot(&self) -> Result<SnapshotView, StoreFault> {
         let live: Arc<Live> = self.live();
+        // A job that misses the hold is among the items that are awaited below.
+        let hold = live.dictionaries.hold();
         let (pin, (header, metadata, items)) = Pin::new(live.clone(), |core| {
             let (index, raft) = match &core.applied {
                 Some(point) => (point.index, point.raft.clone()),
@@ -149,6 +152,7 @@ impl Store {
         live.wait_written(items)?;
         Ok(SnapshotView {
             pin,
+            _hold: hold,
             header,
             metadata,
             marks: Mutex::default(),
@@ -184,6 +188,8 @@ impl SnapshotView {
     pub fn records(&self) -> impl Iterator<Item = Result<(Revision, Record), StoreFault>> {
         let newest = self.header.revision;
         let blocks = self.blocks(Bound::Included(&Key::FIRST_BLOCK.to_bytes()));
+        let refusal = self.pin.live().check_whole().err();
+        let blocks = refusal.map(Err).into_iter().chain(blocks);
         let records = blocks.flat_map(|pair| match records_of(pair, &self.pin.live().dictionaries) {
             Ok(records) => records.into_iter().map(Ok).collect(),
             Err(fault) => vec![Err(self.pin.live().witness(fault))],
@@ -370,8 +376,10 @@ impl Chunks<'_> {
             let (key, block) = pair?;
             // Only the last block can have records that were written after the view was created.
             let through = self.blocks.peek().is_none().then_some(self.view.header.revision);
-            let source = (&*live.engine, &*live.dictionaries);
-            self.at.records += self.at.packer.put_block(&block, through, source, &mut payload)?;
+            self.at.records += self
+                .at
+                .packer
+                .put_block(&block, through, &live.dictionaries, &mut payload)?;
             self.at.from = Bound::Excluded(key);
         }
         Ok(payload)
@@ -394,6 +402,7 @@ impl Chunks<'_> {
     }
 
     fn next_chunk(&mut self) -> Result<Bytes, StoreFault> {
+        self.view.pin.live().check_whole()?;
         self.mark();
         let metadata = self.metadata_payload();
         let (kind, payload) = match self.at.encoding {

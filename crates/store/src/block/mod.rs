@@ -13,6 +13,7 @@ mod frame;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
 pub(crate) mod packed;
+mod recompress;
 #[cfg(test)]
 mod tests;
 

@@ -17,7 +17,6 @@ use super::{
 use crate::{
     codec::{Damage, put_varint, take_bytes, take_varint},
     compression::{Coding, Dictionaries},
-    engine::Engine,
     error::StoreFault,
 };
 
@@ -58,7 +57,7 @@ impl Packer {
         &mut self,
         block: &Block,
         through: Option<i64>,
-        (engine, dictionaries): (&dyn Engine, &Dictionaries),
+        dictionaries: &Dictionaries,
         payload: &mut Vec<u8>,
     ) -> Result<u64, StoreFault> {
         let mut count = 0;
@@ -80,7 +79,7 @@ impl Packer {
                 let known = self.sent.iter().position(|sent| *sent == number);
                 let place = known.unwrap_or(self.sent.len());
                 if known.is_none() {
-                    let dictionary = Dictionaries::read(engine, number)?;
+                    let dictionary = dictionaries.get(number)?;
                     payload.push(DICTIONARY);
                     put_varint(payload, dictionary.len() as u64);
                     payload.extend_from_slice(&dictionary);

@@ -1,13 +1,15 @@
 //! Compresses data with the newest dictionary, and skips data that does not shrink.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use zstd::zstd_safe::{CCtx, CDict, compress_bound};
 
-use super::{Coding, Dictionaries, INPUT_BYTES_MAX, LEVEL, training::Training};
+use super::{
+    Coding, Dictionaries, INPUT_BYTES_MAX, LEVEL,
+    training::{Sample, Training},
+};
 use crate::{
-    codec::{self, Key},
     engine::{Batch, Engine},
     error::StoreFault,
 };
@@ -23,7 +25,10 @@ const SKIP_SHIFT_MAX: u32 = 7;
 pub(crate) struct Compressor {
     dictionaries: Arc<Dictionaries>,
     context: CCtx<'static>,
-    newest: Option<CDict<'static>>,
+    /// The dictionary with the highest number that is not retiring.
+    newest: Option<(u32, CDict<'static>)>,
+    /// The dictionaries that no new frame may use.
+    retiring: BTreeSet<u32>,
     training: Training,
     /// Inputs in a row that did not shrink, and how many to skip because of that. Encrypted values thus cost almost nothing.
     failures: u32,
@@ -34,17 +39,37 @@ pub(crate) struct Compressor {
 impl Compressor {
     /// `sample_bytes` is how much data a dictionary is learned from.
     pub(crate) fn new(dictionaries: Arc<Dictionaries>, sample_bytes: usize) -> Compressor {
-        Compressor {
+        let mut compressor = Compressor {
             context: CCtx::create(),
-            newest: dictionaries
-                .newest()
-                .and_then(|bytes| CDict::try_create(&bytes, LEVEL)),
-            training: Training::new(sample_bytes, dictionaries.count()),
+            newest: None,
+            retiring: BTreeSet::new(),
+            training: Training::new(sample_bytes, 0),
             dictionaries,
             failures: 0,
             skipping: 0,
             output: Vec::new(),
-        }
+        };
+        compressor.choose_newest();
+        compressor
+    }
+
+    fn staying(&self) -> BTreeSet<u32> {
+        &self.dictionaries.numbers() - &self.retiring
+    }
+
+    fn choose_newest(&mut self) {
+        self.newest = self.staying().into_iter().rev().find_map(|number| {
+            let dictionary = self.dictionaries.get(number).ok()?;
+            Some((number, CDict::try_create(&dictionary, LEVEL)?))
+        });
+        self.failures = 0;
+        self.skipping = 0;
+        self.drop_sample();
+    }
+
+    /// No later dictionary contains anything of the inputs so far.
+    pub(crate) fn drop_sample(&mut self) {
+        self.training.start_over(self.staying().len() as u32);
     }
 
     pub(crate) fn dictionaries(&self) -> &Dictionaries {
@@ -69,6 +94,13 @@ impl Compressor {
         (Coding::Plain, Bytes::copy_from_slice(plain))
     }
 
+    /// Like [`Compressor::compress_records`], for records that have shrunk before. They are never skipped.
+    pub(crate) fn recompress_records(&mut self, plain: &[u8]) -> (Coding, Bytes) {
+        self.training.note(plain);
+        self.try_compress(plain, true)
+            .unwrap_or_else(|| (Coding::Plain, Bytes::copy_from_slice(plain)))
+    }
+
     /// The form in which to store anything else, from which no dictionary should learn.
     pub(crate) fn compress(&mut self, plain: &[u8]) -> (Coding, Bytes) {
         self.try_compress(plain, false)
@@ -83,8 +115,8 @@ impl Compressor {
         self.output.clear();
         self.output.reserve(compress_bound(plain.len()));
         let (coding, length) = match self.newest.as_ref().filter(|_| with_dictionary) {
-            Some(newest) => (
-                Coding::Dictionary(self.dictionaries.count() - 1),
+            Some((number, newest)) => (
+                Coding::Dictionary(*number),
                 self.context.compress_using_cdict(&mut self.output, plain, newest),
             ),
             None => (
@@ -98,40 +130,49 @@ impl Compressor {
 
     /// Now and then learns a dictionary, which takes about a tenth of a second, and uses it if it is better than the last one.
     pub(crate) fn learn(&mut self, engine: &dyn Engine) -> Result<(), StoreFault> {
-        let number = self.dictionaries.count();
-        let Some((dictionary, prepared)) =
-            self.training
-                .train(&mut self.context, self.newest.as_ref(), number)
-        else {
-            return Ok(());
-        };
-        self.add(engine, dictionary.into(), Some(prepared))?;
-        tracing::debug!(number, "learned a dictionary");
+        let newest = self.newest.as_ref().map(|(_, newest)| newest);
+        if let Some(dictionary) = self.training.train(&mut self.context, newest) {
+            let number = self.adopt(engine, &dictionary)?;
+            tracing::debug!(number, "learned a dictionary");
+        }
         Ok(())
     }
 
-    /// Makes the dictionary of another store the newest of this one, and returns its number here.
-    pub(crate) fn adopt(&mut self, engine: &dyn Engine, dictionary: Bytes) -> Result<u32, StoreFault> {
-        let prepared = CDict::try_create(&dictionary, LEVEL);
-        self.training.start_over(self.dictionaries.count() + 1);
-        self.add(engine, dictionary, prepared)
+    /// Makes a dictionary the newest of this store, and returns its number here.
+    pub(crate) fn adopt(&mut self, engine: &dyn Engine, dictionary: &Bytes) -> Result<u32, StoreFault> {
+        let number = self
+            .dictionaries
+            .store(engine, dictionary, self.staying().pop_last())?;
+        self.choose_newest();
+        Ok(number)
     }
 
-    /// The dictionary is written to the engine first, so no crash keeps a block without it.
-    fn add(
+    /// Stops using these dictionaries. If no other is left, learns one from `sample`.
+    pub(crate) fn begin_retiring(
         &mut self,
         engine: &dyn Engine,
-        dictionary: Bytes,
-        prepared: Option<CDict<'static>>,
-    ) -> Result<u32, StoreFault> {
-        let number = self.dictionaries.count();
-        let key = Key::Dictionary(number).to_bytes();
-        let mut batch = Batch::default();
-        batch.put(key.clone(), codec::seal(&key, &dictionary));
-        engine.batch(&batch)?;
-        self.dictionaries.add(dictionary)?;
-        (self.newest, self.failures, self.skipping) = (prepared, 0, 0);
-        Ok(number)
+        numbers: &BTreeSet<u32>,
+        sample: &Sample,
+    ) -> Result<(), StoreFault> {
+        self.retiring = numbers & &self.dictionaries.numbers();
+        self.choose_newest();
+        if self.newest.is_none()
+            && let Some(dictionary) = sample.train(&mut self.context, None)
+        {
+            self.adopt(engine, &dictionary)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_retiring(&self, coding: Coding) -> bool {
+        matches!(coding, Coding::Dictionary(number) if self.retiring.contains(&number))
+    }
+
+    /// Removes the retiring dictionaries, atomically with `batch`. All their frames must have been recompressed.
+    pub(crate) fn finish_retiring(&mut self, engine: &dyn Engine, batch: Batch) -> Result<(), StoreFault> {
+        self.dictionaries.retire(engine, &self.retiring, batch)?;
+        self.retiring.clear();
+        Ok(())
     }
 }
 
@@ -184,7 +225,7 @@ mod tests {
             stored.push((coding, bytes, plain));
         }
         let dictionaries = Dictionaries::load(&engine).unwrap();
-        assert_eq!(dictionaries.count(), 2, "one for each kind");
+        assert_eq!(dictionaries.numbers().len(), 2, "one for each kind");
         for (coding, bytes, plain) in &stored {
             assert_eq!(
                 dictionaries.decompress(*coding, bytes, plain.len()).unwrap(),
@@ -209,9 +250,12 @@ mod tests {
         feed(&mut source, &theirs, (0..100).map(|number| object(2, number)));
         let mut compressor = Compressor::new(Arc::default(), SAMPLE_BYTES);
         feed(&mut compressor, &engine, (0..58).map(|number| object(1, number)));
-        let adopted = compressor.adopt(&engine, source.dictionaries.newest().unwrap());
+        let adopted = compressor.adopt(&engine, &source.dictionaries.get(0).unwrap());
         feed(&mut compressor, &engine, (0..10).map(|number| object(2, number)));
-        assert_eq!((adopted.unwrap(), compressor.dictionaries.count()), (0, 1));
+        assert_eq!(
+            (adopted.unwrap(), compressor.dictionaries.numbers().len()),
+            (0, 1)
+        );
     }
 
     #[test]
@@ -220,7 +264,7 @@ mod tests {
         let mut compressor = Compressor::new(Arc::default(), SAMPLE_BYTES);
         feed(&mut compressor, &engine, (0..2_000).map(|seed| noise(seed, 500)));
         assert!(compressor.failures < 30, "{} attempts", compressor.failures);
-        assert_eq!(compressor.dictionaries.count(), 0);
+        assert_eq!(compressor.dictionaries.numbers().len(), 0);
         let text = [b'a'; 500];
         let skipped = (0..).take_while(|_| compressor.compress_records(&text).0 == Coding::Plain);
         assert!(skipped.count() <= 1 << SKIP_SHIFT_MAX);

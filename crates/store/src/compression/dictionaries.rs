@@ -1,17 +1,31 @@
 //! The dictionaries of a store, and decompression.
+//!
+//! Release 0.1.2 needs a dictionary for every number up to the highest, and compresses with that one. So a retired dictionary leaves a
+//! placeholder until its number is used again, and the highest number is never a placeholder: no frame may depend on one.
 
-use std::{cell::RefCell, ops::Bound};
+use std::{
+    cell::RefCell,
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 use zstd::zstd_safe::{DCtx, DDict};
 
-use super::INPUT_BYTES_MAX;
+use super::{INPUT_BYTES_MAX, copies};
 use crate::{
-    codec::{self, Damage, Key},
-    engine::Engine,
+    codec::Damage,
+    engine::{Batch, Engine},
     error::StoreFault,
 };
+
+/// zstd accepts any text as a dictionary.
+const PLACEHOLDER: &[u8] = b"a retired dictionary";
+/// A reader may have fetched a block just before it was recompressed, so dictionaries stay in memory for this many retirements.
+/// Each takes a compaction and several syncs. A reader that slept through them all would get an error, not a wrong value.
+const RETIREMENTS_KEPT: usize = 8;
+const MISSING: Damage = Damage("a dictionary is missing");
 
 thread_local! {
     static CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
@@ -46,56 +60,195 @@ impl Coding {
     }
 }
 
-/// All dictionaries that a store has ever used, numbered from 0. None is removed: `training` keeps them few.
+/// The dictionaries of a store by number. Only the writer's thread changes them.
 #[derive(Default)]
 pub(crate) struct Dictionaries {
     known: RwLock<Known>,
+    holds: Arc<()>,
+}
+
+/// While it exists, no frame is recompressed and no dictionary retired.
+pub(crate) struct Hold {
+    _counted: Arc<()>,
 }
 
 #[derive(Default)]
 struct Known {
-    all: Vec<DDict<'static>>,
-    newest: Option<Bytes>,
+    slots: Vec<Slot>,
+    /// What the last retirements have removed, the latest first.
+    retired: VecDeque<Vec<(u32, DDict<'static>)>>,
+}
+
+enum Slot {
+    Free,
+    /// Neither copy could be read. Frames may need it.
+    Lost,
+    Used(Bytes, DDict<'static>),
+}
+
+impl Slot {
+    fn of(dictionary: Bytes) -> Result<Slot, Damage> {
+        let prepared = DDict::try_create(&dictionary).filter(|_| dictionary != PLACEHOLDER);
+        Ok(Slot::Used(
+            dictionary,
+            prepared.ok_or(Damage("an invalid dictionary"))?,
+        ))
+    }
+
+    fn read(engine: &dyn Engine, number: u32) -> Result<Slot, StoreFault> {
+        Ok(match copies::read(engine, number)? {
+            Some(dictionary) if dictionary == PLACEHOLDER => Slot::Free,
+            Some(dictionary) => Slot::of(dictionary).unwrap_or(Slot::Lost),
+            None => Slot::Lost,
+        })
+    }
+
+    /// What the engine should have.
+    fn stored(&self) -> Option<Bytes> {
+        match self {
+            Slot::Free => Some(Bytes::from_static(PLACEHOLDER)),
+            Slot::Lost => None,
+            Slot::Used(dictionary, _) => Some(dictionary.clone()),
+        }
+    }
+}
+
+impl Known {
+    /// The dictionary that has a number, and those that had it before.
+    fn candidates(&self, number: u32) -> impl Iterator<Item = &DDict<'static>> {
+        let current = match self.slots.get(number as usize) {
+            Some(Slot::Used(_, prepared)) => Some(prepared),
+            _ => None,
+        };
+        let retired = self.retired.iter().flatten();
+        let earlier = retired.filter_map(move |(had, prepared)| (*had == number).then_some(prepared));
+        current.into_iter().chain(earlier)
+    }
 }
 
 impl Dictionaries {
-    /// Reads those of an engine.
+    /// Reads those of an engine, and writes nothing. If one is lost, only its frames cannot be read.
     pub(crate) fn load(engine: &dyn Engine) -> Result<Dictionaries, StoreFault> {
-        let dictionaries = Dictionaries::default();
-        let (from, to) = (
-            Key::Dictionary(0).to_bytes(),
-            Key::Dictionary(u32::MAX).to_bytes(),
-        );
-        for pair in engine.scan((Bound::Included(&from), Bound::Included(&to))) {
-            let (key, value) = pair?;
-            if Key::from_bytes(&key)? != Key::Dictionary(dictionaries.count()) {
-                return Err(Damage("a dictionary is missing").into());
-            }
-            dictionaries.add(codec::unseal(&key, &value)?)?;
-        }
+        let slots = (0..copies::count(engine)?).map(|number| Slot::read(engine, number));
+        let mut dictionaries = Dictionaries::default();
+        dictionaries.known.get_mut().slots = slots.collect::<Result<_, _>>()?;
         Ok(dictionaries)
     }
 
-    /// Reads one of an engine.
-    pub(crate) fn read(engine: &dyn Engine, number: u32) -> Result<Bytes, StoreFault> {
-        let key = Key::Dictionary(number).to_bytes();
-        let value = engine.get(&key)?.ok_or(Damage("a dictionary is missing"))?;
-        Ok(codec::unseal(&key, &value)?)
+    /// Restores the copies that are damaged or missing, except those of a dictionary that is still lost. For the writer's thread.
+    pub(crate) fn heal(&self, engine: &dyn Engine, batch: &mut Batch) -> Result<(), StoreFault> {
+        // An error of the disk may have passed.
+        for number in self.numbers_where(|slot| matches!(slot, Slot::Lost)) {
+            let slot = Slot::read(engine, number)?;
+            self.known.write().slots[number as usize] = slot;
+        }
+        let stored: Vec<_> = self.known.read().slots.iter().map(Slot::stored).collect();
+        for (dictionary, number) in stored.into_iter().zip(0..) {
+            if let Some(dictionary) = dictionary {
+                copies::put(engine, number, &dictionary, batch)?;
+            }
+        }
+        Ok(())
     }
 
-    pub(super) fn count(&self) -> u32 {
-        u32::try_from(self.known.read().all.len()).unwrap_or(u32::MAX)
+    pub(crate) fn has_lost(&self) -> bool {
+        self.known
+            .read()
+            .slots
+            .iter()
+            .any(|slot| matches!(slot, Slot::Lost))
     }
 
-    pub(super) fn newest(&self) -> Option<Bytes> {
-        self.known.read().newest.clone()
+    /// The numbers that frames may refer to.
+    pub(crate) fn numbers(&self) -> BTreeSet<u32> {
+        self.numbers_where(|slot| !matches!(slot, Slot::Free))
     }
 
+    fn numbers_where(&self, is_wanted: impl Fn(&Slot) -> bool) -> BTreeSet<u32> {
+        let known = self.known.read();
+        let numbered = known.slots.iter().zip(0..);
+        numbered
+            .filter_map(|(slot, number)| is_wanted(slot).then_some(number))
+            .collect()
+    }
+
+    pub(crate) fn get(&self, number: u32) -> Result<Bytes, Damage> {
+        match self.known.read().slots.get(number as usize) {
+            Some(Slot::Used(dictionary, _)) => Ok(dictionary.clone()),
+            _ => Err(MISSING),
+        }
+    }
+
+    pub(crate) fn hold(&self) -> Hold {
+        Hold {
+            _counted: self.holds.clone(),
+        }
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        Arc::strong_count(&self.holds) > 1
+    }
+
+    /// Adds the next dictionary of a snapshot, only in memory.
     pub(crate) fn add(&self, dictionary: Bytes) -> Result<(), Damage> {
-        let prepared = DDict::try_create(&dictionary).ok_or(Damage("an invalid dictionary"))?;
+        let slot = Slot::of(dictionary)?;
+        self.known.write().slots.push(slot);
+        Ok(())
+    }
+
+    /// Adds a dictionary under the first free number that follows `after`, and returns that number. It is written to the engine
+    /// first, so no crash keeps a block without it.
+    pub(super) fn store(
+        &self,
+        engine: &dyn Engine,
+        dictionary: &Bytes,
+        after: Option<u32>,
+    ) -> Result<u32, StoreFault> {
+        let slot = Slot::of(dictionary.clone())?;
+        let taken = self.numbers();
+        let mut number = after.map_or(0, |after| after + 1);
+        while taken.contains(&number) {
+            number += 1;
+        }
+        let mut batch = Batch::default();
+        copies::put(engine, number, dictionary, &mut batch)?;
+        engine.batch(&batch)?;
+        let slots = &mut self.known.write().slots;
+        match slots.get_mut(number as usize) {
+            Some(free) => *free = slot,
+            None => slots.push(slot),
+        }
+        Ok(number)
+    }
+
+    /// Removes dictionaries that no frame in the engine needs, atomically with `batch`.
+    pub(super) fn retire(
+        &self,
+        engine: &dyn Engine,
+        numbers: &BTreeSet<u32>,
+        mut batch: Batch,
+    ) -> Result<(), StoreFault> {
+        let end = (&self.numbers() - numbers).last().map_or(0, |last| last + 1);
+        for &number in numbers.range(..end) {
+            copies::put(engine, number, PLACEHOLDER, &mut batch)?;
+        }
+        for number in end..copies::count(engine)? {
+            copies::delete(engine, number, &mut batch)?;
+        }
+        engine.batch(&batch)?;
         let mut known = self.known.write();
-        known.all.push(prepared);
-        known.newest = Some(dictionary);
+        let mut retired = Vec::new();
+        for &number in numbers {
+            if let Slot::Used(_, prepared) = std::mem::replace(&mut known.slots[number as usize], Slot::Free)
+            {
+                retired.push((number, prepared));
+            }
+        }
+        known.slots.truncate(end as usize);
+        if !retired.is_empty() {
+            known.retired.push_front(retired);
+            known.retired.truncate(RETIREMENTS_KEPT);
+        }
         Ok(())
     }
 
@@ -106,25 +259,36 @@ impl Dictionaries {
         stored: &Bytes,
         plain_bytes: usize,
     ) -> Result<Bytes, Damage> {
-        let number = match coding {
-            Coding::Plain => return Ok(stored.clone()),
-            _ if plain_bytes > INPUT_BYTES_MAX => {
-                return Err(Damage("compressed data of an impossible size"));
+        match coding {
+            Coding::Plain => Ok(stored.clone()),
+            _ if plain_bytes > INPUT_BYTES_MAX => Err(Damage("compressed data of an impossible size")),
+            Coding::Zstd => decompress_with(None, stored, plain_bytes),
+            Coding::Dictionary(number) => {
+                let mut result = Err(MISSING);
+                for dictionary in self.known.read().candidates(number) {
+                    result = decompress_with(Some(dictionary), stored, plain_bytes);
+                    if result.is_ok() {
+                        break;
+                    }
+                }
+                result
             }
-            Coding::Zstd => None,
-            Coding::Dictionary(number) => Some(number as usize),
-        };
-        let known = self.known.read();
-        let dictionary = number.map(|number| known.all.get(number).ok_or(Damage("a dictionary is missing")));
-        let dictionary = dictionary.transpose()?;
-        let mut plain = Vec::with_capacity(plain_bytes);
-        let length = CONTEXT.with_borrow_mut(|context| match dictionary {
-            Some(dictionary) => context.decompress_using_ddict(&mut plain, stored, dictionary),
-            None => context.decompress(&mut plain, stored),
-        });
-        if length != Ok(plain_bytes) {
-            return Err(Damage("data that cannot be decompressed"));
         }
-        Ok(plain.into())
     }
+}
+
+fn decompress_with(
+    dictionary: Option<&DDict<'_>>,
+    stored: &[u8],
+    plain_bytes: usize,
+) -> Result<Bytes, Damage> {
+    let mut plain = Vec::with_capacity(plain_bytes);
+    let length = CONTEXT.with_borrow_mut(|context| match dictionary {
+        Some(dictionary) => context.decompress_using_ddict(&mut plain, stored, dictionary),
+        None => context.decompress(&mut plain, stored),
+    });
+    if length != Ok(plain_bytes) {
+        return Err(Damage("data that cannot be decompressed"));
+    }
+    Ok(plain.into())
 }

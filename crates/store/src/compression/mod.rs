@@ -4,14 +4,18 @@
 //! shrinks several times as much as without, and can still be read alone. Compressing against a key's previous value would save more, but
 //! a read would then follow a chain of values, and a sweep would have to rewrite the value after each one that it removes.
 //!
+//! A dictionary contains parts of the values that it was learned from, so `erase` retires it after a compaction.
+//!
 //! Every node compresses on its own. Hashes, backups and the quota deal with the plain records; only snapshots carry compressed ones.
 
 mod compressor;
+mod copies;
 mod dictionaries;
 mod training;
 
 pub(crate) use compressor::Compressor;
-pub(crate) use dictionaries::{Coding, Dictionaries};
+pub(crate) use dictionaries::{Coding, Dictionaries, Hold};
+pub(crate) use training::Sample;
 
 /// zstd's level. With a dictionary, higher ones take more time and compress no better.
 const LEVEL: i32 = 1;

@@ -1,0 +1,41 @@
+//! Moves the frames of a block to another dictionary.
+
+use super::{Block, Draft};
+use crate::{
+    codec::Damage,
+    compression::{Coding, Compressor, Dictionaries, Sample},
+};
+
+impl Block {
+    /// Adds frames that have a dictionary to a sample, until that has grown by `bytes`.
+    pub(crate) fn add_to_sample(
+        &self,
+        sample: &mut Sample,
+        bytes: usize,
+        dictionaries: &Dictionaries,
+    ) -> Result<(), Damage> {
+        let enough = sample.bytes() + bytes;
+        for frame in self.frames() {
+            let frame = frame?.within(&self.payload);
+            if sample.bytes() < enough && matches!(frame.coding, Coding::Dictionary(_)) {
+                sample.add(&frame.decompress(dictionaries)?.bytes);
+            }
+        }
+        Ok(())
+    }
+
+    /// The block without the retiring dictionaries; `None` if it uses none. It keeps its key and all its records, even if it grows, so
+    /// that no scan misses one.
+    pub(crate) fn recompressed(&self, compressor: &mut Compressor) -> Result<Option<Draft>, Damage> {
+        let mut draft = self.to_draft(self.layout)?;
+        let mut has_changed = false;
+        for frame in &mut draft.frames {
+            if compressor.is_retiring(frame.coding) {
+                let entries = frame.decompress(compressor.dictionaries())?;
+                (frame.coding, frame.stored) = compressor.recompress_records(&entries.bytes);
+                has_changed = true;
+            }
+        }
+        Ok(has_changed.then_some(draft))
+    }
+}

@@ -1,0 +1,149 @@
+//! Replaces the dictionaries of a store by ones that were learned after a sweep.
+//!
+//! A dictionary is removed only after a walk has read every block that existed when the writer stopped using it. So a block that cannot be
+//! read keeps them all, because the error may pass. The position of the walk is not stored: after a restart, perhaps with an earlier
+//! release, any block may use the old dictionaries again.
+//!
+//! On a full disk, each of these jobs may run several times.
+
+use std::{
+    collections::{BTreeSet, BinaryHeap},
+    ops::Bound,
+};
+
+use bytes::Bytes;
+use kv_core::Revision;
+
+use crate::{
+    block::Block,
+    codec::{Damage, Key},
+    compression::Sample,
+    engine::{Batch, Engine},
+    erasure::{Ledger, Retirement, Stage},
+    error::StoreFault,
+    job::Edit,
+    leftover,
+    live::Live,
+    removal::put_block,
+};
+
+/// Blocks from which a sample is taken at most.
+const SAMPLE_BLOCKS: usize = 1024;
+/// Bytes that a slice reads or recompresses, while the engine gets no other writes (a few milliseconds).
+const SLICE_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
+
+/// The dictionaries to retire: all, unless an earlier pass has left a choice. The compaction must have been swept.
+pub(super) fn choose(live: &Live, compacted: i64) -> Result<Retirement, StoreFault> {
+    live.edit(move |edit| {
+        if !leftover::all(edit.engine)?.is_empty() {
+            return Err(Damage(leftover::WHY).into());
+        }
+        let compressor = &mut edit.builder.compressor;
+        compressor.drop_sample();
+        let all = Retirement {
+            compacted,
+            dictionaries: compressor.dictionaries().numbers(),
+        };
+        Ledger::change(edit.engine, edit.batch, |ledger| {
+            ledger.retirement.get_or_insert(all).clone()
+        })
+    })
+}
+
+/// Changes to a dictionary from all over the store. Where it fits badly, the compressor learns others during the walk.
+pub(super) fn learn(live: &Live, retiring: BTreeSet<u32>, sample_bytes: usize) -> Result<Stage, StoreFault> {
+    // In a job, because readers would queue up behind a writer that waits for the listing.
+    let keys = live.edit(|edit| random_blocks(edit.engine))?;
+    let mut sample = Sample::default();
+    for (done, key) in keys.iter().enumerate() {
+        let share_bytes = sample_bytes
+            .saturating_sub(sample.bytes())
+            .div_ceil(keys.len() - done);
+        if share_bytes > 0
+            && let Some(value) = live.engine.get(key)?
+        {
+            Block::decode(key, &value)?.add_to_sample(&mut sample, share_bytes, &live.dictionaries)?;
+        }
+    }
+    live.edit(move |edit| {
+        edit.builder
+            .compressor
+            .begin_retiring(edit.engine, &retiring, &sample)?;
+        Ok(Stage::Recompress {
+            from: Revision::default(),
+            through: edit.meta.revision,
+        })
+    })
+}
+
+/// The keys of the blocks with the lowest hashes, in the order of those.
+fn random_blocks(engine: &dyn Engine) -> Result<Vec<Bytes>, StoreFault> {
+    let from = Key::FIRST_BLOCK.to_bytes();
+    let to = Key::LAST_BLOCK.to_bytes();
+    let mut chosen = BinaryHeap::<(u32, Bytes)>::new();
+    engine.lengths((Bound::Included(&from), Bound::Included(&to)), &mut |key, _| {
+        let hash = crc32c::crc32c(key);
+        if chosen.len() == SAMPLE_BLOCKS && chosen.peek().is_some_and(|(highest, _)| hash < *highest) {
+            chosen.pop();
+        }
+        if chosen.len() < SAMPLE_BLOCKS {
+            chosen.push((hash, Bytes::copy_from_slice(key)));
+        }
+    })?;
+    Ok(chosen.into_sorted_vec().into_iter().map(|(_, key)| key).collect())
+}
+
+/// A slice of the walk; `None` while a snapshot is open.
+pub(super) fn recompress(edit: Edit<'_>, from: Revision, through: i64) -> Result<Option<Stage>, StoreFault> {
+    let Edit {
+        engine,
+        builder,
+        meta,
+        batch,
+        ..
+    } = edit;
+    if builder.compressor.dictionaries().is_held() {
+        return Ok(None);
+    }
+    // A sweep may have moved the next frames to a block that the walk has passed.
+    let first = Key::block_bytes(Block::find(engine, from)?.map_or(from, |block| block.first()));
+    let last = Key::block_bytes(Revision {
+        main: through,
+        sub: i64::MAX,
+    });
+    let mut bytes = 0;
+    for pair in engine.scan((Bound::Included(&first), Bound::Included(&last))) {
+        let (key, value) = pair?;
+        let block = Block::decode(&key, &value)?;
+        if bytes >= SLICE_BYTES {
+            return Ok(Some(Stage::Recompress {
+                from: block.first(),
+                through,
+            }));
+        }
+        bytes += block.stored_bytes();
+        if let Some(draft) = block.recompressed(&mut builder.compressor)? {
+            bytes += block.plain_bytes() as u64;
+            meta.blocks.remove(block.first(), block.stored_bytes());
+            put_block(&draft, meta, batch);
+        }
+    }
+    Ok(Some(Stage::Retire))
+}
+
+/// Follows a complete walk; `None` while a snapshot is open. No crash keeps this batch without those of the walk.
+pub(super) fn retire(edit: Edit<'_>) -> Result<Option<Stage>, StoreFault> {
+    let Edit { engine, builder, .. } = edit;
+    if builder.compressor.dictionaries().is_held() {
+        return Ok(None);
+    }
+    // Not the batch of the job: the numbers become free in memory only if it is written.
+    let mut batch = Batch::default();
+    Ledger::change(engine, &mut batch, |ledger| {
+        if let Some(retirement) = &mut ledger.retirement {
+            retirement.dictionaries.clear();
+        }
+    })?;
+    builder.compressor.finish_retiring(engine, batch)?;
+    Ok(Some(Stage::BeginIndex))
+}

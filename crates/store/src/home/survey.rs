@@ -1,0 +1,25 @@
+//! What else is in the directory of a store, and on its disk.
+
+use std::io;
+
+use super::{Home, generations};
+
+impl Home {
+    /// Whether a snapshot is being received, or a reader keeps the generation that one has replaced.
+    pub(crate) fn has_other_generations(&self) -> io::Result<bool> {
+        match self {
+            Home::Memory | Home::Simulated(_) => Ok(false),
+            Home::Disk(home) => Ok(generations(&home.dir)?.len() > 1),
+        }
+    }
+
+    pub(crate) fn free_bytes(&self) -> io::Result<u64> {
+        match self {
+            Home::Memory | Home::Simulated(_) => Ok(u64::MAX),
+            Home::Disk(home) => {
+                let disk = rustix::fs::statvfs(&home.dir)?;
+                Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+            }
+        }
+    }
+}
