@@ -1,6 +1,9 @@
 //! The identity of a node. It is created at the first start, stored in `<data-dir>/identity.json`, and never used
 //! again after the directory is wiped.
 
+mod files;
+mod sealed;
+
 use std::{
     collections::BTreeMap,
     fs::{self, File, TryLockError},
@@ -14,13 +17,11 @@ use kv_process::private;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::last_start::LastStart;
+use super::{last_start::LastStart, log_dir};
 use crate::format::types::{Ballot, Member};
 
 /// The version of the data directory's layout that this release writes, and the newest it reads.
 const FORMAT: u32 = 1;
-/// The identity file in the data directory.
-const FILE: &str = "identity.json";
 /// Prefixes of the names that are expected in a data directory: our own files, and what file systems create.
 const OWN: [&str; 8] = [
     "LOCK",
@@ -81,6 +82,9 @@ pub struct Identity {
     /// How this node described itself when it was started last. Earlier releases do not have this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_start: Option<LastStart>,
+    /// See `data_dir::allowance`. Earlier releases do not have this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) quota_allowance: Option<u64>,
 }
 
 impl Identity {
@@ -102,6 +106,7 @@ impl Identity {
             floor: None,
             members: BTreeMap::new(),
             last_start: None,
+            quota_allowance: None,
         }
     }
 
@@ -129,7 +134,7 @@ pub enum DirError {
     Etcd(PathBuf),
     /// It cannot be shared, because it contains the data of a node that did not share it.
     #[error(
-        "{0} contains the data of a single node: start that without --shared-data-dir, or move identity.json, wal and \
+        "{0} contains the data of a single node: start that without --shared-data-dir, or move identity.*, wal and \
          store to {0}/node-1 first"
     )]
     NotShared(PathBuf),
@@ -161,13 +166,25 @@ pub enum DirError {
     },
     /// The identity file is damaged.
     #[error(
-        "{path} cannot be read: restore it from a backup, or remove the member and let it join again with an empty data directory"
+        "{path} cannot be read: restore it from a backup, or remove the member and let it join again with an empty data directory. \
+         If it is the last member, save its data: `quorate salvage DATA_DIR --to FILE`"
     )]
     Damaged {
         /// The identity file.
         path: PathBuf,
         /// Why.
         source: serde_json::Error,
+    },
+    /// There is a log without its identity.
+    #[error(
+        "{path} contains the log of member {owner:x}, but not its identity.json: restore that from a backup, or remove the member and \
+         let it join again with an empty data directory. If it is the last member, save its data: `quorate salvage DATA_DIR --to FILE`"
+    )]
+    Unidentified {
+        /// The data directory.
+        path: PathBuf,
+        /// The ID in the log.
+        owner: u64,
     },
 }
 
@@ -212,7 +229,7 @@ impl DataDir {
         if DataDir::is_of_etcd(path) && !DataDir::is_used(path) {
             return Err(DirError::Etcd(path.to_owned()));
         }
-        private::create_dir(path).map_err(failed)?;
+        log_dir::create_durably(path).map_err(failed)?;
         let lock = File::options()
             .create(true)
             .append(true)
@@ -252,7 +269,7 @@ impl DataDir {
 
     /// Whether a directory contains the identity of a node.
     pub(crate) fn is_used(path: &Path) -> bool {
-        path.join(FILE).exists()
+        files::exist(path)
     }
 
     /// Whether a node runs on a directory.
@@ -263,7 +280,7 @@ impl DataDir {
 
     /// The identity in a directory that is not locked, if it can be read.
     pub(crate) fn peek(path: &Path) -> Option<Identity> {
-        serde_json::from_slice(&fs::read(path.join(FILE)).ok()?).ok()
+        files::load(path).ok()?
     }
 
     /// The stored identity, if there is one.
@@ -271,36 +288,42 @@ impl DataDir {
     /// # Errors
     /// See `DirError`.
     pub(crate) fn load(&self) -> Result<Option<Identity>, DirError> {
-        #[derive(Deserialize)]
-        struct Format {
-            format: u32,
+        match &self.0 {
+            Backing::Disk { path, .. } => files::load(path),
+            Backing::Memory(identity) => Ok(identity.lock().clone()),
+            Backing::Released(path) => Err(released(path)),
         }
-        let path = match &self.0 {
-            Backing::Disk { path, .. } => path.join(FILE),
-            Backing::Memory(identity) => return Ok(identity.lock().clone()),
-            Backing::Released(path) => return Err(released(path)),
-        };
-        let text = match fs::read(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(DirError::Io { path, source }),
-        };
-        // Check the format first: a later release may have changed everything else.
-        match serde_json::from_slice::<Format>(&text) {
-            Ok(Format { format: found }) if found > FORMAT => return Err(DirError::Newer { path, found }),
-            Ok(_) => {}
-            Err(source) => return Err(DirError::Damaged { path, source }),
+    }
+
+    /// Stores the identity again if one of its files is not intact. A full disk must not keep a member from starting.
+    pub(crate) fn heal(&self, identity: &Identity) {
+        if let Backing::Disk { path, .. } = &self.0
+            && let Err(error) = files::heal(path, identity)
+        {
+            tracing::warn!(%error, "cannot store two copies of the identity");
         }
-        serde_json::from_slice(&text)
-            .map(Some)
-            .map_err(|source| DirError::Damaged { path, source })
+    }
+
+    /// Checks that there is no log, except that of this member.
+    ///
+    /// # Errors
+    /// If there is another.
+    pub(crate) fn check_owner(&self, member: Option<u64>) -> Result<(), DirError> {
+        if let Backing::Disk { path, .. } = &self.0
+            && let Some(owner) = files::owner_of_log(path).filter(|owner| Some(*owner) != member)
+        {
+            let path = path.clone();
+            return Err(DirError::Unidentified { path, owner });
+        }
+        Ok(())
     }
 
     /// Removes the data of a member. The identity goes last, so that a crash in between does no harm.
     ///
     /// # Errors
-    /// When a file operation fails.
+    /// When a file operation fails, or the data is not that of the stored identity.
     pub(crate) fn clear(&self) -> Result<(), DirError> {
+        self.check_owner(self.load()?.map(|identity| identity.node_id))?;
         if let Backing::Disk { path, .. } = &self.0 {
             let clear = || {
                 empty(&path.join("wal"))?;
@@ -331,11 +354,7 @@ impl DataDir {
                 return Ok(());
             }
         };
-        let forget = || {
-            fs::remove_file(path.join(FILE))?;
-            File::open(path)?.sync_all()
-        };
-        forget().map_err(|source| DirError::Io {
+        files::remove(path).map_err(|source| DirError::Io {
             path: path.clone(),
             source,
         })
@@ -354,12 +373,7 @@ impl DataDir {
                 return Ok(());
             }
         };
-        let path = dir.join(FILE);
-        let write = || private::replace(&path, &serde_json::to_vec_pretty(identity)?);
-        write().map_err(|source| DirError::Io {
-            path: path.clone(),
-            source,
-        })
+        files::save(dir, identity)
     }
 }
 

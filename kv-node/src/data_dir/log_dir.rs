@@ -195,11 +195,16 @@ fn contains_log(dir: &Path) -> Result<bool, LogDirError> {
 }
 
 /// A power cut must not take the directory away, or acknowledged entries are lost with it.
-fn create_durably(dir: &Path) -> io::Result<()> {
+pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
+    let dir = &path::absolute(dir)?;
     let new = dir.ancestors().take_while(|dir| !dir.exists()).count();
     private::create_dir(dir)?;
     let mut parents = dir.ancestors().skip(1).take(new);
-    parents.try_for_each(|parent| File::open(parent)?.sync_all())
+    parents.try_for_each(|parent| match File::open(parent) {
+        // A user may be allowed to create a directory, but not to read its parent.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        parent => parent?.sync_all(),
+    })
 }
 
 /// After a crash in between, `own` is missing, and the next start comes here again.

@@ -51,7 +51,11 @@ pub(crate) fn take(shared: &Path) -> Result<(PathBuf, DataDir), DirError> {
             Err(DirError::InUse(_)) => continue,
             opened => opened?,
         };
-        match dir.load() {
+        let loaded = dir.load().and_then(|identity| {
+            dir.check_owner(identity.as_ref().map(|identity| identity.node_id))?;
+            Ok(identity)
+        });
+        match loaded {
             Ok(Some(identity)) if !identity.removed => return Ok((path, dir)),
             Ok(Some(_)) => {
                 tracing::info!(path = %path.display(), "emptying the directory of a member that was removed");

@@ -66,6 +66,11 @@ impl Local {
         Ok(())
     }
 
+    /// See [`DataDir::heal`].
+    pub(crate) fn heal(&self) {
+        self.dir.heal(&self.identity);
+    }
+
     /// Unlocks the data directory. Dropping would do that too late: a cancelled task can leave a thread behind that is
     /// still saving the identity, and a call of a peer outlives its connection for a moment.
     pub(crate) fn release(&mut self) {

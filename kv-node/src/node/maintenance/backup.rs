@@ -121,11 +121,7 @@ pub(crate) async fn stream_at(
 }
 
 /// Passes the pieces of a backup to `send` until it returns `false`.
-pub(crate) fn write(store: &Store, send: &mut impl FnMut(Piece) -> bool) -> Result<(), StoreFault> {
-    write_view(&store.snapshot()?, || true, send)
-}
-
-/// Like [`write()`]. Also stops, even before the first piece, once `is_wanted` returns `false`.
+/// Also stops, even before the first piece, once `is_wanted` returns `false`.
 fn write_view(
     view: &SnapshotView,
     is_wanted: impl Fn() -> bool,
@@ -353,7 +349,9 @@ impl Backup {
     /// When the file cannot be removed.
     pub(crate) fn remove(&self) -> Result<(), RestoreError> {
         let backup = self.dir.join(RESTORE_FILE);
-        fs::remove_file(&backup).map_err(|error| RestoreError::File(backup, error))?;
+        // It must not come back without the files beside it, or it would count as another backup.
+        let removed = fs::remove_file(&backup).and_then(|()| File::open(&self.dir)?.sync_all());
+        removed.map_err(|error| RestoreError::File(backup, error))?;
         let beside = [Changes::file(&self.dir), Founder::file(&self.dir)];
         beside
             .into_iter()

@@ -345,6 +345,8 @@ impl Files {
         }
         saved.sort();
         for (_, old) in &saved[..saved.len().saturating_sub(kept)] {
+            // The node may have stopped before the name of the newest one was durable.
+            File::open(&self.dir)?.sync_all()?;
             fs::remove_file(self.dir.join(old))?;
         }
         let Some((Some(at), last)) = saved.pop() else {

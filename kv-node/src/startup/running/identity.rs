@@ -36,6 +36,7 @@ pub(super) fn identify(
     };
     let Some(mut identity) = stored else {
         let mut identity = new_identity(settings, backup)?;
+        dir.check_owner(Some(identity.node_id))?;
         identity.last_start = own;
         // Stored before anything is created under this ID, in particular the log. The ID of a founder comes from the
         // static list. It is only stored once the node may use it: a member that lost its data is rejected, and must not
@@ -53,6 +54,8 @@ pub(super) fn identify(
     }
     check_name(&identity, settings)?;
     if identity.last_start != own {
+        // A wrong ID must not get a checksum.
+        dir.check_owner(Some(identity.node_id))?;
         identity.last_start = own;
         // A full disk must not keep a member from starting. The next change of the identity stores this as well.
         if let Err(error) = dir.save(&identity) {
@@ -247,8 +250,9 @@ impl Running {
                     Ok(backup.remove()?)
                 }
                 (Some(_), None) => Err(RestoreError::Missing(dir).into()),
-                (None, Some(backup)) => Ok(backup.remove()?),
-                (None, None) => Ok(()),
+                // Beside an empty store, it may be the last copy.
+                (None, Some(backup)) if store.applied().is_some() => Ok(backup.remove()?),
+                (None, _) => Ok(()),
             }
         })
         .await?
