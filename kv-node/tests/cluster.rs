@@ -7,6 +7,7 @@ mod backup;
 mod clocks;
 mod corruption;
 mod damage;
+mod damaged_log;
 mod errors;
 mod formats;
 mod full_disk;
@@ -176,13 +177,16 @@ async fn a_single_node_without_its_store_says_so_and_ends() {
     }
 }
 
-/// Overwrites the middle of every sled file below a directory.
+/// Overwrites the first half of both copies of the index below a directory.
 fn damage(dir: &Path) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             damage(&path);
-        } else if path.file_name().is_some_and(|name| name == "db") {
+        } else if path
+            .file_name()
+            .is_some_and(|name| name == "db" || name == "MANIFEST")
+        {
             let length = std::fs::metadata(&path).unwrap().len();
             let mut bytes = std::fs::read(&path).unwrap();
             bytes[..length as usize / 2].fill(0xa5);

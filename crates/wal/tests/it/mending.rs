@@ -163,7 +163,8 @@ fn a_rewrite_can_fail_at_any_operation_and_again_when_it_is_repeated() {
     };
     let errors = [ErrorKind::StorageFull, ErrorKind::Other].map(Fault::Error);
     for fault in errors.into_iter().chain([Fault::PowerOff]) {
-        for (first, second) in (0..23).flat_map(|first| (0..25).step_by(3).map(move |second| (first, second))) {
+        for (first, second) in (0..23).flat_map(|first| (0..25).step_by(3).map(move |second| (first, second)))
+        {
             let disk = damaged.fork();
             disk.fail_at(disk.operations() + first, fault);
             assert!(attempt(&disk) || first < 22, "there are more operations");

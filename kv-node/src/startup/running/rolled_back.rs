@@ -80,6 +80,9 @@ impl Running {
         if identity.rolled_back {
             return Err(RunError::RolledBack(identity.node_id));
         }
+        self.catch_up_vote(wal, store).await?;
+        // Only now have the log and the store confirmed the IDs, which an earlier release has stored without a checksum.
+        self.local.lock().heal();
         let question = &Question {
             cluster_id: identity.cluster_id.unwrap_or_default(),
             node_id: identity.node_id,
@@ -128,7 +131,8 @@ impl Running {
     pub(super) async fn give_up_membership(&self, env: &Env) -> Result<bool, RunError> {
         let joins = !matches!(self.settings.bootstrap, Bootstrap::Static { .. });
         let within = self.settings.timing().1 * QUORUM_WITHIN_ELECTIONS;
-        if !joins || timeout(within, self.others_have_quorum(env)).await.is_err() {
+        if !joins || self.others().is_empty() || timeout(within, self.others_have_quorum(env)).await.is_err()
+        {
             return Ok(false);
         }
         let mut local = self.local.lock();

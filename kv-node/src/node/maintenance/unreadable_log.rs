@@ -1,0 +1,35 @@
+//! Purges entries that a leader cannot read for a follower, which then gets a snapshot instead.
+
+use std::time::Duration;
+
+use kv_store::Store;
+use kv_wal::Wal;
+
+use crate::consensus::{peer::network::Network, raft::Raft};
+
+/// How often the log is asked for such entries. Waiting for a change would wake this task at every write.
+const UNREADABLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs until Raft stops.
+pub(crate) async fn run(raft: Raft, wal: Wal, store: Store, network: Network) {
+    let extent = network.extent();
+    let applied = store.applied().map_or(0, |applied| applied.index);
+    extent.send_if_modified(|extent| {
+        extent.applied_at_start = applied;
+        false
+    });
+    loop {
+        tokio::time::sleep(UNREADABLE_CHECK_INTERVAL).await;
+        let purged = wal.purged().map(|purged| purged.index);
+        let unreadable = extent.borrow().unreadable;
+        // A damaged store yields no snapshot, and may need the other entries.
+        let Some(upto) = unreadable.filter(|upto| Some(*upto) > purged && store.damage().is_none()) else {
+            continue;
+        };
+        // The snapshot syncs the store. openraft purges no further than the last one, so this can take two rounds.
+        if raft.trigger().snapshot().await.is_err() || raft.trigger().purge_log(upto).await.is_err() {
+            return;
+        }
+        extent.send_modify(|extent| extent.unwanted = extent.unwanted.max(upto));
+    }
+}

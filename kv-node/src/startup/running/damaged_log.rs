@@ -1,0 +1,200 @@
+//! Opens the log, and mends it if it is damaged.
+//!
+//! A node can do without entries that its store has applied, as after a purge. It cannot do without its vote or any other
+//! entry, because other members count on them. If the damage may hide one of those, the log is left as it is, and the member
+//! has to be replaced like one that was rolled back.
+
+use std::{io, path::Path};
+
+use bytes::Bytes;
+use kv_store::{Scrub, Store, StoreFault};
+use kv_wal::{
+    OpenError, RealDisk, Wal,
+    internals::{Loss, Salvaged, salvage_of},
+};
+
+use super::{Running, error::RunError};
+use crate::{
+    consensus::raft::log_store::durable,
+    data_dir::{
+        identity::Identity,
+        log_dir,
+        storage::{self, OpenStore, StorageError},
+    },
+    format::{
+        self, FormatError,
+        entry::{is_membership, position},
+        types::{RaftPoint, Vote},
+    },
+    node::env::Env,
+    runtime::blocking::spawn_blocking,
+    telemetry::metrics,
+};
+
+/// Bytes of the store that are verified at a time.
+const VERIFIED_BYTES: u64 = 16 << 20;
+
+/// Why a log was not mended.
+#[derive(Debug, thiserror::Error)]
+enum Unmended {
+    #[error(transparent)]
+    Loss(#[from] Loss),
+    #[error("the store is damaged or incomplete as well")]
+    StoreDamaged,
+    /// Another start may succeed.
+    #[error(transparent)]
+    Failed(#[from] StorageError),
+}
+
+impl From<StoreFault> for Unmended {
+    fn from(fault: StoreFault) -> Unmended {
+        match fault {
+            StoreFault::Damaged(_) => Unmended::StoreDamaged,
+            StoreFault::NoSpace { .. } => StorageError::LogDisk(io::ErrorKind::StorageFull.into()).into(),
+            fault => StorageError::LogDisk(io::Error::other(fault)).into(),
+        }
+    }
+}
+
+impl RunError {
+    /// Whether the member may have lost a promise, so that only a new member can take its place.
+    pub(super) fn ends_membership(&self) -> bool {
+        matches!(
+            self,
+            RunError::RolledBack(_) | RunError::Storage(StorageError::Log(OpenError::Damaged { .. }))
+        )
+    }
+}
+
+impl Running {
+    /// Opens the log of this node. The store must not be open.
+    pub(super) async fn open_log(&self, env: &Env) -> Result<Wal, RunError> {
+        let identity = self.local.lock().identity().clone();
+        let log = self.settings.data_dir.join(log_dir::LOG);
+        let open = || storage::open_log(&env.log, &log, &identity, metrics::wal_sync_observer());
+        let error = match open() {
+            Err(StorageError::Log(error)) if may_be_damage(&error) => error,
+            opened => return Ok(opened?),
+        };
+        self.progress.send_replace("repairing the log".to_owned());
+        let mended = spawn_blocking({
+            let dir = self.settings.data_dir.clone();
+            let identity = identity.clone();
+            let open_store = env.store.clone();
+            move || mend(&dir, &identity, &open_store)
+        });
+        match mended.await? {
+            Ok(()) => Ok(open()?),
+            // The environment keeps the log elsewhere.
+            Err(Unmended::Failed(StorageError::Log(OpenError::Missing))) => {
+                Err(StorageError::Log(error).into())
+            }
+            Err(Unmended::Failed(failure)) => {
+                tracing::error!(
+                    "the log is damaged, and its repair has failed: start again, or run `quorate salvage`"
+                );
+                Err(failure.into())
+            }
+            Err(why) => {
+                tracing::error!(
+                    "the log cannot be repaired, and is left as it is for `quorate salvage`: {why}"
+                );
+                Err(StorageError::Log(error).into())
+            }
+        }
+    }
+
+    /// Keeps the sole member of a cluster, whose log is older than its store, from using a term again. No peer can tell it so.
+    pub(super) async fn catch_up_vote(&self, wal: &Wal, store: &Store) -> Result<(), StorageError> {
+        let identity = &self.local.lock().identity().clone();
+        let point = RaftPoint::of(store)?;
+        let term = applied_term(&point);
+        if !is_alone(&point, identity) || term_of(wal.vote().as_ref())? >= term {
+            return Ok(());
+        }
+        tracing::error!("the log is older than the store: writes that had not reached the store are lost");
+        let vote = format::encode(&Vote::new(term + 1, identity.node_id))?;
+        let saved = durable(|done| wal.save_vote(vote, done));
+        saved.await.map_err(StorageError::LogDisk)
+    }
+}
+
+/// A bad sector causes an error instead of wrong bytes.
+fn may_be_damage(error: &OpenError) -> bool {
+    match error {
+        OpenError::Io { source, .. } => {
+            rustix::io::Errno::from_io_error(source) == Some(rustix::io::Errno::IO)
+        }
+        error => matches!(error, OpenError::Damaged { .. }),
+    }
+}
+
+fn mend(data_dir: &Path, identity: &Identity, open_store: &OpenStore) -> Result<(), Unmended> {
+    let dir = data_dir.join(log_dir::LOG);
+    let log = salvage_of(&dir, identity.node_id).map_err(StorageError::Log)?;
+    let disk = RealDisk::new(&dir).map_err(StorageError::LogDisk)?;
+    if log.damage.is_empty() {
+        let corrected_bits = log.correct(&disk).map_err(StorageError::LogDisk)?;
+        tracing::error!(
+            corrected_bits,
+            "the log did not open, but has lost nothing: check the disk"
+        );
+        return Ok(());
+    }
+    for damage in &log.damage {
+        tracing::error!("damage in the log: {damage}");
+    }
+    let cluster_id = identity.cluster_id.ok_or(Unmended::StoreDamaged)?;
+    let store = open_store(&data_dir.join("store"), cluster_id)?;
+    let point = RaftPoint::of(&store).map_err(StorageError::Format)?;
+    let applied = point.last_applied.as_ref().map(position);
+    if store.damage().is_some() || applied.map(|at| at.index) < log.purged.map(|at| at.index) {
+        return Err(Unmended::StoreDamaged);
+    }
+    let rewrite = log.plan(applied, spare_vote(&log, &point, identity)?)?;
+    verify_and_sync(&store)?;
+    rewrite.run(&disk).map_err(StorageError::LogDisk)?;
+    tracing::error!(
+        upto = applied.map(|at| at.index),
+        "purged the damaged part of the log, whose entries the store has: check the disk"
+    );
+    Ok(())
+}
+
+/// The log may have the last good copy of a value.
+fn verify_and_sync(store: &Store) -> Result<(), StoreFault> {
+    let mut scrub = Scrub::default();
+    while store.scrub_step(&mut scrub, VERIFIED_BYTES)? {}
+    store.sync().map(drop)
+}
+
+/// Whether no other member can count on the vote of this one.
+fn is_alone(point: &RaftPoint, identity: &Identity) -> bool {
+    let applied = point.membership.nodes().map(|(id, _)| *id);
+    applied.eq([identity.node_id]) && identity.members.keys().all(|id| *id == identity.node_id)
+}
+
+fn term_of(vote: Option<&Bytes>) -> Result<u64, FormatError> {
+    let vote: Option<Vote> = vote.map(|vote| format::decode(vote)).transpose()?;
+    Ok(vote.map_or(0, |vote| vote.leader_id.term))
+}
+
+fn applied_term(point: &RaftPoint) -> u64 {
+    point.last_applied.as_ref().map_or(0, |id| position(id).term)
+}
+
+/// A vote that can replace a lost one, which only the sole member of a cluster has.
+fn spare_vote(log: &Salvaged, point: &RaftPoint, identity: &Identity) -> Result<Option<Bytes>, StorageError> {
+    if !is_alone(point, identity) {
+        return Ok(None);
+    }
+    let mut term = term_of(log.vote.as_ref())?.max(applied_term(point));
+    for entry in log.entries(point.last_applied.map_or(0, |id| id.index + 1)) {
+        let entry = entry.map_err(StorageError::LogDisk)?;
+        if is_membership(&entry) {
+            return Ok(None);
+        }
+        term = term.max(entry.position.term);
+    }
+    Ok(Some(format::encode(&Vote::new(term + 1, identity.node_id))?))
+}
