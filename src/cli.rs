@@ -49,6 +49,8 @@ pub(crate) enum OwnCommand {
     Node(kv_node::cli::Args),
     /// Create a new cluster from the data of a cluster that lost its quorum
     Recover(kv_node::recover::Args),
+    /// Make a backup of whatever can be read in a damaged data directory
+    Salvage(kv_node::internals::SalvageArgs),
     /// Run the load balancer
     Balancer(Server<loadbalancer::internals::AllFlags>),
     /// Run any HTTP or gRPC server, and announce it to the balancers

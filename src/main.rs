@@ -82,6 +82,8 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
     // Caught first, so that no signal is lost. The others can prompt for a confirmation or a password, and there Ctrl-C has to end them.
     let caught = match command {
         OwnCommand::Recover(_) | OwnCommand::Announce(_) | OwnCommand::Services(_) => None,
+        // It does not yield, and can be ended anywhere.
+        OwnCommand::Salvage(_) => None,
         _ => Some(lifeline::shutdown()?),
     };
     let shutdown = async move {
@@ -117,6 +119,7 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
             kv_node::run(args, shutdown).await?;
         }
         OwnCommand::Recover(args) => kv_node::recover::run(&args)?,
+        OwnCommand::Salvage(args) => return Ok(kv_node::internals::salvage(&args)?),
         OwnCommand::Balancer(Server { args, log_level }) => {
             start_log(&log_level, identity, &LogArgs::default(), warnings)?;
             quorate_trace::export_from_env("quorate-balancer")?;

@@ -124,6 +124,7 @@ pub mod internals {
         node::copies::{CopyOptions, upstream::Upstream},
         runtime::urls::listen as listen_urls,
         startup::running::{open, run, without_ports},
+        startup::salvage::{Args as SalvageArgs, run as salvage},
         telemetry::audit::AuditOptions,
     };
 

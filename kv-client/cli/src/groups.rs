@@ -17,7 +17,7 @@ const GROUPS: [(&str, &str); 9] = [
     ),
     (
         "Backups and migration",
-        "snapshot archive standby export import migrate recover",
+        "snapshot archive standby export import migrate recover salvage",
     ),
     ("Security", "user role auth certs"),
     ("Testing", "bench check chaos"),

@@ -142,6 +142,13 @@ impl Observer {
             .await;
     }
 
+    /// Ends the node.
+    async fn salvage(&mut self) {
+        self.node.server.process.terminate(super::WITHIN).await;
+        let run = self.node.client("salvage data --to salvaged.db -w json");
+        self.entries.extend(fields::of("salvage", &run.json().await));
+    }
+
     /// Fields that only some endpoints have: those that are missing, are learners, or have an alarm.
     async fn ask_unusual_endpoints(&mut self) {
         let nobody = format!("--endpoints {} --dial-timeout 10ms", free_address());
@@ -181,5 +188,6 @@ async fn fields_of_commands_remain() {
     observer.list_services().await;
     observer.change_members().await;
     observer.ask_unusual_endpoints().await;
+    observer.salvage().await;
     check(Kind::CommandFields, &observer.entries).unwrap();
 }

@@ -84,6 +84,8 @@ const CASES: &[(&str, &str)] = &[
         "standby promote: cannot ask",
         "standby promote --force --endpoints {standby}",
     ),
+    ("salvage: the node runs", "salvage data --to running.db"),
+    ("salvage: no file given", "salvage data"),
     ("services: done", "services"),
     (
         "services: no endpoint reachable",
@@ -215,5 +217,8 @@ async fn exit_codes_remain() {
     entries.insert(entry("put: on a fenced primary", node.client("put a 1")).await);
     let status = node.server.process.terminate(WITHIN).await;
     entries.insert(format!("node: SIGTERM -> {}", status.code().unwrap_or(-1)));
+    entries.insert(entry("salvage: whole", node.client("salvage data --to whole.db")).await);
+    fs::remove_dir_all(node.dir().join("data/wal")).unwrap();
+    entries.insert(entry("salvage: partial", node.client("salvage data --to partial.db")).await);
     check(Kind::ExitCodes, &entries).unwrap();
 }

@@ -20,3 +20,4 @@ pub(crate) use sled_engine::{CLOSING_POLL, CLOSING_WAIT_MAX};
 pub use sled_engine::{SledEngine, SledOptions};
 pub(crate) use value_log::Schema;
 pub use value_log::ValueLog;
+pub(crate) use value_log::salvage::{IndexCopy, ReadOnlyLog};

@@ -8,5 +8,6 @@ mod engine_golden;
 mod formats;
 mod history;
 mod laws;
+mod salvage;
 mod space;
 mod store;

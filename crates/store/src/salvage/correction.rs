@@ -1,0 +1,55 @@
+//! Finds a single wrong bit by the checksum of a value.
+//!
+//! Other damage looks like one with a chance of the value's bits in 2³². So a corrected value is reported as doubtful.
+
+use bytes::{Buf, Bytes};
+
+use crate::codec::{self, ENVELOPE_BYTES, Layout};
+
+/// That of CRC32C, with its bits reversed.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+
+/// The valid value that differs from a damaged one in one bit, if there is one.
+pub(super) fn correct(key: &[u8], value: &[u8]) -> Option<Bytes> {
+    let (head, payload) = value.split_at_checked(ENVELOPE_BYTES)?;
+    let mut sealed = [Layout::Plain, Layout::Frames]
+        .map(|layout| codec::seal_as(layout, key, payload))
+        .into_iter();
+    let distance = |other: &Bytes| {
+        head.iter()
+            .zip(other)
+            .map(|(a, b)| (a ^ b).count_ones())
+            .sum::<u32>()
+    };
+    if let Some(with_right_head) = sealed.clone().find(|other| distance(other) == 1) {
+        return Some(with_right_head);
+    }
+    let computed = sealed.find(|other| other[0] == head[0])?;
+    let syndrome = (&head[1..]).get_u32_le() ^ (&computed[1..]).get_u32_le();
+    // How the checksum changes with each bit, from the last one back.
+    let mut change = 1_u32;
+    let bit = (8 * ENVELOPE_BYTES..8 * value.len()).rev().find(|_| {
+        change = (change >> 1) ^ ((change & 1) * POLYNOMIAL);
+        change == syndrome
+    })?;
+    let mut corrected = value.to_vec();
+    corrected[bit / 8] ^= 1 << (bit % 8);
+    Some(corrected.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_single_bit_is_found_and_two_are_not_mistaken_for_one() {
+        let right = codec::seal_as(Layout::Frames, b"key", b"a payload of some length");
+        for bit in 0..8 * right.len() {
+            let mut wrong = right.to_vec();
+            wrong[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(correct(b"key", &wrong).as_ref(), Some(&right), "bit {bit}");
+            wrong[(bit / 8 + 7) % right.len()] ^= 4;
+            assert_eq!(correct(b"key", &wrong), None, "bit {bit}");
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Why a salvage ends.
+
+use std::io;
+
+use crate::{EngineError, OpenError, StoreFault, codec::Damage};
+
+/// Why a store cannot be salvaged.
+#[derive(Debug, thiserror::Error)]
+pub enum SalvageError {
+    /// What can be read contradicts itself, or cannot be read a second time. Another copy may still be of use.
+    #[error("{0}")]
+    Unusable(String),
+    /// A later release has written the store.
+    #[error(transparent)]
+    Newer(OpenError),
+    /// Not damage, but for example a missing permission, or no scratch space.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+pub(super) type Result<T> = std::result::Result<T, SalvageError>;
+
+pub(super) fn unusable(error: impl ToString) -> SalvageError {
+    SalvageError::Unusable(error.to_string())
+}
+
+/// `None` for damage.
+pub(super) fn tolerate<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(SalvageError::Unusable(_)) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+impl From<StoreFault> for SalvageError {
+    fn from(fault: StoreFault) -> SalvageError {
+        match fault {
+            StoreFault::Damaged(reason) => SalvageError::Unusable(reason),
+            fault => io::Error::other(fault).into(),
+        }
+    }
+}
+
+impl From<EngineError> for SalvageError {
+    fn from(error: EngineError) -> SalvageError {
+        StoreFault::from(error).into()
+    }
+}
+
+impl From<Damage> for SalvageError {
+    fn from(damage: Damage) -> SalvageError {
+        unusable(damage)
+    }
+}

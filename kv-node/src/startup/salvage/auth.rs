@@ -1,0 +1,39 @@
+//! Damage must not open a cluster to everybody: if it may have hidden that authentication was enabled, the backup has it enabled.
+
+use kv_core::{AuthMetadata, MetadataEntry, Secret};
+use kv_store::internals::salvage::{Losses, Salvage};
+
+use super::error::Error;
+
+/// The user that authentication needs, and its role.
+const ROOT: &str = "root";
+
+/// The leases, users and roles of the backup.
+pub(super) fn metadata(
+    salvage: &Salvage,
+    losses: &mut Losses,
+    without_auth: bool,
+) -> Result<Vec<MetadataEntry>, Error> {
+    let auth = salvage.state().auth();
+    let has_root = auth.user(ROOT).is_some_and(|user| user.roles.contains(ROOT));
+    let may_be_enabled = auth.is_enabled() || has_root || salvage.has_traces_of_auth();
+    let mut is_enabled = auth.is_enabled() && !without_auth;
+    if losses.is_metadata_doubtful {
+        is_enabled = may_be_enabled && !without_auth;
+        if is_enabled && !has_root {
+            return Err(Error::NoRoot);
+        }
+        losses.problems.push(format!(
+            "leases, users and roles may be missing or out of date; authentication is {} in the backup",
+            if is_enabled { "enabled" } else { "disabled" }
+        ));
+    }
+    let mut metadata = salvage.metadata();
+    for entry in &mut metadata {
+        if let MetadataEntry::Auth(AuthMetadata::Settings(settings)) = entry {
+            // A backup only says whether there is one.
+            settings.secret = is_enabled.then(|| Secret(rand::random()));
+        }
+    }
+    Ok(metadata)
+}

@@ -1,0 +1,36 @@
+//! Why a salvage has no result.
+
+use std::{io, path::PathBuf};
+
+use kv_store::internals::salvage::SalvageError;
+
+/// Why no backup was written.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{} exists already: specify another file with --to", .0.display())]
+    Exists(PathBuf),
+    #[error("{} is in a directory that must not change: specify a file elsewhere with --to", .0.display())]
+    Inside(PathBuf),
+    #[error(
+        "{} has neither a store nor a log: specify the --data-dir of a node (with --shared-data-dir, its node-N), or a store.damaged-N",
+        .0.display()
+    )]
+    NoData(PathBuf),
+    #[error("{} is in use by another process: stop its node first", .0.display())]
+    InUse(PathBuf),
+    #[error("cannot read {}", .0.display())]
+    Read(PathBuf, #[source] io::Error),
+    #[error("cannot write {}", .0.display())]
+    Write(PathBuf, #[source] io::Error),
+    #[error("cannot read the log")]
+    Log(#[source] kv_wal::OpenError),
+    #[error("cannot read the store, or write temporary files")]
+    Store(#[from] SalvageError),
+    #[error("no key can be salvaged: use another member's directory, or a backup\n{}", .0.join("\n"))]
+    Nothing(Vec<String>),
+    #[error(
+        "authentication may have been enabled, but the user root is lost, so nobody could manage the restored cluster. \
+         --without-auth writes a backup whose cluster lets everybody read and write all keys"
+    )]
+    NoRoot,
+}

@@ -1,0 +1,120 @@
+//! `quorate salvage`: makes a backup of whatever can be read in a data directory, and changes nothing there.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `site` | finds and locks the stores and the log |
+//! | `attempt` | applies the log to one state of a store |
+//! | `search` | chooses the attempt that loses least |
+//! | `auth` | keeps a backup closed whose users are in doubt |
+//! | `report` | tells people and scripts what is lost |
+//!
+//! `kv_store::internals::salvage` reads the stores, and decides which keys can be trusted.
+
+pub(super) mod attempt;
+mod auth;
+pub(super) mod error;
+pub(super) mod progress;
+mod report;
+pub(super) mod scratch;
+pub(super) mod search;
+pub(super) mod site;
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
+
+use kv_process::{errln, private};
+
+use self::{error::Error, progress::Progress, report::Report, scratch::Scratch, site::Site};
+
+/// The exit code if the backup was written, but lacks something.
+const PARTIAL: u8 = 3;
+
+/// Arguments of `salvage`.
+#[derive(Debug, Clone, clap::Args)]
+#[command(
+    after_help = "Exit codes: 0 the backup is whole, 3 it is partial, 1 none was written, 2 invalid arguments."
+)]
+pub struct Args {
+    /// Data directory of a stopped node, or a store.damaged-N; nothing in it is changed
+    #[arg(value_name = "DATA-DIR")]
+    data_dir: PathBuf,
+    /// File for the backup, which must not exist; temporary files are created beside it
+    #[arg(long, value_name = "FILE")]
+    to: PathBuf,
+    /// Where the node's --wal-dir is now, if the link in the data directory no longer leads there
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<PathBuf>,
+    /// Disable authentication in the backup, such as when the user root is lost
+    #[arg(long)]
+    without_auth: bool,
+    /// Output format
+    #[arg(short = 'w', long, value_name = "FORMAT", default_value = "simple")]
+    write_out: Format,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Format {
+    Simple,
+    Json,
+}
+
+/// Writes the backup, prints what is lost, and returns the exit code.
+///
+/// # Errors
+/// If no backup was written.
+pub fn run(args: &Args) -> Result<ExitCode, Error> {
+    private::keep_all();
+    let unwritable = |error| Error::Write(args.to.clone(), error);
+    if args.to.symlink_metadata().is_ok() {
+        return Err(Error::Exists(args.to.clone()));
+    }
+    let site = Site::lock(&args.data_dir, args.wal_dir.as_deref())?;
+    let folder = folder_of(&args.to).map_err(unwritable)?;
+    if site.contains(&folder) {
+        return Err(Error::Inside(args.to.clone()));
+    }
+    let scratch = Scratch::create(&folder).map_err(unwritable)?;
+    let mut progress = Progress::shown();
+    let log = site.read_log(&mut progress)?;
+    let mut best = search::best(&site, log.as_ref(), scratch.path(), &mut progress)?;
+    if !best.losses.is_whole() && best.losses.keys == 0 {
+        return Err(Error::Nothing(best.losses.problems));
+    }
+    let metadata = auth::metadata(&best.salvage, &mut best.losses, args.without_auth)?;
+    let ready = scratch.path().join("backup");
+    best.write(metadata, &ready, &mut progress)?;
+    publish(&ready, &args.to, &folder).map_err(unwritable)?;
+    let report = Report::of(&best, &args.to);
+    let printed = match args.write_out {
+        Format::Simple => report.print(),
+        Format::Json => report.print_json(),
+    };
+    // The exit code is about the backup, which exists now.
+    if let Err(error) = printed {
+        errln!("the backup was written, but its report cannot be printed: {error}");
+    }
+    Ok(if best.losses.is_whole() {
+        ExitCode::SUCCESS
+    } else {
+        PARTIAL.into()
+    })
+}
+
+fn folder_of(file: &Path) -> io::Result<PathBuf> {
+    let file = std::path::absolute(file)?;
+    file.parent().unwrap_or(&file).canonicalize()
+}
+
+/// Gives a file its name, unless that has been taken meanwhile.
+fn publish(ready: &Path, to: &Path, folder: &Path) -> io::Result<()> {
+    match fs::hard_link(ready, to) {
+        // Some file systems have no links.
+        Err(_) if to.symlink_metadata().is_err() => fs::rename(ready, to)?,
+        linked => linked?,
+    }
+    File::open(folder)?.sync_all()
+}

@@ -1,0 +1,168 @@
+//! What a salvage prints.
+
+use std::{fmt, io, path::Path};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use kv_process::{
+    output::print,
+    plain::{self, Plain},
+    shell,
+    words::count,
+};
+use serde::{Serialize, Serializer};
+
+use super::attempt::Attempt;
+
+/// Its fields are those of `-w json`.
+#[derive(Serialize)]
+pub(super) struct Report<'a> {
+    #[serde(skip)]
+    file: &'a Path,
+    whole: bool,
+    revision: i64,
+    keys: usize,
+    source: Option<String>,
+    replayed_entries: u64,
+    #[serde(serialize_with = "in_base64")]
+    lost: &'a [Bytes],
+    #[serde(serialize_with = "in_base64")]
+    doubtful: &'a [Bytes],
+    unnamed_keys: bool,
+    unknown_revisions: Vec<Span<i64>>,
+    missing_entries: Vec<Span<u64>>,
+    problems: &'a [String],
+    members: usize,
+}
+
+#[derive(Serialize)]
+struct Span<T> {
+    first: T,
+    last: T,
+}
+
+fn in_base64<S: Serializer>(keys: &[Bytes], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(keys.iter().map(|key| BASE64_STANDARD.encode(key)))
+}
+
+impl<'a> Report<'a> {
+    pub(super) fn of(attempt: &'a Attempt, file: &'a Path) -> Report<'a> {
+        let losses = &attempt.losses;
+        let revisions = losses.unknown_revisions.iter().map(|range| Span {
+            first: *range.start(),
+            last: *range.end(),
+        });
+        let entries = attempt.missing.iter().map(|range| Span {
+            first: range.start,
+            last: range.end - 1,
+        });
+        Report {
+            file,
+            whole: losses.is_whole(),
+            revision: attempt.revision(),
+            keys: losses.keys,
+            source: attempt.source.as_ref().map(|path| path.display().to_string()),
+            replayed_entries: attempt.replayed,
+            lost: &losses.lost,
+            doubtful: &losses.doubtful,
+            unnamed_keys: losses.has_unnamed_keys,
+            unknown_revisions: revisions.collect(),
+            missing_entries: entries.collect(),
+            problems: &losses.problems,
+            members: attempt.point.membership.nodes().count(),
+        }
+    }
+
+    pub(super) fn print_json(&self) -> io::Result<()> {
+        print(plain::json(&serde_json::to_string(self)?) + "\n")
+    }
+
+    /// The summary comes last, because the lists can be long.
+    pub(super) fn print(&self) -> io::Result<()> {
+        for (label, keys) in [("doubtful", self.doubtful), ("lost", self.lost)] {
+            keys.iter()
+                .try_for_each(|key| print(format!("{label:8}  {}\n", Quoted(key))))?;
+        }
+        self.summary()
+            .iter()
+            .try_for_each(|line| print(format!("{}\n", Plain(line))))
+    }
+
+    fn summary(&self) -> Vec<String> {
+        let keys = count(self.keys, "key");
+        let mut lines = vec![format!(
+            "Saved {keys} at revision {} in {}.",
+            self.revision,
+            self.file.display()
+        )];
+        if self.whole {
+            lines.push("The backup is whole: it has everything that this member had.".into());
+        } else {
+            lines.push("The backup is partial:".into());
+            lines.extend(self.losses().iter().map(|loss| format!("  - {loss}")));
+        }
+        if self.members > 1 {
+            lines.push("Other members may have later writes, and the last ones here may never have been acknowledged.".into());
+        }
+        let flags = if self.whole {
+            ""
+        } else {
+            " --bump-revision 1000000000 --mark-compacted"
+        };
+        lines.push(format!(
+            "To use it: quorate snapshot restore {} --data-dir NEW-DIR{flags}",
+            shell::word(self.file)
+        ));
+        lines
+    }
+
+    fn losses(&self) -> Vec<String> {
+        let mut lines = vec![
+            format!(
+                "lost (not in the backup): {}{}",
+                count(self.lost.len(), "key"),
+                if self.unnamed_keys {
+                    ", and possibly others that cannot be named"
+                } else {
+                    ""
+                }
+            ),
+            format!(
+                "doubtful (in the backup, but may be out of date or deleted): {}",
+                count(self.doubtful.len(), "key")
+            ),
+        ];
+        for Span { first, last } in &self.unknown_revisions {
+            lines.push(format!(
+                "it is not known which keys were written in revisions {first} to {last}"
+            ));
+        }
+        lines.extend_from_slice(self.problems);
+        lines
+    }
+}
+
+/// A key on one line, in a form that no other key has.
+struct Quoted<'a>(&'a [u8]);
+
+impl fmt::Display for Quoted<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("\"")?;
+        for chunk in self.0.utf8_chunks() {
+            let text = chunk.valid().replace('\\', "\\\\").replace('"', "\\\"");
+            write!(f, "{}{}", Plain(text), chunk.invalid().escape_ascii())?;
+        }
+        f.write_str("\"")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_stays_text() {
+        let key = ["ä\n\x1b[2J\u{202e}\"\\".as_bytes(), b"\xff"].concat();
+        assert_eq!(Quoted(&key).to_string(), r#""ä\n\x1b[2J\u202e\"\\\xff""#);
+    }
+}
