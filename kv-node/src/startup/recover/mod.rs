@@ -9,7 +9,7 @@
 //!
 //! The new cluster starts with one member, which gets the data of the best directory, including every entry in its
 //! log. The cluster and the member have new IDs, so nodes of the old cluster that return later are rejected. The
-//! survivors' directories are opened as their nodes would open them, but their contents do not change.
+//! survivors' directories are read as `salvage` reads them, so no file in them changes.
 //!
 //! This is a command of the node, because the client knows neither the log nor the store.
 
