@@ -14,6 +14,7 @@
 //! or the new one. All other generations are abandoned, and removed once the next open has verified the live one.
 
 mod recovery;
+mod survey;
 
 use std::{
     fs::{self, File, TryLockError},

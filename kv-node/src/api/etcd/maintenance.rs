@@ -1,8 +1,11 @@
 //! etcd's Maintenance service: status, alarms, hashes, backups and leadership transfers.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use futures::{
@@ -14,6 +17,7 @@ use kv_proto::{
     Method,
     etcdserverpb::{self as pb, maintenance_server::Maintenance},
 };
+use kv_store::{Store, StoreFault, internals};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
@@ -29,6 +33,12 @@ use crate::{
     runtime::blocking::spawn_blocking,
     telemetry::instruments::Kind,
 };
+
+/// A defragmentation waits three seconds for open snapshots.
+const ERASE_TRIES: u32 = 30;
+const ERASE_PAUSE: Duration = Duration::from_millis(100);
+/// How long it waits for entries that are committed, but not applied here.
+const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The service.
 pub(super) struct MaintenanceService(pub(super) Api);
@@ -118,20 +128,40 @@ impl MaintenanceService {
 }
 
 impl MaintenanceService {
-    /// Immediately returns to the disk all space that compaction has freed. Requests are served in the meantime.
+    /// Erases compacted values from all files, and returns their space to the disk. Requests are served in the meantime.
     async fn defragment(&self) -> Result<pb::DefragmentResponse, ApiError> {
-        let swept = self.0.sweep().await;
-        let store = self.0.node().store().clone();
-        spawn_blocking(move || store.defragment())
-            .await
-            .map_err(|error| ApiError::Store(error.to_string()))??;
+        // A follower may not have applied the compaction that its caller has just made. Without a quorum, it erases what it knows of.
+        if self.0.node().status().leader.is_some() {
+            let _ = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.0.barrier()).await;
+        }
+        let erased = self.erase().await;
         // Scripts disarm the alarm NOSPACE next, and then write at once.
         self.0.node().inner.space.measure_store();
-        // Report a failed sweep only after the remaining space has been returned.
-        swept?;
+        erased?;
         Ok(pb::DefragmentResponse {
             header: Some(self.0.header(self.0.node().store().revision())),
         })
+    }
+
+    /// Even if it fails, it frees as much space as it can.
+    async fn erase(&self) -> Result<(), ApiError> {
+        for _ in 0..ERASE_TRIES {
+            if self.on_store(internals::erase).await? {
+                return Ok(());
+            }
+            tokio::time::sleep(ERASE_PAUSE).await;
+        }
+        self.on_store(internals::free_space).await?;
+        Err(UpkeepError::SnapshotRead.into())
+    }
+
+    async fn on_store<T: Send + 'static>(
+        &self,
+        work: fn(&Store) -> Result<T, StoreFault>,
+    ) -> Result<T, ApiError> {
+        let store = self.0.node().store().clone();
+        let result = spawn_blocking(move || work(&store)).await;
+        Ok(result.map_err(|error| ApiError::Store(error.to_string()))??)
     }
 
     async fn hash(&self) -> Result<pb::HashResponse, ApiError> {

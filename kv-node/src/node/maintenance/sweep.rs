@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_store::{Size, Store, StoreFault, SweepStep};
+use kv_store::{Size, Store, StoreFault, SweepStep, internals::free_space};
 use tokio::time::Instant;
 
 use crate::runtime::blocking::spawn_blocking;
@@ -20,7 +20,7 @@ pub(crate) async fn sweep(store: Store, quota_bytes: u64) {
     loop {
         let (store, began) = (store.clone(), Instant::now());
         let pause = match spawn_blocking(move || step(&store, quota_bytes)).await {
-            Ok(Ok(true)) => (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX),
+            Ok(Ok(true)) => pause_after(began.elapsed()),
             Ok(Ok(false)) => SWEEP_INTERVAL,
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot free compacted revisions yet");
@@ -32,14 +32,18 @@ pub(crate) async fn sweep(store: Store, quota_bytes: u64) {
     }
 }
 
+pub(super) fn pause_after(slice: Duration) -> Duration {
+    (slice * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
+}
+
 /// Returns whether there may be more to do. If not, and the store's files are nearly as large as the quota although much less is in
-/// use, it is defragmented. Otherwise its size would suggest that writes will soon be rejected.
+/// use, the rest is freed. Otherwise its size would suggest that writes will soon be rejected.
 fn step(store: &Store, quota_bytes: u64) -> Result<bool, StoreFault> {
     if store.save_index_step()? || store.sweep_step()? == SweepStep::Removed {
         return Ok(true);
     }
     if looks_full(store.size()?, quota_bytes) {
-        store.defragment()?;
+        free_space(store)?;
     }
     Ok(false)
 }

@@ -1,0 +1,92 @@
+//! Deleted secrets are gone after `defrag`, and do not reach a new member. The store's own tests also search what is compressed.
+
+use std::{fs, hash::BuildHasher, path::Path, time::Duration};
+
+use kv_client::Client;
+use kv_proto::etcdserverpb::PutRequest;
+use regex::bytes::Regex;
+use tokio::process::Command;
+
+use crate::harness::{Cluster, Launcher, eventually};
+
+const PASSWORD: &str = "pw-[0-9a-f]{16}";
+/// zstd's magic number.
+const DICTIONARY: &str = r"(?-u)\x37\xa4\x30\xec";
+
+/// A file that a running node deletes meanwhile contains nothing.
+fn contains(path: &Path, pattern: &str) -> bool {
+    match fs::read_dir(path) {
+        Ok(mut entries) => entries.any(|entry| contains(&entry.unwrap().path(), pattern)),
+        Err(_) => fs::read(path).is_ok_and(|bytes| Regex::new(pattern).unwrap().is_match(&bytes)),
+    }
+}
+
+fn random_hex(words: usize) -> String {
+    let random = std::hash::RandomState::new();
+    let words: Vec<_> = (0..words)
+        .map(|word| format!("{:016x}", random.hash_one(word)))
+        .collect();
+    words.concat()
+}
+
+async fn put(client: &Client, key: &str, value: String) -> i64 {
+    let request = PutRequest {
+        key: key.to_owned().into(),
+        value: value.into(),
+        ..PutRequest::default()
+    };
+    client.put(request).await.unwrap().header.unwrap().revision
+}
+
+async fn on_first(cluster: &Cluster, line: &str) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    command.args(line.split(' '));
+    command.args([
+        "--command-timeout=90s",
+        "--endpoints",
+        &cluster.members[0].client_url,
+    ]);
+    let output = command.output().await.unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleted_secrets_are_in_no_store_after_defrag() {
+    let mut cluster = Launcher::new(2)
+        .joining(1)
+        .flags(["--snapshot-count=10"])
+        .prepare();
+    cluster.nodes[0].start_again();
+    cluster.ready().await;
+    let client = cluster.client_of([0]);
+    let store = cluster.members[0].data_dir.join("store");
+    let issuer = random_hex(300);
+    for number in 0..300 {
+        put(
+            &client,
+            &format!("s/{number}"),
+            format!("pw-{} {issuer}", random_hex(1)),
+        )
+        .await;
+    }
+    eventually("a dictionary with passwords", Duration::from_secs(60), || async {
+        let is_there = contains(&store, DICTIONARY) && contains(&store, PASSWORD);
+        is_there.then_some(()).ok_or_else(|| "none yet".to_owned())
+    })
+    .await;
+    on_first(&cluster, "del s/ --prefix").await;
+    // These use the dictionary, and displace the secrets from the entries that a new member can get.
+    let mut revision = 0;
+    for number in 0..200 {
+        revision = put(&client, &format!("settings/{number}"), issuer.clone()).await;
+    }
+    on_first(&cluster, &format!("compact {revision}")).await;
+    on_first(&cluster, "defrag").await;
+    assert!(!contains(&store, PASSWORD));
+
+    cluster.nodes[1].start_again();
+    cluster.ready().await;
+    assert_eq!(cluster.keys_on(1, "settings/").await.len(), 200);
+    cluster.kill_all();
+    assert!(!contains(&cluster.members[1].data_dir, PASSWORD));
+}
