@@ -53,6 +53,7 @@ mod command;
 mod copy;
 mod effects;
 mod error;
+mod footprint;
 mod history;
 mod index;
 mod intervals;
@@ -78,6 +79,7 @@ mod state;
 mod survey;
 mod sweep;
 mod txn;
+mod unswept;
 mod validate;
 mod values;
 mod write;
@@ -120,4 +122,10 @@ pub use values::Values;
 #[doc(hidden)]
 pub mod internals {
     pub use crate::log_command::LogCommand;
+    pub use crate::unswept::Unswept;
+
+    /// An estimate of the memory that the keys, their unswept writes and the leases take.
+    pub fn memory_bytes(state: &crate::State) -> u64 {
+        state.index.memory_bytes() + state.leases.memory_bytes()
+    }
 }

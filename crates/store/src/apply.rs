@@ -71,7 +71,11 @@ pub(crate) fn apply(live: &Live, entries: &[LogEntry<'_>], raft: Bytes) -> Resul
     };
     assert_contiguous(live, entries);
     live.admit()?;
-    let fetched = prefetch(live, commands(entries)).map_err(|fault| live.note(fault))?;
+    let fetched = prefetch(live, commands(entries)).map_err(|fault| match fault {
+        // Nothing has changed, so the call can be repeated after the repair.
+        StoreFault::Damaged(_) => fault,
+        _ => live.note(fault),
+    })?;
 
     // `effects` has those of one command at a time, and keeps its memory.
     let (mut written, mut effects) = (Effects::default(), Effects::default());

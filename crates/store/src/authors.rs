@@ -13,6 +13,7 @@ use crate::{
     codec::{self, Damage, Key},
     engine::{Batch, Engine},
     error::StoreFault,
+    walk,
 };
 
 /// Groups that one slice of a sweep removes. If there are more, the next sweep continues.
@@ -71,11 +72,11 @@ pub(crate) fn append(
 /// Removes groups that are entirely below the compacted revision.
 pub(crate) fn sweep(engine: &dyn Engine, compacted: i64, batch: &mut Batch) -> Result<(), StoreFault> {
     let (from, to) = (key_of(0), key_of(compacted));
-    for pair in engine
-        .scan((Bound::Included(&from), Bound::Excluded(&to)))
-        .take(GROUPS_PER_SLICE)
-    {
-        batch.delete(pair?.0);
+    for pair in walk::pairs(engine, Bound::Included(from), to.clone()).take(GROUPS_PER_SLICE) {
+        let (key, _) = pair?;
+        if key < to {
+            batch.delete(key);
+        }
     }
     Ok(())
 }

@@ -16,8 +16,8 @@ pub enum StoreFault {
         /// Bytes that must be free, including the reserve.
         needed_bytes: u64,
     },
-    /// The stored data is damaged. The store must be closed, set aside with [`crate::Store::set_aside`], and
-    /// rebuilt from the log or a peer.
+    /// The stored data is damaged. A node repairs it. Otherwise the store must be closed, set aside with
+    /// [`crate::Store::set_aside`], and rebuilt from the log or a peer.
     #[error("the store is damaged: {0}")]
     Damaged(String),
     /// The engine failed. The store must be closed and reopened; missing entries are then replayed from the
@@ -110,7 +110,7 @@ pub enum OpenError {
         expected: u64,
     },
     /// Stored data is damaged or missing. The store must be set aside and rebuilt.
-    #[error("{} is damaged ({reason}): it must be set aside and rebuilt from the log or a peer", dir.display())]
+    #[error("{} is damaged ({reason}): `quorate salvage DATA_DIR --to FILE` saves what can be read", dir.display())]
     Damaged {
         /// The directory of the store.
         dir: PathBuf,

@@ -5,19 +5,47 @@ use std::path::Path;
 use bytes::Bytes;
 
 pub use crate::apply::LogEntry;
+pub use crate::erase::{EraseStep, erase, erase_step, free_space};
 use crate::{
     Applied, Drive, OpenError, Options, Store, StoreFault, apply::commands, home::Home, sim::SimDir,
 };
+
+/// Reads what is left of a damaged store.
+pub mod salvage {
+    pub use crate::salvage::{Candidate, Losses, Remains, Salvage, SalvageError};
+}
 
 /// Like [`Store::open`]. If there is no store yet, it is created in `new_format`, which is 3 or later.
 pub fn open(dir: &Path, options: Options, new_format: u32) -> Result<Store, OpenError> {
     Store::open_in(Home::open(dir, options.sled.clone(), new_format)?, options, dir)
 }
 
-/// Like [`open`], in a simulated directory.
+/// Repairs a damaged store.
+pub mod repair {
+    pub use crate::repair::*;
+}
+
+/// Like [`open`], but a store whose state cannot be built comes back as [`repair::unloaded`].
+pub fn open_for_repair(dir: &Path, options: Options, new_format: u32) -> Result<Store, OpenError> {
+    crate::repair::open(Home::open(dir, options.sled.clone(), new_format)?, options, dir)
+}
+
+/// Flips a bit in one of the intact blocks of a simulated directory, which is chosen by `number`. False if there is none.
+pub fn damage_simulated(dir: &SimDir, number: usize) -> bool {
+    let blocks = dir.blocks(true);
+    let chosen = number.checked_rem(blocks.len());
+    chosen.inspect(|chosen| dir.flip(&blocks[*chosen])).is_some()
+}
+
+/// Whether a simulated directory has a damaged block.
+pub fn is_simulated_damaged(dir: &SimDir) -> bool {
+    !dir.blocks(false).is_empty()
+}
+
+/// Like [`open_for_repair`], in a simulated directory.
 pub fn open_simulated(dir: &SimDir, options: Options, new_format: u32) -> Result<Store, OpenError> {
     dir.create_in(new_format);
-    Store::open_simulated(dir, options)
+    crate::repair::open(Home::Simulated(dir.mount()), options, Path::new("simulated"))
 }
 
 /// The version of a store's format. Never blocks on the disk.

@@ -9,7 +9,7 @@
 //! The log is authoritative; the store is derived from it. After a crash the store contains the state at some
 //! applied point, at or after the last durable one, and the remaining entries are replayed from the log.
 //! Damage is detected: every value has a checksum, and records and metadata have a tally. Damaged data is
-//! never served; the store is set aside and rebuilt.
+//! never served; a node repairs it with records from other members.
 //!
 //! Not part of this crate: the log, Raft's own state and the meaning of metadata (both are stored as opaque
 //! bytes), watches, and deciding when to sync, sweep, scrub or take snapshots.
@@ -25,8 +25,12 @@ mod changes;
 mod codec;
 mod compat;
 mod compression;
+mod copies;
 mod current;
+mod damage;
 mod engine;
+mod erase;
+mod erasure;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
@@ -40,6 +44,7 @@ mod install;
 pub mod internals;
 mod job;
 mod journal;
+mod leftover;
 mod live;
 mod load;
 mod meta;
@@ -49,6 +54,8 @@ mod prefetch;
 mod queue;
 mod record;
 mod removal;
+mod repair;
+mod salvage;
 mod saved_index;
 mod scrub;
 pub mod sim;
@@ -57,7 +64,9 @@ mod store;
 mod sweep;
 mod times;
 mod upkeep;
+mod walk;
 mod writer;
+mod wrong_bit;
 
 pub use apply::Applied;
 pub use compat::{Entry, Provenance};

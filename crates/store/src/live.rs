@@ -6,7 +6,7 @@
 
 use std::{
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     thread::JoinHandle,
@@ -24,7 +24,9 @@ use crate::{
     AppliedPoint, Drive, Options,
     block::{Block, Builder},
     compression::Dictionaries,
+    damage::Findings,
     engine::{Engine, EngineError},
+    erasure::Erasure,
     error::{ReadError, StoreFault},
     home::{Generation, Home},
     job::{Edit, Job},
@@ -68,12 +70,17 @@ pub(crate) struct Live {
     /// Values by revision. The value of a revision never changes, so the cache is never stale.
     cache: Cache<Revision, KeyValue, Weight, FixedState>,
     pub(crate) dictionaries: Arc<Dictionaries>,
+    /// Locked before `upkeep`.
+    pub(crate) erasure: Mutex<Erasure>,
     pub(crate) upkeep: Mutex<Upkeep>,
     pub(crate) staleness: Arc<Staleness>,
     /// Number of [`Pin`]s, which prevent sweeps. Changed with the core locked.
     pins: AtomicUsize,
-    /// The first damage that a reader has found, see [`Live::witness`].
-    pub(crate) damage: OnceLock<String>,
+    /// Locked last, and only briefly.
+    pub(crate) findings: Arc<Mutex<Findings>>,
+    /// Why this is only an empty stand-in for the generation on disk, see `repair::unloaded`.
+    pub(crate) unloaded: Option<String>,
+    pub(crate) was_distrusted: bool,
     writer: Driver,
     pub(crate) cluster_id: Option<u64>,
     pub(crate) engine: Arc<dyn Engine>,
@@ -101,6 +108,7 @@ impl Live {
             state,
             meta,
             dictionaries,
+            findings,
             ..
         } = contents;
         let cache_bytes = options.cache_bytes;
@@ -115,6 +123,8 @@ impl Live {
         let cluster_id = meta.cluster_id;
         let builder = Builder::new(home.format(), dictionaries.clone(), home.tuning().sample_bytes);
         let writer = Writer::new(queue.clone(), engine.clone(), meta, builder, staleness.clone());
+        *writer.findings.lock() = findings;
+        let findings = writer.findings.clone();
         let writer = match options.drive {
             Drive::Thread => Driver::Thread(Some(writer.start().map_err(EngineError::from)?)),
             Drive::Caller => Driver::Caller(Box::new(Mutex::new(writer))),
@@ -130,10 +140,13 @@ impl Live {
                 DefaultLifecycle::default(),
             ),
             dictionaries,
+            erasure: Mutex::default(),
             upkeep: Mutex::new(Upkeep { sweep, saving: None }),
             staleness,
             pins: AtomicUsize::new(0),
-            damage: OnceLock::new(),
+            findings,
+            unloaded: None,
+            was_distrusted: false,
             writer,
             cluster_id,
             engine,
@@ -178,6 +191,18 @@ impl Live {
         if let Some(kv) = self.cache.get(&at) {
             return Ok(Some(kv));
         }
+        self.read_stored(at, is_cached).inspect_err(|fault| {
+            if let StoreFault::Damaged(why) = fault {
+                self.findings.lock().note_block(at, why);
+            }
+        })
+    }
+
+    pub(crate) fn cached(&self, at: Revision) -> Option<KeyValue> {
+        self.cache.peek(&at)
+    }
+
+    fn read_stored(&self, at: Revision, is_cached: bool) -> Result<Option<KeyValue>, StoreFault> {
         let Some(block) = Block::find(&*self.engine, at)? else {
             return Ok(None);
         };
@@ -212,6 +237,12 @@ impl Live {
     pub(crate) fn wait_written(&self, items: u64) -> Result<(), StoreFault> {
         while !self.queue.has_written(items) && self.drive()? {}
         self.queue.wait_written(items)
+    }
+
+    /// Makes everything durable that is queued, even if no entry has been applied since the last sync.
+    pub(crate) fn sync_engine(&self) -> Result<(), StoreFault> {
+        self.wait_written(self.queue.pushed())?;
+        self.engine.sync().map_err(|error| self.note(error.into()))
     }
 
     /// Lets `work` prepare a batch, and waits until that is in the engine. If `work` fails, nothing is written, and the store

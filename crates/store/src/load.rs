@@ -1,30 +1,37 @@
 //! Builds the state from an engine, when a store opens and after a snapshot was received.
 //!
-//! A state is returned only if every checksum that was read matches, the records and metadata match their tallies, and the
+//! A state is returned only if the records and metadata match their tallies, and the
 //! applied index is not below the durable one. The last check is needed because sled truncates its log at the
 //! first record that it cannot read, and opens with what came before.
 //!
 //! With a saved index, most blocks are not read. Their tally still proves that none is missing, which a scan would not notice.
+//!
+//! A damaged block is passed over, or replaced by copies from other members. The tally of records then shows whether the state is complete.
 
 use std::{
+    collections::BTreeSet,
     ops::Bound,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use kv_core::{MetadataEntry, Restorer, Revision, State};
+use kv_core::{MetadataEntry, RecordHead, Restorer, Revision, State};
 
 use crate::{
     authors,
     block::Block,
     codec::{self, Damage, Key},
     compression::Dictionaries,
+    copies::Copies,
+    damage::Findings,
     engine::{Batch, Engine, EngineError, Schema},
     error::StoreFault,
+    leftover,
     meta::{BlockTally, Meta, MetadataTally, SavedIndex, Tally},
     options::Tuning,
     record::RecordView,
     saved_index::{self, Staleness, replay_ns},
+    walk::{self, Span, after, intact},
 };
 
 /// The largest log index that is accepted. It leaves enough room to keep counting.
@@ -61,6 +68,8 @@ pub(crate) struct Contents {
     /// The time that a current saved index would have spared, see [`replay_ns`].
     pub(crate) replay_ns: u64,
     pub(crate) loaded: Loaded,
+    /// The damaged blocks that were met.
+    pub(crate) findings: Findings,
     /// What the engine is to forget, see [`Contents::tidy`].
     discarded: Batch,
 }
@@ -90,7 +99,7 @@ impl Contents {
 pub(crate) enum Reading {
     /// The saved index and the later blocks, if that is possible.
     Quick,
-    /// All blocks. The saved index is discarded, because it may be what is damaged.
+    /// All blocks, which must be intact. The saved index is discarded, because it may be what is damaged.
     Everything,
 }
 
@@ -111,20 +120,49 @@ pub(crate) fn read(
     durable_index: u64,
     reading: Reading,
 ) -> Result<Contents, StoreFault> {
+    read_with(
+        engine,
+        durable_index,
+        reading,
+        &Copies::default(),
+        &mut Vec::new(),
+    )
+}
+
+/// Like [`read`], with copies of the records of damaged blocks. If it fails, `gaps` says which records it needs.
+pub(crate) fn read_with(
+    engine: &dyn Engine,
+    durable_index: u64,
+    reading: Reading,
+    copies: &Copies,
+    gaps: &mut Vec<Span>,
+) -> Result<Contents, StoreFault> {
     let start = Instant::now();
     let mut meta = load_meta(engine, durable_index)?;
     let dictionaries = Arc::new(Dictionaries::load(engine)?);
-    let mut discarded = Batch::default();
-    let saved = meta.saved.filter(|_| reading == Reading::Quick);
-    let (state, replay_ns) = match saved.map(|saved| from_saved_index(engine, &meta, saved, &dictionaries)) {
-        Some(Ok(found)) => found,
-        Some(Err(StoreFault::Damaged(reason))) => {
-            tracing::warn!("cannot use the saved index ({reason}), reading the whole store");
-            from_blocks(engine, &mut meta, &dictionaries, &mut discarded)?
-        }
-        Some(Err(fault)) => return Err(fault),
-        None => from_blocks(engine, &mut meta, &dictionaries, &mut discarded)?,
+    let source = Source {
+        engine,
+        meta: &meta,
+        dictionaries: &dictionaries,
+        leftovers: leftover::all(engine)?,
+        reading,
     };
+    let mut saved = meta.saved.filter(|_| reading == Reading::Quick);
+    let (state, replay_ns, findings) = match source.build(saved, copies, gaps) {
+        // Reading more would not close a gap.
+        Err(StoreFault::Damaged(reason)) if saved.is_some() && gaps.is_empty() => {
+            tracing::warn!("cannot use the saved index ({reason}), reading the whole store");
+            saved = None;
+            source.build(None, copies, gaps)?
+        }
+        built => built?,
+    };
+    let mut discarded = Batch::default();
+    if saved.is_none() {
+        meta.blocks = tally_blocks(engine)?;
+        saved_index::discard(engine, &mut meta, &mut discarded)?;
+        authors::drop_damaged(engine, &mut discarded)?;
+    }
     let loaded = Loaded {
         keys: state.keys(),
         records: meta.tally.records,
@@ -136,11 +174,12 @@ pub(crate) fn read(
         dictionaries,
         replay_ns,
         loaded,
+        findings,
         discarded,
     })
 }
 
-fn load_meta(engine: &dyn Engine, durable_index: u64) -> Result<Meta, StoreFault> {
+pub(crate) fn load_meta(engine: &dyn Engine, durable_index: u64) -> Result<Meta, StoreFault> {
     let meta = match engine.get(&Key::Meta.to_bytes())? {
         Some(value) => Meta::decode(&value)?,
         None => Meta::empty(None),
@@ -155,37 +194,6 @@ fn load_meta(engine: &dyn Engine, durable_index: u64) -> Result<Meta, StoreFault
         return Err(Damage("an implausibly large log index").into());
     }
     Ok(meta)
-}
-
-fn from_saved_index(
-    engine: &dyn Engine,
-    meta: &Meta,
-    saved: SavedIndex,
-    dictionaries: &Dictionaries,
-) -> Result<(State, u64), StoreFault> {
-    if tally_blocks(engine)? != meta.blocks {
-        return Err(Damage("the blocks do not match their tally").into());
-    }
-    let mut restoring = Restoring::default();
-    let dropped = saved_index::read(engine, saved, &mut restoring.restorer, &mut restoring.tally)?;
-    let replay_ns = restoring.push_after(engine, saved.through, dictionaries)? + replay_ns(0, 0, dropped);
-    Ok((restoring.finish(engine, meta)?, replay_ns))
-}
-
-/// Reads every block, and makes `meta` and `batch` forget the saved index, and authors that are damaged.
-fn from_blocks(
-    engine: &dyn Engine,
-    meta: &mut Meta,
-    dictionaries: &Dictionaries,
-    batch: &mut Batch,
-) -> Result<(State, u64), StoreFault> {
-    let mut restoring = Restoring::default();
-    let replay_ns = restoring.push_after(engine, -1, dictionaries)?;
-    let state = restoring.finish(engine, meta)?;
-    meta.blocks = tally_blocks(engine)?;
-    saved_index::discard(engine, meta, batch)?;
-    authors::drop_damaged(engine, batch)?;
-    Ok((state, replay_ns))
 }
 
 fn tally_blocks(engine: &dyn Engine) -> Result<BlockTally, StoreFault> {
@@ -203,56 +211,159 @@ fn tally_blocks(engine: &dyn Engine) -> Result<BlockTally, StoreFault> {
     Ok(tally)
 }
 
+/// What a state is built from.
+struct Source<'a> {
+    engine: &'a dyn Engine,
+    meta: &'a Meta,
+    dictionaries: &'a Dictionaries,
+    leftovers: BTreeSet<Revision>,
+    reading: Reading,
+}
+
 /// A state in the making, and the tally of its records.
 #[derive(Default)]
 struct Restoring {
     restorer: Restorer,
     tally: Tally,
+    replay_ns: u64,
+    findings: Findings,
+    /// The revisions of the damaged blocks that the saved index does not have.
+    gaps: Vec<Span>,
 }
 
-impl Restoring {
-    /// Adds the records after a revision. Returns their [`replay_ns`].
-    fn push_after(
-        &mut self,
-        engine: &dyn Engine,
-        main: i64,
-        dictionaries: &Dictionaries,
-    ) -> Result<u64, StoreFault> {
-        let next = Revision {
-            main: main.saturating_add(1),
-            sub: 0,
-        };
-        let first = Block::find(engine, next)?.map_or(next, |block| block.first());
-        let (from, to) = (Key::Block(first).to_bytes(), Key::LAST_BLOCK.to_bytes());
-        let (mut last, mut records, mut bytes) = (Revision::default(), 0, 0);
-        for pair in engine.scan((Bound::Included(&from), Bound::Included(&to))) {
+impl Source<'_> {
+    /// The verified state, its [`replay_ns`], and the damaged blocks.
+    fn build(
+        &self,
+        saved: Option<SavedIndex>,
+        copies: &Copies,
+        gaps: &mut Vec<Span>,
+    ) -> Result<(State, u64, Findings), StoreFault> {
+        let mut restoring = self.restore(saved, copies)?;
+        gaps.clone_from(&restoring.gaps);
+        if restoring.tally.records > self.meta.tally.records && copies.count() > 0 {
+            restoring = self.restore(saved, &self.without_swept(restoring, copies)?)?;
+        }
+        if restoring.tally != self.meta.tally {
+            return Err(damaged(match restoring.findings.first() {
+                Some(why) => format!("{why}, and the keys in it are unknown"),
+                None => format!(
+                    "its {} records do not match the tally of {}",
+                    restoring.tally.records, self.meta.tally.records
+                ),
+            }));
+        }
+        if let Some(&at) = self.leftovers.first() {
+            restoring.findings.note_block(at, leftover::WHY);
+        }
+        Ok((
+            self.finish(restoring.restorer)?,
+            restoring.replay_ns,
+            restoring.findings,
+        ))
+    }
+
+    /// Guesses which of too many copies this store had swept: the oldest garbage, because a sweep goes by revision.
+    fn without_swept(&self, restoring: Restoring, copies: &Copies) -> Result<Copies, StoreFault> {
+        let surplus = restoring.tally.records - self.meta.tally.records;
+        let state = self.finish(restoring.restorer)?;
+        let heads = restoring.gaps.into_iter().flat_map(|gap| copies.heads(gap));
+        let garbage = heads.filter(|(at, RecordHead::Put { key, .. } | RecordHead::Delete { key })| {
+            !self.leftovers.contains(at) && !state.kept(*at, key)
+        });
+        let mut fewer = copies.clone();
+        garbage
+            .take(surplus as usize)
+            .for_each(|(at, _)| fewer.remove(at));
+        Ok(fewer)
+    }
+
+    fn restore(&self, saved: Option<SavedIndex>, copies: &Copies) -> Result<Restoring, StoreFault> {
+        let mut restoring = Restoring::default();
+        if let Some(saved) = saved {
+            if tally_blocks(self.engine)? != self.meta.blocks {
+                return Err(Damage("the blocks do not match their tally").into());
+            }
+            let dropped =
+                saved_index::read(self.engine, saved, &mut restoring.restorer, &mut restoring.tally)?;
+            restoring.replay_ns = replay_ns(0, 0, dropped);
+        }
+        let next = after(saved.map_or(-1, |saved| saved.through));
+        self.push_from(next, copies, &mut restoring)?;
+        Ok(restoring)
+    }
+
+    /// Adds the records from a revision on.
+    fn push_from(
+        &self,
+        next: Revision,
+        copies: &Copies,
+        restoring: &mut Restoring,
+    ) -> Result<(), StoreFault> {
+        let [lowest, own] = [Key::FIRST_BLOCK, Key::Block(next)].map(Key::to_bytes);
+        let first = walk::last_key(self.engine, (Bound::Included(&lowest), Bound::Included(&own)))?;
+        let mut last = Revision::default();
+        let mut gap = None;
+        for pair in walk::pairs(
+            self.engine,
+            Bound::Included(first.unwrap_or(own)),
+            Key::LAST_BLOCK.to_bytes(),
+        ) {
             let (key, value) = pair?;
-            for entry in Block::decode(&key, &value)?
-                .verify(&mut last, dictionaries)?
-                .records()
-            {
+            let Key::Block(first) = Key::from_bytes(&key)? else {
+                return Err(Damage("an invalid block key").into());
+            };
+            let verify = |value| Ok(Block::decode(&key, &value)?.verify(&mut last, self.dictionaries)?);
+            let block = match intact(value.and_then(verify))? {
+                Ok(block) => block,
+                Err(why) if self.reading == Reading::Everything => return Err(damaged(why)),
+                Err(why) => {
+                    restoring.findings.note(key, &why);
+                    gap.get_or_insert(first.max(next));
+                    continue;
+                }
+            };
+            self.fill(gap.take(), first, copies, restoring)?;
+            for entry in block.records() {
                 let (at, encoded) = entry?;
                 if at >= next {
-                    (records, bytes) = (records + 1, bytes + encoded.len());
-                    self.tally.add(at);
-                    let head = RecordView::decode(encoded)?.head();
-                    self.restorer.push(at, head).map_err(damaged)?;
+                    restoring.replay_ns += replay_ns(1, encoded.len(), 0);
+                    self.push(at, RecordView::decode(encoded)?.head(), restoring)?;
                 }
             }
         }
-        Ok(replay_ns(records, bytes, 0))
+        self.fill(gap, after(self.meta.revision), copies, restoring)
     }
 
-    fn finish(mut self, engine: &dyn Engine, meta: &Meta) -> Result<State, StoreFault> {
-        if self.tally != meta.tally {
-            return Err(StoreFault::Damaged(format!(
-                "its {} records do not match the tally of {}",
-                self.tally.records, meta.tally.records
-            )));
+    /// Ends a run of damaged blocks, if there is one, and adds the copies of their records.
+    fn fill(
+        &self,
+        start: Option<Revision>,
+        end: Revision,
+        copies: &Copies,
+        restoring: &mut Restoring,
+    ) -> Result<(), StoreFault> {
+        let Some(start) = start.filter(|start| *start < end) else {
+            return Ok(());
+        };
+        restoring.gaps.push(start..end);
+        copies
+            .heads(start..end)
+            .try_for_each(|(at, head)| self.push(at, head, restoring))
+    }
+
+    fn push(&self, at: Revision, head: RecordHead<'_>, restoring: &mut Restoring) -> Result<(), StoreFault> {
+        if self.leftovers.contains(&at) {
+            return Ok(());
         }
-        load_metadata(engine, meta, &mut self.restorer)?;
-        self.restorer
-            .finish(meta.revision, meta.compacted)
+        restoring.tally.add(at);
+        restoring.restorer.push(at, head).map_err(damaged)
+    }
+
+    fn finish(&self, mut restorer: Restorer) -> Result<State, StoreFault> {
+        load_metadata(self.engine, self.meta, &mut restorer)?;
+        restorer
+            .finish(self.meta.revision, self.meta.compacted)
             .map_err(damaged)
     }
 }

@@ -22,10 +22,20 @@ const QUICK_OPERATIONS_MAX: usize = 2048;
 /// The values that `commands` will need, if they are in the engine now.
 pub(crate) fn prefetch<'a>(
     live: &Live,
-    commands: impl Iterator<Item = &'a Command>,
+    commands: impl Iterator<Item = &'a Command> + Clone,
 ) -> Result<BTreeMap<Revision, KeyValue>, StoreFault> {
-    let revisions = planned(&live.core.read().state, commands);
+    let revisions = planned(&live.core.read().state, commands.clone());
+    // Damage that is met after the state has begun to change costs a restart.
+    if revisions.len() == VALUES_MAX && live.findings.lock().count() > 0 {
+        let all = planned_up_to(&live.core.read().state, commands, usize::MAX);
+        check_readable(live, &all)?;
+    }
     fetch(live, revisions)
+}
+
+/// Reads values, and keeps them only in the cache.
+pub(crate) fn check_readable(live: &Live, revisions: &[Revision]) -> Result<(), StoreFault> {
+    revisions.iter().try_for_each(|at| live.value(*at).map(drop))
 }
 
 /// The revisions to prefetch for a transaction, and the memory for everything that it may read.
@@ -61,6 +71,15 @@ pub(crate) fn fetch(
 }
 
 fn planned<'a>(state: &State, commands: impl Iterator<Item = &'a Command>) -> Vec<Revision> {
+    planned_up_to(state, commands, VALUES_MAX)
+}
+
+/// The first revisions whose values these commands are likely to need.
+pub(crate) fn planned_up_to<'a>(
+    state: &State,
+    commands: impl Iterator<Item = &'a Command>,
+    limit: usize,
+) -> Vec<Revision> {
     let mut wanted = Vec::new();
     for command in commands {
         reads_of(state, command, &mut wanted);
@@ -69,9 +88,9 @@ fn planned<'a>(state: &State, commands: impl Iterator<Item = &'a Command>) -> Ve
     for range in &wanted {
         // Errors are ignored here, because the command will return them.
         if let Ok(plan) = state.plan(range) {
-            revisions.extend(needed(&plan).iter().take(VALUES_MAX - revisions.len()));
+            revisions.extend(needed(&plan).iter().take(limit - revisions.len()));
         }
-        if revisions.len() == VALUES_MAX {
+        if revisions.len() == limit {
             break;
         }
     }

@@ -6,13 +6,17 @@
 use std::ops::Bound;
 
 use kv_core::Revision;
+use parking_lot::Mutex;
 
 use crate::{
     block::{Block, Builder, Draft},
     codec::{Damage, Key, Layout},
+    damage::Findings,
     engine::{Batch, Engine},
     error::StoreFault,
+    leftover,
     meta::Meta,
+    walk::{first_key, intact},
 };
 
 /// Adds a block to a batch and to the tally.
@@ -28,6 +32,7 @@ pub(crate) struct Removal<'a> {
     pub(crate) builder: &'a mut Builder,
     pub(crate) meta: &'a mut Meta,
     pub(crate) batch: &'a mut Batch,
+    pub(crate) findings: &'a Mutex<Findings>,
 }
 
 /// The last block that lost records.
@@ -41,19 +46,22 @@ struct Previous {
 impl Removal<'_> {
     /// Removes the records of sorted revisions, a block at a time: each can be as large as a request.
     pub(crate) fn run(mut self, mut dropped: &[Revision]) -> Result<(), StoreFault> {
-        let missing = Damage("a record to be removed is missing");
         let mut previous = None;
-        while let Some(&next) = dropped.first() {
-            let block = Block::find(self.engine, next)?.ok_or(missing)?;
-            let mut draft = block.to_draft(self.builder.layout())?;
+        while !dropped.is_empty() {
+            let (block, draft, count) = match intact(self.thin(dropped))? {
+                Ok(thinned) => thinned,
+                Err(why) => {
+                    dropped = self.leave(dropped, &why)?;
+                    continue;
+                }
+            };
             let gone;
-            (gone, dropped) = dropped.split_at(draft.remove(dropped, &mut self.builder.compressor)?);
-            if gone.is_empty() {
-                return Err(missing.into());
-            }
+            (gone, dropped) = dropped.split_at(count);
             gone.iter().for_each(|&at| self.meta.tally.remove(at));
             self.meta.blocks.remove(block.first(), block.stored_bytes());
-            let draft = match self.host(&draft, &mut previous)? {
+            // A damaged neighbour is left alone.
+            let host = intact(self.host(&draft, &mut previous))?.unwrap_or(None);
+            let draft = match host {
                 Some(mut host) => {
                     host.append(draft);
                     Some(host)
@@ -68,6 +76,34 @@ impl Removal<'_> {
         }
         self.put(previous);
         Ok(())
+    }
+
+    /// The block of the first revision, what is left of it, and the number of records that it loses.
+    fn thin(&mut self, dropped: &[Revision]) -> Result<(Block, Draft, usize), StoreFault> {
+        let missing = Damage("a record to be removed is missing");
+        let block = Block::find(self.engine, dropped[0])?.ok_or(missing)?;
+        let mut draft = block.to_draft(self.builder.layout())?;
+        match draft.remove(dropped, &mut self.builder.compressor)? {
+            0 => Err(missing.into()),
+            count => Ok((block, draft, count)),
+        }
+    }
+
+    /// Leaves the first revisions in their damaged block, see `leftover`. Returns those of later blocks.
+    fn leave<'r>(&mut self, dropped: &'r [Revision], why: &str) -> Result<&'r [Revision], StoreFault> {
+        let [from, to] = [dropped[0], dropped[dropped.len() - 1]].map(Key::block_bytes);
+        let next = first_key(self.engine, (Bound::Excluded(&from), Bound::Included(&to)))?;
+        let is_here = |at: &Revision| {
+            next.as_ref()
+                .is_none_or(|next| Key::block_bytes(*at)[..] < next[..])
+        };
+        let (left, later) = dropped.split_at(dropped.partition_point(is_here));
+        for &at in left {
+            self.meta.tally.remove(at);
+            leftover::mark(at, self.batch);
+        }
+        self.findings.lock().note_block(dropped[0], why);
+        Ok(later)
     }
 
     fn put(&mut self, previous: Option<Previous>) {

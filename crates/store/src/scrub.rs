@@ -13,10 +13,13 @@ use bytes::Bytes;
 
 use crate::{
     Store,
-    codec::{self, Damage},
+    block::Unpacked,
+    codec::{self, Damage, Key},
     engine::Engine,
     error::StoreFault,
+    leftover,
     live::Live,
+    walk::{self, intact},
 };
 
 /// A pair counts as at least this many bytes towards a slice, because finding a small one costs more than verifying it.
@@ -39,17 +42,23 @@ impl Scrub {
         self.bytes
     }
 
-    fn step(&mut self, engine: &dyn Engine, mut budget_bytes: u64) -> Result<bool, StoreFault> {
+    /// Gives `verify` each key, with its value or the reason why that cannot be read.
+    fn step(
+        &mut self,
+        engine: &dyn Engine,
+        mut budget_bytes: u64,
+        mut verify: impl FnMut(&Bytes, Result<Bytes, StoreFault>) -> Result<(), StoreFault>,
+    ) -> Result<bool, StoreFault> {
         while let Some(until) = self.until(engine)? {
-            let group = &until[..1];
-            let done = self.done.clone().filter(|done| done.starts_with(group));
-            let from = done.as_deref().map_or(Bound::Included(group), Bound::Excluded);
-            for pair in engine.scan((from, Bound::Included(&until))) {
+            let group = until.slice(..1);
+            let done = self.done.clone().filter(|done| done.starts_with(&group));
+            let from = done.map_or(Bound::Included(group), Bound::Excluded);
+            for pair in walk::pairs(engine, from, until) {
                 let (key, value) = pair?;
-                codec::unseal(&key, &value)?;
-                self.done = Some(key);
-                self.bytes += value.len() as u64;
-                budget_bytes = budget_bytes.saturating_sub(PAIR_BYTES_MIN.max(value.len() as u64));
+                let bytes = value.as_ref().map_or(0, Bytes::len) as u64;
+                self.bytes += bytes;
+                verify(self.done.insert(key), value)?;
+                budget_bytes = budget_bytes.saturating_sub(PAIR_BYTES_MIN.max(bytes));
                 if budget_bytes == 0 {
                     return Ok(true);
                 }
@@ -71,7 +80,7 @@ impl Scrub {
             let to = to
                 .as_ref()
                 .map_or(Bound::Unbounded, |to| Bound::Excluded(&to[..]));
-            self.until = engine.last((Bound::Included(&from), to))?.map(|(key, _)| key);
+            self.until = walk::last_key(engine, (Bound::Included(&from), to))?;
         }
         Ok(self.until.clone())
     }
@@ -82,31 +91,79 @@ impl Store {
     /// Writes nothing, and does not delay sweeps.
     ///
     /// # Errors
-    /// [`StoreFault`] if a value is damaged or cannot be read. The pass cannot get beyond it.
+    /// [`StoreFault`] if a value is damaged or cannot be read. After damage, the next step continues behind it.
     pub fn scrub_step(&self, scrub: &mut Scrub, bytes_max: u64) -> Result<bool, StoreFault> {
         let live = self.live();
-        scrub
-            .step(&*live.engine, bytes_max)
-            .map_err(|fault| live.witness(fault))
+        scrub.step(&*live.engine, bytes_max, |key, value| {
+            checksum(key, value).inspect_err(|fault| {
+                if let StoreFault::Damaged(why) = fault {
+                    live.findings.lock().note(key.clone(), why);
+                }
+            })
+        })
     }
 
-    /// The first damage that any operation has found since the store was opened or a snapshot was installed. Other
-    /// values can still be read, and unless [`Store::trouble`] reports it too, entries can be applied. See
+    /// Damage that any operation has found since the store was opened or a snapshot was installed, and that has not been repaired.
+    /// Other values can still be read, and unless [`Store::trouble`] reports it too, entries can be applied. See
     /// [`Store::distrust`] for what to do. Never blocks on the disk.
     pub fn damage(&self) -> Option<String> {
         let live = self.live();
         match live.queue.trouble() {
             Some(StoreFault::Damaged(what)) => Some(what),
-            _ => live.damage.get().cloned(),
+            _ => live.findings.lock().first().cloned(),
         }
     }
 }
 
+fn checksum(key: &Bytes, value: Result<Bytes, StoreFault>) -> Result<(), StoreFault> {
+    Ok(codec::unseal(key, &value?).map(drop)?)
+}
+
+/// Whether there is new damage, whose extent a [`search`] should find out. Never blocks on the disk.
+pub fn wants_search(store: &Store) -> bool {
+    store.live().findings.lock().wants_search()
+}
+
+/// Like [`Store::scrub_step`], but it only notes damage, and also decompresses blocks, whose dictionary may be lost.
+///
+/// # Errors
+/// If the engine has failed.
+pub fn search(store: &Store, scrub: &mut Scrub, bytes_max: u64) -> Result<bool, StoreFault> {
+    let live = store.live();
+    let has_more = scrub.step(&*live.engine, bytes_max, |key, value| {
+        let verified = match (Key::from_bytes(key), value) {
+            (Ok(Key::Block(_)), Ok(value)) => Unpacked::of(key, &value, &live.dictionaries)
+                .map(drop)
+                .map_err(Into::into),
+            (_, value) => checksum(key, value),
+        };
+        if let Err(why) = intact(verified)? {
+            live.findings.lock().note(key.clone(), &why);
+        }
+        Ok(())
+    })?;
+    if !has_more {
+        live.findings.lock().searched();
+    }
+    Ok(has_more)
+}
+
 impl Live {
+    /// Fails if a snapshot would meet a damaged block, or contain records that have been swept.
+    pub(crate) fn check_whole(&self) -> Result<(), StoreFault> {
+        let left = leftover::all(&*self.engine)?.pop_first();
+        let mut findings = self.findings.lock();
+        if let Some(at) = left {
+            findings.note_block(at, leftover::WHY);
+        }
+        let why = findings.blocks().next().and(findings.first());
+        why.map_or(Ok(()), |why| Err(StoreFault::Damaged(why.clone())))
+    }
+
     /// Lets [`Store::damage`] report a fault that a reader has met, if it is damage.
     pub(crate) fn witness(&self, fault: StoreFault) -> StoreFault {
         if let StoreFault::Damaged(what) = &fault {
-            self.damage.get_or_init(|| what.clone());
+            self.findings.lock().suspect(what);
         }
         fault
     }
@@ -142,7 +199,7 @@ mod tests {
             let mut scrub = Scrub::default();
             let mut steps = 0_u8;
             let end = loop {
-                match scrub.step(&engine, budget_bytes) {
+                match scrub.step(&engine, budget_bytes, checksum) {
                     Ok(true) => steps += 1,
                     end => break end,
                 }

@@ -4,12 +4,13 @@
 //! batches since the last sync, only the first few remain, as chosen by the caller. Changes of `CURRENT` are
 //! durable at once, as on a disk. The same calls always result in the same directory.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
+    codec::{self, Key},
     current::{Current, FIRST, FORMAT, Format},
     engine::{Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size},
 };
@@ -113,6 +114,32 @@ impl SimDir {
     /// Whether a write was attempted while the disk was full. Reset when a store is opened.
     pub fn has_run_full(&self) -> bool {
         self.world.lock().ran_full
+    }
+
+    /// The keys of the live generation's intact or damaged blocks.
+    pub(crate) fn blocks(&self, intact: bool) -> Vec<Bytes> {
+        let world = self.world.lock();
+        let Some(files) = world.generations.get(&world.current.generation) else {
+            return Vec::new();
+        };
+        let is_wanted = |(key, value): &(Bytes, Bytes)| {
+            matches!(Key::from_bytes(key), Ok(Key::Block(_))) && codec::unseal(key, value).is_ok() == intact
+        };
+        let pairs = files.visible.scan((Bound::Unbounded, Bound::Unbounded)).flatten();
+        pairs.filter(is_wanted).map(|(key, _)| key).collect()
+    }
+
+    /// Syncs the live generation, and flips the last bit of one of its values.
+    pub(crate) fn flip(&self, key: &Bytes) {
+        let world = &mut *self.world.lock();
+        let files = world.generations.entry(world.current.generation).or_default();
+        files.sync(files.unsynced.len());
+        let mut value = files.durable[key].to_vec();
+        *value.last_mut().expect("a value has an envelope") ^= 1;
+        let mut batch = Batch::default();
+        batch.put(key.clone(), value.clone().into());
+        files.visible.batch(&batch).expect("memory does not fail");
+        files.durable.insert(key.clone(), value.into());
     }
 
     /// A handle that the next crash invalidates.

@@ -21,11 +21,11 @@ use crate::{
     apply::{self, Applied, CurrentValues, LogEntry},
     compat::{self, Entry, Provenance},
     current::FORMAT,
-    engine::{EngineError, Size},
+    engine::{Engine, EngineError, Size},
     error::{OpenError, ReadError, StoreFault},
     home::{self, Home, open_error},
     live::{Live, Missing},
-    load::{self, Reading},
+    load::{self, Contents, Reading},
     options::Options,
     prefetch::{fetch, may_take_long, plan_txn},
     sim::SimDir,
@@ -97,40 +97,17 @@ impl Store {
         } else {
             Reading::Quick
         };
-        let (engine, generation, mut contents) = home
-            .open_live(&|engine| load::read(engine, durable, reading).map_err(engine_error))
-            .map_err(|error| open_error(dir, error))?;
-        contents
-            .tidy(&*engine)
-            .map_err(|fault| open_error(dir, engine_error(fault)))?;
+        let (live, loaded) = open_live(&home, &options, dir, &|engine| {
+            load::read(engine, durable, reading)
+        })?;
         if reading == Reading::Everything {
             home.set_distrusted(false)
                 .map_err(|error| open_error(dir, error.into()))?;
         }
-        let (meta, loaded) = (&mut contents.meta, contents.loaded.clone());
-        if let (Some(found), Some(expected)) = (meta.cluster_id, options.cluster_id)
-            && found != expected
-        {
-            return Err(OpenError::OtherCluster {
-                dir: dir.to_owned(),
-                found,
-                expected,
-            });
-        }
-        meta.cluster_id = meta.cluster_id.or(options.cluster_id);
-        tracing::info!(
-            dir = %dir.display(),
-            keys = loaded.keys,
-            records = loaded.records,
-            revision = meta.revision,
-            duration_ms = loaded.duration.as_millis(),
-            "store open"
-        );
-        let live =
-            Live::start(engine, generation, contents, &home, &options).map_err(|fault| OpenError::Io {
-                dir: dir.to_owned(),
-                reason: fault.to_string(),
-            })?;
+        Ok(Store::new(home, options, live, loaded))
+    }
+
+    pub(crate) fn new(home: Home, options: Options, live: Live, loaded: Loaded) -> Store {
         let inner = Inner {
             options,
             live: RwLock::new(Arc::new(live)),
@@ -140,9 +117,9 @@ impl Store {
             loaded,
             home,
         };
-        Ok(Store {
+        Store {
             inner: Arc::new(inner),
-        })
+        }
     }
 
     /// Renames the directory of a damaged store to the first free `<dir>.damaged-N`, so that a new store can
@@ -231,13 +208,13 @@ impl Store {
         Ok(self.live().engine.size()?)
     }
 
-    /// Frees all disk space that the store does not need. Reads and writes continue meanwhile.
+    /// Erases compacted values from all files, and frees all disk space that the store does not need. Reads and writes continue
+    /// meanwhile. What an open snapshot needs stays, with a warning in the log.
     ///
     /// # Errors
     /// [`StoreFault`]; no data is lost.
     pub fn defragment(&self) -> Result<(), StoreFault> {
-        self.sync()?;
-        Ok(self.live().engine.defragment()?)
+        self.erase_and_free()
     }
 
     /// Why the store cannot write to the engine, if that is the case: a full disk, after which it continues
@@ -254,8 +231,8 @@ impl Store {
     /// [`Store::sync`]. Until then, the log must keep the entries.
     ///
     /// # Errors
-    /// After [`StoreFault::NoSpace`] nothing was applied, and the call can be repeated. After any other fault the
-    /// store must be reopened.
+    /// After [`StoreFault::NoSpace`] nothing was applied, and the call can be repeated. The same holds for damage
+    /// that [`Store::trouble`] does not report. After any other fault the store must be reopened.
     ///
     /// # Panics
     /// If two threads apply at once, or if the entries do not follow the last applied one: either would make
@@ -277,18 +254,18 @@ impl Store {
         provenances: &[Provenance<'_>],
         raft: Bytes,
     ) -> Result<Applied, StoreFault> {
-        self.apply_entries(&compat::log_entries(entries, provenances), raft)
+        let applied = self.apply_entries(&compat::log_entries(entries, provenances), raft);
+        // These callers cannot repair a store, so the next open has to tell them to rebuild it.
+        if matches!(applied, Err(StoreFault::Damaged(_))) {
+            self.distrust();
+        }
+        applied
     }
 
     pub(crate) fn apply_entries(&self, entries: &[LogEntry<'_>], raft: Bytes) -> Result<Applied, StoreFault> {
         let applier = self.inner.applier.try_lock();
         assert!(applier.is_some(), "two threads apply entries at once");
-        apply::apply(&self.live(), entries, raft).inspect_err(|fault| {
-            // Here, because a node applies entries while it starts: every start would end at the same one.
-            if matches!(fault, StoreFault::Damaged(_)) {
-                self.distrust();
-            }
-        })
+        apply::apply(&self.live(), entries, raft)
     }
 
     /// Whether [`Store::apply`] may take long, because of the commands or because much is queued for the
@@ -472,6 +449,47 @@ impl Store {
         self.inner.durable.fetch_max(index, Ordering::AcqRel);
         Ok(self.durable_index())
     }
+}
+
+/// Opens the live generation, if `read` can build its state.
+pub(crate) fn open_live(
+    home: &Home,
+    options: &Options,
+    dir: &Path,
+    read: &dyn Fn(&dyn Engine) -> Result<Contents, StoreFault>,
+) -> Result<(Live, Loaded), OpenError> {
+    let (engine, generation, mut contents) = home
+        .open_live(&|engine| read(engine).map_err(engine_error))
+        .map_err(|error| open_error(dir, error))?;
+    contents
+        .tidy(&*engine)
+        .map_err(|fault| open_error(dir, engine_error(fault)))?;
+    let (meta, loaded) = (&mut contents.meta, contents.loaded.clone());
+    if let (Some(found), Some(expected)) = (meta.cluster_id, options.cluster_id)
+        && found != expected
+    {
+        return Err(OpenError::OtherCluster {
+            dir: dir.to_owned(),
+            found,
+            expected,
+        });
+    }
+    meta.cluster_id = meta.cluster_id.or(options.cluster_id);
+    if !matches!(home, Home::Memory) {
+        tracing::info!(
+            dir = %dir.display(),
+            keys = loaded.keys,
+            records = loaded.records,
+            revision = meta.revision,
+            duration_ms = loaded.duration.as_millis(),
+            "store open"
+        );
+    }
+    let live = Live::start(engine, generation, contents, home, options).map_err(|fault| OpenError::Io {
+        dir: dir.to_owned(),
+        reason: fault.to_string(),
+    })?;
+    Ok((live, loaded))
 }
 
 fn engine_error(fault: StoreFault) -> EngineError {

@@ -11,6 +11,9 @@ use crate::{
     sweep::{SweepStep, Upkeep},
 };
 
+/// Saving an index of this many records takes a fraction of a second.
+const CHEAP_RECORDS_MAX: u64 = 1_000_000;
+
 impl Store {
     /// Removes a slice of the garbage that a compaction left, unless a snapshot is open. Waits if the engine
     /// is behind.
@@ -51,6 +54,37 @@ impl Store {
         live.wait_written(live.queue.pushed())?;
         Ok(is_saving)
     }
+}
+
+/// Saves the index before a stop, unless that takes long. The next start then knows all keys, whichever block is damaged by then.
+///
+/// # Errors
+/// As [`Store::save_index_step`].
+pub fn save_index_if_cheap(store: &Store) -> Result<(), StoreFault> {
+    let live = store.live();
+    let mut upkeep = live.upkeep.lock();
+    let is_cheap = live.staleness.is_behind_within(CHEAP_RECORDS_MAX) && !upkeep.sweep.has_backlog();
+    if store.format_is_current() && (is_cheap || store.damage().is_some()) {
+        save_whole(&live, &mut upkeep)?;
+    }
+    Ok(())
+}
+
+/// Saves the index through the current revision, durably, unless an open snapshot holds up a sweep.
+pub(crate) fn save_whole(live: &Live, upkeep: &mut Upkeep) -> Result<(), StoreFault> {
+    while save_step(live, upkeep)? {}
+    // The next copy must not be published in the same batch.
+    live.wait_written(live.queue.pushed())?;
+    finish_backlog(live, upkeep)?;
+    begin_saving(live, upkeep);
+    while save_step(live, upkeep)? {}
+    live.sync_engine()
+}
+
+/// Sweeps until index and engine have the same records; false if an open snapshot prevents it.
+pub(crate) fn finish_backlog(live: &Live, upkeep: &mut Upkeep) -> Result<bool, StoreFault> {
+    while upkeep.sweep.has_backlog() && sweep_step(live, upkeep)? == SweepStep::Removed {}
+    Ok(!upkeep.sweep.has_backlog())
 }
 
 fn push(live: &Live, change: Change) {

@@ -10,11 +10,13 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::Revision;
+use parking_lot::Mutex;
 
 use crate::{
     authors,
     block::Builder,
     codec::{self, Key},
+    damage::Findings,
     engine::{Batch, Engine, EngineError},
     error::StoreFault,
     job::Edit,
@@ -37,6 +39,7 @@ pub(crate) struct Writer {
     /// Empty between batches.
     builder: Builder,
     staleness: Arc<Staleness>,
+    pub(crate) findings: Arc<Mutex<Findings>>,
 }
 
 /// A batch that is being prepared.
@@ -61,6 +64,7 @@ impl Writer {
             meta,
             builder,
             staleness,
+            findings: Arc::default(),
         }
     }
 
@@ -243,6 +247,7 @@ impl Writer {
         let Prepared { batch, meta, .. } = prepared;
         prepared.replay_ns += replay_ns(0, 0, saved_index::note_dropped(dropped, meta, batch));
         let removal = Removal {
+            findings: &self.findings,
             engine: &*self.engine,
             builder: &mut self.builder,
             meta,

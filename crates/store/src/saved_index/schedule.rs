@@ -44,6 +44,11 @@ impl Staleness {
         self.replay_ns.load(Ordering::Relaxed) > tolerated.max(self.floor_ns)
     }
 
+    /// Whether anything has changed since the last copy, and the store has at most this many records.
+    pub(crate) fn is_behind_within(&self, records: u64) -> bool {
+        self.replay_ns.load(Ordering::Relaxed) > 0 && self.records.load(Ordering::Relaxed) <= records
+    }
+
     /// Called when a copy is begun.
     pub(crate) fn reset(&self) {
         self.replay_ns.store(0, Ordering::Relaxed);

@@ -1,0 +1,130 @@
+//! Finds the way through an engine in which some values cannot be read.
+
+use std::ops::{Bound, Range};
+
+use bytes::Bytes;
+use kv_core::Revision;
+
+use crate::{
+    codec::Key,
+    engine::{Engine, EngineError, KeyRange},
+    error::StoreFault,
+};
+
+/// Consecutive revisions.
+pub type Span = Range<Revision>;
+
+/// A revision above that of every record.
+pub(crate) const END: Revision = Revision {
+    main: i64::MAX,
+    sub: 0,
+};
+
+/// The span of one revision.
+pub(crate) fn only(at: Revision) -> Span {
+    let sub = at.sub.saturating_add(1);
+    at..Revision { sub, ..at }
+}
+
+/// The first revision after those of a transaction.
+pub(crate) fn after(main: i64) -> Revision {
+    Revision {
+        main: main.saturating_add(1),
+        sub: 0,
+    }
+}
+
+/// Whether one of these ascending spans overlaps another span.
+pub(crate) fn overlap(spans: &[Span], other: &Span) -> bool {
+    let next = spans.partition_point(|span| span.end <= other.start);
+    spans.get(next).is_some_and(|span| span.start < other.end)
+}
+
+/// What is known of a block without reading it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Place {
+    /// From its key to that of the next block.
+    pub(crate) span: Span,
+    pub(crate) stored_bytes: u64,
+}
+
+impl Place {
+    pub(crate) fn key(&self) -> Bytes {
+        Key::Block(self.span.start).to_bytes()
+    }
+}
+
+/// The blocks that overlap ascending spans. The last block of the store ends at `end`. Looks at the keys of all blocks.
+pub(crate) fn places(engine: &dyn Engine, spans: &[Span], end: Revision) -> Result<Vec<Place>, EngineError> {
+    let mut found = Vec::new();
+    let mut close = |open: Option<(Revision, u64)>, end| {
+        let place = open.map(|(start, stored_bytes)| Place {
+            span: start..end,
+            stored_bytes,
+        });
+        found.extend(place.filter(|place| overlap(spans, &place.span)));
+    };
+    let mut open = None;
+    let from = Key::FIRST_BLOCK.to_bytes();
+    engine.lengths((Bound::Included(&from), Bound::Unbounded), &mut |key, bytes| {
+        if let Ok(Key::Block(first)) = Key::from_bytes(key) {
+            close(open.replace((first, bytes)), first);
+        }
+    })?;
+    close(open, end);
+    Ok(found)
+}
+
+/// The first key of a range.
+pub(crate) fn first_key(engine: &dyn Engine, range: KeyRange<'_>) -> Result<Option<Bytes>, EngineError> {
+    let mut first = None;
+    engine.lengths(range, &mut |key, _| {
+        first.get_or_insert_with(|| Bytes::copy_from_slice(key));
+    })?;
+    Ok(first)
+}
+
+/// The last key of a range.
+pub(crate) fn last_key(engine: &dyn Engine, range: KeyRange<'_>) -> Result<Option<Bytes>, EngineError> {
+    match engine.last(range) {
+        Err(EngineError::Corrupt(_)) => {
+            let mut last = None;
+            engine.lengths(range, &mut |key, _| last = Some(Bytes::copy_from_slice(key)))?;
+            Ok(last)
+        }
+        pair => Ok(pair?.map(|(key, _)| key)),
+    }
+}
+
+/// Like [`Engine::scan`], but a value that cannot be read comes with its key, and does not end it.
+pub(crate) fn pairs(
+    engine: &dyn Engine,
+    mut from: Bound<Bytes>,
+    through: Bytes,
+) -> impl Iterator<Item = Result<(Bytes, Result<Bytes, StoreFault>), EngineError>> {
+    let mut scan = None;
+    std::iter::from_fn(move || {
+        let range = (from.as_ref().map(|key| &key[..]), Bound::Included(&through[..]));
+        let pair = match scan.get_or_insert_with(|| engine.scan(range)).next()? {
+            Ok((key, value)) => Ok((key, Ok(value))),
+            Err(damage @ EngineError::Corrupt(_)) => {
+                scan = None;
+                let key = first_key(engine, range).transpose()?;
+                key.map(|key| (key, Err(damage.into())))
+            }
+            Err(error) => Err(error),
+        };
+        if let Ok((key, _)) = &pair {
+            from = Bound::Excluded(key.clone());
+        }
+        Some(pair)
+    })
+}
+
+/// Separates damage, which the caller can get around, from other faults.
+pub(crate) fn intact<T>(read: Result<T, StoreFault>) -> Result<Result<T, String>, StoreFault> {
+    match read {
+        Err(StoreFault::Damaged(why)) => Ok(Err(why)),
+        read => read.map(Ok),
+    }
+}
