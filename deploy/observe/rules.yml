@@ -96,11 +96,12 @@ groups:
         expr: >-
           quorate_store_damaged{job="quorate"} == 1
           or increase(quorate_store_scrub_failures_total{job="quorate"}[2h]) > 0
+          or increase(quorate_store_repaired_pieces_total{job="quorate"}[2h]) > 0
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operating/runbooks.md#quoratestoredamaged
           summary: The member {{ $labels.instance }} has found damaged or unreadable data on its disk.
-          description: Check its disk. If it is the only member, do not restart it, and do not compact, before you have read the runbook.
+          description: Check its disk. It repairs the data if another member has it. Otherwise see the runbook.
 
       - alert: QuorateHeartbeatsLost
         expr: >-

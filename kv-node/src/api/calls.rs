@@ -317,6 +317,7 @@ impl Api {
     /// Proposes a validated command with its caller, see [`Node::sent`]. Returns the revision after it, and the response.
     pub(super) async fn propose_sent(&self, command: &Command) -> Result<(i64, Response), ApiError> {
         self.0.node.hub().priority().yield_to_watches().await;
+        self.0.node.check_values(command)?;
         let proposed = self.0.node.propose_sent(command, self.deadline()).await;
         let outcome = proposed.inspect_err(|_| self.0.metrics.proposals_failed.increment(1))?;
         Ok((outcome.revision, outcome.result?))
@@ -331,6 +332,7 @@ impl Api {
 
     /// Removes compacted revisions from disk. Waits a few seconds for open snapshots.
     pub(super) async fn sweep(&self) -> Result<(), ApiError> {
+        self.0.node.inner.space.make_room().await;
         let patient_until = Instant::now() + READER_WAIT_MAX;
         loop {
             let store = self.0.node.store().clone();

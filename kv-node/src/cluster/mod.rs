@@ -14,6 +14,7 @@
 pub(crate) mod bootstrap;
 pub(crate) mod control;
 pub(crate) mod lease;
+pub(crate) mod lending;
 pub(crate) mod membership;
 pub(crate) mod releases;
 pub(crate) mod status;

@@ -17,7 +17,10 @@ use super::{
     },
 };
 use crate::{
-    data_dir::{identity::Identity, storage::StorageError},
+    data_dir::{
+        identity::Identity,
+        storage::{SALVAGE, StorageError},
+    },
     format::{
         self, FormatError,
         types::{Member, RaftPoint},
@@ -72,22 +75,35 @@ pub(crate) async fn reconcile(
     tracing::error!(
         ?applied,
         ?purged,
-        "the store is behind the start of the log: rebuilding it from a peer's snapshot"
+        "the store is behind the start of the log: rebuilding it from a peer's snapshot. {SALVAGE}"
     );
     progress.send_replace("rebuilding the store from a peer's snapshot".to_owned());
-    loop {
-        for (id, member) in identity.members.iter().filter(|(id, _)| **id != identity.node_id) {
-            match fetch(store, network, *id, member, purged).await {
-                Ok(()) => return drop_conflicting(wal, store).await,
-                Err(error) => tracing::warn!(
-                    peer = member.name,
-                    error = with_causes(&error),
-                    "no snapshot from this peer"
-                ),
-            }
-        }
+    let members = identity.members.clone().into_iter();
+    let peers: Vec<_> = members.filter(|(id, _)| *id != identity.node_id).collect();
+    while !fetch_from_any(store, network, &peers, purged).await {
         tokio::time::sleep(FETCH_PAUSE).await;
     }
+    drop_conflicting(wal, store).await
+}
+
+/// Replaces the store with the first snapshot that reaches the start of the log; false if no peer has one.
+pub(crate) async fn fetch_from_any(
+    store: &Store,
+    network: &Network,
+    peers: &[(u64, Member)],
+    purged: Option<u64>,
+) -> bool {
+    for (id, member) in peers {
+        match fetch(store, network, *id, member, purged).await {
+            Ok(()) => return true,
+            Err(error) => tracing::warn!(
+                peer = member.name,
+                error = with_causes(&error),
+                "no snapshot from this peer"
+            ),
+        }
+    }
+    false
 }
 
 /// Drops log entries that were never committed: the fetched state contains a different entry at the same index.

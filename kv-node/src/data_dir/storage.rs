@@ -1,8 +1,8 @@
 //! Opens the log and the store of a node.
 //!
-//! The log is authoritative. A damaged or missing store is set aside and rebuilt from the log, or from a peer's
+//! The log is authoritative. A store that is missing or beyond repair is rebuilt from the log, or from a peer's
 //! snapshot if the log does not reach back far enough (`consensus::reconcile`). This is safe because the log still
-//! contains everything that the node has promised. If the log itself is damaged, the node refuses to start.
+//! contains everything that the node has promised. For damage in the log itself, see `startup::running::damaged_log`.
 //!
 //! A store that ran out of space is reopened in the same process. After any other disk error the process exits, because
 //! the contents of the disk are then unknown.
@@ -10,7 +10,7 @@
 use std::{io, path::Path, sync::Arc};
 
 use kv_store::Store;
-use kv_wal::{RealDisk, SyncObserver, Wal};
+use kv_wal::{RealDisk, SyncObserver, Wal, internals::NotingNewest};
 
 use super::identity::Identity;
 use crate::format::{self, FormatError, protocol::Formats};
@@ -20,6 +20,10 @@ pub(crate) type OpenLog =
     Arc<dyn Fn(&Path, kv_wal::Options) -> Result<(Wal, kv_wal::Recovery), StorageError> + Send + Sync>;
 /// Opens the store of a cluster in a directory.
 pub(crate) type OpenStore = Arc<dyn Fn(&Path, u64) -> Result<Store, StorageError> + Send + Sync>;
+
+/// The advice in errors about damage.
+pub(crate) const SALVAGE: &str =
+    "While the node is stopped, `quorate salvage DATA_DIR --to FILE` makes a backup of what can be read";
 
 /// Default of `--memory-budget`.
 pub(crate) const CACHES_BYTES: u64 = 64 << 20;
@@ -91,10 +95,16 @@ pub enum StorageError {
     /// The store cannot be rebuilt.
     #[error(
         "the store of this node is damaged or missing, its log does not reach back far enough to rebuild it, \
-         and there is no other member to copy it from. Restore a backup into an empty data directory (`quorate snapshot restore`); \
-         what is left of the store is in store.damaged-*"
+         and there is no other member to copy it from. {SALVAGE}. Restore that or another backup into an empty data directory \
+         (`quorate snapshot restore`)"
     )]
     StoreLost,
+    /// The store does not know all its keys, for this reason, and nothing can supply them.
+    #[error(
+        "the store of this node is damaged ({0}), and neither its log nor another member can replace it. It has been left as it is. \
+         {SALVAGE}. Restore that or another backup into an empty data directory (`quorate snapshot restore`)"
+    )]
+    StoreDamaged(String),
     /// The store does not say which entry it has applied last.
     #[error(transparent)]
     Format(#[from] FormatError),
@@ -109,7 +119,7 @@ pub(crate) fn open_log_in(
     options: kv_wal::Options,
 ) -> Result<(Wal, kv_wal::Recovery), StorageError> {
     let disk = RealDisk::new(dir).map_err(StorageError::LogDisk)?;
-    Ok(Wal::open(Arc::new(disk), options)?)
+    Ok(Wal::open(Arc::new(NotingNewest(disk)), options)?)
 }
 
 /// Opens the log of a node.
@@ -163,7 +173,7 @@ pub fn open_store(dir: &Path, cluster_id: u64) -> Result<Store, StorageError> {
     )
 }
 
-/// Opens the store. A damaged one is set aside and replaced by an empty one. An empty one gets `new_format`.
+/// Opens the store. A damaged one may come without its state, see `startup::running::store`. An empty one gets `new_format`.
 ///
 /// # Errors
 /// When the store is locked, belongs to another cluster, or was written by a newer release, or when its directory
@@ -173,13 +183,28 @@ pub(crate) fn open_store_with(
     options: kv_store::Options,
     new_format: u32,
 ) -> Result<Store, StorageError> {
-    match kv_store::internals::open(dir, options.clone(), new_format) {
-        Ok(store) => Ok(store),
-        Err(kv_store::OpenError::Damaged { reason, .. }) => {
-            let aside = Store::set_aside(dir).map_err(StorageError::SetAside)?;
-            tracing::error!(reason, kept_at = %aside.display(), "the store is damaged: setting it aside and rebuilding it");
-            Ok(kv_store::internals::open(dir, options, new_format)?)
-        }
-        Err(error) => Err(error.into()),
+    Ok(kv_store::internals::open_for_repair(dir, options, new_format)?)
+}
+
+/// Whether the log alone can rebuild a store. Reads all its entries.
+pub(crate) fn has_whole_log(wal: &Wal, store: &Store, identity: &Identity) -> bool {
+    // A simulated store has no directory to set aside, and no entry has the keys of a backup.
+    if kv_store::internals::is_driven_by_caller(store)
+        || identity.restored.is_some()
+        || wal.purged().is_some()
+    {
+        return false;
     }
+    let Some(last) = wal.last() else { return false };
+    let mut next = 0;
+    while next <= last.index {
+        let entries = wal
+            .read(next..last.index + 1, SEGMENT_BYTES as usize)
+            .unwrap_or_default();
+        if entries.first().is_none_or(|first| first.position.index != next) {
+            return false;
+        }
+        next += entries.len() as u64;
+    }
+    last.index >= kv_store::internals::repair::reached_index(store)
 }

@@ -9,7 +9,10 @@
 //! | `copies` | the archive, and following another cluster as a standby |
 //! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use kv_core::{Alarm, AlarmKind, AuthError, Caller, Command, Outcome, Source};
 use kv_store::{Store, StoreFault};
@@ -41,7 +44,7 @@ use crate::{
         read_index::ReadIndex,
         write::propose::Proposer,
     },
-    data_dir::quota::Space,
+    data_dir::{last_error::LastError, quota::Space},
     security::auth::Authenticator,
     telemetry::{audit::Audit, instruments::Instruments},
     watch::Hub,
@@ -116,6 +119,9 @@ pub(crate) struct NodeInner {
     pub(crate) stop: CancellationToken,
     /// Why the cluster rejected this node, if it did.
     pub(crate) refused: watch::Sender<Option<Refused>>,
+    /// Why the node should start again, to replace its store.
+    pub(crate) restart: OnceLock<String>,
+    pub(crate) last_error: LastError,
 }
 
 /// Error message of a removed member.
@@ -124,7 +130,7 @@ pub(crate) const REMOVED: &str = "this member was removed from its cluster, and 
 
 /// Pause before looking for a leader again, unless the leader changes earlier.
 const LEADER_PAUSE: Duration = Duration::from_millis(20);
-/// How often to check whether the store has failed. Without writes, nothing else would notice.
+/// How often to check whether the store or the log has failed. Without writes, nothing else would notice.
 const STORE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Node {
@@ -510,13 +516,21 @@ impl Node {
                     return "raft has stopped".to_owned();
                 },
                 _ = refused.changed() => {}
-                _ = look.tick() => match self.store().trouble() {
-                    Some(StoreFault::NoSpace { .. }) | None => if let Some(damage) = self.repairable_damage() {
-                        return damage.to_string();
-                    },
-                    Some(fault) => return fault.to_string(),
+                _ = look.tick() => if let Some(why) = self.storage_failure() {
+                    return why;
                 },
             }
+        }
+    }
+
+    /// Why the store or the log has to be opened again.
+    fn storage_failure(&self) -> Option<String> {
+        match self.store().trouble() {
+            Some(StoreFault::NoSpace { .. }) | None => {
+                let log = self.wal().stats().failed;
+                log.or_else(|| self.inner.restart.get().cloned())
+            }
+            Some(fault) => Some(fault.to_string()),
         }
     }
 }

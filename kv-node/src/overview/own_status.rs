@@ -7,7 +7,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::{
     Overview,
     messages::StateResponse,
-    problems::DAMAGE_CHECK,
+    problems::{DAMAGE_CHECK, DISK_CHECK},
     units::{micros, millis},
 };
 use crate::cluster::control::Members;
@@ -33,6 +33,9 @@ impl Overview {
             .store()
             .damage()
             .map(|what| format!("{DAMAGE_CHECK}: {what}"));
+        let now = std::time::Duration::from_millis(node.unix_ms());
+        let earlier = node.inner.last_error.recent(now);
+        let damage = damage.or(earlier.map(|error| format!("{DISK_CHECK}: {error}")));
         StateResponse {
             cluster_id: node.identity().cluster_id,
             node: NodeReport {

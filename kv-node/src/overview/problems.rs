@@ -10,6 +10,8 @@ const SILENT_MS_MIN: u64 = 5_000;
 
 /// The name under which a member reports a damaged store among its failing checks.
 pub(super) const DAMAGE_CHECK: &str = "damage";
+/// The same for an error of its store or log from which it has recovered.
+pub(super) const DISK_CHECK: &str = "disk";
 
 pub(super) const STANDBY: &str =
     "This cluster is a standby: it copies another one, and rejects all other writes.";
@@ -226,8 +228,17 @@ fn of_check(name: &str, check: &str, why: &str) -> Problem {
             format!(
                 "The store of {name} is damaged: {why}. Requests that need the damaged values fail there."
             ),
-            "Check its disk. It rebuilds its store once another voter leads. If it is the only one, do not restart it: save the keys that can be read, then restore a backup:",
-            Some("quorate snapshot restore --help".to_owned()),
+            "Check its disk. It repairs them as soon as another member has them. If none does, overwrite or delete the keys that its log names and compact, or stop it and save what can be read:",
+            Some("quorate salvage DATA_DIR --to FILE".to_owned()),
+        );
+    }
+    if check == DISK_CHECK {
+        let text = format!("{name} has recovered from an error of its disk: {why}");
+        return problem(
+            "warning",
+            text,
+            "Check the disk, and replace it if that happens again.",
+            None,
         );
     }
     let (fix, command) = unready(check, why);
@@ -325,7 +336,7 @@ fn of_alarm(cluster: &Cluster, alarm: &Alarm) -> Problem {
         _ => problem(
             "error",
             format!(
-                "{name} has used up its quota{}, which counts keys and values before compression. Writes are rejected.",
+                "{name} has used up its quota{}, which counts keys and values before compression, or their memory. Writes are rejected.",
                 node.map_or(String::new(), |node| format!(" of {}", mib(node.quota_bytes)))
             ),
             "The alarm ends automatically once there is space. Delete keys, raise --quota-backend-bytes, or discard old revisions:",

@@ -8,7 +8,7 @@
 //! | `operations`, `leases` | counts of what the applied commands did |
 //! | `audit` | the audit log |
 //! | `copies` | how far the archive and a standby are |
-//! | `scrub` | the progress of verifying the store |
+//! | `scrub`, `damage` | the progress of verifying and repairing the store |
 //! | `instruments` | what the console shows: durations of requests, stages of log entries, busy keys and clients, the timeline |
 //!
 //! Metrics that need the types of the API are in `api::metrics`: calls by gRPC code, and gauges that are read from the
@@ -16,6 +16,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod copies;
+pub(crate) mod damage;
 pub(crate) mod instruments;
 pub(crate) mod leases;
 pub(crate) mod metrics;

@@ -14,7 +14,7 @@ pub(crate) fn describe() {
         VERIFIED,
         "Bytes of the store whose checksums the scrub has verified."
     );
-    describe_counter!(FAILURES, "Scrubs that ended at a damaged or unreadable value.");
+    describe_counter!(FAILURES, "Scrubs that found a damaged or unreadable value.");
     describe_gauge!(
         COMPLETED,
         "When a scrub last found the whole store intact; 0 if none has since the start."

@@ -16,7 +16,7 @@ use super::messages::{ChangeAnswer, ChangeRequest, Hello, MemberAnswer, MemberRe
 use crate::{
     cluster::membership::report::Report,
     consensus::peer::network::{Dial, Transport, never_taken},
-    format::types::Ballot,
+    format::{MAX_FRAME_BYTES, types::Ballot},
 };
 
 /// Timeout for connecting, and for most responses.
@@ -208,7 +208,9 @@ async fn send(peer: Transport, name: &'static str, json: Bytes) -> Result<Bytes,
         name: name.to_owned(),
         json: json.clone(),
     };
-    match GrpcClient::new(peer.clone()).call(request).await {
+    // A response can contain the largest value.
+    let mut client = GrpcClient::new(peer.clone()).max_decoding_message_size(MAX_FRAME_BYTES);
+    match client.call(request).await {
         Ok(answer) => Ok(answer.into_inner().json),
         // The second is what release 0.1.0 answers to unknown calls while it is starting.
         Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {

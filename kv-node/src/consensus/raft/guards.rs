@@ -107,6 +107,7 @@ mod tests {
                 ClusterClock::new(Arc::new(Duration::default)),
                 network.transfers().clone(),
                 Default::default(),
+                Default::default(),
             );
             let config = Arc::new(openraft::Config {
                 enable_tick: false,

@@ -47,6 +47,10 @@ pub(crate) struct Extent {
     pub(crate) committed: u64,
     /// Entries up to this index must make room, even if a follower still needs them.
     pub(crate) unwanted: u64,
+    /// Entries up to this index are committed too, although Raft may not have said so since the start.
+    pub(crate) applied_at_start: u64,
+    /// Some entries up to this index cannot be read, see `node::maintenance::unreadable_log`.
+    pub(crate) unreadable: Option<u64>,
 }
 
 /// The log of one node. Clones share it.
@@ -102,6 +106,23 @@ impl LogStore {
             let Some(last) = piece.last() else { break };
             next = last.log_id.index + 1;
             piece.into_iter().try_for_each(&mut take)?;
+        }
+        Ok(())
+    }
+
+    /// Has entries purged that cannot be read for a follower. Returns the error if they may not be committed: no snapshot can
+    /// replace them, so another member must lead.
+    fn give_up(&self, range: std::ops::Range<u64>, error: io::Error) -> io::Result<()> {
+        let extent = *self.extent.borrow();
+        let committed = extent.committed.max(extent.applied_at_start);
+        if range.start > committed {
+            return Err(error);
+        }
+        if extent.unreadable < Some(range.start) {
+            tracing::error!(%error, "sending a snapshot instead of log entries that cannot be read: check the disk");
+            let upto = Some(committed.min(range.end - 1));
+            self.extent
+                .send_modify(|extent| extent.unreadable = extent.unreadable.max(upto));
         }
         Ok(())
     }
@@ -165,7 +186,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
         } else {
             READ_BYTES_MAX
         };
-        let entries = self.read(start..end, max_bytes)?;
+        let entries = match self.read(start..end, max_bytes) {
+            Ok(entries) => entries,
+            Err(error) => return self.give_up(start..end, error).map(|()| Vec::new()),
+        };
         // If the first ones have just been purged: openraft would send the rest, and the log of the follower refuses a
         // gap, which ends its process.
         let is_whole = entries.first().is_none_or(|first| first.log_id.index == start);

@@ -1,7 +1,7 @@
 //! openraft's state machine on top of [`kv_store::Store`].
 //!
-//! Committed entries are applied in batches, together with the applied index. If the disk is full, applying waits:
-//! nothing is lost, because the log has all entries.
+//! Committed entries are applied in batches, together with the applied index. If the disk is full, or an entry needs a
+//! damaged value, applying waits: nothing is lost, because the log has all entries.
 
 use std::{io, ops::Deref, sync::Arc, time::Duration};
 
@@ -13,6 +13,7 @@ use openraft::{
     storage::{EntryResponder, RaftStateMachine},
 };
 use tokio::{sync::watch, time::Instant};
+use tokio_util::sync::CancellationToken;
 
 use super::snapshot_transfer::transfers::Transfers;
 use crate::{
@@ -37,6 +38,8 @@ const BATCH_ENTRIES_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Pause before an operation that failed because of a full disk is retried.
 const NO_SPACE_RETRY: Duration = Duration::from_millis(500);
+/// Pause before entries that need a damaged value are tried again.
+const REPAIR_RETRY: Duration = Duration::from_millis(100);
 
 /// Applying a batch for longer than this is slow, as in etcd.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
@@ -67,6 +70,8 @@ pub(crate) struct StateMachine {
     operations: &'static Operations,
     transfers: Transfers,
     instruments: Instruments,
+    /// Ends the wait for a repair, which would keep the store open.
+    stop: CancellationToken,
 }
 
 impl StateMachine {
@@ -83,6 +88,7 @@ impl StateMachine {
         clock: ClusterClock,
         transfers: Transfers,
         instruments: Instruments,
+        stop: CancellationToken,
     ) -> Result<StateMachine, format::FormatError> {
         let point = RaftPoint::of(&store)?;
         applied.send_replace(point.last_applied.map(|id| id.index));
@@ -97,6 +103,7 @@ impl StateMachine {
             operations: Operations::get(),
             transfers,
             instruments,
+            stop,
         };
         machine.set_clock();
         machine.set_source();
@@ -222,9 +229,15 @@ impl StateMachine {
                     tracing::warn!("disk full: waiting for space to apply entries");
                     tokio::time::sleep(NO_SPACE_RETRY).await;
                 }
+                Err(StoreFault::Damaged(_)) if self.awaits_repair() => tokio::time::sleep(REPAIR_RETRY).await,
                 Err(fault) => return Err(io::Error::other(fault)),
             }
         }
+    }
+
+    /// Whether entries that have met damage can be applied again.
+    fn awaits_repair(&self) -> bool {
+        matches!(self.store.trouble(), None | Some(StoreFault::NoSpace { .. })) && !self.stop.is_cancelled()
     }
 }
 

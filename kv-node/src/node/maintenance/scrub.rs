@@ -1,8 +1,6 @@
-//! Verifies the whole store slowly, after the start and then daily, and decides what becomes of a damaged one.
+//! Verifies the whole store slowly, after the start and then daily.
 //!
-//! The store remembers damage that the scrub or a read has found. The node then restarts, verifies everything, and
-//! sets the store aside and rebuilds it (`data_dir::storage`). If there is nothing to rebuild it from, the node keeps
-//! running instead, because all other values can still be read.
+//! The store remembers the damage that it finds, and `repair` takes care of it.
 
 use std::time::Duration;
 
@@ -10,7 +8,6 @@ use kv_store::{Scrub, Store, StoreFault};
 use tokio::{task::JoinError, time::sleep};
 
 use crate::{
-    node::Node,
     runtime::{blocking::spawn_blocking, wall_clock::UnixClock},
     telemetry::scrub as metrics,
 };
@@ -42,9 +39,10 @@ pub(crate) async fn run(store: Store, unix_time: UnixClock) {
     }
 }
 
-/// Verifies every value, and returns their bytes.
+/// Verifies every value, and returns their bytes, or the first damage.
 async fn pass(store: &Store) -> Result<Result<u64, StoreFault>, JoinError> {
     let mut scrub = Scrub::default();
+    let mut damage = None;
     loop {
         sleep(SCRUB_PAUSE).await;
         let (store, before) = (store.clone(), scrub.bytes());
@@ -54,26 +52,10 @@ async fn pass(store: &Store) -> Result<Result<u64, StoreFault>, JoinError> {
         metrics::verified(scrub.bytes() - before);
         match step {
             Ok(true) => {}
-            Ok(false) => return Ok(Ok(scrub.bytes())),
+            Ok(false) => return Ok(damage.map_or(Ok(scrub.bytes()), Err)),
+            Err(StoreFault::Damaged(_)) if damage.is_some() => {}
+            Err(fault @ StoreFault::Damaged(_)) => damage = Some(fault),
             Err(fault) => return Ok(Err(fault)),
         }
-    }
-}
-
-impl Node {
-    /// Why the node should restart and rebuild its store, if it is damaged and can be rebuilt: from a log that has all
-    /// entries, or from another voter. A leader with a quorum shows that one is running. Without it, this store may be
-    /// the last copy.
-    pub(crate) fn repairable_damage(&self) -> Option<StoreFault> {
-        let damage = self.store().damage()?;
-        let has_source = self.wal().purged().is_none() || (self.has_other_voter() && self.leader().is_some());
-        has_source.then_some(StoreFault::Damaged(damage))
-    }
-
-    fn has_other_voter(&self) -> bool {
-        self.inner
-            .raft
-            .voter_ids()
-            .any(|id| id != self.identity().member_id)
     }
 }

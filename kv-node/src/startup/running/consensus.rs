@@ -70,6 +70,7 @@ impl Running {
             clock.clone(),
             network.transfers().clone(),
             instruments.clone(),
+            self.stop.clone(),
         )
         .map_err(StorageError::from)?;
         let source = machine.source();
@@ -156,6 +157,8 @@ impl Running {
                 background: TaskTracker::new(),
                 stop: self.stop.clone(),
                 refused: watch::Sender::new(None),
+                restart: Default::default(),
+                last_error: self.last_error.clone(),
             }),
         })
     }

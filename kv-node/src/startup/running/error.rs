@@ -97,6 +97,21 @@ impl RunError {
         matches!(self, RunError::Config(_) | RunError::NotListed(_))
     }
 
+    /// Whether the log or the store has failed, other than for lack of space.
+    pub(super) fn is_of_disk(&self) -> bool {
+        let RunError::Storage(error) = self else {
+            return false;
+        };
+        let has_failed = matches!(
+            error,
+            StorageError::LogDisk(_)
+                | StorageError::Log(kv_wal::OpenError::Io { .. })
+                | StorageError::Store(OpenError::Io { .. })
+                | StorageError::SetAside(_)
+        );
+        has_failed && !self.is_full_disk()
+    }
+
     /// Whether the node could start if there were more space on its disk.
     pub(super) fn is_full_disk(&self) -> bool {
         let causes = std::iter::successors(self.source(), |&error| error.source());

@@ -5,11 +5,13 @@
 //! | --- | --- |
 //! | `identity` | the identity of the node, and how it finds its cluster |
 //! | `consensus` | starts Raft |
+//! | `damaged_log` | opens the log, and mends it |
 //! | `error` | why a node does not start, or cannot continue |
 //! | `opening` | when the node begins to serve clients |
 //! | `rolled_back` | keeps a member with an older copy of its disk out |
 //! | `serving` | the APIs and background tasks |
 //! | `stopping` | leaving the cluster and stopping |
+//! | `store` | opens the store, also a damaged one |
 
 use std::{
     sync::{Arc, OnceLock},
@@ -21,11 +23,13 @@ use kv_process::{stop::Deadline, words::with_causes};
 use kv_serve::Listener;
 use kv_store::{EngineError, Store, StoreFault};
 use kv_tls::{ClientTls, ServerTls};
+use openraft::{async_runtime::watch::WatchReceiver, errors::Fatal};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 mod consensus;
+mod damaged_log;
 mod error;
 mod identity;
 mod opening;
@@ -33,6 +37,7 @@ mod rolled_back;
 mod service_manager;
 mod serving;
 mod stopping;
+mod store;
 
 use crate::{
     api::{
@@ -46,19 +51,17 @@ use crate::{
     cluster::{
         bootstrap::Start,
         control::{self, Calls, Control, ControlClient, Local},
+        lending::Lender,
     },
     consensus::{
         clock::ClusterClock,
         peer::{network::Network, service::PeerServerGuarded},
         reconcile::reconcile,
     },
-    data_dir::{identity::DataDir, log_dir, shared, storage},
+    data_dir::{identity::DataDir, last_error::LastError, log_dir, shared, storage::SALVAGE},
     format::types::Member,
     node::{Ids, Node, env::Env, maintenance::backup::Backup},
-    runtime::{
-        blocking::{block_in_place, spawn_blocking},
-        urls::Listen,
-    },
+    runtime::{blocking::block_in_place, urls::Listen},
     security::auth::Authenticator,
     telemetry::{
         audit::{Audit, AuditOptions},
@@ -106,9 +109,9 @@ async fn run_with_restarts(
             }
             Ok(Ended::Damaged(fault)) => {
                 if repaired.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL_MIN) {
-                    return Err(RunError::Failed(fault.to_string()));
+                    return Err(RunError::Failed(format!("{fault}. {SALVAGE}")));
                 }
-                tracing::error!("restarting to verify the store, and to rebuild it if necessary: {fault}");
+                tracing::error!("restarting to verify the store, and to repair it if necessary: {fault}");
                 (has_run, repaired) = (true, Some(Instant::now()));
             }
             // The disk is full again.
@@ -132,8 +135,12 @@ const STOP_WITHIN: Duration = Duration::from_secs(25);
 /// How often a node whose disk was full tries to start again.
 const ROOM_RETRY: Duration = Duration::from_secs(1);
 
-/// A node that finds damage again within this time exits, so that a failing disk does not hide behind restarts.
+/// A node whose store is stopped by damage again within this time exits, so that a failing disk does not hide behind restarts. One
+/// that could not replace its store waits as long before it tries again.
 const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(10 * 60);
+
+/// For how many election timeouts a node tries to repair its store before it replaces it.
+const REPAIR_ELECTIONS: u32 = 10;
 
 /// Why a node stopped without an error.
 enum Ended {
@@ -153,14 +160,17 @@ async fn run_once(
     let node = tokio::select! {
         node = running.start(env.clone()) => match node {
             Ok(node) => node,
-            Err(error @ RunError::RolledBack(_)) => {
+            Err(error) if error.ends_membership() => {
                 let rejoins = running.give_up_membership(&env).await;
                 running.close().await;
                 block_in_place(|| running.local.lock().release());
-                let why = "the data directory is an older copy, so this node joins as a new member";
+                let why = "the data directory is an older copy or its log is damaged, so this node joins as a new member";
                 return if rejoins? { Ok(Ended::ToStartAgain(why.to_owned())) } else { Err(error) };
             }
             Err(error) => {
+                if error.is_of_disk() {
+                    block_in_place(|| running.last_error.save(with_causes(&error), (env.unix_time)()));
+                }
                 running.close().await;
                 block_in_place(|| running.local.lock().release());
                 return Err(error);
@@ -183,10 +193,13 @@ async fn run_once(
         running.leave(&node).await;
     }
     let trouble = node.store().trouble();
-    let damage = failure
-        .as_ref()
-        .and(node.store().damage())
-        .map(StoreFault::Damaged);
+    let damage = trouble
+        .clone()
+        .filter(|fault| failure.is_some() && matches!(fault, StoreFault::Damaged(_)));
+    let wants_restart = node.inner.restart.get().is_some();
+    if let Some(error) = failure.as_ref().and_then(|_| disk_error(&node)) {
+        block_in_place(|| running.last_error.save(error, (env.unix_time)()));
+    }
     if damage.is_some() {
         block_in_place(|| node.store().distrust());
     }
@@ -200,11 +213,27 @@ async fn run_once(
     }
     match (failure, trouble) {
         (None, _) => Ok(Ended::Asked),
+        (Some(why), _) if wants_restart => Ok(Ended::ToStartAgain(why)),
         (Some(_), _) if is_rolled_back => Ok(Ended::ToStartAgain("it is an older copy".to_owned())),
         (Some(_), Some(fault @ StoreFault::Engine(EngineError::SpaceRanOut(_)))) => {
             Ok(Ended::ToStartAgain(fault.to_string()))
         }
         (Some(failure), _) => Err(RunError::Failed(failure)),
+    }
+}
+
+/// The error of the store or the log that has stopped a node. A full disk has a report of its own.
+fn disk_error(node: &Node) -> Option<String> {
+    match node.store().trouble() {
+        Some(StoreFault::NoSpace { .. } | StoreFault::Engine(EngineError::SpaceRanOut(_))) => None,
+        Some(fault) => Some(fault.to_string()),
+        None => node.wal().stats().failed.or_else(|| {
+            let metrics = node.inner.raft.metrics();
+            match &metrics.borrow_watched().running_state {
+                Err(Fatal::StorageError(error)) => Some(error.to_string()),
+                _ => None,
+            }
+        }),
     }
 }
 
@@ -220,6 +249,8 @@ pub struct Running {
     audit: Option<Audit>,
     local: Arc<Mutex<Local>>,
     control: Control,
+    lender: Lender,
+    last_error: LastError,
     peers: Port<PeerPort>,
     clients: Port<api::ClientPort>,
     admission: api::Admission,
@@ -379,16 +410,19 @@ impl Running {
         };
         let progress = watch::Sender::new("starting".to_owned());
         let admission = api::Admission::new(progress.subscribe());
+        let lender = Lender::default();
         Ok(Running {
             peers: Port::new(
                 control
-                    .add_to(Calls::while_starting())
+                    .add_to(lender.add_to(Calls::while_starting()))
                     .router()
                     .fallback(async || control::starting().into_http::<axum::body::Body>()),
             ),
             clients: Port::new(admission.router()),
             admission,
             control,
+            lender,
+            last_error: LastError::load(&settings.data_dir),
             settings,
             dial,
             backup: None,
@@ -436,10 +470,7 @@ impl Running {
             false => Some(self.bootstrap(&client, true, was_settled).await?),
             true => None,
         };
-        let identity = self.local.lock().identity().clone();
-        let dir = self.settings.data_dir.clone();
-        let on_sync = metrics::wal_sync_observer();
-        let wal = storage::open_log(&env.log, &dir.join(log_dir::LOG), &identity, on_sync)?;
+        let wal = self.open_log(&env).await?;
         self.local.lock().update(|identity| identity.log_created = true)?;
         let start = match first {
             Some(start) => start,
@@ -456,7 +487,13 @@ impl Running {
         let (_, election) = self.settings.timing();
         let network = Network::new(cluster_id, identity.node_id, env.dial.clone(), self.dial.clone())
             .with_election_timeout(election);
-        let store = spawn_blocking(move || (env.store)(&dir.join("store"), cluster_id)).await??;
+        let opened = self.open_store(&env, &wal, &network, &client).await?;
+        let store = opened.store;
+        let patience = if opened.is_replacement_failed {
+            REPAIR_INTERVAL_MIN
+        } else {
+            election * REPAIR_ELECTIONS
+        };
         check_format(&self.settings, &store)?;
         self.restore(&wal, &store, &start).await?;
         reconcile(&wal, &store, &identity, &network, &self.progress).await?;
@@ -481,6 +518,7 @@ impl Running {
             client,
             free_bytes: env.free_bytes,
             unix_time: env.unix_time,
+            patience,
             #[cfg(feature = "faults")]
             faults: env.faults.map(|faults| faults.router()),
             #[cfg(not(feature = "faults"))]

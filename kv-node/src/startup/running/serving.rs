@@ -1,6 +1,6 @@
 //! Starts the APIs and the background tasks.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use axum::Router;
 use futures::future::BoxFuture;
@@ -25,7 +25,10 @@ use crate::{
     node::{
         Ids, Node,
         copies::{archiver::Archiver, standby},
-        maintenance::{alarms, compaction, corruption, format, log_size, schedule, scrub, sweep},
+        maintenance::{
+            alarms, allowance, compaction, corruption, erase, format, log_size, repair::Repairer, schedule,
+            scrub, sweep, unreadable_log,
+        },
     },
     overview::{self, Overview},
     runtime::{
@@ -40,6 +43,8 @@ pub(super) struct Around {
     pub(super) client: ControlClient,
     pub(super) free_bytes: FreeBytes,
     pub(super) unix_time: UnixClock,
+    /// See [`Repairer::patience`].
+    pub(super) patience: Duration,
     /// The route that injects faults, on a node of the demo.
     pub(super) faults: Option<Router>,
 }
@@ -52,6 +57,7 @@ impl Running {
             client,
             free_bytes,
             unix_time,
+            patience,
             faults,
         } = around;
         let overview = Overview::new(
@@ -87,7 +93,11 @@ impl Running {
         let calls = corruption::add_to(calls, cluster_id, inner.store.clone());
         let calls = rolled_back::add_to(calls, cluster_id, network.promises());
         let calls = inner.leases.add_to(calls);
+        let calls = self.lender.add_to(calls);
         let calls = overview.add_to(calls);
+        let calls = allowance::add_to(calls, cluster_id, &inner.space);
+        let reviews = allowance::start(node.clone(), client.clone(), self.local.clone());
+        self.background(node, reviews);
         self.peers.set(Front {
             path: "/quorate.peer.v1.Peer/",
             grpc: peer.into_server(cluster_id, member_id),
@@ -146,7 +156,15 @@ impl Running {
         let dir = self.settings.data_dir.clone();
         self.background(node, inner.space.clone().watch(dir, free_bytes));
         self.background(node, alarms::run(node.clone()));
+        self.background(node, erase::run(inner.store.clone(), unix_time.clone()));
         self.background(node, scrub::run(inner.store.clone(), unix_time.clone()));
+        let repairer = Repairer {
+            node: node.clone(),
+            client: client.clone(),
+            local: self.local.clone(),
+            patience,
+        };
+        self.background(node, repairer.run());
         if let Some(retention) = self.settings.retention {
             let dir = self.settings.data_dir.clone();
             self.background(node, compaction::run(node.clone(), retention, dir, unix_time));
@@ -195,6 +213,15 @@ impl Running {
                 inner.space.clone(),
                 network.clone(),
                 self.settings.log_bytes_max,
+            ),
+        );
+        self.background(
+            node,
+            unreadable_log::run(
+                inner.raft.clone(),
+                inner.wal.clone(),
+                inner.store.clone(),
+                network.clone(),
             ),
         );
         self.background(node, inner.releases.clone().follow());

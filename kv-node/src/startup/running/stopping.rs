@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use kv_store::internals::repair::save_index_if_cheap;
 use tokio::time::Instant;
 
 use super::Running;
@@ -96,6 +97,12 @@ impl Running {
         let local = self.local.clone();
         let closed = spawn_blocking(move || {
             let synced = store.sync();
+            if synced.is_ok()
+                && store.trouble().is_none()
+                && let Err(error) = save_index_if_cheap(&store)
+            {
+                tracing::warn!(%error, "cannot save the index of keys; the next start reads more values");
+            }
             wal.close();
             local.lock().release();
             synced
@@ -117,6 +124,7 @@ impl Running {
     pub async fn abandon(self, node: Option<Node>) {
         self.stop.cancel();
         self.stop_peers.cancel();
+        self.lender.withdraw().await;
         if let Some(node) = node {
             closing::token(&node.inner.raft).cancel();
             // If the log has failed, this returns an error, but Raft stops nevertheless.
@@ -131,5 +139,6 @@ impl Running {
             servers.close();
             servers.wait().await;
         }
+        self.lender.withdraw().await;
     }
 }

@@ -1,0 +1,216 @@
+//! Members give each other the records of damaged blocks.
+//!
+//! The record of a revision is the same everywhere and never changes, so this needs neither a leader nor a quorum. A node answers as soon
+//! as its store is open, even if that is too damaged for a start: otherwise members that are all damaged would wait for each other.
+
+use std::{fmt::Display, sync::Arc, time::Duration};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use futures::{Stream, stream::FuturesUnordered};
+use kv_core::Revision;
+use kv_store::{
+    Store,
+    internals::repair::{self, Copies, Span},
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tonic::Status;
+
+use super::control::{self, Calls, ControlClient, ControlError};
+use crate::{
+    data_dir::identity::Identity, format::types::Member, runtime::blocking::spawn_blocking, telemetry,
+};
+
+const CALL: &str = "records";
+/// A store without a state is opened for each call.
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    cluster_id: u64,
+    /// In ascending order.
+    spans: Vec<Span>,
+    with_values: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Answer {
+    /// The applied index, unless the store is known to be damaged.
+    whole_through: Option<u64>,
+    /// In base64; empty if nothing was asked for.
+    page: String,
+    next: Option<Revision>,
+}
+
+/// Answers other members, one at a time. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Lender(Arc<Mutex<Option<(u64, Store)>>>);
+
+impl Lender {
+    pub(crate) fn add_to(&self, calls: Calls) -> Calls {
+        calls.with(CALL, self, Lender::answer)
+    }
+
+    pub(crate) async fn offer(&self, cluster_id: u64, store: &Store) {
+        *self.0.lock().await = Some((cluster_id, store.clone()));
+    }
+
+    /// Returns once no call uses the store any longer.
+    pub(crate) async fn withdraw(&self) {
+        self.0.lock().await.take();
+    }
+
+    /// Makes calls wait until the result is dropped.
+    pub(crate) async fn pause(&self) -> impl Send + use<> {
+        self.0.clone().lock_owned().await
+    }
+
+    async fn answer(self, request: Request) -> Result<Answer, Status> {
+        let offered = self.0.lock_owned().await;
+        let read = spawn_blocking(move || match &*offered {
+            Some((cluster_id, store)) if *cluster_id == request.cluster_id => read(store, &request),
+            Some(_) => Err(Status::permission_denied("this node belongs to another cluster")),
+            None => Err(control::starting()),
+        });
+        read.await.map_err(failed)?
+    }
+}
+
+fn read(store: &Store, request: &Request) -> Result<Answer, Status> {
+    let applied = store.applied().map(|point| point.index);
+    let mut answer = Answer {
+        whole_through: applied.filter(|_| store.damage().is_none()),
+        page: String::new(),
+        next: None,
+    };
+    if !request.spans.is_empty() {
+        let page = repair::lend(store, &request.spans, request.with_values).map_err(failed)?;
+        answer.page = STANDARD.encode(page.bytes);
+        answer.next = page.next;
+    }
+    Ok(answer)
+}
+
+fn failed(error: impl Display) -> Status {
+    Status::internal(error.to_string())
+}
+
+/// What a member can do for a damaged one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Offer {
+    /// It does not answer.
+    Nothing,
+    /// It is damaged itself, or has applied nothing.
+    Records,
+    /// It runs a release before 0.1.3.
+    Snapshot,
+    /// Its snapshot would reach this index.
+    Both(u64),
+}
+
+impl Offer {
+    pub(crate) fn has_records(self) -> bool {
+        matches!(self, Offer::Records | Offer::Both(_))
+    }
+
+    /// Whether it is worth asking for a snapshot that reaches an index.
+    pub(crate) fn has_snapshot(self, index: u64) -> bool {
+        match self {
+            Offer::Nothing | Offer::Records => false,
+            Offer::Snapshot => true,
+            Offer::Both(applied) => applied >= index,
+        }
+    }
+}
+
+/// The other members, as a source of records.
+pub(crate) struct Peers {
+    client: ControlClient,
+    cluster_id: u64,
+    members: Vec<(u64, Member)>,
+}
+
+impl Peers {
+    pub(crate) fn of(identity: &Identity, client: &ControlClient) -> Peers {
+        let members = identity.members.clone().into_iter();
+        Peers {
+            client: client.clone(),
+            cluster_id: identity.cluster_id.unwrap_or_default(),
+            members: members.filter(|(id, _)| *id != identity.node_id).collect(),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    /// Asks all at once, so that one that hangs delays nothing.
+    pub(crate) fn offers(&self) -> impl Stream<Item = (u64, Member, Offer)> + Unpin {
+        let asked = FuturesUnordered::new();
+        for (id, member) in self.members.clone() {
+            asked.push(async move {
+                let offer = match self.call(&member, Vec::new(), false).await {
+                    Ok(answer) => answer.whole_through.map_or(Offer::Records, Offer::Both),
+                    Err(ControlError::Unsupported { .. }) => Offer::Snapshot,
+                    Err(_) => Offer::Nothing,
+                };
+                (id, member, offer)
+            });
+        }
+        asked
+    }
+
+    /// Adds what a member has in ascending spans. Returns false, and logs why, if it has not answered to the end.
+    pub(crate) async fn fetch(
+        &self,
+        member: &Member,
+        spans: &[Span],
+        with_values: bool,
+        copies: &mut Copies,
+    ) -> bool {
+        let mut spans = spans.to_vec();
+        let pages = async {
+            while let Some(start) = spans.first().map(|span| span.start) {
+                let answer = self
+                    .call(member, spans.clone(), with_values)
+                    .await
+                    .map_err(failed)?;
+                telemetry::damage::fetched(answer.page.len());
+                let page = STANDARD.decode(answer.page).map_err(failed)?;
+                copies.add(&page.into()).map_err(failed)?;
+                let Some(next) = answer.next.filter(|next| *next > start) else {
+                    break;
+                };
+                spans.retain(|span| span.end > next);
+                spans
+                    .iter_mut()
+                    .for_each(|span| span.start = span.start.max(next));
+            }
+            Ok::<(), Status>(())
+        };
+        let fetched = pages.await;
+        if let Err(error) = &fetched {
+            tracing::warn!(
+                peer = member.name,
+                error = error.message(),
+                "no records from this peer"
+            );
+        }
+        fetched.is_ok()
+    }
+
+    async fn call(
+        &self,
+        member: &Member,
+        spans: Vec<Span>,
+        with_values: bool,
+    ) -> Result<Answer, ControlError> {
+        let request = Request {
+            cluster_id: self.cluster_id,
+            spans,
+            with_values,
+        };
+        let url = member.address().map_or("", String::as_str);
+        self.client.call(url, CALL, &request, RECORDS_TIMEOUT).await
+    }
+}

@@ -1,0 +1,254 @@
+//! Repairs a damaged store while the node serves, with records from other members.
+//!
+//! If they cannot supply those, the node restarts to replace its store (`startup::running::store`), but only if a whole replacement
+//! is in sight. Otherwise it keeps serving and asking, because its copy of everything else may be the last.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use kv_core::{Command, Revision};
+use kv_store::{
+    EngineError, Scrub, Store, StoreFault,
+    internals::repair::{self, Copies, Progress},
+};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    cluster::{
+        control::{ControlClient, Local},
+        lending::Peers,
+    },
+    data_dir::storage::{SALVAGE, has_whole_log},
+    format::types::Member,
+    node::Node,
+    runtime::blocking::{block_in_place, spawn_blocking},
+    telemetry::damage as metrics,
+};
+
+/// How often the node looks for new damage.
+const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest pause between two attempts at the same damage.
+const RETRY_MAX: Duration = Duration::from_secs(10);
+/// Bytes that a search verifies at a time. It pauses for as long as that took.
+const SEARCH_SLICE_BYTES: u64 = 4 << 20;
+
+/// What becomes of a store that cannot be repaired piece by piece.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Remedy {
+    /// It is set aside, and all entries are applied again.
+    Log,
+    /// Another member's snapshot replaces it, once that is durable.
+    Snapshot,
+    /// It stays as it is.
+    Keep,
+}
+
+impl Remedy {
+    pub(crate) fn choose(has_whole_log: bool, has_donor: bool) -> Remedy {
+        match (has_whole_log, has_donor) {
+            (true, _) => Remedy::Log,
+            (false, true) => Remedy::Snapshot,
+            (false, false) => Remedy::Keep,
+        }
+    }
+}
+
+/// The result of trying all damaged pieces with all peers.
+#[derive(Debug, Default)]
+pub(crate) struct Round {
+    pub(crate) repaired: usize,
+    /// Some keys whose records nobody has supplied.
+    pub(crate) lacking: Vec<Bytes>,
+    /// The members that may have a snapshot instead.
+    pub(crate) donors: Vec<(u64, Member)>,
+}
+
+impl Round {
+    pub(crate) async fn run(store: &Store, peers: &Peers) -> Result<Round, StoreFault> {
+        let applied = store.applied().map_or(0, |point| point.index);
+        let mut round = Round::default();
+        let mut next = Some(Revision::default());
+        while let Some(from) = next {
+            let mut copies = Copies::default();
+            let mut donors = Vec::new();
+            let mut progress = round.step(store, from, &copies).await?;
+            let mut offers = peers.offers();
+            while !progress.wanted.is_empty()
+                && let Some((id, member, offer)) = offers.next().await
+            {
+                if offer.has_records() && peers.fetch(&member, &progress.wanted, true, &mut copies).await {
+                    progress = round.step(store, from, &copies).await?;
+                }
+                donors.extend(offer.has_snapshot(applied).then_some((id, member)));
+            }
+            if round.lacking.is_empty() {
+                round.lacking = progress.keys;
+                round.donors = donors;
+            }
+            next = progress.next;
+        }
+        if round.repaired > 0 {
+            tracing::warn!(
+                pieces = round.repaired,
+                "repaired damage in the store: check the disk"
+            );
+        }
+        Ok(round)
+    }
+
+    async fn step(&mut self, store: &Store, from: Revision, copies: &Copies) -> Result<Progress, StoreFault> {
+        let copies = copies.clone();
+        let progress = on_disk(store, move |store| repair::step(store, from, &copies)).await?;
+        self.repaired += progress.repaired;
+        metrics::repaired(progress.repaired);
+        Ok(progress)
+    }
+}
+
+async fn on_disk<T: Send + 'static>(
+    store: &Store,
+    work: impl FnOnce(&Store) -> Result<T, StoreFault> + Send + 'static,
+) -> Result<T, StoreFault> {
+    let store = store.clone();
+    let done = spawn_blocking(move || work(&store)).await;
+    done.map_err(|error| EngineError::Stopped(error.to_string()))?
+}
+
+/// The background task.
+pub(crate) struct Repairer {
+    pub(crate) node: Node,
+    pub(crate) client: ControlClient,
+    pub(crate) local: Arc<Mutex<Local>>,
+    /// How long records must have been lacking before the store is replaced. Until then, a peer may return, or a compaction arrive.
+    pub(crate) patience: Duration,
+}
+
+impl Repairer {
+    pub(crate) async fn run(self) {
+        tokio::select! {
+            biased;
+            () = self.watch() => {}
+            _ = self.search() => {}
+        }
+    }
+
+    async fn watch(&self) {
+        let store = self.node.store();
+        loop {
+            metrics::pieces(repair::pieces(store));
+            metrics::last_error(self.node.inner.last_error.unix_s());
+            if repair::pieces(store) > 0
+                && let Some(why) = store.damage()
+                && self.repair(&why).await != Remedy::Keep
+            {
+                block_in_place(|| store.distrust());
+                let why = format!("the store is damaged ({why}), and has to be replaced");
+                self.node.inner.restart.get_or_init(|| why);
+                return;
+            }
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    /// Tries until nothing is damaged, or the store is to be replaced.
+    async fn repair(&self, why: &str) -> Remedy {
+        let store = self.node.store();
+        tracing::error!("the store is damaged, trying to repair it: {why}");
+        let mut stuck = Instant::now();
+        let mut reported = Vec::new();
+        let mut repaired = 0;
+        while repair::pieces(store) > 0 {
+            let identity = block_in_place(|| self.local.lock().identity().clone());
+            let round = Round::run(store, &Peers::of(&identity, &self.client)).await;
+            let round = round.unwrap_or_else(|fault| {
+                tracing::warn!(%fault, "cannot repair the store yet");
+                Round::default()
+            });
+            repaired += round.repaired;
+            self.node
+                .note_disk_error(format!("{why}; pieces repaired: {repaired}"));
+            if round.repaired > 0 {
+                stuck = Instant::now();
+            } else if !round.lacking.is_empty() && stuck.elapsed() >= self.patience {
+                let is_whole = block_in_place(|| has_whole_log(self.node.wal(), store, &identity));
+                let remedy = Remedy::choose(is_whole, !round.donors.is_empty());
+                if remedy != Remedy::Keep {
+                    return remedy;
+                }
+            }
+            if round.lacking != reported && !round.lacking.is_empty() {
+                reported = round.lacking;
+                tracing::error!(keys = ?reported, "no other member has supplied damaged values of these keys. {SALVAGE}");
+            }
+            self.pause((stuck.elapsed() / 4).min(RETRY_MAX)).await;
+        }
+        Remedy::Keep
+    }
+
+    /// Ends early if more damage is found.
+    async fn pause(&self, duration: Duration) {
+        let pieces = || repair::pieces(self.node.store());
+        let before = pieces();
+        metrics::pieces(before);
+        let until = Instant::now() + duration;
+        sleep(LOOK_INTERVAL).await;
+        while Instant::now() < until && before > 0 && pieces() == before {
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    /// Verifies the whole store whenever there is new damage, much faster than the scrub.
+    async fn search(&self) -> Infallible {
+        let store = self.node.store();
+        loop {
+            sleep(LOOK_INTERVAL).await;
+            if !repair::wants_search(store) {
+                continue;
+            }
+            if let Some(why) = store.damage() {
+                self.node.note_disk_error(why);
+            }
+            if let Err(fault) = search(store).await {
+                tracing::warn!(%fault, "cannot search the store for damage");
+                sleep(RETRY_MAX).await;
+            }
+        }
+    }
+}
+
+async fn search(store: &Store) -> Result<(), StoreFault> {
+    let mut next = Some(Scrub::default());
+    while let Some(mut scrub) = next {
+        let began = Instant::now();
+        let slice =
+            move |store: &Store| Ok(repair::search(store, &mut scrub, SEARCH_SLICE_BYTES)?.then_some(scrub));
+        next = on_disk(store, slice).await?;
+        sleep(began.elapsed()).await;
+    }
+    Ok(())
+}
+
+impl Node {
+    /// Rejects a command that needs a damaged value. Once it is in the log, no later entry can be applied until that value is
+    /// repaired, which may be never. With other voters, that is only worth the time if damage is known.
+    pub(crate) fn check_values(&self, command: &Command) -> Result<(), StoreFault> {
+        let store = self.store();
+        if self.voters() > 1 && repair::pieces(store) == 0 {
+            return Ok(());
+        }
+        match &repair::needed_by(store, command)[..] {
+            [] => Ok(()),
+            // Like a read of a single key.
+            few @ ([_] | [_, _]) => repair::check(store, few),
+            many => block_in_place(|| repair::check(store, many)),
+        }
+    }
+
+    fn note_disk_error(&self, error: String) {
+        let now = Duration::from_millis(self.unix_ms());
+        self.inner.last_error.note(error, now);
+        metrics::last_error(now.as_secs());
+    }
+}

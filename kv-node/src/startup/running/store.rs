@@ -1,0 +1,222 @@
+//! Opens the store, and decides what becomes of a damaged one. It may be the last copy, so it stays where it is until its replacement
+//! is certain.
+//!
+//! | the store | the start |
+//! | --- | --- |
+//! | knows all its keys | goes on, and the running node repairs it |
+//! | does so, but the last run has given up on it | tries once to repair or replace it, and goes on in any case |
+//! | does not | gets them from peers, or replaces it. Until one of these works, it waits; without peers, it fails |
+
+use std::{path::PathBuf, time::Duration};
+
+use futures::StreamExt;
+use kv_store::{
+    Store,
+    internals::repair::{self, Copies, Loading},
+};
+use kv_wal::Wal;
+
+use super::{Running, error::RunError};
+use crate::{
+    cluster::{control::ControlClient, lending::Peers},
+    consensus::{peer::network::Network, reconcile::fetch_from_any},
+    data_dir::{
+        identity::Identity,
+        storage::{SALVAGE, StorageError, has_whole_log},
+    },
+    format::types::Member,
+    node::{
+        env::Env,
+        maintenance::repair::{Remedy, Round},
+    },
+    runtime::blocking::{block_in_place, spawn_blocking},
+};
+
+/// Pauses before the peers are asked again for keys. Each attempt reads the store.
+const ASK_PAUSE_MIN: Duration = Duration::from_millis(250);
+const ASK_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// The store of a starting node.
+pub(super) struct Opened {
+    pub(super) store: Store,
+    /// Whether a snapshot should have replaced it, and has not.
+    pub(super) is_replacement_failed: bool,
+}
+
+impl From<Store> for Opened {
+    fn from(store: Store) -> Opened {
+        Opened {
+            store,
+            is_replacement_failed: false,
+        }
+    }
+}
+
+impl Running {
+    pub(super) async fn open_store(
+        &self,
+        env: &Env,
+        wal: &Wal,
+        network: &Network,
+        client: &ControlClient,
+    ) -> Result<Opened, RunError> {
+        let identity = self.local.lock().identity().clone();
+        let opening = Opening {
+            running: self,
+            env,
+            wal,
+            network,
+            dir: self.settings.data_dir.join("store"),
+            cluster_id: identity.cluster_id.expect("bootstrap stores the cluster ID"),
+            peers: Peers::of(&identity, client),
+            identity,
+        };
+        let store = opening.open().await?;
+        if let Some(why) = store.damage() {
+            self.last_error.note(why, (env.unix_time)());
+        }
+        match repair::unloaded(&store) {
+            Some(reason) => Ok(opening.complete(store, reason).await?.into()),
+            None if repair::was_distrusted(&store) => opening.improve(store).await,
+            None => Ok(store.into()),
+        }
+    }
+}
+
+struct Opening<'a> {
+    running: &'a Running,
+    env: &'a Env,
+    wal: &'a Wal,
+    network: &'a Network,
+    dir: PathBuf,
+    cluster_id: u64,
+    identity: Identity,
+    peers: Peers,
+}
+
+impl Opening<'_> {
+    async fn open(&self) -> Result<Store, RunError> {
+        let open = self.env.store.clone();
+        let dir = self.dir.clone();
+        let cluster_id = self.cluster_id;
+        let store = spawn_blocking(move || open(&dir, cluster_id)).await??;
+        self.running.lender.offer(cluster_id, &store).await;
+        Ok(store)
+    }
+
+    /// Repairs or replaces a store with which the node could also run.
+    async fn improve(&self, store: Store) -> Result<Opened, RunError> {
+        let round = loop {
+            match Round::run(&store, &self.peers).await {
+                Ok(round) if round.lacking.is_empty() => return Ok(store.into()),
+                Ok(round) if round.repaired == 0 => break round,
+                Ok(_) => {}
+                Err(fault) => {
+                    tracing::warn!(%fault, "cannot repair the store yet");
+                    return Ok(store.into());
+                }
+            }
+        };
+        Ok(match self.remedy(&store, &round.donors) {
+            Remedy::Log => self.set_aside(store).await?.into(),
+            Remedy::Snapshot => Opened {
+                is_replacement_failed: !self.replace(&store, &round.donors).await,
+                store,
+            },
+            Remedy::Keep => store.into(),
+        })
+    }
+
+    /// Gets a state for a store that has none.
+    async fn complete(&self, store: Store, reason: String) -> Result<Store, RunError> {
+        tracing::error!(
+            reason,
+            "the store is damaged, and does not know all its keys. {SALVAGE}"
+        );
+        let has_log = self.wal.last().is_some() || self.wal.vote().is_some();
+        let mut pause = ASK_PAUSE_MIN;
+        loop {
+            let mut donors = Vec::new();
+            if self.fetch_keys(&store, &mut donors).await? {
+                return Ok(store);
+            }
+            match self.remedy(&store, &donors) {
+                Remedy::Log => return self.set_aside(store).await,
+                _ if self.peers.is_empty() || !has_log => {
+                    return Err(StorageError::StoreDamaged(reason).into());
+                }
+                Remedy::Snapshot if self.replace(&store, &donors).await => {
+                    let kept = block_in_place(|| repair::keep_replaced(&store, &self.dir));
+                    tracing::warn!(?kept, "a snapshot has replaced the damaged store");
+                    return Ok(store);
+                }
+                Remedy::Snapshot | Remedy::Keep => {}
+            }
+            let waiting = "the store is damaged: waiting for a member that has the damaged records";
+            tracing::warn!("{waiting}. {SALVAGE}");
+            self.running.progress.send_replace(waiting.to_owned());
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(ASK_PAUSE_MAX);
+        }
+    }
+
+    /// Returns whether the store has its state now. If not, `donors` has the members that may have a snapshot.
+    async fn fetch_keys(&self, store: &Store, donors: &mut Vec<(u64, Member)>) -> Result<bool, RunError> {
+        let mut copies = Copies::default();
+        let Loading::Lacks(gaps) = self.load(store, &copies).await? else {
+            return Ok(true);
+        };
+        let mut offers = self.peers.offers();
+        while let Some((id, member, offer)) = offers.next().await {
+            let before = copies.count();
+            if offer.has_records() {
+                self.peers.fetch(&member, &gaps, false, &mut copies).await;
+            }
+            if copies.count() > before && self.load(store, &copies).await? == Loading::Done {
+                return Ok(true);
+            }
+            donors.extend(
+                offer
+                    .has_snapshot(self.purged().unwrap_or(0))
+                    .then_some((id, member)),
+            );
+        }
+        Ok(false)
+    }
+
+    async fn load(&self, store: &Store, copies: &Copies) -> Result<Loading, StorageError> {
+        let _paused = self.running.lender.pause().await;
+        Ok(block_in_place(|| repair::load(store, &self.dir, copies))?)
+    }
+
+    fn remedy(&self, store: &Store, donors: &[(u64, Member)]) -> Remedy {
+        let is_whole = block_in_place(|| has_whole_log(self.wal, store, &self.identity));
+        Remedy::choose(is_whole, !donors.is_empty())
+    }
+
+    /// Returns a new, empty store.
+    async fn set_aside(&self, store: Store) -> Result<Store, RunError> {
+        self.running.lender.withdraw().await;
+        let aside = block_in_place(|| {
+            drop(store);
+            Store::set_aside(&self.dir).map_err(StorageError::SetAside)
+        })?;
+        tracing::error!(kept_at = %aside.display(), "the store is damaged: setting it aside and rebuilding it from the log");
+        let store = self.open().await?;
+        repair::unloaded(&store).map_or(Ok(store), |reason| Err(StorageError::StoreDamaged(reason).into()))
+    }
+
+    /// Installs a snapshot. If that fails, the store is as it was.
+    async fn replace(&self, store: &Store, donors: &[(u64, Member)]) -> bool {
+        let Running { lender, progress, .. } = self.running;
+        progress.send_replace("rebuilding the store from a peer's snapshot".to_owned());
+        lender.withdraw().await;
+        let is_replaced = fetch_from_any(store, self.network, donors, self.purged()).await;
+        lender.offer(self.cluster_id, store).await;
+        is_replaced
+    }
+
+    fn purged(&self) -> Option<u64> {
+        self.wal.purged().map(|position| position.index)
+    }
+}
