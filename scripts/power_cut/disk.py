@@ -79,8 +79,8 @@ class Disk:
         return found == SYNCED
 
     def _mount(self) -> None:
-        # Without noauto_da_alloc, ext4 makes up for a sync that is missing before a rename.
-        _run("mount", "-t", "ext4", "-o", "loop,noauto_da_alloc", self._image, self.folder)
+        # Without noauto_da_alloc, ext4 makes up for a sync that is missing before a rename. Its periodic commits would hide others.
+        _run("mount", "-t", "ext4", "-o", "loop,noauto_da_alloc,commit=600", self._image, self.folder)
 
 
 def _write_durably(path: Path, contents: bytes) -> None:

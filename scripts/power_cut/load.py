@@ -22,6 +22,7 @@ TTL_SECONDS = 1_000_000
 LEASES_MAX = 1000
 USERS_MAX = 100
 KEY_GROUPS_MAX = 40
+FILLER_BYTES = 1 << 20
 NAME_BYTES = 1000
 OUTAGE_PAUSE_SECONDS = 0.1
 
@@ -80,6 +81,11 @@ class Writer:
             self._call(client, "auth/user/add", {"name": name, "options": {"no_password": True}}, {f"user {user}": PRESENT})
             self._owned.append(user)
 
+    def fill_log(self, client: Client) -> None:
+        """A branch that is not taken makes the log begin and reuse segments, and leaves the store small."""
+        put = {"key": _encode("never"), "value": _encode("x" * FILLER_BYTES)}
+        self._call(client, "kv/txn", {"failure": [{"request_put": put}]}, {})
+
     def maintain(self, client: Client) -> None:
         choice = self._random.random()
         if choice < 0.03:
@@ -123,6 +129,7 @@ CLIENTS: list[tuple[Step, float]] = [
     *METADATA_CLIENTS,
     *[(Writer.change_keys, 0.02)] * 2,
     (Writer.change_lease_with_key, 0.02),
+    (Writer.fill_log, 0.2),
     (Writer.maintain, 0.1),
 ]
 

@@ -7,6 +7,8 @@ from random import Random
 CLUSTER_CUTS_MAX = 50
 # The store commits once a second.
 LOAD_SECONDS_MAX = 2.5
+# Enough for sled to reuse segments, however slow the machine is.
+BURST_REQUESTS = 1500
 # Frequent purges make a follower need a snapshot. Each syncs the store, though, which would hide a missing sync.
 SNAPSHOT_COUNTS = (50, 500_000, 500_000)
 
@@ -25,6 +27,8 @@ class Cut:
 
 @dataclass(frozen=True)
 class Round:
+    # The load runs for so many requests, and then for so long.
+    requests: int
     load_seconds: float
     # Each sync of a value file commits the journal, which would hide a missing sync of the index.
     has_keys: bool
@@ -51,6 +55,7 @@ def rounds(cuts: int, nodes: int, random: Random) -> list[Round]:
         starts = min(cuts - 1, random.choice([0, 0, 0, 1, 2]))
         planned.append(
             Round(
+                requests=BURST_REQUESTS if random.random() < 0.1 else 1,
                 load_seconds=random.uniform(0, LOAD_SECONDS_MAX),
                 has_keys=random.random() < 0.6,
                 under_load=_cut(victims, random),

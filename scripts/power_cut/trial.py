@@ -93,9 +93,9 @@ class Trial:
 
     def _run_round(self, planned: Round) -> None:
         cut = planned.under_load
-        before = self._ledger.acknowledged
+        enough = self._ledger.acknowledged + planned.requests
         with self._load.running(planned.has_keys):
-            self._cluster.wait_until("a write is acknowledged", lambda: self._ledger.acknowledged > before)
+            self._cluster.wait_until("writes are acknowledged", lambda: self._ledger.acknowledged >= enough)
             self._processes.sleep(planned.load_seconds)
             with closing(FileChanges(self._nodes[cut.victims[0]].data / "store")) as changes:
                 changes.reach(cut.file_changes, QUIET_SECONDS)
