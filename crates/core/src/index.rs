@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::census::{Census, Change};
+use crate::footprint::{self, track};
 use crate::history::{History, Point};
 use crate::key_map::{Builder, KeyMap, KeyParts};
 use crate::{KeyRange, Revision};
@@ -12,6 +13,7 @@ use crate::{KeyRange, Revision};
 pub(crate) struct Index {
     keys: KeyMap<History, Census>,
     bytes: u64,
+    memory_bytes: u64,
 }
 
 /// Builds an index from keys in ascending order.
@@ -19,11 +21,13 @@ pub(crate) struct Index {
 pub(crate) struct IndexBuilder {
     keys: Builder<History>,
     bytes: u64,
+    memory_bytes: u64,
 }
 
 impl IndexBuilder {
     pub(crate) fn push(&mut self, key: &[u8], history: History) {
         self.bytes += history.points().map(Point::bytes).sum::<u64>();
+        self.memory_bytes += footprint::of_key(key.len(), &history);
         self.keys.push(key, history);
     }
 
@@ -31,6 +35,7 @@ impl IndexBuilder {
         Index {
             keys: self.keys.into(),
             bytes: self.bytes,
+            memory_bytes: self.memory_bytes,
         }
     }
 }
@@ -44,6 +49,11 @@ impl Index {
     /// The size of the keys and values of all unswept writes, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// See [`footprint`].
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&History> {
@@ -103,13 +113,16 @@ impl Index {
         self.keys.update(KeyRange::One(key), |_, history| {
             let point = *written.insert(next(history.live()));
             let change = Change::write(Some(history.latest()), &point);
-            history.push(point);
+            track(&mut self.memory_bytes, key.len(), history, |history| {
+                history.push(point)
+            });
             Some(change)
         });
         let point = written.unwrap_or_else(|| {
             let point = next(None);
-            self.keys
-                .insert(key, History::new(point), Change::write(None, &point));
+            let history = History::new(point);
+            self.memory_bytes += footprint::of_key(key.len(), &history);
+            self.keys.insert(key, history, Change::write(None, &point));
             point
         });
         self.bytes += point.bytes();
@@ -127,7 +140,9 @@ impl Index {
         self.keys.update(range, |key, history| {
             let deletion = Point::deletion(at, key.len());
             let change = Change::write(Some(history.live()?), &deletion);
-            history.push(deletion);
+            track(&mut self.memory_bytes, key.len(), history, |history| {
+                history.push(deletion)
+            });
             self.bytes += deletion.bytes();
             deleted(&key.to_vec(), at);
             at.sub += 1;
@@ -141,12 +156,19 @@ impl Index {
         self.keys.update(KeyRange::One(key), |_, history| {
             let undone = *history.latest();
             self.bytes -= undone.bytes();
-            let previous = is_left.insert(history.pop()).then(|| history.latest());
+            let has_more = track(&mut self.memory_bytes, key.len(), history, History::pop);
+            let previous = is_left.insert(has_more).then(|| history.latest());
             Some(Change::write(previous, &undone).undone())
         });
         if !is_left.expect("only writes of the current command are undone") {
-            self.keys.remove(key);
+            self.remove(key);
         }
+    }
+
+    fn remove(&mut self, key: &[u8]) {
+        let history = self.keys.get(key).expect("only existing keys are removed");
+        self.memory_bytes -= footprint::of_key(key.len(), history);
+        self.keys.remove(key);
     }
 
     /// Adds a write from the store, see [`crate::Restorer`]. Writes must be added in the order of their revisions.
@@ -172,9 +194,11 @@ impl Index {
                 return false;
             }
             keys += 1;
-            let left = history.sweep(compacted, |point| {
-                bytes += point.bytes();
-                dropped(point.revision());
+            let left = track(&mut self.memory_bytes, key.len(), history, |history| {
+                history.sweep(compacted, |point| {
+                    bytes += point.bytes();
+                    dropped(point.revision());
+                })
             });
             if !left {
                 gone.push(key.to_vec());
@@ -182,7 +206,7 @@ impl Index {
             true
         });
         for key in gone {
-            self.keys.remove(&key);
+            self.remove(&key);
         }
         self.bytes -= bytes;
         next

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use crate::footprint::{self, LEASE_BYTES, LEASE_SET_BYTES};
 use crate::key::Key;
 use crate::metadata::{MetadataEntry, MetadataKey};
 use crate::{Effects, LeaseTerm, Record, RestoreError};
@@ -14,6 +15,30 @@ struct Lease {
     keys: BTreeSet<Key>,
 }
 
+impl Lease {
+    /// Adds a key, and returns the memory that this takes.
+    fn attach(&mut self, key: Key) -> u64 {
+        let bytes = self.bytes_for(&key);
+        self.keys.insert(key);
+        bytes
+    }
+
+    /// Removes a key, and returns the memory that this frees.
+    fn detach(&mut self, key: &Key) -> u64 {
+        self.keys.remove(key);
+        if self.keys.is_empty() {
+            // A set keeps its last node.
+            self.keys = BTreeSet::new();
+        }
+        self.bytes_for(key)
+    }
+
+    fn bytes_for(&self, further: &Key) -> u64 {
+        let set = if self.keys.is_empty() { LEASE_SET_BYTES } else { 0 };
+        set + footprint::of_attachment(further.as_slice())
+    }
+}
+
 /// All leases, and the cluster clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Leases {
@@ -23,9 +48,16 @@ pub(crate) struct Leases {
     by_end: BTreeSet<(u64, i64)>,
     /// The lease of each attached key.
     attached: BTreeMap<Key, i64>,
+    /// The memory that attached keys take here.
+    attached_bytes: u64,
 }
 
 impl Leases {
+    /// See [`footprint`].
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.by_id.len() as u64 * LEASE_BYTES + self.attached_bytes
+    }
+
     pub(crate) fn exists(&self, id: i64) -> bool {
         self.by_id.contains_key(&id)
     }
@@ -150,14 +182,14 @@ impl Leases {
         }
         let former = self.attached.remove_entry(key).map(|(key, former)| {
             let former = self.by_id.get_mut(&former);
-            former.expect("a key's lease exists").keys.remove(&key);
+            self.attached_bytes -= former.expect("a key's lease exists").detach(&key);
             key
         });
         if lease != 0 {
             let key = former.unwrap_or_else(|| key.into());
             self.attached.insert(key.clone(), lease);
             let lease = self.by_id.get_mut(&lease);
-            lease.expect("a put names a lease that exists").keys.insert(key);
+            self.attached_bytes += lease.expect("a put names a lease that exists").attach(key);
         }
     }
 
@@ -184,7 +216,7 @@ impl Leases {
         for (key, id) in &attached {
             let lease = self.by_id.get_mut(id);
             let lease = lease.ok_or(RestoreError::UnknownLease { lease: *id })?;
-            lease.keys.insert(key.clone());
+            self.attached_bytes += lease.attach(key.clone());
         }
         self.attached = attached;
         Ok(())

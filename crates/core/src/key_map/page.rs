@@ -186,7 +186,11 @@ impl<V> Page<V> {
             .iter_mut()
             .for_each(|end| *end -= offset(rest.len()));
         self.bytes.drain(rest);
-        self.values.remove(place)
+        let value = self.values.remove(place);
+        trim(&mut self.bytes);
+        trim(&mut self.ends);
+        trim(&mut self.values);
+        value
     }
 
     /// Moves the entries from `place` on to another page. Both are left with at least one, and without spare capacity.
@@ -287,6 +291,13 @@ pub(crate) fn shared(a: &[u8], b: &[u8]) -> usize {
         .zip(&b[same..])
         .take_while(|(a, b)| a == b)
         .count()
+}
+
+/// Frees spare capacity, which the quota does not count: a page can lose most of its keys without being merged.
+fn trim<T>(items: &mut Vec<T>) {
+    if items.capacity() > items.len() + items.len() / 4 + 1 {
+        items.shrink_to_fit();
+    }
 }
 
 /// Grows in small steps. If the capacity doubled, a quarter of the memory of a large map would be empty.

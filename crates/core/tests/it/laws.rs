@@ -149,7 +149,23 @@ impl World {
         };
         let sum: usize = self.disk.records.values().map(bytes).sum();
         prop_assert_eq!(self.state.live_bytes(), sum as u64);
+        self.check_memory()?;
         self.check_leases()
+    }
+
+    /// The running total equals that of a state which has only ever had these contents.
+    fn check_memory(&self) -> TestCaseResult {
+        let mut restorer = kv_core::Restorer::new();
+        for (at, record) in &self.disk.records {
+            restorer.push(*at, record.head())?;
+        }
+        for entry in self.state.metadata() {
+            restorer.push_metadata(entry)?;
+        }
+        let restored = restorer.finish(self.state.revision(), self.state.compacted())?;
+        let memory_bytes = kv_core::internals::memory_bytes;
+        prop_assert_eq!(memory_bytes(&self.state), memory_bytes(&restored));
+        Ok(())
     }
 
     /// Compares leases, their expiry and their keys, and the stored metadata.
