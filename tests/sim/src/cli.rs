@@ -125,6 +125,9 @@ struct Choice {
     /// Add clients that import, undo and revert
     #[arg(long, conflicts_with_all = ["plan", "busy"])]
     operators: bool,
+    /// Also flip bits in the stores, which the nodes must repair
+    #[arg(long, conflicts_with_all = ["plan", "busy", "operators"])]
+    damage: bool,
     /// Further flags of every node, such as "--archive s3://bucket/a". The nodes are 10.0.0.1, 10.0.0.2 and so on
     #[arg(
         long,
@@ -149,6 +152,7 @@ impl Choice {
             Some(path) => return Ok(serde_json::from_slice(&fs::read(path)?)?),
             None if self.busy => Plan::busy(self.seed, self.seconds),
             None if self.operators => Plan::of(self.seed, self.seconds).with_operators(),
+            None if self.damage => Plan::of(self.seed, self.seconds).with_damage(),
             None => Plan::of(self.seed, self.seconds),
         };
         plan.cluster.flags = self.node_flags.clone().unwrap_or_default();

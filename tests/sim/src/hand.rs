@@ -86,6 +86,11 @@ impl Hand {
                 sleep(lasting).await;
                 self.net.calm(storm);
             }
+            Fault::Damage {
+                node,
+                blocks,
+                is_killed,
+            } => self.damage(node, &blocks, is_killed).await,
             Fault::Reset { node } => self.net.reset(node),
             Fault::Transfer { to } => self.transfer(to).await,
             Fault::Join { node } => {

@@ -355,6 +355,19 @@ impl Machine {
         self.promise = Arc::default();
     }
 
+    /// Flips a bit in some blocks of the store; false if it has none.
+    pub(crate) fn damage(&self, blocks: &[usize]) -> bool {
+        for block in blocks {
+            kv_store::internals::damage_simulated(&self.store, *block);
+        }
+        self.is_damaged()
+    }
+
+    /// Whether the store has a damaged block, whether or not the node knows.
+    pub(crate) fn is_damaged(&self) -> bool {
+        kv_store::internals::is_simulated_damaged(&self.store)
+    }
+
     /// Makes syncs take up to `by_ms` longer than normal; 0 ends this.
     pub(crate) fn slow_disk(&self, by_ms: u64) {
         let sync_ms_max = self.cluster.sync_ms_max + by_ms;

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kv_core::Authorship;
 use kv_node::Node;
+use kv_store::{ReadError, StoreFault};
 use parking_lot::Mutex;
 use tokio::{sync::Mutex as AsyncMutex, time::sleep};
 
@@ -80,7 +81,7 @@ impl Seen {
         self.one_leader(node)?;
         self.same_entries(node)?;
         if is_last || self.is_state_due(node) {
-            self.same_state(node)?;
+            self.same_state(node, is_last)?;
         }
         Ok(())
     }
@@ -124,15 +125,16 @@ impl Seen {
     }
 
     /// Equal states at equal indexes.
-    fn same_state(&mut self, node: &Node) -> Result<(), String> {
+    fn same_state(&mut self, node: &Node, is_last: bool) -> Result<(), String> {
         let id = node.identity().member_id;
         let Some(point) = node.store().applied() else {
             return Ok(());
         };
-        let hashed = node
-            .store()
-            .hash_kv(0)
-            .map_err(|error| format!("cannot hash the data of {id:x}: {error}"))?;
+        let hashed = match node.store().hash_kv(0) {
+            // The node now knows of the damage, and has until the end to repair it.
+            Err(ReadError::StoreFault(StoreFault::Damaged(_))) if !is_last => return Ok(()),
+            hashed => hashed.map_err(|error| format!("cannot hash the data of {id:x}: {error}"))?,
+        };
         let metadata = node.store().with_state(|state| {
             state.metadata().fold(0, |crc, entry| {
                 let crc = crc32c::crc32c_append(crc, &entry.key().to_bytes());

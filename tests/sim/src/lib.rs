@@ -21,6 +21,7 @@ mod bridge;
 mod check;
 mod cli;
 mod clients;
+mod damage;
 mod entropy;
 mod hand;
 mod host;

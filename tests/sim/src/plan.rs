@@ -176,6 +176,15 @@ pub(crate) enum Fault {
         /// What happens at each step.
         blows: Vec<Blow>,
     },
+    /// Bits flip in the store of a node.
+    Damage {
+        /// The node.
+        node: usize,
+        /// Numbers that choose the blocks.
+        blocks: Vec<usize>,
+        /// Whether it is killed and started again before it can notice.
+        is_killed: bool,
+    },
     /// The disks of a node are copied. Later the node is killed, and starts from the copy.
     RollBack {
         /// The node.
@@ -467,7 +476,11 @@ impl Fault {
             | Fault::Outage { for_ms, .. } => *for_ms,
             Fault::CrashedChange { blows, .. } => blows.iter().map(|blow| blow.for_ms).sum(),
             Fault::RollBack { by_ms, for_ms, .. } => by_ms + for_ms,
-            Fault::Reset { .. } | Fault::Transfer { .. } | Fault::Join { .. } | Fault::Remove { .. } => 0,
+            Fault::Reset { .. }
+            | Fault::Transfer { .. }
+            | Fault::Join { .. }
+            | Fault::Remove { .. }
+            | Fault::Damage { .. } => 0,
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Violations found during a run.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use parking_lot::Mutex;
 
@@ -13,6 +13,8 @@ pub(crate) struct Verdict {
     may_be_removed: Mutex<Vec<Host>>,
     may_be_rolled_back: Mutex<Vec<Host>>,
     removed: Mutex<Vec<Host>>,
+    /// The nodes that have stopped to replace their stores.
+    restarts: Mutex<BTreeSet<Host>>,
 }
 
 impl Verdict {
@@ -24,6 +26,7 @@ impl Verdict {
             may_be_removed: Mutex::default(),
             may_be_rolled_back: Mutex::default(),
             removed: Mutex::default(),
+            restarts: Mutex::default(),
         })
     }
 
@@ -55,9 +58,16 @@ impl Verdict {
         if is_removal || is_rollback {
             self.removed.lock().push(host);
             self.trace.say(format_args!("node {host} stops for good: {why}"));
+        } else if why.contains("has to be replaced") {
+            self.restarts.lock().insert(host);
         } else {
             self.violated(format!("node {host} cannot continue: {why}"));
         }
+    }
+
+    /// Whether a node has asked since the last call to be started again, which the program does by itself.
+    pub(crate) fn take_restart(&self, host: Host) -> bool {
+        self.restarts.lock().remove(&host)
     }
 
     /// All violations.

@@ -73,6 +73,14 @@ fn undo_revert_and_import_hold() {
 }
 
 #[test]
+fn damaged_stores_are_repaired() {
+    for seed in 40..43 {
+        let outcome = run_with(seed, 15, &["--damage"]);
+        assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
+    }
+}
+
+#[test]
 fn a_standby_follows_an_archive_or_a_cluster_in_the_same_way_each_time() {
     for source in [
         "s3://bucket/a",
