@@ -1,25 +1,33 @@
 //! Checks whether there is space for writes: on the disk, in the quota, and in the queue of log entries that wait
 //! for the disk.
 //!
-//! The quota counts keys and values at their full size, so that what fits does not depend on how well it compresses.
+//! The quota counts keys and values at their full size, so that what fits does not depend on how well it compresses. Where their
+//! space on disk or their memory (`allowance`) comes to more, it counts that instead.
 //!
 //! The leader decides whether a write is refused. A follower with a full disk pauses until there is space.
 
 use std::{
-    path::Path,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use kv_core::AlarmKind;
-use kv_store::Store;
+use kv_core::{AlarmKind, internals::memory_bytes};
+use kv_store::{Store, StoreFault};
 use kv_wal::Wal;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::data_dir::log_dir::LOG;
+use super::{
+    allowance::{Allowance, charge},
+    log_dir::LOG,
+    reserve::{self, Room, Step},
+};
+use crate::runtime::blocking::{is_alone, spawn_blocking};
 
 /// With less free disk space than this, writes that grow the store are rejected. The rest is for the next segment
 /// of the log, and for the store to write what is already in the log.
@@ -35,6 +43,10 @@ const LOG_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// How long a rejected write waits for the alarm at most, and how often it checks. The leader raises it within half a second.
 const ALARM_WITHIN: Duration = Duration::from_secs(2);
 const ALARM_PAUSE: Duration = Duration::from_millis(10);
+
+/// How long a store gets to notice that there is space again, and how often it is asked.
+const RESUMES_WITHIN: Duration = Duration::from_secs(3);
+const RESUME_PAUSE: Duration = Duration::from_millis(20);
 
 /// How often a follower checks whether the disk has caught up with its log.
 const LOG_BEHIND_PAUSE: Duration = Duration::from_millis(5);
@@ -52,6 +64,9 @@ pub(crate) struct Space {
     /// The store uses as much disk space as the quota allows. With small values, this is more than the size of all
     /// keys and values.
     quota_used: Arc<AtomicBool>,
+    allowance: Arc<Mutex<Allowance>>,
+    /// The directory of the reserve. A simulated node has none.
+    reserve_dir: Arc<OnceLock<PathBuf>>,
     wal: Wal,
     store: Store,
     quota_bytes: u64,
@@ -64,6 +79,8 @@ impl Space {
             exhausted: Arc::default(),
             free_bytes: Arc::new(u64::MAX.into()),
             quota_used: Arc::default(),
+            allowance: Arc::default(),
+            reserve_dir: Arc::default(),
             wal,
             store,
             quota_bytes,
@@ -74,7 +91,7 @@ impl Space {
     pub(crate) fn is_exhausted(&self) -> bool {
         self.exhausted.load(Ordering::Relaxed)
             || self.quota_used.load(Ordering::Relaxed)
-            || self.store.live_bytes() >= self.quota_bytes
+            || self.state_bytes() >= self.quota_bytes
     }
 
     /// Waits until the alarm NOSPACE is raised, if the quota is used up: as in etcd, a client whose write is rejected finds the
@@ -118,17 +135,86 @@ impl Space {
         self.quota_bytes
     }
 
-    /// What the quota counts: the size of all keys and values with their history, or the space that they take on disk
-    /// if that is more.
+    /// What the quota counts: the size of all keys and values with their history, their space on disk, or the charge for
+    /// their memory, whichever is most.
     pub(crate) fn used_bytes(&self) -> u64 {
         let on_disk = self.store.size().map_or(0, |size| size.used_bytes);
-        on_disk.max(self.store.live_bytes())
+        on_disk.max(self.state_bytes())
+    }
+
+    /// The same without the disk.
+    fn state_bytes(&self) -> u64 {
+        let allowance = self.allowance();
+        self.store.with_state(|state| {
+            let for_memory = allowance.counted(charge(memory_bytes(state)), self.quota_bytes);
+            for_memory.max(state.live_bytes())
+        })
+    }
+
+    pub(crate) fn allowance(&self) -> Allowance {
+        *self.allowance.lock()
+    }
+
+    /// The allowance that the store still needs.
+    pub(crate) fn reviewed_allowance(&self) -> Allowance {
+        let charge = charge(self.store.with_state(memory_bytes));
+        self.allowance().reviewed(charge, self.quota_bytes)
+    }
+
+    pub(crate) fn set_allowance(&self, allowance: Allowance) {
+        let before = std::mem::replace(&mut *self.allowance.lock(), allowance);
+        if let (Allowance::Open, Allowance::Fixed(allowance_bytes @ 1..)) = (before, allowance) {
+            tracing::warn!(
+                allowance_bytes,
+                "the quota does not count all the memory that this store takes: compact, or raise --quota-backend-bytes and the memory"
+            );
+        }
+    }
+
+    /// Prepares for a backup, or for freeing space: on a full disk, releases the reserve, and waits until the store writes again.
+    pub(crate) async fn make_room(&self) {
+        self.adjust_reserve(true).await;
+        let give_up = Instant::now() + RESUMES_WITHIN;
+        while self.store_waits() && Instant::now() < give_up {
+            tokio::time::sleep(RESUME_PAUSE).await;
+        }
+    }
+
+    fn store_waits(&self) -> bool {
+        matches!(self.store.trouble(), Some(StoreFault::NoSpace { .. }))
+    }
+
+    /// Whether a full disk keeps even deletions and compactions from being logged or applied, or soon will.
+    fn is_blocked(&self) -> bool {
+        self.wal.stats().stalled_for.is_some() || (self.store_waits() && self.store.apply_may_block(&[]))
+    }
+
+    async fn adjust_reserve(&self, is_needed: bool) {
+        let Some(dir) = self.reserve_dir.get().cloned() else {
+            return;
+        };
+        // `look` reports the error.
+        let Ok(free) = free_bytes(&dir) else { return };
+        let held = reserve::held_bytes(&dir);
+        let Some(step) = Step::due(Room::of(free + held, FREE_BYTES_MIN), held, is_needed) else {
+            return;
+        };
+        match spawn_blocking(move || step.run(&dir)).await {
+            Ok(Ok(())) if step == Step::Release => tracing::info!("released the reserve of disk space"),
+            // Some file systems cannot allocate space.
+            Ok(Err(error)) => tracing::debug!(%error, ?step, "cannot change the reserve of disk space"),
+            _ => {}
+        }
     }
 
     /// Checks the disk of `dir` until the task is dropped. Logs when the disk or the quota is nearly full, and when
     /// the disk has space again.
     pub(crate) async fn watch(self, dir: impl AsRef<Path>, free_bytes: FreeBytes) {
         let mut has_warned = false;
+        let mut compacted = self.store.compacted();
+        if !is_alone() {
+            self.reserve_dir.get_or_init(|| dir.as_ref().to_owned());
+        }
         loop {
             self.look(dir.as_ref(), free_bytes(dir.as_ref()));
             let (used_bytes, quota_bytes) = (self.used_bytes(), self.quota_bytes);
@@ -141,6 +227,8 @@ impl Space {
                 );
             }
             has_warned = is_near;
+            let before = std::mem::replace(&mut compacted, self.store.compacted());
+            self.adjust_reserve(compacted > before || self.is_blocked()).await;
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
@@ -194,16 +282,20 @@ pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
     Ok(stat.f_bavail * stat.f_frsize)
 }
 
-/// The free disk space of a node: that of its store or its log, which may have a disk of its own, whichever is less.
+/// The free disk space of a node: that of its store with the reserve, or of its log, which may have a disk of its own, whichever is less.
 ///
 /// # Errors
 /// When `statvfs` fails.
 pub(crate) fn free_bytes_of_node(data_dir: &Path) -> std::io::Result<u64> {
-    let (of_store, log) = (free_bytes(data_dir)?, data_dir.join(LOG));
-    match log.exists() {
-        true => Ok(of_store.min(free_bytes(&log)?)),
-        false => Ok(of_store),
+    let held = reserve::held_bytes(data_dir);
+    let of_store = free_bytes(data_dir)? + held;
+    let log = data_dir.join(LOG);
+    if !log.exists() {
+        return Ok(of_store);
     }
+    let shares_disk = log.metadata()?.dev() == data_dir.metadata()?.dev();
+    let of_log = free_bytes(&log)? + if shares_disk { held } else { 0 };
+    Ok(of_store.min(of_log))
 }
 
 #[cfg(test)]

@@ -169,7 +169,7 @@ pub(super) fn describe() {
     );
     describe_gauge!(
         "etcd_mvcc_db_total_size_in_use_in_bytes",
-        "Bytes in use, which the quota counts: keys and values before compression, or their space on disk if that is more."
+        "Bytes in use, which the quota counts: keys and values before compression, their space on disk, or a charge for their memory, whichever is most."
     );
     describe_gauge!(
         "etcd_server_quota_backend_bytes",

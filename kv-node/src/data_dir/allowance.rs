@@ -1,0 +1,83 @@
+//! How memory counts towards the quota, and the allowance for stores that were filled before it did. No I/O.
+//!
+//! Release 0.1.2 did not count memory, so its stores can be far above the quota by that measure. Such a store gets an allowance, with
+//! which its memory counts as half of the quota. From then on it pays in full for growth, and the allowance falls whenever the
+//! store is smaller than ever since. The leader decides, the others copy it (`node::maintenance::allowance`), and all keep it in
+//! their identity: the replicated state has no place for it that 0.1.2 could read.
+
+/// What the memory of the state counts. A node that receives a snapshot has two states, which then take four fifths of the
+/// quota. The rest is for caches and requests.
+pub(crate) fn charge(memory_bytes: u64) -> u64 {
+    memory_bytes * 5 / 2
+}
+
+/// The part of the [`charge`] that the quota does not count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Allowance {
+    /// As much as the store needs: no leader has decided yet, or the leader does not count memory.
+    #[default]
+    Open,
+    /// This many bytes.
+    Fixed(u64),
+}
+
+impl Allowance {
+    /// It has ended, or was never needed.
+    pub(crate) const NONE: Allowance = Allowance::Fixed(0);
+
+    /// The inverse of [`Allowance::bytes`].
+    pub(crate) fn of(bytes: Option<u64>) -> Allowance {
+        bytes.map_or(Allowance::Open, Allowance::Fixed)
+    }
+
+    /// As it is stored and sent.
+    pub(crate) fn bytes(self) -> Option<u64> {
+        match self {
+            Allowance::Open => None,
+            Allowance::Fixed(bytes) => Some(bytes),
+        }
+    }
+
+    /// What the quota counts of a charge.
+    pub(crate) fn counted(self, charge: u64, quota_bytes: u64) -> u64 {
+        charge - self.needed(charge, quota_bytes)
+    }
+
+    /// What a leader makes of it, whose store is current and has this charge.
+    pub(crate) fn reviewed(self, charge: u64, quota_bytes: u64) -> Allowance {
+        Allowance::Fixed(self.needed(charge, quota_bytes))
+    }
+
+    fn needed(self, charge: u64, quota_bytes: u64) -> u64 {
+        let above_half = charge.saturating_sub(quota_bytes / 2);
+        above_half.min(self.bytes().unwrap_or(u64::MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What a quota of 100 counts of each charge, with a review and a restart after each.
+    fn counted<const N: usize>(charges: [u64; N]) -> [u64; N] {
+        let mut allowance = Allowance::Open;
+        charges.map(|charge| {
+            let counted = allowance.counted(charge, 100);
+            allowance = Allowance::of(allowance.reviewed(charge, 100).bytes());
+            assert_eq!(allowance.counted(charge, 100), counted);
+            counted
+        })
+    }
+
+    #[test]
+    fn a_small_store_gets_no_allowance() {
+        assert_eq!(counted([0, 70, 100]), [0, 70, 100]);
+        assert_eq!(counted([50, 70, 100]), [50, 70, 100]);
+    }
+
+    #[test]
+    fn a_large_store_pays_for_its_growth_and_loses_what_it_frees() {
+        assert_eq!(counted([900, 920, 950, 910]), [50, 70, 100, 60]);
+        assert_eq!(counted([900, 300, 350, 10, 100]), [50, 50, 100, 10, 100]);
+    }
+}

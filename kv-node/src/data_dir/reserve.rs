@@ -1,0 +1,106 @@
+//! Disk space that a node sets aside, because freeing space takes some: the store copies what is live before it deletes a file.
+//!
+//! A leader stops accepting writes early enough, but another program can take the last byte. The reserve is a file without contents.
+//! It exists only on a disk with little room, counts as free, and is released as late as possible, since that program may take it too.
+
+use std::{fs, io, path::Path};
+
+use kv_process::private;
+use rustix::fs::{FallocateFlags, fallocate};
+
+/// Earlier releases accept every name that begins with `store`.
+const FILE: &str = "store.reserve";
+/// What the store's engine leaves free, and one of its files.
+const RESERVE_BYTES: u64 = 64 << 20;
+/// The reserve is taken if less than this is free, and given back at twice as much.
+const TIGHT_BYTES: u64 = 2 << 30;
+
+/// How much room a disk has, with the reserve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Room {
+    /// Too little to free space without the reserve.
+    Full,
+    /// So little that writes are rejected.
+    Low,
+    Tight,
+    Enough,
+    Ample,
+}
+
+impl Room {
+    pub(super) fn of(free_bytes: u64, low_bytes: u64) -> Room {
+        match free_bytes / TIGHT_BYTES {
+            _ if free_bytes < 2 * RESERVE_BYTES => Room::Full,
+            _ if free_bytes < low_bytes => Room::Low,
+            0 => Room::Tight,
+            1 => Room::Enough,
+            _ => Room::Ample,
+        }
+    }
+}
+
+/// A change of the reserve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    Take,
+    Release,
+}
+
+impl Step {
+    /// `is_needed` says that the node is freeing space, or cannot continue without any.
+    pub(super) fn due(room: Room, held_bytes: u64, is_needed: bool) -> Option<Step> {
+        match room {
+            Room::Full if held_bytes > 0 && is_needed => Some(Step::Release),
+            Room::Tight if held_bytes < RESERVE_BYTES => Some(Step::Take),
+            Room::Ample if held_bytes > 0 => Some(Step::Release),
+            _ => None,
+        }
+    }
+
+    pub(super) fn run(self, data_dir: &Path) -> io::Result<()> {
+        let path = data_dir.join(FILE);
+        match self {
+            Step::Take => {
+                let file = private::create(&path)?;
+                let allocated = fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES);
+                allocated.or_else(|error| fs::remove_file(path).and(Err(error.into())))
+            }
+            Step::Release => match fs::remove_file(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                removed => removed,
+            },
+        }
+    }
+}
+
+/// The size of the reserve; 0 if there is none.
+pub(super) fn held_bytes(data_dir: &Path) -> u64 {
+    fs::metadata(data_dir.join(FILE)).map_or(0, |file| file.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_is_held_from_when_space_gets_tight_until_it_is_needed() {
+        let dir = tempfile::tempdir().unwrap();
+        for (free_mib, is_needed, held_mib) in [
+            (3000, false, 0),
+            (2000, false, 64),
+            (150, true, 64),
+            (64, false, 64),
+            (64, true, 0),
+            (191, false, 0),
+            (192, false, 64),
+            (3000, false, 64),
+            (5000, false, 0),
+        ] {
+            let room = Room::of(free_mib << 20, 192 << 20);
+            if let Some(step) = Step::due(room, held_bytes(dir.path()), is_needed) {
+                step.run(dir.path()).unwrap();
+            }
+            assert_eq!(held_bytes(dir.path()) >> 20, held_mib, "{free_mib} {is_needed}");
+        }
+    }
+}

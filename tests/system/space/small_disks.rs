@@ -1,0 +1,98 @@
+//! A small file system for each node of a cluster, in a mount namespace that ends with the test.
+
+use std::{
+    fs::{self, File},
+    io::{BufRead, BufReader, ErrorKind, Write},
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+};
+
+use quorate_needs::Need;
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+
+use crate::harness::Cluster;
+
+/// The file of another program.
+const FOREIGN: &str = "foreign";
+
+pub(super) struct SmallDisks {
+    /// Keeps the namespace until its input is closed.
+    holder: Child,
+    /// The data directories, as this process reaches them.
+    dirs: Vec<PathBuf>,
+}
+
+impl SmallDisks {
+    /// Mounts them at the data directories of nodes that have not started yet; `None` if this machine cannot.
+    pub(super) fn mount(cluster: &mut Cluster, mib: u64) -> Option<SmallDisks> {
+        let is_root = rustix::process::geteuid().is_root();
+        let script = format!(
+            r#"for dir; do mkdir "$dir"; mount -t tmpfs -o size={mib}m,mode=700 tmpfs "$dir"; done; echo; exec cat"#
+        );
+        let dirs = || cluster.members.iter().map(|member| &member.data_dir);
+        let mut unshare = Command::new("unshare");
+        unshare.args((!is_root).then_some("--map-root-user"));
+        unshare.args(["--mount", "sh", "-ec", &script, "sh"]).args(dirs());
+        let mut holder = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().ok();
+        let output = holder.as_mut().and_then(|holder| holder.stdout.take());
+        let need = Need {
+            what: "a mount namespace",
+            cure: "run as root, or allow user namespaces",
+        };
+        if !need.is_met(output.is_some_and(|output| BufReader::new(output).lines().next().is_some())) {
+            return None;
+        }
+        let holder = holder?;
+        let pid = holder.id();
+        let dirs = dirs()
+            .map(|dir| format!("/proc/{pid}/root{}", dir.display()).into())
+            .collect();
+        let user = if is_root {
+            ""
+        } else {
+            " --user --preserve-credentials"
+        };
+        let enter = format!("nsenter --target={pid} --mount{user}");
+        for node in &mut cluster.nodes {
+            node.program().prefix = enter.split(' ').map(str::to_owned).collect();
+        }
+        Some(SmallDisks { holder, dirs })
+    }
+
+    /// Takes the last byte of each.
+    pub(super) fn fill(&self) {
+        for dir in &self.dirs {
+            let mut file = File::options()
+                .create(true)
+                .append(true)
+                .open(dir.join(FOREIGN))
+                .unwrap();
+            // Faster than writing. A segment of the log may be allocated meanwhile.
+            let disk = statvfs(dir).unwrap();
+            let most = (disk.f_bavail * disk.f_frsize).saturating_sub(32 << 20).max(1);
+            fallocate(
+                &file,
+                FallocateFlags::empty(),
+                file.metadata().unwrap().len(),
+                most,
+            )
+            .unwrap();
+            let error = std::iter::repeat_with(|| file.write_all(&[0; 4096])).find_map(Result::err);
+            assert_eq!(error.unwrap().kind(), ErrorKind::StorageFull);
+        }
+    }
+
+    /// Undoes [`SmallDisks::fill`].
+    pub(super) fn free(&self) {
+        for dir in &self.dirs {
+            fs::remove_file(dir.join(FOREIGN)).unwrap();
+        }
+    }
+}
+
+impl Drop for SmallDisks {
+    fn drop(&mut self) {
+        // This closes its input. Another panic would hide why the test failed.
+        let _ = self.holder.wait();
+    }
+}
