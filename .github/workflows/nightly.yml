@@ -45,6 +45,41 @@ jobs:
           name: kubernetes-logs
           path: target/kubernetes-logs
 
+  disk-sweeps:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    strategy:
+      fail-fast: false
+      matrix:
+        nodes: [1, 3]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
+      - run: QUORATE_SWEEP_SEED=$RUN cargo test --profile ci --locked --test system disk::long -- --ignored --nocapture
+        env:
+          QUORATE_SWEEP_GROUPS: ^${{ matrix.nodes }}/
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: disk-sweep-logs-${{ matrix.nodes }}
+          path: target/tmp/sweep-*.log
+
+  power-cuts:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo build --release --locked
+      - run: sudo QUORATE_BINARY=target/release/quorate scripts/chaos/power-cut --rounds 1000 --seed "$RUN" --out power-cuts
+      - if: failure()
+        run: sudo tar czf power-cuts.tar.gz power-cuts
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: power-cuts
+          path: power-cuts.tar.gz
+
   # Shows what to change before the job lint of test.yml gets a later Rust.
   newest-lints:
     runs-on: ubuntu-24.04

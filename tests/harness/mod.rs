@@ -6,6 +6,7 @@
 mod attacker;
 mod browser;
 mod cluster;
+mod disk_faults;
 mod files;
 mod launcher;
 mod load;
@@ -18,6 +19,7 @@ mod wait;
 pub(crate) use attacker::{Attacker, framed};
 pub(crate) use browser::{Browser, Listener, Outcome};
 pub(crate) use cluster::{Cluster, StateHash};
+pub(crate) use disk_faults::{Fault, FaultyDisk, Point};
 pub(crate) use files::{make_files_open, open as open_to_all, open_to_others};
 pub(crate) use launcher::{Launcher, single_node};
 pub(crate) use load::Load;

@@ -100,6 +100,12 @@ impl Process {
         self.is_started()
     }
 
+    /// Whether the process is running, for one that may end by itself.
+    pub(crate) fn is_alive(&mut self) -> bool {
+        self.process.exit_status().unwrap();
+        self.is_started()
+    }
+
     /// Whether the test has started it, and not stopped it since.
     pub(crate) fn is_started(&self) -> bool {
         self.process.running.is_some()

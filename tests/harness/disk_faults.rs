@@ -1,0 +1,154 @@
+//! Makes a chosen file operation of a node fail, with the library `disk_faults.c`.
+//!
+//! The library sees only calls of libc. Those of rustix bypass it: `statfs`, `fadvise`, and the log's `fallocate` and its
+//! `pread` of entries.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+use std::{fmt, fs};
+
+use super::Cluster;
+
+/// It is not beside the data, because a tmpfs may forbid programs.
+static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let dir = tempfile::tempdir_in(target).unwrap();
+    let source = dir.path().join("disk_faults.c");
+    let built = source.with_extension("so");
+    fs::write(&source, include_str!("disk_faults.c")).unwrap();
+    let mut compiler = std::process::Command::new("cc");
+    compiler.args(["-Wall", "-shared", "-fPIC"]).arg(source);
+    assert!(
+        compiler
+            .args(["-ldl", "-o"])
+            .arg(&built)
+            .status()
+            .unwrap()
+            .success()
+    );
+    // Other tests may be loading it.
+    let library = target.join("disk_faults.so");
+    fs::rename(built, &library).unwrap();
+    library
+});
+
+/// What happens at an operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fault {
+    /// SIGKILL before it, or in the middle of a write.
+    Kill,
+    /// ENOSPC for it, and for all later ones that may need space.
+    Full,
+    /// EIO for it alone.
+    Io,
+}
+
+impl Fault {
+    pub(crate) const ALL: [Fault; 3] = [Fault::Kill, Fault::Full, Fault::Io];
+
+    /// A kill before a read leaves the same files as one before the next change.
+    pub(crate) fn applies_to(self, operation: &str) -> bool {
+        match operation {
+            "open" | "read" | "list" | "stat" | "lock" => self == Fault::Io,
+            "remove" => self != Fault::Full,
+            _ => true,
+        }
+    }
+}
+
+/// A fault at the `nth` operation of one kind on one kind of file. Unlike a number among all operations, that hardly depends on
+/// how threads take turns.
+#[derive(Debug, Clone)]
+pub(crate) struct Point {
+    pub(crate) fault: Fault,
+    /// Such as `write`, or `*` for any.
+    pub(crate) operation: String,
+    /// Such as `wal/N.wal`, or `*` for any.
+    pub(crate) file: String,
+    /// From 1. With 0, operations are only listed.
+    pub(crate) nth: usize,
+}
+
+impl Point {
+    pub(crate) fn new(fault: Fault, operation: &str, file: &str, nth: usize) -> Point {
+        Point {
+            fault,
+            operation: operation.to_owned(),
+            file: file.to_owned(),
+            nth,
+        }
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fault = match self.fault {
+            Fault::Kill => "kill",
+            Fault::Full => "enospc",
+            Fault::Io => "eio",
+        };
+        write!(f, "{fault} {} {} {}", self.operation, self.file, self.nth)
+    }
+}
+
+/// The disk of one node.
+#[derive(Clone)]
+pub(crate) struct FaultyDisk {
+    data_dir: Box<Path>,
+}
+
+impl FaultyDisk {
+    /// Gives one to each node, from its next start.
+    pub(crate) fn attach(cluster: &mut Cluster) -> Vec<FaultyDisk> {
+        let library = LIBRARY.as_path();
+        let mut disks = Vec::new();
+        for (node, member) in cluster.nodes.iter_mut().zip(&cluster.members) {
+            node.program().environment.extend([
+                ("LD_PRELOAD".to_owned(), library.display().to_string()),
+                (
+                    "DISK_FAULTS_DIR".to_owned(),
+                    member.data_dir.display().to_string(),
+                ),
+            ]);
+            disks.push(FaultyDisk {
+                data_dir: member.data_dir.as_path().into(),
+            });
+        }
+        disks
+    }
+
+    /// Counts operations from now on. That works once for each start of the node.
+    pub(crate) fn fail_at(&self, point: &Point) {
+        self.write("trace", "");
+        self.write("hit", "");
+        self.write("plan", &point.to_string());
+    }
+
+    /// Lets all operations succeed again.
+    pub(crate) fn mend(&self) {
+        self.write("plan", "");
+    }
+
+    /// The operation that has failed, and its file.
+    pub(crate) fn hit(&self) -> Option<String> {
+        self.read("hit").lines().next().map(str::to_owned)
+    }
+
+    /// How often each operation was done on each kind of file.
+    pub(crate) fn operations(&self) -> BTreeMap<(String, String), usize> {
+        let mut counts = BTreeMap::new();
+        for (operation, file) in self.read("trace").lines().filter_map(|line| line.split_once(' ')) {
+            *counts.entry((operation.to_owned(), file.to_owned())).or_default() += 1;
+        }
+        counts
+    }
+
+    fn write(&self, extension: &str, text: &str) {
+        fs::write(self.data_dir.with_extension(extension), text).unwrap();
+    }
+
+    fn read(&self, extension: &str) -> String {
+        fs::read_to_string(self.data_dir.with_extension(extension)).unwrap()
+    }
+}

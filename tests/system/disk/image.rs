@@ -1,0 +1,136 @@
+//! A copy of a directory in memory.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+const PAGE: usize = 4096;
+
+#[derive(PartialEq, Eq)]
+enum Entry {
+    Directory,
+    /// Without pages of zeros, which are most of a log.
+    File {
+        length: u64,
+        pages: Vec<(u64, Vec<u8>)>,
+    },
+}
+
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct Image(BTreeMap<PathBuf, Entry>);
+
+impl Image {
+    pub(super) fn of(dir: &Path) -> Image {
+        let entry = |path: PathBuf| {
+            let entry = read(&dir.join(&path));
+            (path, entry)
+        };
+        // A node with little space keeps this large file without contents.
+        let paths = paths_in(dir)
+            .into_iter()
+            .filter(|path| !path.ends_with("store.reserve"));
+        Image(paths.map(entry).collect())
+    }
+
+    pub(super) fn paths(&self) -> Vec<PathBuf> {
+        self.0.keys().cloned().collect()
+    }
+
+    pub(super) fn is_directory(&self, path: &Path) -> bool {
+        self.0[path] == Entry::Directory
+    }
+
+    /// Replaces a directory by the copy.
+    pub(super) fn restore(&self, dir: &Path) {
+        remove(dir);
+        fs::create_dir(dir).unwrap();
+        self.restore_part(Path::new(""), dir);
+    }
+
+    /// Writes a file or directory of the copy to a place that is free.
+    pub(super) fn restore_part(&self, part: &Path, to: &Path) {
+        for (path, entry) in &self.0 {
+            let Ok(below) = path.strip_prefix(part) else {
+                continue;
+            };
+            let path: PathBuf = to.iter().chain(below).collect();
+            match entry {
+                Entry::Directory => fs::create_dir(path).unwrap(),
+                Entry::File { length, pages } => {
+                    let file = File::create(path).unwrap();
+                    file.set_len(*length).unwrap();
+                    for (offset, page) in pages {
+                        file.write_all_at(page, *offset).unwrap();
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn read(path: &Path) -> Entry {
+    if path.is_dir() {
+        return Entry::Directory;
+    }
+    let bytes = fs::read(path).unwrap();
+    let pages = (0..).step_by(PAGE).zip(bytes.chunks(PAGE));
+    let pages = pages.filter(|(_, page)| *page != [0; PAGE]);
+    Entry::File {
+        length: bytes.len() as u64,
+        pages: pages.map(|(offset, page)| (offset, page.to_vec())).collect(),
+    }
+}
+
+/// A file without the zeros at its end. It is empty if it is missing.
+pub(super) fn used_bytes(path: &Path) -> Vec<u8> {
+    let mut bytes = fs::read(path).unwrap_or_default();
+    while bytes.ends_with(&[0; PAGE]) {
+        bytes.truncate(bytes.len() - PAGE);
+    }
+    while bytes.pop_if(|byte| *byte == 0).is_some() {}
+    bytes
+}
+
+/// Everything below a directory, which a node may be changing, relative to it and in order.
+pub(super) fn paths_in(dir: &Path) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let name = PathBuf::from(entry.file_name());
+        paths.extend(paths_in(&entry.path()).iter().map(|below| name.join(below)));
+        paths.push(name);
+    }
+    paths.sort();
+    paths
+}
+
+/// The contents of all value files, also of stores that were set aside.
+pub(super) fn value_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = paths_in(dir).into_iter();
+    let paths = paths.filter(|path| path.to_string_lossy().contains(".values"));
+    paths
+        .map(|path| (path.clone(), used_bytes(&dir.join(path))))
+        .collect()
+}
+
+/// The path with N in place of each number, as in a [`Point`](crate::harness::Point).
+pub(super) fn kind_of(path: &Path) -> String {
+    let mut kind = String::new();
+    let mut is_number = false;
+    for letter in path.to_string_lossy().chars() {
+        if is_number && matches!(letter, '0'..='9' | 'A'..='F') {
+            continue;
+        }
+        is_number = letter.is_ascii_digit();
+        kind.push(if is_number { 'N' } else { letter });
+    }
+    kind
+}
+
+pub(super) fn remove(path: &Path) {
+    if path.is_dir() {
+        fs::remove_dir_all(path).unwrap();
+    } else if path.exists() {
+        fs::remove_file(path).unwrap();
+    }
+}

@@ -1,0 +1,212 @@
+//! Writes keys, leases and users, and knows what a node may answer afterwards.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kv_client::{Client, Error};
+use kv_proto::authpb::UserAddOptions;
+use kv_proto::etcdserverpb::{
+    AuthUserAddRequest, AuthUserListRequest, DeleteRangeRequest, PutRequest, RangeRequest,
+};
+
+/// Each value begins with this byte, which makes it quick to find in a file.
+const MARK: u8 = 0xa5;
+/// So many bytes identify a value.
+pub(super) const HEAD_BYTES: usize = 16;
+/// A value of this size has a block to itself.
+pub(super) const LARGE_BYTES: usize = 9000;
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Item {
+    Key(String),
+    Lease(i64),
+    User(String),
+}
+
+/// For leases and users, this is the default.
+#[derive(Clone, Default)]
+pub(super) struct State {
+    value: Bytes,
+    lease: i64,
+    /// Unknown for a write without an answer.
+    revision: Option<i64>,
+}
+
+impl State {
+    fn allows(&self, seen: &State) -> bool {
+        self.value == seen.value
+            && self.lease == seen.lease
+            && (self.revision.is_none() || self.revision == seen.revision)
+    }
+}
+
+pub(super) type Contents = BTreeMap<Item, State>;
+
+#[derive(Clone, Default)]
+pub(super) struct Ledger {
+    /// One state after an acknowledged write, and two after any other. `None` stands for absence.
+    allowed: BTreeMap<Item, Vec<Option<State>>>,
+    steps: i64,
+}
+
+impl Ledger {
+    /// Does the next writes of an endless sequence. It may be cancelled.
+    pub(super) async fn write(&mut self, client: &Client, count: usize) -> Result<(), Error> {
+        for _ in 0..count {
+            self.steps += 1;
+            let step = self.steps;
+            let key = |back: i64| format!("key-{:04}", step - back);
+            // A write without an answer may still happen, so nothing builds on it.
+            let is_there = |item| matches!(self.allowed.get(&item).map(Vec::as_slice), Some([Some(_)]));
+            match step % 10 {
+                1 => self.grant(client, step).await?,
+                2 if is_there(Item::Lease(step - 1)) => {
+                    self.put(client, key(0), noise(step, 40), step - 1).await?
+                }
+                4 => self.add_user(client, format!("user-{step}")).await?,
+                6 if is_there(Item::Key(key(13))) => self.put(client, key(13), noise(step, 700), 0).await?,
+                8 if is_there(Item::Key(key(13))) => self.delete(client, key(13)).await?,
+                _ => self.put(client, key(0), noise(step, LARGE_BYTES), 0).await?,
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn put(
+        &mut self,
+        client: &Client,
+        key: String,
+        value: Bytes,
+        lease: i64,
+    ) -> Result<(), Error> {
+        let mut state = State {
+            value: value.clone(),
+            lease,
+            revision: None,
+        };
+        let allowed = self.begin(Item::Key(key.clone()), Some(state.clone()));
+        let request = PutRequest {
+            key: key.into(),
+            value,
+            lease,
+            ..Default::default()
+        };
+        state.revision = Some(client.put(request).await?.header.unwrap().revision);
+        *allowed = vec![Some(state)];
+        Ok(())
+    }
+
+    pub(super) async fn delete(&mut self, client: &Client, key: String) -> Result<(), Error> {
+        let allowed = self.begin(Item::Key(key.clone()), None);
+        client
+            .delete_range(DeleteRangeRequest {
+                key: key.into(),
+                ..Default::default()
+            })
+            .await?;
+        *allowed = vec![None];
+        Ok(())
+    }
+
+    async fn grant(&mut self, client: &Client, id: i64) -> Result<(), Error> {
+        let allowed = self.begin(Item::Lease(id), Some(State::default()));
+        client.lease_grant(1_000_000, id).await?;
+        allowed.retain(Option::is_some);
+        Ok(())
+    }
+
+    async fn add_user(&mut self, client: &Client, name: String) -> Result<(), Error> {
+        let allowed = self.begin(Item::User(name.clone()), Some(State::default()));
+        let options = Some(UserAddOptions { no_password: true });
+        client
+            .user_add(AuthUserAddRequest {
+                name,
+                options,
+                ..Default::default()
+            })
+            .await?;
+        allowed.retain(Option::is_some);
+        Ok(())
+    }
+
+    fn begin(&mut self, item: Item, state: Option<State>) -> &mut Vec<Option<State>> {
+        let allowed = self.allowed.entry(item).or_insert_with(|| vec![None]);
+        allowed.push(state);
+        allowed
+    }
+
+    /// The items that are missing, have another state, or should not exist.
+    pub(super) fn differences(&self, seen: &Contents) -> BTreeSet<Item> {
+        let is_right = |item: &Item| {
+            let mut allowed = self.allowed.get(item).into_iter().flatten();
+            allowed.any(|state| match (state, seen.get(item)) {
+                (Some(state), Some(seen)) => state.allows(seen),
+                (state, seen) => state.is_none() && seen.is_none(),
+            })
+        };
+        let items = self.allowed.keys().chain(seen.keys());
+        items.filter(|item| !is_right(item)).cloned().collect()
+    }
+
+    pub(super) fn forget_revisions(&mut self) {
+        for state in self.allowed.values_mut().flatten().flatten() {
+            state.revision = None;
+        }
+    }
+
+    /// Each key with its last value, unless it was deleted.
+    pub(super) fn keys(&self) -> impl Iterator<Item = (&str, Option<&[u8]>)> {
+        self.allowed.iter().filter_map(|(item, allowed)| match item {
+            Item::Key(key) => Some((key.as_str(), allowed.last()?.as_ref().map(|state| &*state.value))),
+            _ => None,
+        })
+    }
+}
+
+/// Reads everything that a ledger can have written.
+pub(super) async fn read_all(client: &Client) -> Result<Contents, Error> {
+    let mut contents = read_keys(client, "key-", "key.").await?;
+    contents.extend(read_leases_and_users(client).await?);
+    Ok(contents)
+}
+
+pub(super) async fn read_keys(client: &Client, key: &str, end: &str) -> Result<Contents, Error> {
+    let request = RangeRequest {
+        key: key.to_owned().into(),
+        range_end: end.to_owned().into(),
+        ..Default::default()
+    };
+    let mut contents = Contents::new();
+    for kv in client.range(request).await?.kvs {
+        let state = State {
+            value: kv.value,
+            lease: kv.lease,
+            revision: Some(kv.mod_revision),
+        };
+        contents.insert(Item::Key(String::from_utf8_lossy(&kv.key).into_owned()), state);
+    }
+    Ok(contents)
+}
+
+pub(super) async fn read_leases_and_users(client: &Client) -> Result<Contents, Error> {
+    let users = client.user_list(AuthUserListRequest {}).await?.users;
+    let leases = client.lease_leases().await?.leases;
+    let leases = leases.iter().map(|lease| Item::Lease(lease.id));
+    let items = leases.chain(users.into_iter().map(Item::User));
+    Ok(items.map(|item| (item, State::default())).collect())
+}
+
+/// Bytes that cannot be compressed, and so are stored as they are.
+pub(super) fn noise(seed: i64, length: usize) -> Bytes {
+    use rand::{Rng, SeedableRng, rngs::SmallRng};
+    let mut bytes = vec![MARK; length];
+    SmallRng::seed_from_u64(seed.cast_unsigned()).fill_bytes(&mut bytes[1..]);
+    bytes.into()
+}
+
+/// All places in a file at which [`noise`] may begin, with the bytes there.
+pub(super) fn heads(file: &[u8]) -> impl Iterator<Item = (&[u8], usize)> {
+    file.windows(HEAD_BYTES)
+        .zip(0..)
+        .filter(|(head, _)| head[0] == MARK)
+}

@@ -1,0 +1,54 @@
+//! Sweeps over faults of the disk, with real processes, the real sled and real files. docs/internals/verification.md has the method.
+//!
+//! `operations` makes each file operation of a `phase` fail, and `damage` does each `harm` to each kind of file. Both run on a `rig`,
+//! which starts from an `image` of prepared directories, and compare the answers with a `ledger`. `short` has a few fixed cases,
+//! and `long` all.
+
+mod damage;
+mod harm;
+mod image;
+mod ledger;
+mod long;
+mod operations;
+mod phase;
+mod prepared;
+mod rig;
+mod salvage;
+mod short;
+
+/// How a case has ended that kept all promises.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    /// This run did not have the operation or the file.
+    NotReached,
+    /// All nodes serve everything.
+    Whole,
+    /// The same, after a second fault during the recovery.
+    WholeAfterTwo,
+    /// A single node serves all but the damaged records.
+    ServesRest,
+    /// A single node refuses to run, and `salvage` has got everything.
+    SalvagedAll,
+    /// The same for all but the damaged records.
+    SalvagedRest,
+    /// A member without its log or its identity refuses to run, and the others serve everything.
+    MemberRefuses,
+}
+
+/// The error says which promise was broken.
+type Verdict<T = ()> = Result<T, String>;
+
+/// The variable `QUORATE_SWEEP_NAME`.
+fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
+    let text = std::env::var(format!("QUORATE_SWEEP_{name}")).ok()?;
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("QUORATE_SWEEP_{name} cannot be {text}")),
+    )
+}
+
+/// A random number that depends only on the subject and the seed.
+fn draw(subject: impl std::hash::Hash) -> usize {
+    use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((setting::<u64>("SEED"), subject)) as usize
+}

@@ -1,0 +1,243 @@
+//! A cluster that runs one case after the other. Unlike the rest of the harness, it returns failures, so that a sweep can go on.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use kv_client::{Client, Config};
+
+use super::ledger::{Ledger, read_all};
+use super::{Verdict, setting};
+use crate::harness::{Cluster, FaultyDisk, Launcher};
+
+pub(super) const POLL: Duration = Duration::from_millis(20);
+
+/// The program under test.
+pub(super) fn binary() -> PathBuf {
+    setting("BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into())
+}
+
+/// How long anything may take that must happen.
+pub(super) fn patience() -> Duration {
+    Duration::from_secs(setting("PATIENCE").unwrap_or(60))
+}
+
+pub(super) struct Rig {
+    pub(super) cluster: Cluster,
+    pub(super) disks: Vec<FaultyDisk>,
+    pub(super) ledger: Ledger,
+    /// Off for a store that takes seconds to hash.
+    pub(super) compares_hashes: bool,
+    http: reqwest::Client,
+    _dir: tempfile::TempDir,
+}
+
+impl Rig {
+    pub(super) fn new(size: usize) -> Rig {
+        let dir = tempfile::Builder::new()
+            .prefix("sweep-")
+            .tempdir_in(fast_directory())
+            .unwrap();
+        let flags = ["--snapshot-count=10", "--election-timeout=500"];
+        let mut cluster = Launcher::new(size).in_dir(dir.path()).flags(flags).prepare();
+        for node in &mut cluster.nodes {
+            node.program().binary = binary();
+        }
+        Rig {
+            disks: FaultyDisk::attach(&mut cluster),
+            cluster,
+            ledger: Ledger::default(),
+            compares_hashes: true,
+            http: reqwest::Client::builder()
+                .no_proxy()
+                .timeout(Duration::from_secs(2))
+                .build()
+                .unwrap(),
+            _dir: dir,
+        }
+    }
+
+    pub(super) fn all(&self) -> Vec<usize> {
+        (0..self.disks.len()).collect()
+    }
+
+    pub(super) fn data_dir(&self, at: usize) -> PathBuf {
+        self.cluster.members[at].data_dir.clone()
+    }
+
+    pub(super) fn url(&self, at: usize) -> &str {
+        &self.cluster.members[at].client_url
+    }
+
+    /// A client of the nodes that run.
+    pub(super) fn patient_client(&self) -> Client {
+        let mut config = Config::new(self.cluster.running().into_iter().map(|at| self.url(at)));
+        config.request_timeout = patience();
+        config.dial_timeout = patience();
+        Client::new(config).unwrap()
+    }
+
+    /// Adds or removes a flag for later starts.
+    pub(super) fn set_flag(&mut self, flag: &str, is_set: bool) {
+        for node in &mut self.cluster.nodes {
+            node.program().arguments.retain(|other| other != flag);
+            node.add_flags(is_set.then_some(flag));
+        }
+    }
+
+    pub(super) fn is_alive(&mut self, at: usize) -> bool {
+        self.cluster.nodes[at].is_alive()
+    }
+
+    /// Starts those of the nodes that do not run.
+    pub(super) fn start(&mut self, nodes: &[usize]) {
+        for &at in nodes {
+            if !self.is_alive(at) {
+                self.cluster.nodes[at].start_again();
+            }
+        }
+    }
+
+    pub(super) fn kill(&mut self, nodes: &[usize]) {
+        for &at in nodes {
+            if self.is_alive(at) {
+                self.cluster.nodes[at].kill();
+            }
+        }
+    }
+
+    pub(super) async fn stop(&mut self) {
+        let running = self.cluster.nodes.iter_mut().filter(|node| node.is_started());
+        futures::future::join_all(running.map(|node| node.terminate(patience()))).await;
+    }
+
+    /// Fails if a node that was started has ended.
+    pub(super) fn check(&mut self) -> Verdict {
+        for at in self.cluster.running() {
+            if !self.is_alive(at) {
+                let log = self.cluster.nodes[at].log();
+                return Err(format!(
+                    "n{} has exited: {}",
+                    at + 1,
+                    log.lines().last().unwrap_or_default()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Repeats an attempt until it succeeds, a node ends, or the time is up.
+    pub(super) async fn until<T>(
+        &mut self,
+        what: &str,
+        mut attempt: impl AsyncFnMut(&mut Rig) -> Verdict<T>,
+    ) -> Verdict<T> {
+        let began = Instant::now();
+        loop {
+            self.check()?;
+            match attempt(self).await {
+                Ok(result) => return Ok(result),
+                Err(error) if began.elapsed() > patience() => {
+                    return Err(format!("waited in vain for {what}: {error}"));
+                }
+                Err(_) => tokio::time::sleep(POLL + began.elapsed() / 10).await,
+            }
+        }
+    }
+
+    /// Waits until the nodes that were started are ready.
+    pub(super) async fn ready(&mut self) -> Verdict {
+        for at in self.cluster.running() {
+            let probe = async |rig: &mut Rig| {
+                let answer = rig
+                    .http
+                    .get(format!("{}/readyz", rig.url(at)))
+                    .send()
+                    .await
+                    .map_err(text)?;
+                if answer.status().is_success() {
+                    return Ok(());
+                }
+                Err(format!("n{}: {:?}", at + 1, answer.text().await))
+            };
+            self.until("readiness", probe).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes until so many writes are acknowledged. An election may leave some without an answer.
+    pub(super) async fn write(&mut self, count: usize) -> Verdict {
+        let client = self.cluster.client_of(self.cluster.running());
+        for _ in 0..count {
+            self.until("a write", async |rig| {
+                rig.ledger.write(&client, 1).await.map_err(text)
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until each node that was started answers, and returns the first wrong answer.
+    pub(super) async fn wrong_answer(&mut self) -> Verdict<Option<String>> {
+        self.ready().await?;
+        for at in self.cluster.running() {
+            let client = self.cluster.client_of([at]);
+            let seen = self
+                .until("all data", async |_| read_all(&client).await.map_err(text))
+                .await?;
+            let wrong = self.ledger.differences(&seen);
+            if !wrong.is_empty() {
+                return Ok(Some(format!("WRONG ANSWER of n{} for {wrong:?}", at + 1)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The nodes that were started have everything, accept a write, report no error, and can read the same history.
+    pub(super) async fn verify(&mut self) -> Verdict {
+        if let Some(wrong) = self.wrong_answer().await? {
+            return Err(wrong);
+        }
+        self.write(1).await?;
+        self.until("healthy nodes", async |rig| rig.health().await).await
+    }
+
+    async fn health(&self) -> Verdict {
+        let client = self.cluster.client();
+        let mut hashes = Vec::new();
+        for at in self.cluster.running() {
+            if self.compares_hashes {
+                hashes.push(client.hash_kv(self.url(at), 0).await.map_err(text)?.hash);
+            }
+            let errors = client.status(self.url(at)).await.map_err(text)?.errors;
+            if !errors.is_empty() {
+                return Err(format!("n{} reports {errors:?}", at + 1));
+            }
+        }
+        if hashes.iter().any(|hash| *hash != hashes[0]) {
+            return Err(format!("the hashes are {hashes:?}"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn logs(&self) -> String {
+        let logs = self
+            .cluster
+            .nodes
+            .iter()
+            .map(|node| format!("--- {} ---\n{}", node.name, node.log()));
+        logs.collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Syncs cost nothing in memory, and no fault here depends on them. In containers, there is often little room.
+fn fast_directory() -> PathBuf {
+    let memory = Path::new("/dev/shm");
+    if rustix::fs::statvfs(memory).is_ok_and(|room| room.f_bavail * room.f_frsize > 4 << 30) {
+        return memory.canonicalize().unwrap();
+    }
+    std::env::temp_dir().canonicalize().unwrap()
+}
+
+pub(super) fn text(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
