@@ -1,0 +1,78 @@
+//! The short form of `scripts/chaos/power-cut`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use quorate_needs::Need;
+use serde_json::Value;
+
+const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+
+fn can_cut_power() -> bool {
+    let need = Need {
+        what: "root, a loop device and Python",
+        cure: "install the Debian packages python3 and e2fsprogs, and run as root, outside of containers",
+    };
+    let probe = Command::new("unshare")
+        .args([
+            "--mount",
+            "sh",
+            "-c",
+            "losetup --find && mkfs.ext4 -V && python3 -V",
+        ])
+        .output();
+    need.is_met(rustix::process::geteuid().is_root() && probe.is_ok_and(|output| output.status.success()))
+}
+
+/// Returns the verdict of a run that must exit with `code`.
+fn power_cut(program: &Path, out: &Path, rounds: &str, code: i32) -> Value {
+    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos/power-cut"))
+        .env("QUORATE_BINARY", program)
+        // With this seed, the cluster of three loses one node in one round, and all in another.
+        .args(["--seed", "900", "--rounds", rounds, "--out"])
+        .arg(out)
+        .output()
+        .unwrap();
+    print!("{}", String::from_utf8_lossy(&output.stderr));
+    print!("{}", String::from_utf8_lossy(&output.stdout));
+    assert_eq!(output.status.code(), Some(code));
+    serde_json::from_slice(&fs::read(out.join("verdict.json")).unwrap()).unwrap()
+}
+
+#[test]
+fn power_cuts_lose_nothing_on_one_node_and_on_three() {
+    if !can_cut_power() {
+        return;
+    }
+    let mut out = tempfile::tempdir().unwrap();
+    // The evidence of a failure may be hard to get again.
+    out.disable_cleanup(true);
+    let verdict = power_cut(Path::new(QUORATE), out.path(), "9", 0);
+    out.disable_cleanup(false);
+    assert_eq!(verdict["cuts"], 9);
+    assert_eq!(verdict["cuts_of_single_nodes"], 6);
+    assert!(verdict["cuts_during_starts"].as_u64().unwrap() > 0);
+}
+
+#[test]
+fn a_node_that_comes_back_empty_fails_the_run() {
+    if !can_cut_power() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let forgetful = dir.path().join("forgetful");
+    let script = format!(
+        r#"#!/bin/sh
+for flag; do case $flag in --data-dir=*) rm -rf "${{flag#*=}}" ;; esac; done
+exec "{QUORATE}" "$@"
+"#
+    );
+    fs::write(&forgetful, script).unwrap();
+    fs::set_permissions(&forgetful, PermissionsExt::from_mode(0o755)).unwrap();
+    let out = dir.path().join("out");
+    let verdict = power_cut(&forgetful, &out, "1", 1);
+    assert!(verdict["reason"].as_str().unwrap().contains("but is absent"));
+    assert!(out.join("evidence/n1-store-after-cut/CURRENT").exists());
+}
