@@ -114,6 +114,7 @@ impl MaintenanceService {
 
     /// Reads every record up to the revision, and therefore runs on a separate thread.
     async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, ApiError> {
+        self.0.node().inner.space.make_room().await;
         let store = self.0.node().store().clone();
         let hashed = spawn_blocking(move || store.hash_kv(request.revision.max(0)))
             .await
@@ -130,6 +131,7 @@ impl MaintenanceService {
 impl MaintenanceService {
     /// Erases compacted values from all files, and returns their space to the disk. Requests are served in the meantime.
     async fn defragment(&self) -> Result<pb::DefragmentResponse, ApiError> {
+        self.0.node().inner.space.make_room().await;
         // A follower may not have applied the compaction that its caller has just made. Without a quorum, it erases what it knows of.
         if self.0.node().status().leader.is_some() {
             let _ = tokio::time::timeout(CATCH_UP_WAIT_MAX, self.0.barrier()).await;
@@ -228,6 +230,7 @@ impl MaintenanceService {
         let one = SNAPSHOTS
             .try_acquire()
             .map_err(|_| ApiError::Propose(ProposeError::TooManyRequests))?;
+        self.0.node().inner.space.make_room().await;
         let header = self.0.header(self.0.node().store().revision());
         let node = self.0.node().clone();
         let was_seeding = node.is_seeding();
