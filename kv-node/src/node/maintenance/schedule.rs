@@ -210,6 +210,7 @@ impl Scheduled {
     }
 
     async fn save(&self) -> Result<(), ScheduleError> {
+        self.node.inner.space.make_room().await;
         let status = self.node.status();
         // The store is compressed, but a backup is not.
         let bytes = status.db_used_bytes.max(self.node.store().live_bytes());
