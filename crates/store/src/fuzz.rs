@@ -199,6 +199,8 @@ fn open(pairs: &[(Bytes, Bytes)]) {
     engine.batch(&batch).expect("nothing fails in memory");
     engine.sync().expect("nothing fails in memory");
     match Store::open_simulated(&dir, options()) {
+        // A store opens with a damaged block if it misses no key, and then says so.
+        Ok(store) if store.damage().is_some() => {}
         Ok(store) => {
             exercise(&store);
             // The writes may have exceeded the largest numbers that are accepted when a store opens.
