@@ -4,10 +4,10 @@
 
 use bytes::{Buf, Bytes};
 
-use crate::codec::{self, ENVELOPE_BYTES, Layout};
-
-/// That of CRC32C, with its bits reversed.
-const POLYNOMIAL: u32 = 0x82f6_3b78;
+use crate::{
+    codec::{self, ENVELOPE_BYTES, Layout},
+    wrong_bit::{self, CRC32C},
+};
 
 /// The valid value that differs from a damaged one in one bit, if there is one.
 pub(super) fn correct(key: &[u8], value: &[u8]) -> Option<Bytes> {
@@ -26,14 +26,9 @@ pub(super) fn correct(key: &[u8], value: &[u8]) -> Option<Bytes> {
     }
     let computed = sealed.find(|other| other[0] == head[0])?;
     let syndrome = (&head[1..]).get_u32_le() ^ (&computed[1..]).get_u32_le();
-    // How the checksum changes with each bit, from the last one back.
-    let mut change = 1_u32;
-    let bit = (8 * ENVELOPE_BYTES..8 * value.len()).rev().find(|_| {
-        change = (change >> 1) ^ ((change & 1) * POLYNOMIAL);
-        change == syndrome
-    })?;
+    let bit = wrong_bit::find(CRC32C, syndrome, payload.len())?;
     let mut corrected = value.to_vec();
-    corrected[bit / 8] ^= 1 << (bit % 8);
+    wrong_bit::flip(&mut corrected[ENVELOPE_BYTES..], bit);
     Some(corrected.into())
 }
 

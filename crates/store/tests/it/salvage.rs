@@ -210,6 +210,30 @@ fn a_transaction_that_compares_a_lost_value_makes_both_branches_doubtful() {
     assert_eq!(losses.doubtful, ["a"]);
 }
 
+#[test]
+fn a_wrong_bit_in_the_only_index_costs_nothing() {
+    let life = Life {
+        stored: overwriting(),
+        ..Life::default()
+    };
+    let dir = tempfile::tempdir().expect("a directory");
+    life.store_in(dir.path());
+    fs::remove_file(dir.path().join("generation-1/MANIFEST")).expect("exists");
+    let file = dir.path().join("generation-1/index-1/db");
+    let right = fs::read(&file).expect("exists");
+    for at in (5..right.len()).step_by(right.len() / 16) {
+        let mut wrong = right.clone();
+        wrong[at] ^= 4;
+        fs::write(&file, wrong).expect("writes");
+        let scratch = tempfile::tempdir().expect("a directory");
+        let mut remains = Remains::default();
+        remains.search(dir.path(), 1, scratch.path()).expect("searches");
+        let salvage = Salvage::read(remains.candidates.first(), scratch.path(), &mut |_, _| {});
+        let losses = salvage.expect("reads").losses(true);
+        assert!(losses.is_whole() && losses.keys == 3, "byte {at}: {losses:?}");
+    }
+}
+
 fn command((kind, name, other, number): (u8, u8, u8, u8)) -> Command {
     let id = i64::from(other % 2) + 1;
     match kind {

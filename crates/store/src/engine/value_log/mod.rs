@@ -40,6 +40,7 @@ mod options;
 mod read;
 mod rebuild;
 pub(super) mod salvage;
+mod sled_bits;
 mod slot;
 
 use std::{
@@ -108,6 +109,7 @@ pub struct ValueLog {
     contents: RwLock<Contents>,
     index: RwLock<Arc<dyn Engine>>,
     is_index_damaged: AtomicBool,
+    absorbed_error: Mutex<Option<EngineError>>,
     /// Locked during writes, syncs and background work.
     writer: Mutex<WriterState>,
     guard: Guard,
@@ -204,6 +206,10 @@ impl Engine for ValueLog {
             writer.wants_checkpoint = true;
             Ok(())
         })
+    }
+
+    fn take_absorbed_error(&self) -> Option<EngineError> {
+        self.absorbed_error.lock().take()
     }
 
     fn is_defragmenting(&self) -> bool {

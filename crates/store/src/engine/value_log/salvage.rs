@@ -17,6 +17,7 @@ use kv_wal::RealDisk;
 use super::{
     digest::Digest,
     image::{Image, Source},
+    sled_bits,
     slot::{Extent, Slot},
 };
 use crate::engine::{Batch, Engine, EngineError, KeyRange, MemEngine, Scan, Size, SledEngine, SledOptions};
@@ -229,6 +230,9 @@ fn copy_sled(from: &Path, to: &Path, with_snapshot: bool) -> io::Result<u64> {
             bytes += copy_sled(&entry.path(), &target, with_snapshot)?;
         } else if name != "conf" && (with_snapshot || !name.as_encoded_bytes().starts_with(b"snap.")) {
             bytes += copy_file(&entry.path(), &target)?;
+            if name == "db" && target.exists() {
+                sled_bits::correct_file(&target)?;
+            }
         }
     }
     Ok(bytes)

@@ -1,0 +1,111 @@
+//! Corrects single wrong bits in a copy of sled's file, for the salvage of a store that has no manifest.
+//!
+//! sled gives up at the first wrong checksum. A false correction does no harm: the store verifies all that an index leads to.
+//!
+//! ```text
+//! segment = checksum u32, 16 bytes, message*
+//! message = checksum u32, kind u8, length varint, two more varints, body      the checksum covers the body first
+//! ```
+
+use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
+
+use bytes::Buf;
+
+use crate::wrong_bit::{self, CRC32, flip};
+
+const SEGMENT_BYTES: usize = 512 << 10;
+const SEGMENT_HEADER_BYTES: usize = 20;
+const HEADER_BYTES_MAX: usize = 32;
+const CHECKSUM_BYTES: usize = 4;
+
+pub(super) fn correct_file(path: &Path) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(path)?;
+    let bytes = file.metadata()?.len();
+    for offset in (0..bytes).step_by(SEGMENT_BYTES) {
+        let mut segment = vec![0; (bytes - offset).min(SEGMENT_BYTES as u64) as usize];
+        file.read_exact_at(&mut segment, offset)?;
+        correct_segment(&mut segment);
+        file.write_all_at(&segment, offset)?;
+    }
+    Ok(())
+}
+
+fn correct_segment(segment: &mut [u8]) {
+    let Some((header, mut rest)) = segment.split_at_mut_checked(SEGMENT_HEADER_BYTES) else {
+        return;
+    };
+    correct_head(header, |mut header| {
+        (header.get_u32_le() == !crc32fast::hash(header)).then_some(())
+    });
+    while let Some(end) = correct_message(rest) {
+        rest = &mut rest[end..];
+    }
+}
+
+/// Returns its end, unless it stays invalid.
+fn correct_message(bytes: &mut [u8]) -> Option<usize> {
+    let valid_end = |bytes: &[u8]| {
+        Message::parse(bytes)
+            .filter(|message| message.syndrome == 0)
+            .map(|message| message.end)
+    };
+    correct_head(bytes, valid_end).or_else(|| {
+        let Message { body, end, syndrome } = Message::parse(bytes)?;
+        let bit =
+            wrong_bit::find(CRC32, syndrome, end - CHECKSUM_BYTES).filter(|bit| body + bit / 8 < end)?;
+        flip(&mut bytes[body..], bit);
+        Some(end)
+    })
+}
+
+/// Tries the first bits one by one, because those decide what the checksum covers.
+fn correct_head<T>(bytes: &mut [u8], verify: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
+    verify(bytes).or_else(|| {
+        (0..8 * bytes.len().min(HEADER_BYTES_MAX)).find_map(|bit| {
+            flip(bytes, bit);
+            let verified = verify(bytes);
+            if verified.is_none() {
+                flip(bytes, bit);
+            }
+            verified
+        })
+    })
+}
+
+struct Message {
+    body: usize,
+    end: usize,
+    /// How the checksum differs from the stored one.
+    syndrome: u32,
+}
+
+impl Message {
+    fn parse(bytes: &[u8]) -> Option<Message> {
+        let mut rest = bytes;
+        let stored = rest.try_get_u32_le().ok()?;
+        rest.try_get_u8().ok()?;
+        let length = usize::try_from(take_varint(&mut rest)?).ok()?;
+        take_varint(&mut rest)?;
+        take_varint(&mut rest)?;
+        let body = bytes.len() - rest.len();
+        let mut checksum = crc32fast::Hasher::new();
+        checksum.update(rest.get(..length)?);
+        checksum.update(&bytes[CHECKSUM_BYTES..body]);
+        Some(Message {
+            body,
+            end: body + length,
+            syndrome: stored ^ !checksum.finalize(),
+        })
+    }
+}
+
+/// SQLite 4's encoding, except that the long forms are little-endian.
+fn take_varint(input: &mut &[u8]) -> Option<u64> {
+    let first = u64::from(input.try_get_u8().ok()?);
+    Some(match first {
+        ..241 => first,
+        241..249 => 240 + ((first - 241) << 8) + input.try_get_uint(1).ok()?,
+        249 => 2288 + input.try_get_uint(2).ok()?,
+        250.. => input.try_get_uint_le(first as usize - 247).ok()?,
+    })
+}
