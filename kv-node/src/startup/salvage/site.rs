@@ -5,6 +5,8 @@ use std::{
     fs::{self, File, TryLockError},
     io,
     path::{Path, PathBuf},
+    thread,
+    time::{Duration, Instant},
 };
 
 use kv_wal::{
@@ -17,6 +19,10 @@ use crate::data_dir::{
     identity::{DataDir, Identity},
     log_dir::LOG,
 };
+
+/// A node releases its data directory a moment before its store has closed.
+const CLOSING_WAIT_MAX: Duration = Duration::from_secs(5);
+const CLOSING_POLL: Duration = Duration::from_millis(5);
 
 /// What is left of a node.
 pub(crate) struct Site {
@@ -54,9 +60,9 @@ impl Site {
         if stores.is_empty() && log.is_none() {
             return Err(Error::NoData(path.to_owned()));
         }
-        let mut locks = Vec::new();
-        for owner in [data_dir].into_iter().chain(stores.iter().map(PathBuf::as_path)) {
-            locks.extend(lock(&owner.join("LOCK"), owner)?);
+        let mut locks = Vec::from_iter(lock(&data_dir.join("LOCK"), data_dir)?);
+        for store in &stores {
+            locks.extend(lock_store(store)?);
         }
         if let Some(log) = &log {
             locks.extend(lock(log, log)?);
@@ -113,6 +119,16 @@ fn log_in(wal_dir: &Path) -> io::Result<PathBuf> {
         .join("quorate")
         .canonicalize()
         .or_else(|_| wal_dir.canonicalize())
+}
+
+fn lock_store(store: &Path) -> Result<Option<File>, Error> {
+    let deadline = Instant::now() + CLOSING_WAIT_MAX;
+    loop {
+        match lock(&store.join("LOCK"), store) {
+            Err(Error::InUse(_)) if Instant::now() < deadline => thread::sleep(CLOSING_POLL),
+            locked => return locked,
+        }
+    }
 }
 
 /// Takes a lock that a node would hold. A running one has created the file.
