@@ -44,7 +44,7 @@ RUN cd /usr/local/bin \
         'export ETCD_DATA_DIR="${ETCD_DATA_DIR:-/var/lib/quorate}"' \
         'export ETCD_LISTEN_CLIENT_URLS="${ETCD_LISTEN_CLIENT_URLS:-http://0.0.0.0:2379}"' \
         'export ETCD_LISTEN_PEER_URLS="${ETCD_LISTEN_PEER_URLS:-http://0.0.0.0:2380}"' \
-        '[ ! -e /var/lib/quorate/identity.json ] || exec quorate node --data-dir /var/lib/quorate' \
+        '[ ! -e /var/lib/quorate/identity.json ] && [ ! -e /var/lib/quorate/identity.copy ] || exec quorate node --data-dir /var/lib/quorate' \
         'exec quorate node' >entrypoint \
     && chmod 0755 entrypoint
 # Owned by the user that runs the servers. New volumes that are mounted here get the same owner.

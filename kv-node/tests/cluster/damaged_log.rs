@@ -162,6 +162,7 @@ async fn a_member_that_may_have_lost_its_vote_is_replaced_once_the_others_have_a
     });
     let run = kv_node::internals::run(launcher.settings(2), launcher.env(2), replaced);
     Box::pin(run).await.unwrap();
+    assert!(launcher.machines[2].dir.join("store.damaged-1/CURRENT").exists());
     stop_all(nodes).await;
 }
 

@@ -91,25 +91,6 @@ impl LogStore {
             .collect()
     }
 
-    /// Calls `take` with each entry of `range` that is in the log, in order.
-    ///
-    /// # Errors
-    /// If the log cannot be read, or `take` fails.
-    pub(crate) fn each<E: From<io::Error>>(
-        &self,
-        range: std::ops::Range<u64>,
-        mut take: impl FnMut(Entry) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let mut next = range.start;
-        while next < range.end {
-            let piece = self.read(next..range.end, READ_BYTES_MAX)?;
-            let Some(last) = piece.last() else { break };
-            next = last.log_id.index + 1;
-            piece.into_iter().try_for_each(&mut take)?;
-        }
-        Ok(())
-    }
-
     /// Has entries purged that cannot be read for a follower. Returns the error if they may not be committed: no snapshot can
     /// replace them, so another member must lead.
     fn give_up(&self, range: std::ops::Range<u64>, error: io::Error) -> io::Result<()> {

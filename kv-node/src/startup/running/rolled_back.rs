@@ -136,6 +136,12 @@ impl Running {
             return Ok(false);
         }
         let mut local = self.local.lock();
+        // Unlike an older copy, the store beside a damaged log is current, and the new member has yet to get its own.
+        let store = self.settings.data_dir.join("store");
+        if !local.identity().rolled_back && store.exists() {
+            let aside = block_in_place(|| Store::set_aside(&store)).map_err(StorageError::SetAside)?;
+            tracing::warn!(kept_at = %aside.display(), "delete the old store once the new member is healthy");
+        }
         block_in_place(|| local.update(|identity| (identity.removed, identity.left) = (true, true)))?;
         Ok(true)
     }
