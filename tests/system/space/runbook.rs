@@ -41,12 +41,7 @@ async fn diagnose(cluster: &Cluster) {
         })
         .await;
     }
-    for line in [
-        "endpoint status",
-        "top --once",
-        "snapshot save backup.db",
-        "snapshot status backup.db",
-    ] {
+    for line in ["endpoint status", "top --once"] {
         quorate(cluster, line).await.unwrap();
     }
 }
@@ -99,6 +94,8 @@ async fn follow_the_runbook(nodes: usize, filler: Filler) {
     fill();
     diagnose(&cluster).await;
 
+    // The other program has been stopped: it would take the reserve, which these steps release.
+    quorate(&cluster, "snapshot save backup.db").await.unwrap();
     delete_and_compact(&cluster, "old/").await;
     quorate(&cluster, "defrag --cluster").await.unwrap();
     until_stores_are_below(&cluster, kept * VALUE_BYTES + (2 << 20)).await;

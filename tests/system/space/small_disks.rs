@@ -69,14 +69,11 @@ impl SmallDisks {
                 .unwrap();
             // Faster than writing. A segment of the log may be allocated meanwhile.
             let disk = statvfs(dir).unwrap();
-            let most = (disk.f_bavail * disk.f_frsize).saturating_sub(32 << 20).max(1);
-            fallocate(
-                &file,
-                FallocateFlags::empty(),
-                file.metadata().unwrap().len(),
-                most,
-            )
-            .unwrap();
+            let most = (disk.f_bavail * disk.f_frsize).saturating_sub(32 << 20);
+            if most > 0 {
+                let end = file.metadata().unwrap().len();
+                fallocate(&file, FallocateFlags::empty(), end, most).unwrap();
+            }
             let error = std::iter::repeat_with(|| file.write_all(&[0; 4096])).find_map(Result::err);
             assert_eq!(error.unwrap().kind(), ErrorKind::StorageFull);
         }
