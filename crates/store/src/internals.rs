@@ -25,7 +25,7 @@ pub mod repair {
     pub use crate::repair::*;
 }
 
-/// Like [`open`], but a store whose state cannot be built comes back as [`repair::unloaded`].
+/// Like [`open`], but a store whose state cannot be built comes back as [`repair::unloaded()`].
 pub fn open_for_repair(dir: &Path, options: Options, new_format: u32) -> Result<Store, OpenError> {
     crate::repair::open(Home::open(dir, options.sled.clone(), new_format)?, options, dir)
 }

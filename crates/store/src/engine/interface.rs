@@ -164,7 +164,13 @@ pub trait Engine: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Whether some of that work is left. Not public.
+    /// The last error of the disk that a second copy has made up for, once. Never blocks on the disk. Not public.
+    #[doc(hidden)]
+    fn take_absorbed_error(&self) -> Option<EngineError> {
+        None
+    }
+
+    /// Whether some of the work of defragmenting is left. Not public.
     #[doc(hidden)]
     fn is_defragmenting(&self) -> bool {
         false

@@ -64,13 +64,19 @@ pub fn pieces(store: &Store) -> usize {
     store.live().findings.lock().count()
 }
 
-/// A log index that the store is known to have applied, even if it is [`unloaded`].
+/// The last error of the disk from which the engine has recovered by itself, once. Never blocks on the disk.
+pub fn take_absorbed_error(store: &Store) -> Option<String> {
+    let error = store.live().engine.take_absorbed_error()?;
+    Some(format!("the index of the store: {error}"))
+}
+
+/// A log index that the store is known to have applied, even if it is [`unloaded()`].
 pub fn reached_index(store: &Store) -> u64 {
     let durable = store.inner.home.current().durable_index;
     store.live().applied_index().max(durable)
 }
 
-/// The first page of the records in ascending spans, for another member. Also works on a store that is [`unloaded`].
+/// The first page of the records in ascending spans, for another member. Also works on a store that is [`unloaded()`].
 ///
 /// # Errors
 /// If nothing can be read. Damaged blocks are left out.

@@ -72,7 +72,7 @@ pub fn was_distrusted(store: &Store) -> bool {
     store.live().was_distrusted
 }
 
-/// The result of [`load`].
+/// The result of [`load()`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Loading {
     /// The store has its state. Its damaged blocks have yet to be repaired.

@@ -138,6 +138,9 @@ impl Repairer {
         let store = self.node.store();
         loop {
             metrics::pieces(repair::pieces(store));
+            if let Some(error) = repair::take_absorbed_error(store) {
+                self.node.note_disk_error(error);
+            }
             metrics::last_error(self.node.inner.last_error.unix_s());
             if repair::pieces(store) > 0
                 && let Some(why) = store.damage()

@@ -84,7 +84,13 @@ impl Running {
             move || mend(&dir, &identity, &open_store)
         });
         match mended.await? {
-            Ok(()) => Ok(open()?),
+            Ok(()) => {
+                self.last_error.note(
+                    "the log was damaged, and has been repaired".to_owned(),
+                    (env.unix_time)(),
+                );
+                Ok(open()?)
+            }
             // The environment keeps the log elsewhere.
             Err(Unmended::Failed(StorageError::Log(OpenError::Missing))) => {
                 Err(StorageError::Log(error).into())

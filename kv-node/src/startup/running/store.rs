@@ -146,8 +146,14 @@ impl Opening<'_> {
                     return Err(StorageError::StoreDamaged(reason).into());
                 }
                 Remedy::Snapshot if self.replace(&store, &donors).await => {
-                    let kept = block_in_place(|| repair::keep_replaced(&store, &self.dir));
-                    tracing::warn!(?kept, "a snapshot has replaced the damaged store");
+                    tracing::warn!("a snapshot has replaced the damaged store");
+                    match block_in_place(|| repair::keep_replaced(&store, &self.dir)) {
+                        Ok(Some(kept)) => {
+                            tracing::warn!(kept_at = %kept.display(), "delete the old store once the member is healthy")
+                        }
+                        Ok(None) => {}
+                        Err(error) => tracing::warn!(%error, "cannot keep the old store"),
+                    }
                     return Ok(store);
                 }
                 Remedy::Snapshot | Remedy::Keep => {}

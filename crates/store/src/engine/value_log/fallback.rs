@@ -51,6 +51,7 @@ impl ValueLog {
             return Err(cause);
         };
         tracing::warn!("rebuilding the store's index from the manifest; check the disk: {cause}");
+        *self.absorbed_error.lock() = Some(cause);
         *self.index.write() = image.index;
         self.is_index_damaged.store(false, Ordering::Relaxed);
         writer.rebuilding = None;

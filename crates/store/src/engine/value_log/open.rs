@@ -70,6 +70,7 @@ impl ValueLog {
     fn adopt(&self, source: Source) -> Result<(), EngineError> {
         let writer = &mut *self.writer.lock();
         if source == Source::SledCopy {
+            tracing::info!("the store's manifest is missing or incomplete: writing it from the index");
             self.sync_index()?;
             self.indexes.switch()?;
         }
@@ -126,6 +127,10 @@ impl Parts {
                     drop(candidates);
                     for error in errors {
                         tracing::warn!("restoring one copy of the store's index from the other: {error}");
+                        // A power cut can damage sled on a sound disk.
+                        if matches!(error, EngineError::Io(_)) {
+                            *log.absorbed_error.lock() = Some(error);
+                        }
                     }
                     log.adopt(source)?;
                     return Ok((log, verified));
@@ -157,7 +162,9 @@ impl Parts {
         let mut images = Vec::from_iter(sled);
         if !is_confirmed && let Some(image) = tolerate(Image::replay(&*self.directory), errors)? {
             if errors.is_empty() {
-                errors.push(EngineError::Corrupt("sled and the manifest differ".into()));
+                tracing::info!(
+                    "sled and the manifest differ, as after a crash or an earlier release: taking the later state"
+                );
             }
             images.push(image);
         }
@@ -221,6 +228,7 @@ impl Parts {
             contents: RwLock::new(image.contents),
             index: RwLock::new(image.index),
             is_index_damaged: false.into(),
+            absorbed_error: Mutex::default(),
             writer: Mutex::new(writer),
             guard: Guard::default(),
             index_disk_bytes: 0.into(),

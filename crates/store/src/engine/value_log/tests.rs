@@ -367,3 +367,14 @@ fn an_index_that_is_overgrown_when_it_opens_is_rebuilt() {
     );
     assert!(log.scan((Bound::Unbounded, Bound::Unbounded)).next().is_none());
 }
+
+#[test]
+fn a_value_that_the_index_has_lost_is_read_from_the_manifest_and_reported_once() {
+    let mut world = World::new();
+    for step in [Step::Batch(vec![(1, Some(9))]), Step::Sync, Step::DamageIndex(1)] {
+        world.take(&step).expect("works");
+    }
+    world.check();
+    assert!(world.engine().take_absorbed_error().is_some());
+    assert!(world.engine().take_absorbed_error().is_none());
+}
