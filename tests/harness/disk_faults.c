@@ -179,6 +179,8 @@ struct dirent64 *readdir64(DIR *dir) { return fails(decide("list", dirfd(dir), N
 ssize_t read(int fd, void *bytes, size_t count) WRAP("read", fd, NULL, read, fd, bytes, count)
 ssize_t pread64(int fd, void *bytes, size_t count, off64_t at) WRAP("read", fd, NULL, pread64, fd, bytes, count, at)
 ssize_t writev(int fd, const struct iovec *parts, int count) WRAP("write", fd, NULL, writev, fd, parts, count)
+ssize_t copy_file_range(int from, off64_t *from_at, int fd, off64_t *at, size_t count, unsigned flags)
+    WRAP("write", fd, NULL, copy_file_range, from, from_at, fd, at, count, flags)
 int fsync(int fd) WRAP("sync", fd, NULL, fsync, fd)
 int fdatasync(int fd) WRAP("sync", fd, NULL, fdatasync, fd)
 int sync_file_range(int fd, off64_t at, off64_t count, unsigned flags) WRAP("sync", fd, NULL, sync_file_range, fd, at, count, flags)

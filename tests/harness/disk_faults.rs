@@ -1,7 +1,7 @@
 //! Makes a chosen file operation of a node fail, with the library `disk_faults.c`.
 //!
-//! The library sees only calls of libc. Those of rustix bypass it: `statfs`, `fadvise`, and the log's `fallocate` and its
-//! `pread` of entries.
+//! The library sees only calls of libc. Those of rustix bypass it: `statfs`, `fadvise`, `fallocate`, the log's `pread`
+//! of entries, and those that set owners and permissions.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

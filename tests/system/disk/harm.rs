@@ -25,11 +25,17 @@ pub(super) enum Harm {
 }
 
 impl Harm {
-    /// Does it to the largest file of a kind. Returns false if there is none, or if it has no such place.
+    /// Does it to the largest file of a kind, or the one with the value. Returns false if there is none, or if it has no such place.
     pub(super) fn apply(self, dir: &Path, kind: &str, older: &Image, ledger: &Ledger) -> bool {
         let paths = paths_in(dir).into_iter().filter(|path| kind_of(path) == kind);
         let files = paths.map(|path| (used_bytes(&dir.join(&path)), path));
-        let Some((bytes, name)) = files.max_by_key(|(bytes, _)| bytes.len()) else {
+        let find_value = |file: &[u8]| {
+            let Harm::Value(number) = self else { return None };
+            let value = ledger.large_values().nth(number)?;
+            heads(file).find_map(|(head, at)| value.starts_with(head).then_some(at))
+        };
+        let Some((bytes, name)) = files.max_by_key(|(bytes, _)| (find_value(bytes).is_some(), bytes.len()))
+        else {
             return false;
         };
         let path = dir.join(&name);
@@ -54,13 +60,8 @@ impl Harm {
             Harm::Empty => open().set_len(0).unwrap(),
             Harm::Truncated(part) => open().set_len((bytes.len() * part / 1000) as u64).unwrap(),
             Harm::Bit(part) => flip(bytes.len() * part / 1000),
-            Harm::Value(number) => {
-                let values = ledger.keys().filter_map(|(_, value)| value);
-                let value = values
-                    .filter(|value| value.len() == LARGE_BYTES)
-                    .nth(number)
-                    .unwrap();
-                let Some((_, at)) = heads(&bytes).find(|(head, _)| value.starts_with(head)) else {
+            Harm::Value(_) => {
+                let Some(at) = find_value(&bytes) else {
                     return false;
                 };
                 flip(at + 100);

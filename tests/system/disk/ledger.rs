@@ -154,6 +154,16 @@ impl Ledger {
         }
     }
 
+    /// Those that are certainly current.
+    pub(super) fn large_values(&self) -> impl Iterator<Item = &[u8]> {
+        self.allowed
+            .values()
+            .filter_map(|allowed| match allowed.as_slice() {
+                [Some(state)] if state.value.len() == LARGE_BYTES => Some(&*state.value),
+                _ => None,
+            })
+    }
+
     /// Each key with its last value, unless it was deleted.
     pub(super) fn keys(&self) -> impl Iterator<Item = (&str, Option<&[u8]>)> {
         self.allowed.iter().filter_map(|(item, allowed)| match item {

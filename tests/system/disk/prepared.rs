@@ -127,7 +127,8 @@ async fn fill(rig: &mut Rig, base: Base) -> Verdict {
     if let Some(wrong) = rig.wrong_answer().await? {
         return Err(wrong);
     }
-    if base == Base::Killed {
+    // A stop would save the index of keys.
+    if matches!(base, Base::Killed | Base::Large) {
         rig.kill(&rig.all());
     }
     rig.stop().await;

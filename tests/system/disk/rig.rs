@@ -37,7 +37,7 @@ impl Rig {
             .prefix("sweep-")
             .tempdir_in(fast_directory())
             .unwrap();
-        let flags = ["--snapshot-count=10", "--election-timeout=500"];
+        let flags = ["--snapshot-count=10"];
         let mut cluster = Launcher::new(size).in_dir(dir.path()).flags(flags).prepare();
         for node in &mut cluster.nodes {
             node.program().binary = binary();
