@@ -39,6 +39,7 @@ impl<D: Disk> NotingNewest<D> {
     }
 }
 
+#[doc(hidden)]
 impl<D: Disk> Disk for NotingNewest<D> {
     fn list(&self) -> io::Result<Vec<String>> {
         self.0.list()

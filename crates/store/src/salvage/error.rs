@@ -32,6 +32,7 @@ pub(super) fn tolerate<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
+#[doc(hidden)]
 impl From<StoreFault> for SalvageError {
     fn from(fault: StoreFault) -> SalvageError {
         match fault {
@@ -41,6 +42,7 @@ impl From<StoreFault> for SalvageError {
     }
 }
 
+#[doc(hidden)]
 impl From<EngineError> for SalvageError {
     fn from(error: EngineError) -> SalvageError {
         StoreFault::from(error).into()
