@@ -133,9 +133,11 @@ impl<'a> Report<'a> {
             ),
         ];
         for Span { first, last } in &self.unknown_revisions {
-            lines.push(format!(
-                "it is not known which keys were written in revisions {first} to {last}"
-            ));
+            let revisions = match first == last {
+                true => format!("revision {first}"),
+                false => format!("revisions {first} to {last}"),
+            };
+            lines.push(format!("it is not known which keys were written in {revisions}"));
         }
         lines.extend_from_slice(self.problems);
         lines
