@@ -484,7 +484,7 @@ impl Node {
             check("log", log.failed.or(stalled)),
             check(
                 "standby",
-                self.is_standby()
+                (self.awaits_source() || self.is_standby())
                     .then(|| "the cluster has not been promoted yet".to_owned()),
             ),
             check(

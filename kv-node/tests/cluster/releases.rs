@@ -73,6 +73,18 @@ async fn members_that_are_a_version_ahead_keep_undo_and_the_standby() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_standby_is_not_ready_before_it_has_noted_its_source() {
+    let absent = Launcher::new(1);
+    let mut launcher = Launcher::new(1);
+    launcher.flags[0] = vec![format!("--standby-of=http://{}", absent.machines[0].client)];
+    let up = launcher.start(0).await;
+    let checks = up.node.checks();
+    let standby = checks.iter().find(|check| check.name == "standby").unwrap();
+    assert!(standby.failure.is_some());
+    up.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_member_with_the_flag_holds_back_the_format_of_all() {
     let hold = vec!["--compatible-with=0.1.1".to_owned()];
     let mut launcher = Launcher::new(3);

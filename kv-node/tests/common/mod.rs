@@ -78,9 +78,9 @@ pub(crate) async fn until_waiting_for(what: &str, address: &str) {
     }
 }
 
-/// Waits until the node with this address for clients is ready.
+/// Waits until the node with this address for clients is ready, as a primary or as a standby.
 pub(crate) async fn until_ready(address: &str) {
-    let url = format!("http://{address}/readyz");
+    let url = format!("http://{address}/readyz?exclude=standby");
     let deadline = Instant::now() + DEADLINE;
     while let Err(error) = reqwest::get(&url)
         .await
