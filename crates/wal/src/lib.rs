@@ -48,6 +48,7 @@ mod error;
 mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
+mod incidents;
 mod index;
 mod names;
 mod newest;
@@ -81,4 +82,9 @@ pub mod internals {
     pub use crate::newest::NotingNewest;
     pub use crate::salvage::mend::{Loss, Rewrite};
     pub use crate::salvage::{Salvaged, log_id, salvage, salvage_of};
+
+    /// Errors of real files, for the status of a node.
+    pub mod incidents {
+        pub use crate::incidents::{take, warn};
+    }
 }

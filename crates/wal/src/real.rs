@@ -15,6 +15,7 @@ use rustix::io::Errno;
 
 use crate::disk::{Disk, DiskFile};
 use crate::format::PAGE_BYTES;
+use crate::incidents::noted;
 
 /// How much of a removed file is freed at once, and the pause after it. With the mount option `discard`, the
 /// disk is notified of every free block and does nothing else meanwhile: for 50 to 100 ms after a segment of 64
@@ -63,55 +64,51 @@ impl RealDisk {
         }
     }
 
-    fn file(&self, file: File) -> Arc<dyn DiskFile> {
-        Arc::new(RealFile {
-            had_name: self.is_writable && file.metadata().is_ok_and(|metadata| metadata.nlink() > 0),
+    fn file(&self, name: &str, options: &mut OpenOptions) -> io::Result<Arc<dyn DiskFile>> {
+        let path = self.directory.join(name);
+        let file = noted(&path, "open", options.read(true).open(&path))?;
+        let metadata = || noted(&path, "examine", file.metadata());
+        Ok(Arc::new(RealFile {
+            had_name: self.is_writable && metadata().is_ok_and(|metadata| metadata.nlink() > 0),
             file,
+            path,
             removed: Arc::clone(&self.removed),
-        })
+        }))
     }
 }
 
 impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in fs::read_dir(&self.directory)? {
-            // Names that are not UTF-8 do not belong to the log.
-            if let Ok(name) = entry?.file_name().into_string() {
-                names.push(name);
-            }
-        }
-        Ok(names)
+        let entries = fs::read_dir(&self.directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let entries = noted(&self.directory, "list", entries)?;
+        // Names that are not UTF-8 do not belong to the log.
+        let names = entries
+            .iter()
+            .filter_map(|entry| entry.file_name().into_string().ok());
+        Ok(names.collect())
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let path = self.directory.join(name);
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .open(path)?;
-        Ok(self.file(file))
+        self.file(name, OpenOptions::new().write(true).create_new(true))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new()
-            .read(true)
-            .write(self.is_writable)
-            .open(self.directory.join(name))?;
-        Ok(self.file(file))
+        self.file(name, OpenOptions::new().write(self.is_writable))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.directory.join(from), self.directory.join(to))
+        let from = self.directory.join(from);
+        noted(&from, "rename", fs::rename(&from, self.directory.join(to)))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.directory.join(name))
+        let path = self.directory.join(name);
+        noted(&path, "remove", fs::remove_file(&path))
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        File::open(&self.directory)?.sync_all()
+        let synced = File::open(&self.directory).and_then(|directory| directory.sync_all());
+        noted(&self.directory, "sync", synced)
     }
 }
 
@@ -166,15 +163,22 @@ fn shorten(file: &File, pause: Duration) {
 
 struct RealFile {
     file: File,
+    /// Under which it was opened.
+    path: PathBuf,
     /// Whether the file had a link when it was opened for writing. Some file systems do not count links.
     had_name: bool,
     removed: Arc<Removed>,
 }
 
+impl RealFile {
+    fn metadata(&self) -> io::Result<fs::Metadata> {
+        noted(&self.path, "examine", self.file.metadata())
+    }
+}
+
 impl Drop for RealFile {
     fn drop(&mut self) {
         let is_removed = self
-            .file
             .metadata()
             .is_ok_and(|metadata| metadata.nlink() == 0 && metadata.len() > GIVEN_BACK_BYTES);
         if self.had_name
@@ -188,11 +192,11 @@ impl Drop for RealFile {
 
 impl DiskFile for RealFile {
     fn size(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
+        Ok(self.metadata()?.len())
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(buffer, offset)
+        noted(&self.path, "read", self.file.read_exact_at(buffer, offset))
     }
 
     /// Does not zero the buffer first.
@@ -203,7 +207,7 @@ impl DiskFile for RealFile {
             match rustix::io::pread(&self.file, rustix::buffer::spare_capacity(&mut buffer), at) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(_) | Err(Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
+                Err(error) => return noted(&self.path, "read", Err(error.into())),
             }
         }
         buffer.truncate(bytes);
@@ -211,7 +215,7 @@ impl DiskFile for RealFile {
     }
 
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(data, offset)
+        noted(&self.path, "write", self.file.write_all_at(data, offset))
     }
 
     fn allocate(&self, size: u64) -> io::Result<()> {
@@ -224,7 +228,7 @@ impl DiskFile for RealFile {
                 done => break done.map_err(io::Error::from),
             }
         };
-        allocated.inspect_err(|_| {
+        noted(&self.path, "extend", allocated).inspect_err(|_| {
             // The allocated part occupies the last free blocks of a full disk.
             if let Err(error) = self.file.set_len(0) {
                 tracing::warn!(%error, "cannot free a partly allocated segment");
@@ -238,8 +242,7 @@ impl DiskFile for RealFile {
         let mut offset = range.start;
         while offset < range.end {
             let end = (offset + 1).next_multiple_of(ZEROS.len() as u64).min(range.end);
-            self.file
-                .write_all_at(&ZEROS[..(end - offset) as usize], offset)?;
+            self.write_all_at(&ZEROS[..(end - offset) as usize], offset)?;
             offset = end;
         }
         Ok(())
@@ -255,9 +258,9 @@ impl DiskFile for RealFile {
     fn sync_data(&self) -> io::Result<()> {
         // On macOS, `fsync` leaves the data in the drive's cache. The standard library uses `F_FULLFSYNC` there, here and in
         // `sync_all`, which is why clippy.toml forbids other ways to sync.
-        self.file.sync_data()?;
+        noted(&self.path, "sync", self.file.sync_data())?;
         // A deleted file is lost when this process ends, and acknowledged entries with it.
-        if self.had_name && self.file.metadata()?.nlink() == 0 {
+        if self.had_name && self.metadata()?.nlink() == 0 {
             return Err(io::Error::new(ErrorKind::NotFound, "the file has been deleted"));
         }
         Ok(())

@@ -14,6 +14,7 @@ use std::{
 
 use kv_backup::RESTORE_FILE;
 use kv_process::private;
+use kv_wal::internals::incidents;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -300,7 +301,7 @@ impl DataDir {
         if let Backing::Disk { path, .. } = &self.0
             && let Err(error) = files::heal(path, identity)
         {
-            tracing::warn!(%error, "cannot store two copies of the identity");
+            incidents::warn(path, format!("cannot store two copies of the identity: {error}"));
         }
     }
 

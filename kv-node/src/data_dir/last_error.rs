@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use kv_wal::internals::incidents;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +54,11 @@ impl LastError {
         if let Err(error) = fs::write(&self.path, json) {
             tracing::warn!(%error, "cannot record the error for the next start");
         }
+    }
+
+    /// The latest error of a file in the data directory since the last call.
+    pub(crate) fn take_incident(&self) -> Option<String> {
+        incidents::take(self.path.parent()?)
     }
 
     /// 0 if there was none.

@@ -25,6 +25,8 @@ enum Outcome {
     Whole,
     /// The same, after a second fault during the recovery.
     WholeAfterTwo,
+    /// All nodes serve everything, but one has got over an I/O error without showing it.
+    WholeUnreported,
     /// A single node serves all but the damaged records.
     ServesRest,
     /// A single node refuses to run, and `salvage` has got everything.

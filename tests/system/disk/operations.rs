@@ -56,6 +56,8 @@ pub(super) async fn run(
             .await
             .map_err(|error| format!("without a restart, {error}"))?;
     }
+    let is_absorbed = first.is_some() && point.fault == Fault::Io && phase != Phase::Stop;
+    let is_unreported = is_absorbed && timeout(tail.unwrap_or(TAIL), until_reported(rig)).await.is_err();
     rig.kill(&victims);
     let second = strike(&disks, again, tail.unwrap_or_default(), Phase::Start.run(rig)).await?;
     rig.kill(&victims);
@@ -65,6 +67,7 @@ pub(super) async fn run(
         .map_err(|error| format!("{error} (second fault: {second:?})"))?;
     Ok(match (first, second) {
         (None, _) => Outcome::NotReached,
+        _ if is_unreported => Outcome::WholeUnreported,
         (Some(_), None) => Outcome::Whole,
         (Some(_), Some(_)) => Outcome::WholeAfterTwo,
     })
@@ -115,5 +118,17 @@ async fn go_on(rig: &mut Rig) -> Verdict {
         Ok(Some(wrong)) => Err(wrong),
         Err(error) if rig.cluster.running() == rig.all() => Err(error),
         _ => Ok(()),
+    }
+}
+
+/// Waits until a node has exited, or shows an error of its disk.
+async fn until_reported(rig: &mut Rig) {
+    loop {
+        for at in rig.all() {
+            if !rig.is_alive(at) || rig.has_noted_error(at).await.unwrap_or(false) {
+                return;
+            }
+        }
+        sleep(10 * POLL).await;
     }
 }

@@ -164,6 +164,20 @@ impl Rig {
         Ok(())
     }
 
+    pub(super) async fn has_noted_error(&self, at: usize) -> reqwest::Result<bool> {
+        let page = self
+            .http
+            .get(format!("{}/metrics", self.url(at)))
+            .send()
+            .await?
+            .text()
+            .await?;
+        let mut times = page
+            .lines()
+            .filter_map(|line| line.strip_prefix("quorate_disk_last_error_timestamp_seconds "));
+        Ok(times.any(|time| time != "0"))
+    }
+
     /// Writes until so many writes are acknowledged. An election may leave some without an answer.
     pub(super) async fn write(&mut self, count: usize) -> Verdict {
         let client = self.cluster.client_of(self.cluster.running());

@@ -51,6 +51,7 @@ async fn a_single_node_loses_nothing_to_failed_operations() {
     let cases = [
         (Phase::Start, Fault::Kill, "write", SLED_SNAPSHOT),
         (Phase::Start, Fault::Full, "write", SLED_SNAPSHOT),
+        (Phase::Start, Fault::Io, "stat", VALUES),
         (Phase::Flush, Fault::Full, "write", VALUES),
         (Phase::Flush, Fault::Io, "sync", MANIFEST),
         (Phase::Compact, Fault::Kill, "remove", VALUES),

@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use kv_wal::internals::incidents;
 use parking_lot::Mutex;
 use rustix::fs::statvfs;
 
@@ -349,13 +350,13 @@ impl Drop for SledEngine {
             Ok(())
         });
         if let Err(panic) = closed {
-            tracing::error!(dir = %self.dir.display(), "cannot close an index: {panic}");
+            incidents::warn(&self.dir, format!("cannot close an index: {panic}"));
         }
         if self.remove_when_dropped.load(Ordering::Relaxed)
             && let Err(error) = std::fs::remove_dir_all(&self.dir)
         {
             // The next open removes what is left.
-            tracing::warn!(dir = %self.dir.display(), "cannot remove an old index: {error}");
+            incidents::warn(&self.dir, format!("cannot remove an old index: {error}"));
         }
     }
 }

@@ -28,6 +28,7 @@ use std::{
     time::Instant,
 };
 
+use kv_wal::internals::incidents;
 use parking_lot::Mutex;
 
 use crate::{
@@ -106,7 +107,7 @@ impl Drop for Generation {
             && let Err(error) = fs::remove_dir_all(dir)
         {
             // The next open removes what is left.
-            tracing::warn!(dir = %dir.display(), "cannot remove an old generation: {error}");
+            incidents::warn(dir, format!("cannot remove an old generation: {error}"));
         }
     }
 }

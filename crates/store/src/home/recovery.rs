@@ -2,6 +2,8 @@
 
 use std::{fs, ops::Bound};
 
+use kv_wal::internals::incidents;
+
 use super::{DiskHome, Verify, generations};
 use crate::{
     current::{Current, FIRST, PLAIN_FORMAT, SLED_FORMAT},
@@ -73,9 +75,9 @@ impl DiskHome {
         for &generation in present.iter().rev() {
             match self.open_engine(generation, &verify) {
                 Ok((engine, verified)) => {
-                    tracing::warn!(
-                        generation,
-                        "continuing with a verified generation; check the disk: {reason}"
+                    incidents::warn(
+                        &self.dir,
+                        format!("continuing with the verified generation {generation}: {reason}"),
                     );
                     let durable_index = applied_index(&engine);
                     self.name(

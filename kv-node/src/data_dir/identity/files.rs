@@ -11,6 +11,7 @@ use std::{
 
 use kv_backup::RESTORE_FILE;
 use kv_process::private;
+use kv_wal::internals::incidents;
 use serde::{Deserialize, de::Error as _};
 
 use super::{
@@ -116,7 +117,7 @@ pub(super) fn save(dir: &Path, identity: &Identity) -> Result<(), DirError> {
         let text = sealed::seal(&serde_json::to_vec_pretty(identity)?, serial);
         private::replace(&path, &text)?;
         if let Err(error) = private::create(&dir.join(COPY)).and_then(|mut copy| copy.write_all(&text)) {
-            tracing::warn!(%error, "cannot write {COPY}");
+            incidents::warn(dir, format!("cannot write {COPY}: {error}"));
         }
         Ok(())
     };
@@ -128,7 +129,10 @@ pub(super) fn heal(dir: &Path, identity: &Identity) -> Result<(), DirError> {
     match (read(dir, FILE), read(dir, COPY)) {
         (Ok(Some(first)), Ok(Some(copy))) if first == copy => return Ok(()),
         (Ok(Some(first)), _) if first.identity == *identity => {}
-        _ => tracing::error!("{FILE} is damaged, missing or out of date: restoring it from {COPY}"),
+        _ => incidents::warn(
+            dir,
+            format!("{FILE} is damaged, missing or out of date: restoring it from {COPY}"),
+        ),
     }
     save(dir, identity)
 }

@@ -138,7 +138,8 @@ impl Repairer {
         let store = self.node.store();
         loop {
             metrics::pieces(repair::pieces(store));
-            if let Some(error) = repair::take_absorbed_error(store) {
+            let incident = self.node.inner.last_error.take_incident();
+            if let Some(error) = repair::take_absorbed_error(store).or(incident) {
                 self.node.note_disk_error(error);
             }
             metrics::last_error(self.node.inner.last_error.unix_s());

@@ -55,6 +55,13 @@ impl ValueLog {
         Parts::real(dir, options, schema)?.open(|log| verify(log))
     }
 
+    /// Keeps an error for the status, if it shows a fault of the disk. Damage does not: a power cut can damage sled on a sound one.
+    pub(super) fn absorb(&self, error: EngineError) {
+        if matches!(error, EngineError::Io(_)) {
+            *self.absorbed_error.lock() = Some(error);
+        }
+    }
+
     /// An index that is out of date names files that were cleaned since, and takes their moved values for garbage. So a file only
     /// counts as lost if both copies name it.
     fn check_files(&self) -> Result<(), EngineError> {
@@ -127,10 +134,7 @@ impl Parts {
                     drop(candidates);
                     for error in errors {
                         tracing::warn!("restoring one copy of the store's index from the other: {error}");
-                        // A power cut can damage sled on a sound disk.
-                        if matches!(error, EngineError::Io(_)) {
-                            *log.absorbed_error.lock() = Some(error);
-                        }
+                        log.absorb(error);
                     }
                     log.adopt(source)?;
                     return Ok((log, verified));

@@ -95,6 +95,7 @@ impl ValueLog {
         };
         if let Err(error) = rebuilding.index.batch(batch) {
             tracing::warn!("cannot rebuild the index yet: {error}");
+            self.absorb(error);
             writer.rebuilding = None;
         }
     }
