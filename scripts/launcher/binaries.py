@@ -1,4 +1,4 @@
-"""Finds or builds Quorate and etcd."""
+"""Finds or builds Quorate, etcd and MinIO."""
 
 import os
 import shutil
@@ -10,6 +10,15 @@ from .processes import ROOT, Failure, UsageError, output_of
 
 def quorate() -> Path:
     return (_named_by("QUORATE_BINARY") or _built_by("binary_of_this_tree")).resolve()
+
+
+def quorate_for_chaos() -> Path:
+    """The program that the scripts in scripts/chaos run, which may be unoptimized."""
+    return _printed_by("scripts/chaos/run", "--which")
+
+
+def minio() -> Path:
+    return _named_by("MINIO") or _printed_by("scripts/s3-server")
 
 
 def against(revision: str | None) -> tuple[str, Path]:
@@ -37,6 +46,18 @@ def _built_by(*call: str) -> Path:
     if done.returncode != 0:
         raise Failure("the build failed")
     return Path(done.stdout.splitlines()[-1])
+
+
+def _printed_by(script: str, *arguments: str) -> Path:
+    """Runs a script that prints the path of a program, and its own progress and errors."""
+    done = subprocess.run([str(ROOT / script), *arguments], stdout=subprocess.PIPE, text=True, check=False)
+    if done.returncode != 0:
+        raise Failure(f"{script} failed")
+    name = done.stdout.removesuffix("\n")
+    found = shutil.which(name)
+    if not found:
+        raise Failure(f"{name} is not a program")
+    return Path(found).absolute()
 
 
 def _named_by(variable: str) -> Path | None:

@@ -74,6 +74,10 @@ class Process:
             raise Failure(f"{self.name} is not running:\n{self.last_lines()}")
         return self._child.pid
 
+    @property
+    def exit_code(self) -> int | None:
+        return self._child.poll() if self._child else None
+
     def last_lines(self) -> str:
         return "\n".join(self.log.read_text(errors="replace").splitlines()[-10:]) if self._child else ""
 

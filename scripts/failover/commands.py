@@ -1,0 +1,53 @@
+"""Runs Quorate's command line, as an operator does."""
+
+import itertools
+import json
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from launcher.processes import Process, Processes
+
+# Far above the 15 s after which a promotion gives up.
+COMMAND_SECONDS_MAX = 90
+
+
+@dataclass(frozen=True)
+class Outcome:
+    is_ok: bool
+    # Both streams.
+    text: str
+
+
+class Commands:
+    def __init__(self, program: Path, processes: Processes, environment: dict[str, str]) -> None:
+        self.program = program
+        self.processes = processes
+        # Commands that are killed leave their temporary files behind.
+        self.environment = environment | {"TMPDIR": str(processes.folder)}
+        self._numbers = itertools.count(1)
+
+    def begin(self, *words: str) -> Process:
+        """Each command has a log of its own, whose first line is the command."""
+        process = self.processes.add(f"command-{next(self._numbers):03}-{words[1]}")
+        process.log.write_text(f"$ quorate {' '.join(words)}\n")
+        process.command = [str(self.program), *words]
+        process.env = self.environment
+        process.start()
+        process.may_exit = True
+        return process
+
+    def finish(self, process: Process) -> Outcome:
+        self.processes.wait_until(f"`{' '.join(process.command[1:])}` ends", process.has_exited, 0.02, COMMAND_SECONDS_MAX)
+        return Outcome(process.exit_code == 0, process.log.read_text(errors="replace").partition("\n")[2].strip())
+
+    def run(self, *words: str) -> Outcome:
+        return self.finish(self.begin(*words))
+
+    def status(self, client_flags: list[str]) -> dict[str, Any]:
+        """Empty during an outage. It is asked too often to get a log."""
+        command = [str(self.program), "status", "-w", "json", *client_flags]
+        done = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=COMMAND_SECONDS_MAX, check=False)
+        # The exit code also tells of problems that the report describes.
+        return dict(json.loads(done.stdout)) if done.stdout.strip() else {}

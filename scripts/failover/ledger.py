@@ -1,0 +1,109 @@
+"""What the clusters have answered, and what a cluster must therefore contain. It calls nothing."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from threading import Lock
+
+# Items such as "key east/7" or "lease 7". A key has the revision of its write, and the others have 0.
+Contents = Mapping[str, int]
+
+
+def is_key(item: str) -> bool:
+    return item.startswith("key ")
+
+
+@dataclass(frozen=True)
+class Write:
+    """An acknowledged request. Each creates an item of its own, which never changes."""
+
+    item: str
+    site: str
+    revision: int
+    began: float
+    ended: float
+
+    @property
+    def is_key(self) -> bool:
+        return is_key(self.item)
+
+    def __str__(self) -> str:
+        return f"{self.item}, which {self.site} acknowledged at revision {self.revision},"
+
+
+class Ledger:
+    """A request without a response is not noted, because it may or may not have taken effect."""
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._writes: list[Write] = []
+        # The items that must never appear, each with the reason.
+        self._void: dict[str, str] = {}
+        self._refusals: dict[str, float] = {}
+        self.acknowledged = 0
+
+    def acknowledge(self, write: Write) -> None:
+        with self._lock:
+            self._writes.append(write)
+            self.acknowledged += 1
+
+    def refuse(self, item: str, site: str, began: float) -> None:
+        with self._lock:
+            self._void[item] = f"{site} refused it"
+            self._refusals[site] = began
+
+    def has_refused(self, site: str, since: float) -> bool:
+        return self._refusals.get(site, since) > since
+
+    def writes(self, site: str | None = None, since: float = 0) -> list[Write]:
+        """Those that have not been written off. Take them before reading the contents to compare them with."""
+        with self._lock:
+            return [write for write in self._writes if site in (None, write.site) and write.began >= since]
+
+    def write_off(self, writes: Iterable[Write], why: str | None) -> None:
+        """They are no longer expected. With a reason, they must not appear either."""
+        items = {write.item for write in writes}
+        with self._lock:
+            self._writes = [write for write in self._writes if write.item not in items]
+            if why:
+                self._void |= dict.fromkeys(items, why)
+
+    def clear(self) -> None:
+        with self._lock:
+            self._writes.clear()
+            self._void.clear()
+
+    def differences(self, expected: Iterable[Write], found: Contents) -> list[str]:
+        with self._lock:
+            strays = [f"{item} is there, although {self._void[item]}" for item in found if item in self._void]
+        return [*missing(expected, found), *strays]
+
+
+def keys_of(writes: Iterable[Write]) -> list[Write]:
+    return [write for write in writes if write.is_key]
+
+
+def last_revision(writes: Iterable[Write]) -> int:
+    return max((write.revision for write in keys_of(writes)), default=0)
+
+
+def missing(expected: Iterable[Write], found: Contents) -> list[str]:
+    wrong = []
+    for write in expected:
+        if write.item not in found:
+            wrong.append(f"{write} is missing")
+        elif write.is_key and found[write.item] != write.revision:
+            wrong.append(f"{write} has revision {found[write.item]}")
+    return wrong
+
+
+def holes(writes: Iterable[Write], found: Contents) -> list[str]:
+    """The keys that keep the survivors from being a prefix. Leases and roles have no revisions, and so no order."""
+    keys = keys_of(writes)
+    end = last_revision(write for write in keys if write.item in found)
+    return [f"{write} is missing, although revision {end} is there" for write in keys if write.revision < end and write.item not in found]
+
+
+def late(of_old: Iterable[Write], of_new: Iterable[Write], promoted_at: float) -> list[str]:
+    """The writes that the old primary has accepted after a promotion. The new one's first response can precede the command's."""
+    end = min([promoted_at, *(write.ended for write in of_new)])
+    return [f"{write} began {write.began - end:.3f} s after the promotion" for write in of_old if write.began > end]

@@ -1,0 +1,165 @@
+"""A primary, its standby and their archive: the steps and the checks that the drills share."""
+
+import itertools
+import time
+from collections.abc import Callable
+from pathlib import Path
+from random import Random
+
+from launcher.minio import Minio
+from launcher.processes import Failure
+
+from .commands import Commands, Outcome
+from .ledger import Contents, Ledger, Write, holes, keys_of, last_revision, missing
+from .load import Load
+from .site import PATIENCE_SECONDS, Report, Site
+
+DIFFERENCES_SHOWN = 5
+RETRY_SECONDS = 1
+
+
+def require_none(what: str, differences: list[str]) -> None:
+    if differences:
+        raise Failure("\n  ".join([f"{what} ({len(differences)} in all):", *differences[:DIFFERENCES_SHOWN]]))
+
+
+def require_ok(what: str, outcome: Outcome) -> None:
+    if not outcome.is_ok:
+        raise Failure(f"{what} has failed: {outcome.text}")
+
+
+class Pair:
+    def __init__(self, commands: Commands, minio: Minio, size: int, follows_archive: bool, ledger: Ledger, random: Random) -> None:
+        self.commands = commands
+        self.processes = commands.processes
+        self.minio = minio
+        self.follows_archive = follows_archive
+        self.ledger = ledger
+        self.primary, self.standby = Site("east", size, commands), Site("west", size, commands)
+        self.practice = Site("practice", 1, commands)
+        self.load = Load([self.primary, self.standby], ledger, random)
+        # Shows what a restore gives. It has no --archive.
+        self._probe = Site("probe", 1, commands)
+        self._paths = (f"archive-{number}" for number in itertools.count(1))
+        self._path = ""
+        # What the standby and the archive were last seen to have caught up with.
+        self._settled: list[Write] = []
+        self.processes.checks.append(self.load.check)
+
+    @property
+    def url(self) -> str:
+        return self.minio.url(self._path)
+
+    def folder_of(self, timeline: int) -> Path:
+        return self.minio.folder(f"{self._path}/{timeline:04}")
+
+    def begin(self) -> None:
+        """Sets up two new clusters, with a new archive."""
+        for site in (self.primary, self.standby):
+            site.wipe()
+            self.load.drain(site)
+        self.ledger.clear()
+        self._path = next(self._paths)
+        self.primary.flags = {"archive": self.url}
+        self.primary.start()
+        self.wait_for_writes()
+        self.rebuild_standby()
+        self.settle()
+
+    def swap(self) -> None:
+        self.primary, self.standby = self.standby, self.primary
+
+    def start_standby(self) -> None:
+        self.standby.flags = {"archive": self.url, "standby-of": self.url if self.follows_archive else self.primary.client_urls}
+        self.standby.start()
+
+    def rebuild_standby(self) -> None:
+        self.standby.wipe()
+        self.start_standby()
+
+    def wait_for_writes(self, count: int = 10) -> None:
+        """Waits until the primary has acknowledged so many more keys."""
+        name, since = self.primary.name, time.monotonic()
+        self.processes.wait_until(
+            f"{name} accepts writes", lambda: len(keys_of(self.ledger.writes(name, since))) >= count, seconds_max=PATIENCE_SECONDS
+        )
+
+    def wait_for_archive(self, writes: list[Write]) -> Report:
+        revision = last_revision(writes)
+        return self.primary.wait_for(
+            "archive",
+            f"has revision {revision} in the archive",
+            lambda archive: archive.get("backup_unix_ms") and (archive.get("revision") or 0) >= revision,
+        )
+
+    def wait_for_standby(self, writes: list[Write]) -> None:
+        revision = last_revision(writes)
+        self.standby.wait_for(
+            "standby",
+            f"follows at revision {revision}",
+            lambda standby: standby["state"] == "following" and not standby.get("error") and standby["revision"] >= revision,
+        )
+
+    def settle(self) -> None:
+        """Checks that the primary has all that is expected, and that the standby and the archive keep up with it."""
+        self.minio.wait_until_resumed()
+        self.wait_for_writes()
+        writes = self.ledger.writes()
+        self.require(f"the primary {self.primary.name}", writes, self.primary.contents())
+        self.wait_for_archive(writes)
+        self.wait_for_standby(writes)
+        self.check_standby(writes)
+        require_ok("`archive verify`", self.verify())
+        self._settled = writes
+
+    def check_standby(self, writes: list[Write]) -> None:
+        self.require(f"the standby {self.standby.name}", keys_of(writes), self.standby_keys())
+
+    def standby_keys(self) -> Contents:
+        # The status is the leader's, and the other nodes may be behind it.
+        return self.standby.keys(self.standby.leader())
+
+    def require(self, who: str, writes: list[Write], found: Contents) -> None:
+        require_none(f"{who} has wrong items", self.ledger.differences(writes, found))
+
+    def verify(self) -> Outcome:
+        return self.commands.run("archive", "verify", self.url, "--against-cluster", *self.primary.client_flags)
+
+    def check_restore(self, writes: list[Write], may_ask_for_timeline: bool = False) -> None:
+        """Restores the newest point on a node of its own, which must then have these keys."""
+        outcome = self._probe.restore(self.url)
+        if not outcome.is_ok and may_ask_for_timeline and "--timeline" in outcome.text:
+            return
+        require_ok("`snapshot restore`", outcome)
+        self._probe.start()
+        found = self._probe.keys()
+        self._probe.wipe()
+        self.require("a restore from the archive", keys_of(writes), found)
+
+    def within(self, seconds: float, since: float, check: Callable[[], None]) -> None:
+        """Repeats a check until it passes. The last attempt begins at the deadline, so a slow machine does not shorten the time."""
+        while True:
+            left = since + seconds - time.monotonic()
+            try:
+                return check()
+            except Failure as failure:
+                if left <= 0:
+                    raise Failure(f"after {seconds} s, {failure}") from None
+            self.processes.sleep(RETRY_SECONDS)
+
+    def force(self, site: Site) -> None:
+        require_ok(f"`standby promote --force` on {site.name}", self.commands.finish(site.begin_promotion("--force", "--yes")))
+
+    def take_over_by_force(self, archived: int) -> None:
+        """Promotes the standby of a primary that is down, and writes off what that may lose. `archived` is from the primary's status."""
+        self.minio.wait_until_resumed()
+        writes, had = self.ledger.writes(), self.standby_keys()
+        self.force(self.standby)
+        self.swap()
+        found, name = self.primary.contents(), self.primary.name
+        require_none(f"{name} has lost keys that it had", [item for item, revision in had.items() if found.get(item) != revision])
+        require_none(f"{name} has lost writes of earlier drills", missing(self._settled, found))
+        if self.follows_archive:
+            require_none(f"{name} lacks archived keys", missing((write for write in keys_of(writes) if write.revision <= archived), found))
+        require_none(f"the keys of {name} are no prefix of the old primary's", holes(writes, found))
+        self.ledger.write_off([write for write in writes if write.item not in found], "a forced promotion had lost it")

@@ -1,0 +1,40 @@
+"""The drills of a run and the faults before them, which follow from its seed."""
+
+from collections.abc import Callable
+from random import Random
+
+from . import promotions, restores
+from .pair import Pair
+
+DRILLS: dict[str, Callable[[Pair, Random], str]] = {
+    "switchover": promotions.switchover,
+    "force": promotions.force,
+    "rescue": promotions.rescue,
+    "empty-disks": restores.empty_disks,
+    "clean-stop": restores.clean_stop,
+    "practice": restores.practice,
+    "lost-object": restores.lost_object,
+}
+
+
+def rounds(count: int, names: list[str], random: Random) -> list[str]:
+    """Each drill has its turn before any is repeated."""
+    planned: list[str] = []
+    while len(planned) < count:
+        planned += random.sample(names, len(names))
+    return planned[:count]
+
+
+def disturb(pair: Pair, random: Random) -> str | None:
+    """Injects a fault that needs no operator, so that a drill also meets new leaders and an archive that is catching up."""
+    choice = random.random()
+    if choice < 0.4:
+        site = random.choice([pair.primary, pair.standby])
+        site.crash(site.leader())
+        site.leader()
+        return f"the leader of {site.name} was killed"
+    if choice < 0.6:
+        pair.minio.pause(random.uniform(2, 6))
+        pair.minio.wait_until_resumed()
+        return "MinIO was paused"
+    return None

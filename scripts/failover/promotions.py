@@ -1,0 +1,113 @@
+"""The drills of docs/operating/standby.md. Each returns what it has done, and leaves a primary and a standby running."""
+
+import time
+from random import Random
+
+from launcher.processes import Failure, Process
+
+from .ledger import late
+from .pair import Pair, require_none
+from .site import PATIENCE_SECONDS, is_refusal
+
+PROMOTION_ATTEMPTS = 5
+# A fence lasts only milliseconds before a standby of a cluster takes over.
+FENCE_POLL_SECONDS = 0.001
+# Nodes look at the archive and at the other cluster every second, so a stale fence would take effect in this time.
+WRITABLE_SECONDS = 5
+
+
+def switchover(pair: Pair, random: Random) -> str:
+    faults = [random.choice(["no fault", "primary's leader killed", "standby's leader killed", "MinIO paused"]) for _ in range(2)]
+    del faults[random.choice([1, 2]) :]
+    for fault in faults:
+        _switch(pair, fault, random)
+    return ", and back with ".join(faults)
+
+
+def _switch(pair: Pair, fault: str, random: Random) -> None:
+    old, new = pair.primary, pair.standby
+    pair.wait_for_standby(pair.ledger.writes())
+    victim = {"primary's leader killed": old, "standby's leader killed": new}.get(fault)
+    leader = victim.leader() if victim else None
+    if fault == "MinIO paused":
+        pair.minio.pause(random.uniform(2, 6))
+    began = time.monotonic()
+    command = new.begin_promotion()
+    if victim and leader:
+        # Through the archive, a promotion takes a second or two.
+        pair.processes.sleep(random.uniform(0, 1.5 if pair.follows_archive else 0.15))
+        victim.crash(leader)
+    promoted_at = _finish_promotion(pair, command, PROMOTION_ATTEMPTS if fault != "no fault" else 1)
+    pair.swap()
+    pair.wait_for_writes()
+    overlap = late(pair.ledger.writes(old.name, began), pair.ledger.writes(new.name, began), promoted_at)
+    require_none(f"{old.name} has accepted writes as the old primary", overlap)
+    pair.require(f"the new primary {new.name}", pair.ledger.writes(), new.contents())
+    if "standby-of" not in old.flags:
+        old.stop()
+        pair.start_standby()
+
+
+def _finish_promotion(pair: Pair, command: Process, attempts: int) -> float:
+    """Runs the command again after a failure, as the manual says. Returns the time of its success."""
+    outcome = pair.commands.finish(command)
+    for _ in range(attempts - 1):
+        if outcome.is_ok:
+            break
+        pair.standby.leader()
+        outcome = pair.commands.finish(pair.standby.begin_promotion())
+        # An interrupted promotion goes on by itself.
+        if "already accepts writes" in outcome.text:
+            return time.monotonic()
+    if not outcome.is_ok or "Promoted:" not in outcome.text:
+        raise Failure(f"{pair.standby.name} was not promoted as planned: {outcome.text}")
+    return time.monotonic()
+
+
+def force(pair: Pair, random: Random) -> str:
+    old = pair.primary
+    is_lagging = random.random() < 0.5
+    if is_lagging:
+        pair.minio.pause(random.uniform(2, 4))
+        pair.wait_for_writes(20)
+    archived = old.wait_for("archive", "reports an archived revision", lambda archive: archive.get("revision"))["revision"]
+    old.kill()
+    killed_at = pair.load.drain(old)
+    pair.take_over_by_force(archived)
+    old.start()
+    old.wait_for("standby", "learns that it was replaced", lambda standby: standby["state"] == "diverged")
+    diverged_at = time.monotonic()
+    pair.wait_for_writes()
+    pair.processes.wait_until(f"{old.name} refuses a write", lambda: pair.ledger.has_refused(old.name, diverged_at))
+    old.kill()
+    pair.load.drain(old)
+    strays = pair.ledger.writes(old.name, killed_at)
+    require_none(f"{old.name} has accepted writes as a diverged cluster", late(strays, [], diverged_at))
+    pair.ledger.write_off(strays, "only the replaced primary had it")
+    pair.rebuild_standby()
+    return f"{'MinIO paused before, ' if is_lagging else ''}the old primary accepted {len(strays)} more writes"
+
+
+def rescue(pair: Pair, _random: Random) -> str:
+    primary, standby = pair.primary, pair.standby
+    leader = primary.leader()
+    began = time.monotonic()
+    command = standby.begin_promotion()
+    pair.processes.wait_until(
+        f"{primary.name} is fenced", lambda: is_refusal(leader.call("kv/range", {"key": "AA=="})), FENCE_POLL_SECONDS, PATIENCE_SECONDS
+    )
+    standby.kill()
+    command.kill()
+    pair.load.drain(standby)
+    # If the kill came too late, the standby was the primary for a moment, and the old one may have copied some of its writes.
+    of_standby = pair.ledger.writes(standby.name, began)
+    pair.ledger.write_off(of_standby, None)
+    pair.force(primary)
+    forced_at = time.monotonic()
+    pair.processes.sleep(WRITABLE_SECONDS)
+    pair.rebuild_standby()
+    if not pair.ledger.has_refused(primary.name, forced_at):
+        pair.settle()
+    if pair.ledger.has_refused(primary.name, forced_at):
+        raise Failure(f"{primary.name} refuses writes after `standby promote --force` has succeeded")
+    return f"the standby had accepted {len(of_standby)} writes"

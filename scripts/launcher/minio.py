@@ -1,0 +1,74 @@
+"""A real S3 server with one bucket, on the loopback address. Follows crates/chaos/src/minio.rs."""
+
+import os
+import secrets
+import signal
+import time
+from pathlib import Path
+
+from .client import Client
+from .processes import HOST, Processes
+
+BUCKET = "quorate"
+USER = "quorate"
+CALL_SECONDS_MAX = 10
+# The user's own settings could lead a program to another store or cluster.
+FOREIGN_VARIABLES = ("AWS_", "MINIO_", "QUORATE_", "ETCD")
+
+
+class Minio:
+    def __init__(self, program: Path, processes: Processes) -> None:
+        self._processes = processes
+        self._port = processes.reserve_port()
+        self._password = secrets.token_hex(16)
+        self._objects = processes.folder / "minio/objects"
+        self._paused_until: float | None = None
+        self._process = processes.add("minio")
+        certs = processes.folder / "minio/certs"
+        self._process.command = [str(program), "server", "--quiet", f"--address={HOST}:{self._port}", f"--certs-dir={certs}"]
+        self._process.command.append(str(self._objects))
+        self._process.env = self.environment() | {
+            "MINIO_ROOT_USER": USER,
+            "MINIO_ROOT_PASSWORD": self._password,
+            # It would ask its makers for a new release, and open another port.
+            "MINIO_UPDATE": "off",
+            "MINIO_BROWSER": "off",
+        }
+        processes.checks.append(self._resume_if_due)
+
+    def start(self) -> None:
+        self._process.start()
+        client = Client(self._port, None, CALL_SECONDS_MAX)
+        self._processes.wait_until("MinIO is ready", lambda: client.call_once("GET", "/minio/health/cluster").is_ok)
+        # On a single drive, a bucket is a directory. The API for that would need a signature.
+        (self._objects / BUCKET).mkdir()
+
+    def environment(self) -> dict[str, str]:
+        """With it, a program reaches this server, and asks no metadata service for credentials."""
+        return {name: value for name, value in os.environ.items() if not name.startswith(FOREIGN_VARIABLES)} | {
+            "AWS_ENDPOINT_URL": f"http://{HOST}:{self._port}",
+            "AWS_REGION": "us-east-1",
+            "AWS_ACCESS_KEY_ID": USER,
+            "AWS_SECRET_ACCESS_KEY": self._password,
+            "NO_PROXY": HOST,
+        }
+
+    def url(self, path: str) -> str:
+        return f"s3://{BUCKET}/{path}"
+
+    def folder(self, path: str) -> Path:
+        """Each object below it is a directory, too."""
+        return self._objects / BUCKET / path
+
+    def pause(self, seconds: float) -> None:
+        """Returns at once. The server continues during a later wait, and then executes the requests that have piled up."""
+        self._process.send(signal.SIGSTOP)
+        self._paused_until = time.monotonic() + seconds
+
+    def wait_until_resumed(self) -> None:
+        self._processes.wait_until("MinIO continues", lambda: self._paused_until is None)
+
+    def _resume_if_due(self) -> None:
+        if self._paused_until is not None and time.monotonic() >= self._paused_until:
+            self._process.send(signal.SIGCONT)
+            self._paused_until = None
