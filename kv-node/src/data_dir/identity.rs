@@ -402,6 +402,12 @@ fn shut(path: &Path) {
         Ok(true) => {
             tracing::info!("other users of this machine can no longer read data directory {path_shown}")
         }
+        Err(why) if why.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) => {
+            incidents::warn(
+                path,
+                format!("cannot check who may read the data directory: {why}"),
+            );
+        }
         Err(why) => tracing::warn!(
             "other users of this machine can read data directory {path_shown}, which contains the secret for all \
              tokens ({why}): make the user that runs the node its owner"
