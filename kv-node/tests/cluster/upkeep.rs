@@ -97,16 +97,49 @@ async fn a_leader_whose_disk_stands_still_hands_over() {
     until("a leader", || nodes.iter().any(Up::leads)).await;
     let leader = nodes.iter().position(Up::leads).unwrap();
     let follower = &nodes[(leader + 1) % 3];
-    stuck[leader].store(true, Ordering::SeqCst);
-    follower.put("k", "the others have it").await;
+    let standstill = Standstill::of(&stuck[leader]);
+    put_despite_handover(follower, "the others have it").await;
     until("another node leads", || {
         nodes.iter().enumerate().any(|(i, up)| i != leader && up.leads())
     })
     .await;
-    follower.put("k", "and go on").await;
-    stuck[leader].store(false, Ordering::SeqCst);
+    put_despite_handover(follower, "and go on").await;
+    drop(standstill);
     assert_eq!(nodes[leader].get("k").await.unwrap(), "and go on");
     futures::future::join_all(nodes.into_iter().map(Up::stop)).await;
+}
+
+/// Stops a disk until it is dropped. A failed test could otherwise never close its log.
+struct Standstill<'a>(&'a AtomicBool);
+
+impl Standstill<'_> {
+    fn of(is_stuck: &AtomicBool) -> Standstill<'_> {
+        is_stuck.store(true, Ordering::SeqCst);
+        Standstill(is_stuck)
+    }
+}
+
+impl Drop for Standstill<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::SeqCst);
+    }
+}
+
+/// A write that the old leader has at its handover rightly ends with an unknown outcome. The next one must succeed.
+async fn put_despite_handover(up: &Up, value: &'static str) {
+    let put = kv_core::Command::Put(kv_core::Put {
+        key: "k".into(),
+        value: value.into(),
+        ..kv_core::Put::default()
+    });
+    match up
+        .node
+        .propose(put, tokio::time::Instant::now() + crate::common::DEADLINE)
+        .await
+    {
+        Err(kv_node::ProposeError::LeaderLost | kv_node::ProposeError::NoLeader) => up.put("k", value).await,
+        outcome => assert!(outcome.unwrap().result.is_ok()),
+    }
 }
 
 async fn alone(root: &Path, change: impl FnOnce(&mut Config)) -> Up {
