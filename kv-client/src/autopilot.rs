@@ -182,6 +182,16 @@ pub(crate) async fn exchange(
     path: &str,
     body: Bytes,
 ) -> Result<Bytes, Status> {
+    whole(begin(channel, method, path, body).await?.into_body()).await
+}
+
+/// Sends a request, and returns as soon as a successful response begins.
+pub(crate) async fn begin(
+    channel: Channel,
+    method: Method,
+    path: &str,
+    body: Bytes,
+) -> Result<http::Response<Body>, Status> {
     let uri = format!("{}{path}", channel.origin);
     let request = Request::builder()
         .method(method)
@@ -192,19 +202,18 @@ pub(crate) async fn exchange(
         SendError::Broken(cause) if was_no_grpc(cause) => unknown_call(),
         _ => Status::from_error(Box::new(error)),
     })?;
-    let status = response.status();
-    let lost = |error: Box<dyn std::error::Error + Send + Sync>| {
-        Status::unavailable(format!("response lost: {error}"))
-    };
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX)
-        .collect()
-        .await
-        .map_err(lost)?
-        .to_bytes();
-    if !status.is_success() {
-        return Err(refusal(status, &body));
+    let (status, response) = (response.status(), response.map(Body::new));
+    match status.is_success() {
+        true => Ok(response),
+        false => Err(refusal(status, &whole(response.into_body()).await?)),
     }
-    Ok(body)
+}
+
+pub(crate) async fn whole(body: Body) -> Result<Bytes, Status> {
+    let collected = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+    collected
+        .map(|all| all.to_bytes())
+        .map_err(|error| Status::unavailable(format!("response lost: {error}")))
 }
 
 fn unknown_call() -> Status {

@@ -121,7 +121,7 @@ pub mod internals {
                 TypeConfig,
             },
         },
-        node::copies::{CopyOptions, upstream::Upstream},
+        node::copies::{CopyOptions, Upstream},
         runtime::urls::listen as listen_urls,
         startup::running::{open, run, without_ports},
         startup::salvage::{Args as SalvageArgs, run as salvage},

@@ -1,26 +1,21 @@
 //! The full backups of a timeline.
 
-use std::{fs::File, io::BufWriter, path::Path, time::Duration};
+use std::{fs::File, io::BufWriter, path::Path};
 
 use bytes::Bytes;
 use futures::Stream;
 use kv_backup::etcd::Database;
-use kv_core::Position;
+use kv_core::{Position, internals::Lineage};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Archive, ArchiveError, Head, Reached, scratch_file,
+    Archive, ArchiveError, Head, LogReader, Reached, scratch_file,
     segment::{seal, unseal},
     spool::{FromStart, blocking},
 };
 
-/// While there are changes, a full backup is taken at least this often, …
-const INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// … and once the segments since the last one have this size, or a quarter of its own if that is more. They are compressed, so a restore
-/// then reads about twice as much as the store has.
-const LOG_BYTES_MIN: u64 = 64 << 20;
-
 pub(crate) const INFO: &str = ".info";
+pub(crate) const ALTERED: &str = "is altered: its hash does not match";
 
 /// Describes a full backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +43,13 @@ pub struct BackupInfo {
     pub is_encrypted: bool,
     /// A hash of the public keys to which it is encrypted.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    recipients: String,
+    pub(crate) recipients: String,
+    /// For a timeline whose segments cannot be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lineage: Option<Lineage>,
+    /// What is wrong with its object, as far as a list shows that.
+    #[serde(skip)]
+    absence: Option<&'static str>,
 }
 
 impl BackupInfo {
@@ -60,9 +61,23 @@ impl BackupInfo {
         }
     }
 
+    /// Whether its object was there, with the right size, when it was listed.
+    #[doc(hidden)]
+    pub fn is_present(&self) -> bool {
+        self.absence.is_none()
+    }
+
     pub(crate) fn info_name(&self) -> String {
         let stem = self.name.split('.').next().unwrap_or_default();
         format!("{stem}{INFO}")
+    }
+}
+
+/// What is wrong with a backup whose object has this size.
+fn absence(backup: &BackupInfo, bytes: Option<u64>) -> Option<&'static str> {
+    match bytes {
+        None => Some("is missing"),
+        Some(bytes) => (bytes < backup.bytes).then_some("is truncated"),
     }
 }
 
@@ -73,7 +88,8 @@ impl Archive {
         timeline: u32,
     ) -> Result<(Vec<BackupInfo>, Vec<ArchiveError>), ArchiveError> {
         let (folder, mut backups, mut problems) = (format!("{timeline:04}/backup"), Vec::new(), Vec::new());
-        for object in self.list(&folder, "0").await? {
+        let objects = self.list(&folder, "0").await?;
+        for object in &objects {
             let name = format!("{folder}/{}", object.location.filename().unwrap_or_default());
             // It may have been deleted since the list was made.
             if name.ends_with(INFO)
@@ -85,38 +101,43 @@ impl Archive {
                 }
             }
         }
-        backups.sort_by_key(|backup| (backup.span, backup.position.revision, backup.position.index));
+        for backup in &mut backups {
+            let is_listed = |object: &object_store::ObjectMeta| {
+                object.size == backup.bytes && object.location.as_ref().ends_with(&backup.name)
+            };
+            if !objects.iter().any(is_listed) {
+                // It may have been written since the list began.
+                backup.absence = absence(backup, self.size_of(&backup.name).await?);
+            }
+        }
+        // One that replaces a lost backup can have the same contents.
+        backups.sort_by_key(|backup| {
+            (
+                backup.span,
+                backup.position.revision,
+                backup.position.index,
+                backup.is_present(),
+                backup.unix_ms,
+            )
+        });
         Ok((backups, problems))
     }
 
-    /// The newest full backup of the span of `head`, and whether another one is due.
-    ///
-    /// # Errors
-    /// [`ArchiveError::Store`].
-    pub async fn last_backup(
-        &self,
-        head: &Head,
-        now_ms: u64,
-        retention: Duration,
-    ) -> Result<(Option<BackupInfo>, bool), ArchiveError> {
-        let (mut backups, _) = self.backups(head.timeline).await?;
-        let Some(last) = backups.pop().filter(|last| last.span >= head.header.span) else {
-            return Ok((None, true));
-        };
-        let objects = self.log_objects(head.timeline, last.after).await?;
-        let later = objects.iter().filter(|object| object.first > last.after);
-        let is_long = later.map(|object| object.bytes).sum::<u64>() >= LOG_BYTES_MIN.max(last.bytes / 4);
-        let is_old =
-            Duration::from_millis(now_ms.saturating_sub(last.unix_ms)) >= INTERVAL.min(retention / 2);
-        let is_behind = head.header.to.index > last.position.index;
-        // After a change of the flags, everything from now on is to be protected by the new ones.
-        let is_due = (is_behind && (is_long || is_old)) || last.recipients != self.recipients.fingerprint;
-        Ok((Some(last), is_due))
+    /// The damage of a backup that is not present.
+    pub(crate) fn absence_of(&self, backup: &BackupInfo) -> Option<ArchiveError> {
+        backup.absence.map(|why| self.damaged(&backup.name, why))
+    }
+
+    /// Reads the segments that continue a backup.
+    pub(crate) fn log_after(&self, timeline: u32, backup: &BackupInfo) -> LogReader {
+        let mut log = self.log(timeline, backup.after + 1);
+        log.previous = Some(backup.after_hash.clone());
+        log
     }
 
     /// Whether readers get this segment, and can go on from it. A late writer can have put it under a name that merging or retention had
     /// freed, and no restore could continue a backup that names it.
-    async fn has(&self, head: &Head) -> Result<bool, ArchiveError> {
+    pub(crate) async fn has(&self, head: &Head) -> Result<bool, ArchiveError> {
         let mut log = self.log(head.timeline, head.header.sequence);
         let read = async {
             let found = log.next().await?;
@@ -148,11 +169,15 @@ impl Archive {
             ));
         }
         let is_encrypted = !self.recipients.is_empty();
+        // With an earlier time, a restore could take it for a point before its own revisions.
+        let unix_ms = unix_ms.max(head.header.clock.latest_ms);
         let (timeline, ending) = (head.timeline, if is_encrypted { "db.age" } else { "db" });
-        // An upload in parts cannot be conditional, so its name is one that no other writer chooses.
+        // An upload in parts cannot be conditional, so its name is one that no other upload gets, even if the clock stands still.
         let name = format!(
-            "{timeline:04}/backup/{:016}-{unix_ms}-{}.{ending}",
-            position.revision, position.index
+            "{timeline:04}/backup/{:016}-{unix_ms}-{}-{:04x}.{ending}",
+            position.revision,
+            position.index,
+            rand::random::<u16>()
         );
         let (bytes, hash) = self.upload(&name, pieces).await?;
         let info = BackupInfo {
@@ -167,6 +192,8 @@ impl Archive {
             span: head.header.span,
             is_encrypted,
             recipients: self.recipients.fingerprint.clone(),
+            lineage: head.header.lineage().cloned(),
+            absence: None,
         };
         self.create(&info.info_name(), seal(&info, &[]).0).await?;
         Ok(info)
@@ -182,15 +209,15 @@ impl Archive {
         dir: &Path,
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Database<File>, ArchiveError> {
-        match self.size_of(&info.name).await? {
-            None => return Err(self.damaged(&info.name, "is missing")),
-            Some(bytes) if bytes < info.bytes => return Err(self.damaged(&info.name, "is truncated")),
-            Some(_) if info.is_encrypted => self.identities.check()?,
-            Some(_) => {}
+        if let Some(why) = absence(info, self.size_of(&info.name).await?) {
+            return Err(self.damaged(&info.name, why));
+        }
+        if info.is_encrypted {
+            self.identities.check()?;
         }
         let mut file = scratch_file(dir)?;
         if self.download(&info.name, info.bytes, &file, progress).await? != info.hash {
-            return Err(self.damaged(&info.name, "is altered: its hash does not match"));
+            return Err(self.damaged(&info.name, ALTERED));
         }
         if info.is_encrypted {
             let plain = scratch_file(dir)?;

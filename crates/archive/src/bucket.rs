@@ -1,20 +1,34 @@
 //! The calls of the object store.
 
-use std::{fmt, fs::File, io::Write, path::PathBuf, sync::Arc};
+use std::{
+    fmt,
+    fs::File,
+    io::Write,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, WriteMultipart, path::Path};
+use object_store::{
+    GetOptions, GetResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
+    path::Path,
+};
 use url::Url;
 
 use crate::{
     ArchiveError, Identities, Recipients,
+    deadline::{after_sending, unless_silent},
     provider::{not_a_url, store_of},
 };
 
 /// The parts of an upload. S3 allows 10,000, which makes 160 GiB.
 const PART_BYTES: usize = 16 << 20;
-/// The parts of a download, and how many are requested at a time. A single request would time out.
+const PARTS: usize = 2;
+/// The parts of a download, and how many are requested at a time.
 const RANGE_BYTES: u64 = 8 << 20;
 const RANGES: usize = 3;
 
@@ -39,6 +53,8 @@ pub struct Archive {
     url: String,
     /// Where it is, if that is on this machine.
     directory: Option<PathBuf>,
+    /// Bytes of all downloads so far.
+    received: Arc<AtomicU64>,
     pub(crate) recipients: Recipients,
     pub(crate) identities: Identities,
 }
@@ -93,6 +109,7 @@ impl Archive {
             root,
             url: url.trim_end_matches('/').to_owned(),
             directory: None,
+            received: Arc::default(),
             recipients: Recipients::default(),
             identities: Identities::default(),
         }
@@ -127,39 +144,70 @@ impl Archive {
         }
     }
 
+    /// Bytes that it and its clones have downloaded.
+    #[doc(hidden)]
+    pub fn received_bytes(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
+    }
+
     /// The contents of an object, if it exists.
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>, ArchiveError> {
-        match self.store.get(&self.path(name)).await {
+        match unless_silent(self.store.get(&self.path(name))).await? {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            found => Ok(Some(found?.bytes().await?)),
+            found => self.receive(found?).await.map(Some),
         }
+    }
+
+    async fn receive(&self, found: GetResult) -> Result<Bytes, ArchiveError> {
+        let mut bytes = Vec::new();
+        // The library would read a file in very small pieces.
+        if self.directory.is_some() {
+            let whole = unless_silent(found.bytes()).await??;
+            self.received.fetch_add(whole.len() as u64, Ordering::Relaxed);
+            return Ok(whole);
+        }
+        let mut pieces = found.into_stream();
+        while let Some(piece) = unless_silent(pieces.try_next()).await?? {
+            self.received.fetch_add(piece.len() as u64, Ordering::Relaxed);
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(bytes.into())
     }
 
     /// Creates an object. Returns false if it exists.
     pub(crate) async fn create(&self, name: &str, bytes: Bytes) -> Result<bool, ArchiveError> {
-        let path = self.path(name);
-        match self
-            .store
-            .put_opts(&path, bytes.into(), PutMode::Create.into())
-            .await
+        let (path, size) = (self.path(name), bytes.len());
+        match after_sending(
+            size,
+            self.store.put_opts(&path, bytes.into(), PutMode::Create.into()),
+        )
+        .await?
         {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
-                Ok(false)
+                planted!("conflict-counts-as-stored" => return Ok(false));
+                // The library says the same for S3's 409, which only means that the upload is to be repeated.
+                let conflict = || {
+                    ArchiveError::Store(format!(
+                        "the object store reports a conflict for {name}, but does not have it"
+                    ))
+                };
+                self.size_of(name).await?.map(|_| false).ok_or_else(conflict)
             }
             Err(error) => Err(error.into()),
         }
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), ArchiveError> {
-        Ok(self.store.put(&self.path(name), bytes.into()).await.map(drop)?)
+        after_sending(bytes.len(), self.store.put(&self.path(name), bytes.into())).await??;
+        Ok(())
     }
 
     /// Deletes objects, in no particular order.
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<(), ArchiveError> {
         let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
         let mut deleted = self.store.delete_stream(stream::iter(paths).boxed());
-        while let Some(result) = deleted.next().await {
+        while let Some(result) = unless_silent(deleted.next()).await? {
             match result {
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
                 Err(error) => return Err(error.into()),
@@ -171,18 +219,26 @@ impl Archive {
     /// The objects in a folder that has no others in it, from a name on.
     pub(crate) async fn list(&self, folder: &str, after: &str) -> Result<Vec<ObjectMeta>, ArchiveError> {
         let (folder, after) = (self.path(folder), self.path(&format!("{folder}/{after}")));
-        Ok(self
-            .store
-            .list_with_offset(Some(&folder), &after)
-            .try_collect()
-            .await?)
+        let mut listed = self.store.list_with_offset(Some(&folder), &after);
+        let mut objects = Vec::new();
+        while let Some(object) = unless_silent(listed.try_next()).await?? {
+            objects.push(object);
+        }
+        Ok(objects)
     }
 
     /// The names of the folders directly below the URL.
     pub(crate) async fn folders(&self) -> Result<Vec<String>, ArchiveError> {
-        let listed = self.store.list_with_delimiter(Some(&self.root)).await?;
+        let listed = unless_silent(self.store.list_with_delimiter(Some(&self.root))).await??;
         let names = listed.common_prefixes.iter().filter_map(Path::filename);
         Ok(names.map(str::to_owned).collect())
+    }
+
+    /// The time by the store's clock, in milliseconds since 1970. It writes an empty object to learn that.
+    pub(crate) async fn store_time(&self, name: &str) -> Result<u64, ArchiveError> {
+        self.put(name, Bytes::new()).await?;
+        let written = unless_silent(self.store.head(&self.path(name))).await??;
+        Ok(u64::try_from(written.last_modified.timestamp_millis()).unwrap_or(0))
     }
 
     /// The size of an object, if it exists. The empty name is the URL itself.
@@ -194,7 +250,7 @@ impl Archive {
         if path.as_ref().is_empty() {
             return Ok(None);
         }
-        match self.store.head(&path).await {
+        match unless_silent(self.store.head(&path)).await? {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             found => Ok(Some(found?.size)),
         }
@@ -210,32 +266,56 @@ impl Archive {
         name: &str,
         pieces: impl Stream<Item = Result<Bytes, ArchiveError>>,
     ) -> Result<(u64, String), ArchiveError> {
-        let mut encryptor = self.recipients.encryptor()?;
-        let upload = self.store.put_multipart(&self.path(name)).await?;
-        let (mut upload, mut hasher) = (
-            WriteMultipart::new_with_chunk_size(upload, PART_BYTES),
-            blake3::Hasher::new(),
-        );
-        let written = async {
-            let mut pieces = std::pin::pin!(pieces);
-            let mut write = |upload: &mut WriteMultipart, bytes: Bytes| {
-                hasher.update(&bytes);
-                upload.put(bytes);
-            };
-            while let Some(piece) = pieces.next().await {
-                upload.wait_for_capacity(2).await?;
-                write(&mut upload, encryptor.push(piece?)?);
-            }
-            write(&mut upload, encryptor.finish()?);
-            Ok::<(), ArchiveError>(())
-        };
-        if let Err(error) = written.await {
+        let mut upload = unless_silent(self.store.put_multipart(&self.path(name))).await??;
+        let mut hasher = blake3::Hasher::new();
+        if let Err(error) = self.send_parts(&mut *upload, &mut hasher, pieces).await {
             // The store may be unreachable. Its own rules remove the parts then.
-            let _ = upload.abort().await;
+            let _ = unless_silent(upload.abort()).await;
             return Err(error);
         }
-        upload.finish().await?;
+        // The store may take minutes to join the parts.
+        after_sending(PART_BYTES, upload.complete()).await??;
         Ok((hasher.count(), hasher.finalize().to_string()))
+    }
+
+    async fn send_parts(
+        &self,
+        upload: &mut dyn MultipartUpload,
+        hasher: &mut blake3::Hasher,
+        pieces: impl Stream<Item = Result<Bytes, ArchiveError>>,
+    ) -> Result<(), ArchiveError> {
+        let mut encryptor = Some(self.recipients.encryptor()?);
+        let mut pieces = std::pin::pin!(pieces);
+        let mut sending = stream::FuturesUnordered::new();
+        let mut unsent = Vec::new();
+        while encryptor.is_some() || !unsent.is_empty() || !sending.is_empty() {
+            let has_part = unsent.len() >= PART_BYTES || (encryptor.is_none() && !unsent.is_empty());
+            if has_part && sending.len() < PARTS {
+                // Some stores insist that all parts but the last have one size.
+                let rest = unsent.split_off(unsent.len().min(PART_BYTES));
+                let part = std::mem::replace(&mut unsent, rest);
+                sending.push(after_sending(
+                    PARTS * part.len(),
+                    upload.put_part(PutPayload::from(part)),
+                ));
+                continue;
+            }
+            let piece = tokio::select! {
+                biased;
+                Some(sent) = sending.next() => {
+                    sent??;
+                    continue;
+                }
+                piece = pieces.next(), if !has_part && encryptor.is_some() => piece,
+            };
+            let stored = match piece {
+                Some(piece) => encryptor.as_mut().expect("it was checked").push(piece?)?,
+                None => encryptor.take().expect("it was checked").finish()?,
+            };
+            hasher.update(&stored);
+            unsent.extend_from_slice(&stored);
+        }
+        Ok(())
     }
 
     /// Downloads an object of a known size to a file, as it is stored. Returns its hash. `progress` gets the bytes so far.
@@ -249,14 +329,33 @@ impl Archive {
         mut out: &File,
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<String, ArchiveError> {
+        let mut done = 0;
+        let write = |part: &[u8]| {
+            done += part.len() as u64;
+            out.write_all(part).map(|()| progress(done))
+        };
+        self.read_parts(name, bytes, write).await
+    }
+
+    /// Passes an object of a known size to `take`. Returns its hash.
+    pub(crate) async fn read_parts(
+        &self,
+        name: &str,
+        bytes: u64,
+        mut take: impl FnMut(&[u8]) -> std::io::Result<()>,
+    ) -> Result<String, ArchiveError> {
         let (path, mut hasher) = (&self.path(name), blake3::Hasher::new());
+        let part = |start: u64| async move {
+            let options = GetOptions::new().with_range(Some(start..bytes.min(start + RANGE_BYTES)));
+            self.receive(unless_silent(self.store.get_opts(path, options)).await??)
+                .await
+        };
         let starts = stream::iter((0..bytes).step_by(RANGE_BYTES as usize));
-        let parts = starts.map(|start| self.store.get_range(path, start..bytes.min(start + RANGE_BYTES)));
-        let mut parts = parts.buffered(RANGES).boxed();
+        let mut parts = starts.map(part).buffered(RANGES).boxed();
         while let Some(part) = parts.try_next().await? {
             crate::spool::blocking(|| {
-                out.write_all(&part)
-                    .map(|()| progress(hasher.update(&part).count()))
+                hasher.update(&part);
+                take(&part)
             })?;
         }
         Ok(hasher.finalize().to_string())

@@ -150,6 +150,9 @@ fn parts(sequence: u64, previous: String) -> [Vec<u8>; 2] {
         unix_ms: changes.read_ms,
         source: changes.source,
         is_encrypted: false,
+        writer: None,
+        newest_seen: 0,
+        clock: Default::default(),
     };
     [
         serde_json::to_vec(&header).expect("only texts and numbers"),

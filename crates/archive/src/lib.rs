@@ -1,7 +1,7 @@
 //! A continuous backup in an object store: how it is written, kept small, and read back.
 //!
 //! ```text
-//! URL/0001/                       a timeline: the history of one cluster. A restored or promoted one begins the next
+//! URL/0001/                       a timeline: what one cluster has of one history. A restored or promoted one begins the next
 //!     log/000000000042-000000000042   segment 42: the changes of about a second
 //!     log/000000000000-000000000031   segments that were merged, one after the other
 //!     backup/REVISION-TIME.db         a full backup in etcd's format, or .db.age
@@ -14,27 +14,41 @@
 //! committed changes are uploaded. Merging frees names again, but never that of the newest segment, so a late writer either meets that,
 //! or leaves an object that a merged one covers, and that readers ignore.
 //!
+//! **Histories stay apart.** Each segment names its [`internals::Writer`]. A cluster continues only its own timeline, and deletes only those of its
+//! own history.
+//!
+//! **Nothing is deleted on trust.** A merged object is read back before its parts go, and a full backup before those that it replaces.
+//!
 //! **Nodes need no key.** Headers are plain, and merging only joins segments. So all that is encrypted stays so.
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `provider`, `bucket` | URLs and variables; the calls of the object store |
+//! | `provider`, `bucket`, `deadline` | URLs and variables; the calls of the object store, and how long they may take |
 //! | `segment`, `encryption` | the bytes of a segment; age |
 //! | `timeline` | which objects there are |
+//! | `choice`, `audit` | which timeline a restore takes; whether its newest point can be restored |
 //! | `ship`, `backup` | upload segments, and full backups |
 //! | `upkeep` | merging and retention |
 //! | `log`, `restore`, `reached` | read segments in order; the state at a point |
+//! | `parent` | tells a restored cluster which history it continues |
 //! | `digest` | a hash of the keys of a state |
 //! | `successor` | fencing through the archive |
 
+#[macro_use]
+mod planted;
+
+mod audit;
 mod backup;
 mod bucket;
+mod choice;
+mod deadline;
 mod digest;
 mod encryption;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod log;
+mod parent;
 mod provider;
 mod reached;
 mod restore;
@@ -62,5 +76,10 @@ pub use timeline::{Span, Timeline};
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
+    pub use crate::audit::{Audit, Auditor};
     pub use crate::bucket::replace_store;
+    pub use crate::parent::Parent;
+    pub use crate::segment::Writer;
+    pub use crate::ship::NOT_ENCRYPTING;
+    pub use crate::successor::Fence;
 }

@@ -6,6 +6,9 @@ use bytes::Bytes;
 
 use crate::{Archive, ArchiveError, Segment};
 
+/// Why a segment is refused that is intact itself.
+pub(crate) const UNLINKED: &str = "does not continue the segment before it";
+
 /// An object has at most so many segments. So a reader need not list those that begin much earlier than the one that it wants.
 pub(crate) const SEGMENTS_MAX: u64 = 2048;
 /// How often the objects are listed before one counts as missing. A list can miss both a merged object and those that it replaces.
@@ -37,6 +40,16 @@ pub(crate) fn cover(mut objects: Vec<LogObject>) -> (Vec<LogObject>, Vec<LogObje
         let is_new = covered < Some(object.last);
         covered = covered.max(Some(object.last));
         is_new
+    })
+}
+
+/// The first segments that these objects lack after a segment: the first and the last of them.
+pub(crate) fn hole_after(objects: &[LogObject], sequence: u64) -> Option<(u64, u64)> {
+    let mut next = sequence + 1;
+    objects.iter().find_map(|object| {
+        let hole = (object.first > next).then(|| (next, object.first - 1));
+        next = next.max(object.last + 1);
+        hole
     })
 }
 
@@ -117,7 +130,23 @@ impl LogReader {
         {
             self.open = self.fetch().await?;
         }
-        let Some((object, mut rest)) = self.open.take() else {
+        self.next_in_object()
+    }
+
+    /// Goes on with this object, and no other that has the same segments.
+    pub(crate) async fn open(&mut self, object: LogObject) -> Result<(), ArchiveError> {
+        let name = object.name(self.timeline);
+        let bytes = self.archive.get(&name).await?;
+        self.open = Some((
+            object,
+            bytes.ok_or_else(|| self.archive.damaged(&name, "is missing"))?,
+        ));
+        Ok(())
+    }
+
+    /// The next segment of the object that is open.
+    pub(crate) fn next_in_object(&mut self) -> Result<Option<Segment>, ArchiveError> {
+        let Some((object, mut rest)) = self.open.take().filter(|(object, _)| object.last >= self.next) else {
             return Ok(None);
         };
         let damaged = |why| self.archive.damaged(&object.name(self.timeline), why);
@@ -130,7 +159,7 @@ impl LogReader {
             .as_ref()
             .is_none_or(|hash| *hash == segment.header.previous);
         if segment.header.sequence != self.next || !is_linked {
-            return Err(damaged("does not continue the segment before it"));
+            return Err(damaged(UNLINKED));
         }
         (self.next, self.previous, self.open) =
             (self.next + 1, Some(segment.hash.clone()), Some((object, rest)));

@@ -6,8 +6,8 @@
 use std::{str::FromStr, sync::Arc, time::Duration};
 
 use object_store::{
-    ClientConfigKey, ObjectStore, RetryConfig,
-    aws::{AmazonS3Builder, AmazonS3ConfigKey},
+    Certificate, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig,
+    aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum},
     azure::{AzureConfigKey, MicrosoftAzureBuilder},
     gcp::GoogleCloudStorageBuilder,
     local::LocalFileSystem,
@@ -15,6 +15,8 @@ use object_store::{
 use url::Url;
 
 use crate::ArchiveError;
+
+const CA_BUNDLE_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) fn not_a_url() -> ArchiveError {
     ArchiveError::Url(
@@ -32,6 +34,8 @@ pub(crate) fn store_of(url: &Url) -> Result<Arc<dyn ObjectStore>, ArchiveError> 
     };
     let variables =
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    // See `deadline`.
+    let client = ClientOptions::new().with_timeout_disabled();
     Ok(match url.scheme() {
         "file" if url.has_host() => {
             return Err(ArchiveError::Url(
@@ -41,7 +45,13 @@ pub(crate) fn store_of(url: &Url) -> Result<Arc<dyn ObjectStore>, ArchiveError> 
         "file" => Arc::new(LocalFileSystem::new().with_fsync(true)),
         _ if !url.host_str().is_some_and(is_name) => return Err(not_a_url()),
         "s3" => {
-            let mut builder = AmazonS3Builder::new();
+            let mut builder = AmazonS3Builder::new().with_client_options(with_ca_bundle(client)?);
+            // A bucket with Object Lock refuses uploads without a checksum. Amazon's tools know the same exception.
+            if variable("AWS_REQUEST_CHECKSUM_CALCULATION")
+                .is_none_or(|when| !when.eq_ignore_ascii_case("when_required"))
+            {
+                builder = builder.with_checksum_algorithm(Checksum::SHA256);
+            }
             for (key, value) in settings("AWS_", variables)? {
                 // As with Amazon's own tools, such an endpoint says enough.
                 if matches!(key, AmazonS3ConfigKey::Endpoint | AmazonS3ConfigKey::S3Endpoint)
@@ -62,9 +72,10 @@ pub(crate) fn store_of(url: &Url) -> Result<Arc<dyn ObjectStore>, ArchiveError> 
         }
         "gs" => {
             let settings = settings("GOOGLE_", variables)?.into_iter();
-            let builder = settings.fold(GoogleCloudStorageBuilder::new(), |builder, (key, value)| {
-                builder.with_config(key, value)
-            });
+            let builder = settings.fold(
+                GoogleCloudStorageBuilder::new().with_client_options(client),
+                |builder, (key, value)| builder.with_config(key, value),
+            );
             Arc::new(
                 builder
                     .with_url(url.as_str())
@@ -79,9 +90,10 @@ pub(crate) fn store_of(url: &Url) -> Result<Arc<dyn ObjectStore>, ArchiveError> 
                 .ok()
                 .map(|url| (AzureConfigKey::MsiEndpoint, url));
             let settings = settings("AZURE_", variables)?.into_iter().chain(managed);
-            let builder = settings.fold(MicrosoftAzureBuilder::new(), |builder, (key, value)| {
-                builder.with_config(key, value)
-            });
+            let builder = settings.fold(
+                MicrosoftAzureBuilder::new().with_client_options(client),
+                |builder, (key, value)| builder.with_config(key, value),
+            );
             Arc::new(
                 builder
                     .with_url(url.as_str())
@@ -92,6 +104,26 @@ pub(crate) fn store_of(url: &Url) -> Result<Arc<dyn ObjectStore>, ArchiveError> 
         }
         _ => return Err(not_a_url()),
     })
+}
+
+fn variable(name: &str) -> Option<String> {
+    let value = std::env::var(name).ok()?;
+    Some(value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// Trusts the certificates in the file `AWS_CA_BUNDLE`, besides those of the system.
+fn with_ca_bundle(client: ClientOptions) -> Result<ClientOptions, ArchiveError> {
+    let Some(file) = variable("AWS_CA_BUNDLE") else {
+        return Ok(client);
+    };
+    let invalid = |why: &dyn std::fmt::Display| ArchiveError::Url(format!("AWS_CA_BUNDLE: {file}: {why}"));
+    let pem = kv_input::read_text(&file, CA_BUNDLE_BYTES_MAX).map_err(|error| invalid(&error))?;
+    match Certificate::from_pem_bundle(pem.as_ref()) {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates
+            .into_iter()
+            .fold(client, ClientOptions::with_root_certificate)),
+        _ => Err(invalid(&"expected certificates in PEM")),
+    }
 }
 
 /// Whether a text can be part of a host name.

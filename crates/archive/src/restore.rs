@@ -1,12 +1,18 @@
 //! The state at a point: a full backup, and the changes from there to the point.
 
-use std::{fs::File, io::Write, path::Path};
+use std::{fs::File, io::Write, path::Path, time::SystemTime};
 
 use kv_backup::etcd::{self, Database};
-use kv_core::{Authorship, Position, Record, Revision, SharedMetadata};
+use kv_core::{
+    Authorship, Changes, Position, Record, Revision, SharedMetadata,
+    internals::{ClockSteps, Lineage, Stamp, settle_times},
+};
+use kv_process::time;
 
 use crate::{
     Archive, ArchiveError, BackupInfo, Reached, Timeline,
+    log::UNLINKED,
+    parent::Parent,
     spool::{Spool, blocking},
 };
 
@@ -34,8 +40,75 @@ impl Point {
         }
     }
 
-    fn follows(self, backup: &BackupInfo) -> bool {
-        backup.position.revision <= self.bounds().0 && backup.unix_ms <= self.bounds().1
+    fn follows(self, timeline: &Timeline, backup: &BackupInfo) -> bool {
+        let unix_ms = Times::of(timeline).settle((backup.position.revision, backup.unix_ms));
+        backup.position.revision <= self.bounds().0 && unix_ms <= self.bounds().1
+    }
+}
+
+/// How the times of a timeline are to be read now.
+struct Times {
+    clock: ClockSteps,
+    now_ms: u64,
+    /// The last revision that was taken, and the first that was left out.
+    neighbours: [Option<Stamp>; 2],
+}
+
+impl Times {
+    fn of(timeline: &Timeline) -> Times {
+        let now_ms = u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis())
+            .unwrap_or(u64::MAX);
+        let mut clock = ClockSteps::default();
+        if let Some(head) = &timeline.head {
+            clock.clone_from(&head.clock);
+            clock.observe_reader(head.to.revision, now_ms);
+        }
+        planted!("clock-steps-ignored" => let clock = ClockSteps::default());
+        Times {
+            clock,
+            now_ms,
+            neighbours: [None; 2],
+        }
+    }
+
+    fn settle(&self, stamp: Stamp) -> u64 {
+        self.clock.settle(stamp, self.now_ms)
+    }
+
+    /// [`Changes::end_at`] by settled times. The authors keep their recorded ones.
+    fn end_at(&mut self, changes: &mut Changes, revision: i64, unix_ms: u64) -> bool {
+        if self.clock.steps.is_empty() {
+            return changes.end_at(revision, unix_ms);
+        }
+        let mut recorded = changes.authors.clone();
+        settle_times(changes, |stamp| self.settle(stamp));
+        let is_beyond = changes.end_at(revision, unix_ms);
+        let later = recorded.split_off(changes.authors.len());
+        let stamp = |one: &Authorship| (one.revision, one.unix_ms);
+        self.neighbours = [
+            recorded.last().map(stamp).or(self.neighbours[0]),
+            later.first().map(stamp),
+        ];
+        changes.authors = recorded;
+        is_beyond
+    }
+
+    /// Fails if the point is a time that may mean another revision than the one that was reached.
+    fn check(&self, point: Point, reached: i64) -> Result<(), ArchiveError> {
+        let Point::Time(unix_ms) = point else {
+            return Ok(());
+        };
+        let Some(step) = self.clock.doubt(unix_ms, self.neighbours, self.now_ms) else {
+            return Ok(());
+        };
+        Err(ArchiveError::NoPoint(format!(
+            "that time is ambiguous: between revisions {} and {}, the cluster's clock went back from {} to {}. The time may mean \
+             revision {reached}, or another one around that step: give a revision instead",
+            step.revision - 1,
+            step.revision,
+            time::local(step.from_ms),
+            time::local(step.to_ms),
+        )))
     }
 }
 
@@ -57,6 +130,8 @@ pub struct Restored {
     authors: Spool<Authorship>,
     metadata: SharedMetadata,
     compacted: i64,
+    times: Times,
+    lineage: Option<Lineage>,
 }
 
 impl Archive {
@@ -73,18 +148,34 @@ impl Archive {
         progress: Progress<'_>,
     ) -> Result<Restored, ArchiveError> {
         let has_begun = |timeline: &&Timeline| {
-            timeline.backups.iter().any(|backup| point.follows(backup)) || !timeline.problems.is_empty()
+            let is_unknown = !timeline.problems.is_empty() && timeline.whole_from() == timeline.backups.len();
+            timeline
+                .backups
+                .iter()
+                .any(|backup| point.follows(timeline, backup))
+                || is_unknown
         };
         let timeline = timelines
             .iter()
             .rfind(has_begun)
             .ok_or_else(|| self.too_early(timelines))?;
+        let mut others = timelines.iter().filter(has_begun);
+        if let Some(rival) = others.find(|other| timeline.rivals.contains(&other.number)) {
+            let (one, other) = (
+                rival.number.min(timeline.number),
+                rival.number.max(timeline.number),
+            );
+            return Err(ArchiveError::NoPoint(format!(
+                "timelines {one} and {other} are of different histories that both went on, such as production and a restore for \
+                 practice: choose one with --timeline"
+            )));
+        }
         let mut skipped = Vec::new();
         for backup in timeline
             .backups
             .iter()
             .rev()
-            .filter(|backup| point.follows(backup))
+            .filter(|backup| point.follows(timeline, backup))
         {
             match self.restore_from(timeline, backup, point, dir, progress).await {
                 Err(damage @ ArchiveError::Damaged { .. }) => skipped.push(damage),
@@ -128,7 +219,11 @@ impl Archive {
     ) -> Result<Restored, ArchiveError> {
         let downloaded = |bytes| progress("reading the full backup", bytes, backup.bytes);
         let database = self.get_backup(backup, dir, &downloaded).await?;
+        let mut times = Times::of(timeline);
+        times.neighbours[0] = Some((backup.position.revision, backup.unix_ms));
         let mut restored = Restored {
+            times,
+            lineage: timeline.lineage().cloned(),
             timeline: timeline.number,
             reached: backup.reached(),
             backup: backup.clone(),
@@ -140,6 +235,12 @@ impl Archive {
             authors: Spool::new(dir)?,
         };
         let obstacle = match self.replay(timeline, &mut restored, point, progress).await {
+            // The segments that it has seen were lost, and written again. An earlier backup leads to them.
+            Err(ArchiveError::Damaged { why, .. })
+                if why == UNLINKED && restored.reached == backup.reached() =>
+            {
+                return Err(self.damaged(&backup.name, "follows a segment that is gone"));
+            }
             Err(damage @ ArchiveError::Damaged { .. }) => Some(damage.to_string()),
             gap => gap?.filter(|_| !matches!(point, Point::UpTo(_))),
         };
@@ -156,7 +257,10 @@ impl Archive {
                 "{why}: the last point that can be reached is {}",
                 restored.reached
             ))),
-            None => Ok(restored),
+            None => restored
+                .times
+                .check(point, restored.reached.revision)
+                .map(|()| restored),
         }
     }
 
@@ -174,8 +278,8 @@ impl Archive {
             mut span,
             ..
         } = restored.backup;
-        let mut log = self.log(timeline.number, after + 1);
-        (log.previous, log.objects) = (Some(restored.backup.after_hash.clone()), timeline.objects.clone());
+        let mut log = self.log_after(timeline.number, &restored.backup);
+        log.objects.clone_from(&timeline.objects);
         let later = timeline.objects.iter().filter(|object| object.last > after);
         let (mut bytes, total) = (0, later.map(|object| object.bytes).sum());
         // An archive that is being written has no end.
@@ -214,7 +318,7 @@ impl Restored {
         let mut changes = archive.unpack(segment)?;
         changes.skip_through(known);
         let (revision, unix_ms) = point.bounds();
-        let is_beyond = changes.end_at(revision, unix_ms);
+        let is_beyond = self.times.end_at(&mut changes, revision, unix_ms);
         self.metadata
             .apply(&changes)
             .map_err(|error| archive.damaged("", format!("has an invalid segment: {error}")))?;
@@ -243,6 +347,15 @@ impl Restored {
     pub fn records(&self) -> impl Iterator<Item = Result<(Revision, Record), ArchiveError>> {
         self.backup_records()
             .chain(self.records.items().map(|record| Ok(record?)))
+    }
+
+    /// What a cluster continues that is restored from it.
+    #[doc(hidden)]
+    pub fn parent(&self) -> Parent {
+        Parent {
+            lineage: self.lineage.clone(),
+            revision: self.reached.revision,
+        }
     }
 
     /// Leases, users and roles.

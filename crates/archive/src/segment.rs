@@ -6,7 +6,10 @@
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
-use kv_core::{Changes, Position, Source};
+use kv_core::{
+    Changes, Position, Source,
+    internals::{ClockSteps, Lineage},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{Archive, ArchiveError};
@@ -39,6 +42,32 @@ pub struct Header {
     pub source: Option<Source>,
     /// Whether the payload needs a key.
     pub is_encrypted: bool,
+    /// Absent until all members run 0.1.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) writer: Option<Writer>,
+    /// The newest timeline that the cluster has seen while it was the primary, see `choice`.
+    #[serde(default)]
+    pub(crate) newest_seen: u32,
+    /// Of all times in the timeline so far.
+    #[serde(default)]
+    pub(crate) clock: ClockSteps,
+}
+
+/// Who writes a timeline.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Writer {
+    /// Random for each cluster. Indexes of the log mean nothing in another one, even if that has the same ID and history.
+    pub incarnation: u64,
+    /// Its history.
+    pub lineage: Lineage,
+}
+
+impl Header {
+    /// Its history, if that is known.
+    #[doc(hidden)]
+    pub fn lineage(&self) -> Option<&Lineage> {
+        self.writer.as_ref().map(|writer| &writer.lineage)
+    }
 }
 
 /// A segment whose hash has been checked.

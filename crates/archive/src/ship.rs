@@ -1,11 +1,14 @@
 //! Uploads the changes of a cluster, one segment at a time.
 
-use kv_core::{Changes, ERA_REVISIONS, Position};
+use kv_core::{
+    Changes, Position,
+    internals::{Epoch, Evidence, stamps},
+};
 
 use crate::{
-    Archive, ArchiveError, Header, Segment,
+    Archive, ArchiveError, Header, Segment, Timeline,
     log::{cover, name_of},
-    segment::seal,
+    segment::{Writer, seal},
     spool::blocking,
 };
 
@@ -23,6 +26,18 @@ pub trait Cluster: Sync {
 
     /// The changes after a position, as `kv_store::Store::changes` reads them, with their time; `None` if some are compacted.
     fn changes(&self, from: Position) -> impl Future<Output = Result<Option<Changes>, ArchiveError>> + Send;
+
+    /// Its identity, once it has one. That is at least as new as all changes that it has returned.
+    #[doc(hidden)]
+    fn writer(&self) -> Option<Writer> {
+        None
+    }
+
+    /// Whether it may add plain objects to an encrypted archive.
+    #[doc(hidden)]
+    fn may_stop_encrypting(&self) -> bool {
+        true
+    }
 }
 
 /// The newest segment of a timeline.
@@ -49,6 +64,9 @@ pub enum Shipped {
     Gap(i64),
     /// The cluster is a standby without a timeline. It begins one when it is promoted.
     Nothing,
+    /// The cluster lacks what it has uploaded itself, so all its disks are older copies. It needs a new history.
+    #[doc(hidden)]
+    RolledBack,
 }
 
 /// Uploads for one leader. After an error, the next step tries again.
@@ -58,7 +76,12 @@ pub struct Shipper {
     head: Option<Head>,
     /// The newest timeline with the ID of the cluster, even if it is that of an earlier cluster with the same flags.
     namesake: Option<u32>,
+    /// The newest timeline that is known to exist.
+    newest_seen: u32,
 }
+
+/// Why a leader uploads nothing.
+pub const NOT_ENCRYPTING: &str = "this cluster encrypts its copies, but its leader lacks --encrypt-to: give all members the flag, or --encrypt-to none to stop encrypting";
 
 /// A position beyond any cluster's. The changes after it have no records, and all metadata.
 const END: Position = Position {
@@ -73,6 +96,7 @@ impl Shipper {
             archive,
             head: None,
             namesake: None,
+            newest_seen: 0,
         }
     }
 
@@ -86,101 +110,185 @@ impl Shipper {
         self.head.as_ref().map(|head| head.timeline).or(self.namesake)
     }
 
+    /// Makes the next step look for the newest segment again.
+    #[doc(hidden)]
+    pub fn forget_head(&mut self) {
+        self.head = None;
+    }
+
+    /// Notes that a timeline exists. The next segment then shows that this cluster has outlived its beginning.
+    #[doc(hidden)]
+    pub fn see_timeline(&mut self, number: u32) {
+        self.newest_seen = self.newest_seen.max(number);
+    }
+
     /// Uploads the next segment, if there are changes.
     ///
     /// # Errors
     /// [`ArchiveError`]. The segment may still arrive later, which does no harm.
     pub async fn step(&mut self, cluster: &impl Cluster) -> Result<Shipped, ArchiveError> {
-        let Some(head) = self.head.clone() else {
-            return self.attach(cluster).await;
-        };
-        let Some(changes) = cluster.changes(head.header.to).await? else {
-            return self.skip(&head, &now(cluster).await?).await;
-        };
-        let is_news = !changes.is_empty() || changes.source != head.header.source;
-        let is_stored = !is_news || self.append(head.timeline, Some(&head), false, &changes).await?;
-        Ok(if is_stored && changes.are_current() {
-            Shipped::All
-        } else {
-            Shipped::Some
-        })
+        match self.head.clone() {
+            Some(head) => self.continue_after(&head, cluster).await,
+            None => match self.attach(cluster).await? {
+                Succession::Continues => Ok(Shipped::Some),
+                Succession::RolledBack if now(cluster).await?.source.is_none() => Ok(Shipped::RolledBack),
+                Succession::RolledBack | Succession::Other => self.begin(cluster).await,
+            },
+        }
     }
 
-    /// Continues at the current position, because the changes after `head` are compacted.
-    async fn skip(&mut self, head: &Head, now: &Changes) -> Result<Shipped, ArchiveError> {
-        if now.to.revision / ERA_REVISIONS > head.header.to.revision / ERA_REVISIONS {
-            // That is no gap: a promotion by force begins another history, and so another timeline.
+    /// Uploads all that the cluster has, if it has a timeline. That needs no leader, so it suits a node that stops.
+    #[doc(hidden)]
+    pub async fn finish(&mut self, cluster: &impl Cluster) -> Result<(), ArchiveError> {
+        while self.head.is_some() || self.attach(cluster).await? == Succession::Continues {
+            let head = self.head.clone().expect("it is attached");
+            if self.continue_after(&head, cluster).await? == Shipped::All {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn continue_after(&mut self, head: &Head, cluster: &impl Cluster) -> Result<Shipped, ArchiveError> {
+        let (changes, is_gap) = match cluster.changes(head.header.to).await? {
+            Some(changes) => (changes, false),
+            None => (now(cluster).await?, true),
+        };
+        let header = self.header(Some(head), is_gap, &changes, cluster);
+        let history = |header: &Header| header.lineage().map(|lineage| lineage.id);
+        let has_forked = history(&head.header).is_some_and(|id| Some(id) != history(&header));
+        if has_forked || Epoch::of(changes.to.revision) > Epoch::of(head.header.to.revision) {
+            // A promotion by force begins another history, and so another timeline.
             self.head = None;
             return Ok(Shipped::Some);
         }
-        Ok(match self.append(head.timeline, Some(head), true, now).await? {
-            true => Shipped::Gap(head.header.to.revision),
-            false => Shipped::Some,
+        let facts = |header: &Header| {
+            (
+                header.source,
+                header.writer.clone(),
+                header.newest_seen,
+                header.is_encrypted,
+            )
+        };
+        let is_news = is_gap || !changes.is_empty() || facts(&header) != facts(&head.header);
+        let is_stored = !is_news || self.append(head.timeline, header, &changes).await?;
+        Ok(match is_stored {
+            true if is_gap => Shipped::Gap(head.header.to.revision),
+            true if changes.are_current() => Shipped::All,
+            _ => Shipped::Some,
         })
     }
 
-    /// Finds the timeline of the cluster, or begins one.
-    async fn attach(&mut self, cluster: &impl Cluster) -> Result<Shipped, ArchiveError> {
+    /// Finds the timeline of the cluster, if it can continue one.
+    async fn attach(&mut self, cluster: &impl Cluster) -> Result<Succession, ArchiveError> {
         let numbers = self.archive.timeline_numbers().await?;
-        let (mut has_others, mut is_broken) = (false, false);
+        self.see_timeline(numbers.last().copied().unwrap_or(0));
         self.namesake = None;
         for &timeline in numbers.iter().rev() {
             let objects = cover(self.archive.log_objects(timeline, 0).await?).0;
-            match self.archive.newest(timeline, &objects).await {
-                Ok(Some(Segment { header, hash, .. }))
-                    if header.cluster_id == cluster.id() && self.namesake.is_none() =>
-                {
-                    self.namesake = Some(timeline);
-                    if continues(cluster, &header).await? {
-                        self.head = Some(Head {
-                            timeline,
-                            header,
-                            hash,
-                        });
-                        return Ok(Shipped::Some);
-                    }
-                }
+            let (header, hash) = match self.archive.newest(timeline, &objects).await {
+                Ok(Some(Segment { header, hash, .. })) if header.cluster_id == cluster.id() => (header, hash),
                 Err(damage @ ArchiveError::Damaged { .. }) => {
                     tracing::warn!("the end of timeline {timeline} cannot be continued: {damage}");
-                    is_broken |= self.archive.timeline(timeline).await?.cluster_id() == Some(cluster.id());
+                    continue;
                 }
-                newest => drop(newest?),
+                other => {
+                    other?;
+                    continue;
+                }
+            };
+            // Without a writer, nothing tells an earlier timeline from that of an earlier cluster.
+            if *self.namesake.get_or_insert(timeline) != timeline && header.writer.is_none() {
+                continue;
             }
-            has_others |= !objects.is_empty();
+            match succession(cluster, &header).await? {
+                Succession::Other => {}
+                Succession::RolledBack => return Ok(Succession::RolledBack),
+                Succession::Continues => {
+                    self.check_encryption(cluster, header.is_encrypted)?;
+                    self.head = Some(Head {
+                        timeline,
+                        header,
+                        hash,
+                    });
+                    return Ok(Succession::Continues);
+                }
+            }
         }
-        let first = now(cluster).await?;
-        if first.source.is_some() {
+        Ok(Succession::Other)
+    }
+
+    fn check_encryption(&self, cluster: &impl Cluster, is_encrypted: bool) -> Result<(), ArchiveError> {
+        match is_encrypted && self.archive.recipients.is_empty() && !cluster.may_stop_encrypting() {
+            true => Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    /// Begins a timeline, unless the cluster is a standby, or a stranger to the archive.
+    async fn begin(&mut self, cluster: &impl Cluster) -> Result<Shipped, ArchiveError> {
+        if now(cluster).await?.source.is_some() {
             return Ok(Shipped::Nothing);
         }
-        if has_others && !is_broken && !cluster.is_descendant() {
+        let timelines = self.archive.timelines().await?;
+        cluster.catch_up().await?;
+        let first = now(cluster).await?;
+        let header = self.header(None, true, &first, cluster);
+        if !timelines.is_empty()
+            && !timelines
+                .iter()
+                .any(|timeline| may_join(cluster, &header, timeline))
+        {
             return Err(ArchiveError::Foreign);
         }
-        cluster.catch_up().await?;
+        let latest = timelines.iter().rev().find_map(|timeline| timeline.head.as_ref());
+        self.check_encryption(cluster, latest.is_some_and(|head| head.is_encrypted))?;
         if let Some(directory) = self.archive.local_path() {
             // The library would let everybody read it.
             kv_process::private::create_dir(directory)?;
         }
-        let timeline = numbers.last().map_or(1, |last| last + 1);
-        self.append(timeline, None, true, &first).await?;
+        // If an operator has deleted the newest timeline, others may still remember its number.
+        let seen = timelines
+            .iter()
+            .filter_map(|timeline| timeline.head.as_ref())
+            .map(|head| head.newest_seen);
+        let timeline = seen.fold(self.newest_seen, u32::max) + 1;
+        self.append(
+            timeline,
+            Header {
+                newest_seen: timeline,
+                ..header
+            },
+            &first,
+        )
+        .await?;
         Ok(Shipped::Some)
     }
 
-    /// Uploads a segment. Returns false if another writer was first.
-    async fn append(
-        &mut self,
-        timeline: u32,
+    /// The header for changes that follow a segment, or begin a timeline.
+    fn header(
+        &self,
         after: Option<&Head>,
         begins_span: bool,
         changes: &Changes,
-    ) -> Result<bool, ArchiveError> {
-        let sequence = after.map_or(0, |head| head.header.sequence + 1);
+        cluster: &impl Cluster,
+    ) -> Header {
+        let before = after.map(|head| &head.header);
+        let sequence = before.map_or(0, |before| before.sequence + 1);
         let to_ms = changes.time_of(changes.to.revision);
-        let header = Header {
+        let mut clock = before.map(|before| before.clock.clone()).unwrap_or_default();
+        stamps(changes).into_iter().for_each(|stamp| clock.observe(stamp));
+        let seen_now = if changes.source.is_none() && changes.are_current() {
+            self.newest_seen
+        } else {
+            0
+        };
+        Header {
             cluster_id: changes.cluster_id,
             sequence,
-            span: after
+            span: before
                 .filter(|_| !begins_span)
-                .map_or(sequence, |head| head.header.span),
+                .map_or(sequence, |before| before.span),
             previous: after.map(|head| head.hash.clone()).unwrap_or_default(),
             from: changes.from,
             to: changes.to,
@@ -190,15 +298,27 @@ impl Shipper {
                 .unwrap_or(changes.read_ms),
             source: changes.source,
             is_encrypted: !self.archive.recipients.is_empty(),
-        };
+            writer: cluster.writer(),
+            newest_seen: before.map_or(0, |before| before.newest_seen).max(seen_now),
+            clock,
+        }
+    }
+
+    /// Uploads a segment. Returns false if another writer was first.
+    async fn append(
+        &mut self,
+        timeline: u32,
+        header: Header,
+        changes: &Changes,
+    ) -> Result<bool, ArchiveError> {
         let (bytes, hash) = blocking(|| self.archive.pack(changes).map(|payload| seal(&header, &payload)))?;
-        let name = name_of(timeline, sequence, sequence);
+        let name = name_of(timeline, header.sequence, header.sequence);
         // Unless this attempt is known to have succeeded, only the archive knows what its newest segment is.
         self.head = None;
         if !self.archive.create(&name, bytes.clone()).await? {
             return Ok(false);
         }
-        if after.is_none() && self.archive.create(&name, bytes).await? {
+        if header.sequence == 0 && self.archive.create(&name, bytes).await? {
             self.archive.delete(vec![name]).await?;
             return Err(ArchiveError::Unconditional);
         }
@@ -211,25 +331,66 @@ impl Shipper {
     }
 }
 
+/// Whether a cluster with this first header may begin a timeline beside another. An empty one with the old flags may not: after a
+/// disaster, it must not become the default for a restore.
+fn may_join(cluster: &impl Cluster, own: &Header, other: &Timeline) -> bool {
+    match (own.lineage(), other.lineage()) {
+        (Some(own), Some(other)) => own.may_continue(other),
+        (_, Some(_)) => cluster.is_descendant(),
+        (_, None) => {
+            cluster.is_descendant()
+                || (other.head.is_none() && other.cluster_id().is_none_or(|id| id == own.cluster_id))
+        }
+    }
+}
+
 /// Changes that begin a span: nothing but the current position and all metadata.
 async fn now(cluster: &impl Cluster) -> Result<Changes, ArchiveError> {
     let changes = cluster.changes(END).await?;
     changes.ok_or_else(|| ArchiveError::Cluster("a compaction came in between".to_owned()))
 }
 
-/// Whether the cluster has the history that ends with this segment. Clusters with the same flags have the same ID.
-async fn continues(cluster: &impl Cluster, header: &Header) -> Result<bool, ArchiveError> {
+/// What a cluster is to a timeline with its ID. Clusters with the same flags have the same ID.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Succession {
+    /// It has the history that ends there.
+    Continues,
+    /// It has written the timeline, but has lost a part of that since.
+    RolledBack,
+    /// It is another cluster, or has another history by now.
+    Other,
+}
+
+async fn succession(cluster: &impl Cluster, header: &Header) -> Result<Succession, ArchiveError> {
     cluster.catch_up().await?;
     let end = now(cluster).await?.to;
-    let is_later_era = end.revision / ERA_REVISIONS > header.to.revision / ERA_REVISIONS;
-    if header.to.revision > end.revision || header.to.index > end.index || is_later_era {
-        return Ok(false);
-    }
-    let own_ms = cluster
-        .changes(header.to)
-        .await?
-        .and_then(|changes| changes.from_ms);
-    Ok(own_ms
-        .zip(header.to_ms)
-        .is_none_or(|(own, archived)| own == archived))
+    let evidence = match header.to.revision > end.revision || header.to.index > end.index {
+        true => Evidence::Contradicts,
+        false => Evidence::of_times(
+            cluster
+                .changes(header.to)
+                .await?
+                .and_then(|changes| changes.from_ms),
+            header.to_ms,
+        ),
+    };
+    let is_same_epoch = Epoch::of(end.revision) <= Epoch::of(header.to.revision);
+    let identity = |writer: &Writer| (writer.incarnation, writer.lineage.id);
+    planted!("compacted-counts-as-same-history" if evidence == Evidence::Lacking && is_same_epoch => return Ok(Succession::Continues));
+    let continues = match (cluster.writer(), &header.writer) {
+        (Some(own), Some(writer))
+            if identity(&own) == identity(writer) && evidence == Evidence::Contradicts =>
+        {
+            return Ok(Succession::RolledBack);
+        }
+        (own, Some(writer)) => own.is_some_and(|own| identity(&own) == identity(writer)),
+        // If the cluster had written this, it would have signed it.
+        (Some(own), None) if evidence == Evidence::Lacking => header.to.revision <= own.lineage.since,
+        (_, None) => evidence != Evidence::Contradicts,
+    };
+    Ok(if continues && is_same_epoch {
+        Succession::Continues
+    } else {
+        Succession::Other
+    })
 }

@@ -1,9 +1,12 @@
 //! Fencing through the archive: how a standby that only knows the archive tells the cluster behind it to stop accepting writes.
 
-use kv_core::{ERA_REVISIONS, Source};
+use kv_core::{
+    Source,
+    internals::{Epoch, Lineage, Tenure},
+};
 use serde::{Deserialize, Serialize};
 
-use crate::{Archive, ArchiveError};
+use crate::{Archive, ArchiveError, choice::is_replaced};
 
 /// A cluster that takes over from that of a timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,14 +53,61 @@ fn name_of(timeline: u32) -> String {
     format!("{timeline:04}/successor")
 }
 
+/// The object `successor`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fence {
+    /// Who takes over.
+    pub successor: Successor,
+    /// From whom. The object can outlast its attempt, and must not stop a later primary. Release 0.1.2 neither writes nor reads this.
+    pub tenure: Option<Tenure>,
+}
+
+impl Fence {
+    /// The tenure is inside the variant, where 0.1.2 passes over it.
+    fn to_json(self) -> String {
+        let mut json = serde_json::json!(self.successor);
+        if let Some(fields) = json
+            .as_object_mut()
+            .and_then(|variants| variants.values_mut().next())
+            && let Some(tenure) = self.tenure
+        {
+            fields["tenure"] = serde_json::json!(tenure);
+        }
+        json.to_string()
+    }
+
+    fn from_json(bytes: &[u8]) -> Option<Fence> {
+        let json: serde_json::Value = serde_json::from_slice(bytes).ok()?;
+        Some(Fence {
+            successor: Successor::deserialize(&json).ok()?,
+            tenure: Option::deserialize(&json.as_object()?.values().next()?["tenure"]).ok()?,
+        })
+    }
+}
+
 impl Archive {
     /// The successor of a timeline, if it has one.
     ///
     /// # Errors
-    /// [`ArchiveError::Store`].
+    /// [`ArchiveError::Store`]; [`ArchiveError::Damaged`] if its object cannot be read.
     pub async fn successor(&self, timeline: u32) -> Result<Option<Successor>, ArchiveError> {
-        let found = self.get(&name_of(timeline)).await?;
-        Ok(found.and_then(|json| serde_json::from_slice(&json).ok()))
+        Ok(self.fence(timeline).await?.map(|fence| fence.successor))
+    }
+
+    /// Like [`Archive::successor`].
+    #[doc(hidden)]
+    pub async fn fence(&self, timeline: u32) -> Result<Option<Fence>, ArchiveError> {
+        let name = name_of(timeline);
+        let unreadable = || {
+            self.damaged(
+                &name,
+                "cannot be read, so it is unknown whether another cluster has taken over",
+            )
+        };
+        let found = self.get(&name).await?;
+        found
+            .map(|json| Fence::from_json(&json).ok_or_else(unreadable))
+            .transpose()
     }
 
     /// Names the successor of a timeline, or none.
@@ -69,8 +119,21 @@ impl Archive {
         timeline: u32,
         successor: Option<Successor>,
     ) -> Result<(), ArchiveError> {
-        match successor.map(|successor| serde_json::json!(successor).to_string()) {
-            Some(json) => self.put(&name_of(timeline), json.into()).await,
+        self.set_fence(
+            timeline,
+            successor.map(|successor| Fence {
+                successor,
+                tenure: None,
+            }),
+        )
+        .await
+    }
+
+    /// Like [`Archive::set_successor`].
+    #[doc(hidden)]
+    pub async fn set_fence(&self, timeline: u32, fence: Option<Fence>) -> Result<(), ArchiveError> {
+        match fence {
+            Some(fence) => self.put(&name_of(timeline), fence.to_json().into()).await,
             None => self.delete(vec![name_of(timeline)]).await,
         }
     }
@@ -80,17 +143,62 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Store`].
     pub async fn replace_earlier(&self, cluster_id: u64, revision: i64) -> Result<(), ArchiveError> {
-        let revision = revision - revision % ERA_REVISIONS;
-        if revision == 0 {
+        self.replace_ancestors(cluster_id, None, Epoch::of(revision))
+            .await
+    }
+
+    /// Like [`Archive::replace_earlier`], but only for the histories that a forced promotion was meant to replace.
+    #[doc(hidden)]
+    pub async fn replace_ancestors(
+        &self,
+        cluster_id: u64,
+        lineage: Option<&Lineage>,
+        epoch: Epoch,
+    ) -> Result<(), ArchiveError> {
+        let is_restored = |own: &Lineage| {
+            !own.may_be_renamed() && !own.ancestors.first().is_some_and(|fork| fork.is_forced)
+        };
+        if epoch == Epoch::FIRST || lineage.is_some_and(is_restored) {
             return Ok(());
         }
         for timeline in self.timelines().await? {
-            let is_earlier = timeline.head.is_some_and(|head| head.to.revision < revision);
-            if is_earlier && timeline.replaced_by.is_none() {
-                let successor = Successor::Forced { cluster_id, revision };
-                self.set_successor(timeline.number, Some(successor)).await?;
+            if timeline.replaced_by.is_none() && is_replaced(&timeline, lineage, epoch) {
+                let revision = epoch.first_revision();
+                self.set_successor(timeline.number, Some(Successor::Forced { cluster_id, revision }))
+                    .await?;
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn release_0_1_2_and_this_one_read_each_others_fences() {
+        let successor = Successor::Waiting {
+            cluster_id: 7,
+            token: 9,
+        };
+        let earlier = br#"{"waiting":{"cluster_id":7,"token":9}}"#;
+        assert_eq!(
+            Fence::from_json(earlier),
+            Some(Fence {
+                successor,
+                tenure: None
+            })
+        );
+        let fence = Fence {
+            successor,
+            tenure: Some(Tenure {
+                history: u64::MAX,
+                promotions: 2,
+            }),
+        };
+        assert_eq!(Fence::from_json(fence.to_json().as_bytes()), Some(fence));
+        assert_eq!(serde_json::from_str(&fence.to_json()).ok(), Some(successor));
+        assert_eq!(Fence::from_json(&earlier[..20]), None);
     }
 }

@@ -1,8 +1,10 @@
 //! Which timelines an archive has, and what can be restored from each.
 
+use kv_core::internals::Lineage;
+
 use crate::{
     Archive, ArchiveError, BackupInfo, Header, Reached, Segment, Successor,
-    log::{LogObject, cover, name_of},
+    log::{LogObject, cover, hole_after, name_of},
 };
 
 /// The history of one cluster.
@@ -21,6 +23,8 @@ pub struct Timeline {
     pub problems: Vec<ArchiveError>,
     /// The objects with its segments, in order.
     pub(crate) objects: Vec<LogObject>,
+    /// The timelines of other histories that were written at the same time, see `choice`.
+    pub(crate) rivals: Vec<u32>,
 }
 
 /// A stretch of a timeline in which every revision can be restored.
@@ -65,20 +69,50 @@ impl Timeline {
             .sum()
     }
 
-    /// The first segments that are missing after this one: the first and the last of them.
+    /// Its history, unless 0.1.2 wrote it last.
+    #[doc(hidden)]
+    pub fn lineage(&self) -> Option<&Lineage> {
+        match &self.head {
+            Some(head) => head.lineage(),
+            None => self.backups.last()?.lineage.as_ref(),
+        }
+    }
+
+    /// The timelines between which and this one only an operator can choose.
+    #[doc(hidden)]
+    pub fn rivals(&self) -> &[u32] {
+        &self.rivals
+    }
+
+    /// The position of the first backup from which no object is known to be missing.
+    #[doc(hidden)]
+    pub fn whole_from(&self) -> usize {
+        let is_cut_off =
+            |backup: &BackupInfo| !backup.is_present() || self.hole_after(backup.after).is_some();
+        self.backups.iter().rposition(is_cut_off).map_or(0, |at| at + 1)
+    }
+
+    /// Whether all of its problems are objects that are missing before a later full backup.
+    #[doc(hidden)]
+    pub fn is_healed(&self) -> bool {
+        let hole = self
+            .backups
+            .first()
+            .and_then(|first| self.hole_after(first.after));
+        let missing =
+            self.backups.iter().filter(|backup| !backup.is_present()).count() + usize::from(hole.is_some());
+        self.whole_from() < self.backups.len() && missing == self.problems.len()
+    }
+
     fn hole_after(&self, sequence: u64) -> Option<(u64, u64)> {
-        let mut next = sequence + 1;
-        self.objects.iter().find_map(|object| {
-            let hole = (object.first > next).then(|| (next, object.first - 1));
-            next = next.max(object.last + 1);
-            hole
-        })
+        hole_after(&self.objects, sequence)
     }
 }
 
 impl Archive {
     /// The numbers of the timelines, in order.
-    pub(crate) async fn timeline_numbers(&self) -> Result<Vec<u32>, ArchiveError> {
+    #[doc(hidden)]
+    pub async fn timeline_numbers(&self) -> Result<Vec<u32>, ArchiveError> {
         let folders = self.folders().await?;
         let ours = folders.iter().filter(|name| name.len() == 4);
         let mut numbers: Vec<u32> = ours.filter_map(|name| name.parse().ok()).collect();
@@ -114,10 +148,15 @@ impl Archive {
             }
             newest => newest?.map(|segment| segment.header),
         };
-        let replaced_by = match self.successor(number).await? {
-            Some(Successor::Forced { cluster_id, .. }) => Some(cluster_id),
-            _ => None,
+        let replaced_by = match self.successor(number).await {
+            Ok(Some(Successor::Forced { cluster_id, .. })) => Some(cluster_id),
+            Err(damage @ ArchiveError::Damaged { .. }) => {
+                problems.push(damage);
+                None
+            }
+            other => other.map(|_| None)?,
         };
+        problems.extend(backups.iter().filter_map(|backup| self.absence_of(backup)));
         let mut timeline = Timeline {
             number,
             backups,
@@ -125,6 +164,7 @@ impl Archive {
             replaced_by,
             problems,
             objects,
+            rivals: Vec::new(),
         };
         let hole = timeline
             .backups
@@ -135,8 +175,8 @@ impl Archive {
         Ok(timeline)
     }
 
-    /// All timelines that have anything. The one that a restore takes by default is the last: that of a cluster that accepts writes, and
-    /// among those the one with the latest change.
+    /// All timelines that have anything. The one that a restore takes by default is the last: of the history that began last, that of the
+    /// latest primary.
     ///
     /// # Errors
     /// [`ArchiveError::Store`].
@@ -146,15 +186,7 @@ impl Archive {
             timelines.push(self.timeline(number).await?);
         }
         timelines.retain(|timeline| timeline.cluster_id().is_some() || !timeline.problems.is_empty());
-        timelines.sort_by_key(|timeline| {
-            // One whose end cannot be read may be the latest. Then a restore fails with that damage, and does not take an older one.
-            let head = timeline
-                .head
-                .as_ref()
-                .map_or((true, u64::MAX), |head| (head.source.is_none(), head.unix_ms));
-            let is_begun = !timeline.backups.is_empty() || !timeline.problems.is_empty();
-            (is_begun, timeline.replaced_by.is_none(), head)
-        });
+        crate::choice::rank(&mut timelines);
         Ok(timelines)
     }
 
@@ -170,7 +202,13 @@ impl Archive {
                     .hole_after(a.after)
                     .is_none_or(|(first, _)| first > b.after)
         };
-        for backups in timeline.backups.chunk_by(is_joined) {
+        let present: Vec<BackupInfo> = timeline
+            .backups
+            .iter()
+            .filter(|backup| backup.is_present())
+            .cloned()
+            .collect();
+        for backups in present.chunk_by(is_joined) {
             let newest = &backups[backups.len() - 1];
             let end = timeline.objects.last().map_or(0, |object| object.last);
             let end = timeline

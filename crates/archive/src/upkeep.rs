@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::{
-    Archive, ArchiveError, Head,
-    backup::INFO,
+    Archive, ArchiveError, BackupInfo, Head, Timeline,
+    backup::{ALTERED, INFO},
     log::{LogObject, SEGMENTS_MAX, cover, name_of},
 };
 
@@ -14,6 +14,12 @@ const FAN_IN: usize = 32;
 const FULL_BYTES: u64 = 8 << 20;
 /// An upload without a description is given up after this time.
 const UNFINISHED_FOR: Duration = Duration::from_secs(24 * 3600);
+/// The clock of a node may be this far ahead of the object store's before the retention goes by the latter.
+const AHEAD_MAX: Duration = Duration::from_secs(600);
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
 
 fn level(object: &LogObject) -> usize {
     match (object.last - object.first + 1) as usize {
@@ -46,25 +52,96 @@ fn to_merge(objects: &[LogObject]) -> Option<&[LogObject]> {
     None
 }
 
+/// What the retention lets go.
+struct Expiry<'a> {
+    /// The backup that replaces all of it.
+    kept: &'a BackupInfo,
+    backups: &'a [BackupInfo],
+    objects: Vec<LogObject>,
+    timelines: Vec<u32>,
+}
+
+impl<'a> Expiry<'a> {
+    /// `None` if that is nothing.
+    fn of(timelines: &'a [Timeline], head: &Head, now_ms: u64, retention: Duration) -> Option<Expiry<'a>> {
+        let own = timelines
+            .iter()
+            .find(|timeline| timeline.number == head.timeline)?;
+        let before_ms = now_ms.saturating_sub(ms(retention));
+        let is_old = |backup: &BackupInfo| {
+            head.header
+                .clock
+                .settle((backup.position.revision, backup.unix_ms), now_ms)
+                <= before_ms
+        };
+        let at = own
+            .backups
+            .iter()
+            .rposition(|backup| backup.is_present() && is_old(backup))?;
+        let needed = own.backups[at..].iter().map(|backup| backup.after).min()?;
+        // Another timeline may have what this one has lost.
+        let is_primary = head.header.source.is_none() && own.whole_from() <= at;
+        let is_same = |other: &Timeline| {
+            planted!("practice-restore-takes-over" => return true);
+            other
+                .lineage()
+                .zip(own.lineage())
+                .is_some_and(|(one, other)| one.id == other.id)
+        };
+        let has_ended = |other: &&Timeline| {
+            let is_over = other.head.as_ref().is_some_and(|end| {
+                end.unix_ms < before_ms && end.to.revision <= own.backups[at].position.revision
+            });
+            is_primary && other.number != own.number && is_same(other) && is_over
+        };
+        let expiry = Expiry {
+            kept: &own.backups[at],
+            backups: &own.backups[..at],
+            objects: own
+                .objects
+                .iter()
+                .filter(|object| object.last < needed)
+                .copied()
+                .collect(),
+            timelines: timelines
+                .iter()
+                .filter(has_ended)
+                .map(|other| other.number)
+                .collect(),
+        };
+        (at > 0 || !expiry.objects.is_empty() || !expiry.timelines.is_empty()).then_some(expiry)
+    }
+}
+
 impl Archive {
     /// Merges small objects of a timeline.
     ///
     /// # Errors
     /// [`ArchiveError::Store`], [`ArchiveError::Damaged`].
     pub async fn merge(&self, timeline: u32) -> Result<(), ArchiveError> {
+        self.merge_from(timeline, &mut 0).await
+    }
+
+    /// Like [`Archive::merge`], from a segment on. After damage, that is the first segment behind it.
+    #[doc(hidden)]
+    pub async fn merge_from(&self, timeline: u32, from: &mut u64) -> Result<(), ArchiveError> {
         let (mut objects, mut spare) = cover(self.log_objects(timeline, 0).await?);
+        objects.retain(|object| object.first >= *from);
         loop {
-            self.delete(spare.iter().map(|object| object.name(timeline)).collect())
-                .await?;
-            let Some(&[LogObject { first, .. }, .., LogObject { last, .. }]) = to_merge(&objects) else {
+            for whole in &objects {
+                let parts = spare.extract_if(.., |part| whole.first <= part.first && part.last <= whole.last);
+                let names: Vec<String> = parts.map(|part| part.name(timeline)).collect();
+                if !names.is_empty() {
+                    planted!("conflict-counts-as-stored" => self.delete(names.clone()).await?);
+                    self.join(timeline, &[*whole], from).await?;
+                    self.delete(names).await?;
+                }
+            }
+            let Some(run) = to_merge(&objects) else {
                 return Ok(());
             };
-            let (mut log, mut merged) = (self.log(timeline, first), Vec::new());
-            log.objects.clone_from(&objects);
-            for sequence in first..=last {
-                let missing = || self.damaged(&name_of(timeline, sequence, sequence), "is missing");
-                merged.extend_from_slice(&log.next().await?.ok_or_else(missing)?.bytes);
-            }
+            let (first, last) = (run[0].first, run[run.len() - 1].last);
+            let merged = self.join(timeline, run, from).await?;
             let bytes = merged.len() as u64;
             // If it exists, an earlier leader has merged the same.
             self.create(&name_of(timeline, first, last), merged.into())
@@ -74,54 +151,78 @@ impl Archive {
         }
     }
 
+    /// Reads and checks the segments of these very objects. After damage, `sound_from` is the first segment behind it.
+    async fn join(
+        &self,
+        timeline: u32,
+        objects: &[LogObject],
+        sound_from: &mut u64,
+    ) -> Result<Vec<u8>, ArchiveError> {
+        let mut log = self.log(timeline, objects[0].first);
+        let mut joined = Vec::new();
+        for object in objects {
+            let read = async {
+                log.open(*object).await?;
+                while let Some(segment) = log.next_in_object()? {
+                    joined.extend_from_slice(&segment.bytes);
+                }
+                Ok(())
+            };
+            if let Err(error) = read.await {
+                // Another leader may have merged it meanwhile.
+                let is_lost = matches!(error, ArchiveError::Damaged { .. })
+                    && cover(self.log_objects(timeline, object.first).await?)
+                        .0
+                        .contains(object);
+                if is_lost {
+                    *sound_from = object.last + 1;
+                    return Err(error);
+                }
+                return Err(ArchiveError::Store(error.to_string()));
+            }
+        }
+        Ok(joined)
+    }
+
     /// Deletes what no point since `retention` ago needs: in the timeline of `head`, everything before the last full backup that is
-    /// older, and then also earlier timelines that have ended before that time.
+    /// older, and then also other timelines of the same history that have ended before that time.
     ///
     /// # Errors
-    /// [`ArchiveError::Store`].
+    /// [`ArchiveError::Store`]; [`ArchiveError::Damaged`] if what is to stay cannot be read.
     pub async fn expire(&self, head: &Head, now_ms: u64, retention: Duration) -> Result<(), ArchiveError> {
-        let ago = |time: Duration| now_ms.saturating_sub(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-        let (backups, problems) = self.backups(head.timeline).await?;
-        // An older backup must not go if the one that is to replace it is gone.
-        let kept = backups
-            .iter()
-            .rposition(|backup| backup.unix_ms <= ago(retention));
-        let Some(kept) = kept.filter(|_| problems.is_empty()) else {
+        self.delete_unfinished(head.timeline, now_ms.saturating_sub(ms(UNFINISHED_FOR)))
+            .await?;
+        let timelines = self.timelines().await?;
+        if Expiry::of(&timelines, head, now_ms, retention).is_none() {
+            return Ok(());
+        }
+        // A clock that is far ahead would take all but the newest backup for old.
+        let store_ms = self.store_time(&format!("{:04}/clock", head.timeline)).await?;
+        let now_ms = now_ms.min(store_ms.saturating_add(ms(AHEAD_MAX)));
+        let Some(expiry) = Expiry::of(&timelines, head, now_ms, retention) else {
             return Ok(());
         };
-        if self.size_of(&backups[kept].name).await? != Some(backups[kept].bytes) {
-            return Err(self.damaged(&backups[kept].name, "is missing or truncated"));
+        if self
+            .read_parts(&expiry.kept.name, expiry.kept.bytes, |_| Ok(()))
+            .await?
+            != expiry.kept.hash
+        {
+            return Err(self.damaged(&expiry.kept.name, ALTERED));
         }
         // Descriptions first, so that none names what is gone.
-        self.delete(backups[..kept].iter().map(|old| old.info_name()).collect())
+        self.delete(expiry.backups.iter().map(BackupInfo::info_name).collect())
             .await?;
-        self.delete(backups[..kept].iter().map(|old| old.name.clone()).collect())
+        self.delete(expiry.backups.iter().map(|old| old.name.clone()).collect())
             .await?;
-        let needed = backups[kept..]
-            .iter()
-            .map(|backup| backup.after)
-            .min()
-            .unwrap_or(0);
-        let objects = self.log_objects(head.timeline, 0).await?;
-        let old = objects.iter().filter(|object| object.last < needed);
-        self.delete(old.map(|object| object.name(head.timeline)).collect())
+        self.delete(expiry.objects.iter().map(|old| old.name(head.timeline)).collect())
             .await?;
-        self.delete_unfinished(head.timeline, ago(UNFINISHED_FOR)).await?;
-        for number in self.timeline_numbers().await? {
-            if number < head.timeline
-                && self
-                    .timeline(number)
-                    .await?
-                    .head
-                    .is_some_and(|end| end.unix_ms < ago(retention))
-            {
-                // Its successor stays, in case its cluster returns.
-                for folder in ["backup", "log"].map(|folder| format!("{number:04}/{folder}")) {
-                    let objects = self.list(&folder, "0").await?;
-                    let names = objects.iter().filter_map(|object| object.location.filename());
-                    self.delete(names.map(|name| format!("{folder}/{name}")).collect())
-                        .await?;
-                }
+        for number in expiry.timelines {
+            // Its successor stays, in case its cluster returns.
+            for folder in ["backup", "log"].map(|folder| format!("{number:04}/{folder}")) {
+                let objects = self.list(&folder, "0").await?;
+                let names = objects.iter().filter_map(|object| object.location.filename());
+                self.delete(names.map(|name| format!("{folder}/{name}")).collect())
+                    .await?;
             }
         }
         Ok(())

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     AuthMetadata, Authorship, Command, Copied, LeaseTerm, MetadataChange, MetadataEntry, MetadataKey, Record,
-    Revision, Secret, Source, State, UnreadableMetadata, copy::UNKNOWN_TTL_S, nesting::decode_limited,
+    Revision, Secret, Source, State, UnreadableMetadata, clock_steps::Stamp, copy::UNKNOWN_TTL_S,
+    nesting::decode_limited,
 };
 
 /// Stands for the secret of tokens, which never leaves its cluster.
@@ -218,6 +219,27 @@ impl Changes {
             auth: Some(own.auth(secret)).filter(|now| *now != auth),
         };
         Ok((copied, self.authors))
+    }
+}
+
+/// The known times in changes, in order. That of a lease or a user counts for the next revision.
+pub fn stamps(changes: &Changes) -> Vec<Stamp> {
+    let steps = changes.metadata.iter().filter(|step| step.unix_ms != 0);
+    let mut stamps: Vec<Stamp> = steps
+        .map(|step| (step.at.revision.saturating_add(1), step.unix_ms))
+        .collect();
+    stamps.extend(changes.authors.iter().map(|one| (one.revision, one.unix_ms)));
+    stamps.sort_by_key(|(revision, _)| *revision);
+    stamps
+}
+
+/// Replaces each of the [`stamps`].
+pub fn settle_times(changes: &mut Changes, settle: impl Fn(Stamp) -> u64) {
+    for step in changes.metadata.iter_mut().filter(|step| step.unix_ms != 0) {
+        step.unix_ms = settle((step.at.revision.saturating_add(1), step.unix_ms));
+    }
+    for one in &mut changes.authors {
+        one.unix_ms = settle((one.revision, one.unix_ms));
     }
 }
 

@@ -49,6 +49,7 @@ mod auth;
 mod author;
 mod census;
 mod changes;
+mod clock_steps;
 mod command;
 mod copy;
 mod effects;
@@ -61,9 +62,11 @@ mod key;
 mod key_map;
 mod key_range;
 mod keys_only;
+mod large_revision;
 mod lease;
 mod lease_table;
 mod level;
+mod lineage;
 mod log_command;
 mod metadata;
 mod nesting;
@@ -73,6 +76,7 @@ mod record;
 mod response;
 mod restore;
 mod restore_error;
+mod role;
 mod saved_keys;
 mod standby;
 mod state;
@@ -121,7 +125,12 @@ pub use values::Values;
 /// For the other crates of Quorate. It changes without notice.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::log_command::LogCommand;
+    pub use crate::changes::{settle_times, stamps};
+    pub use crate::clock_steps::{ClockStep, ClockSteps, Stamp};
+    pub use crate::large_revision::LargeRevision;
+    pub use crate::lineage::{Evidence, Fork, Lineage, Tenure};
+    pub use crate::log_command::{Amendment, LogCommand};
+    pub use crate::role::{Epoch, Promotion, Role, role};
     pub use crate::unswept::Unswept;
 
     /// An estimate of the memory that the keys, their unswept writes and the leases take.

@@ -1,6 +1,10 @@
 //! Everything that an entry of the log can ask for.
 
-use crate::{Authorship, Command, Origin};
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use crate::{Authorship, Caller, Command, Origin, StandbyChange, State, large_revision::LargeRevision};
 
 /// A command in the log. [`Command`] is released and cannot grow, so a new command is a variant here.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +25,26 @@ pub enum LogCommand<'a> {
         /// The authors of the records that it copies.
         authors: Vec<Authorship>,
     },
+    /// The copy of a revision that is too large for [`LogCommand::Copy`].
+    CopyLarge {
+        /// Its records.
+        revision: LargeRevision,
+        /// Its author.
+        authors: Vec<Authorship>,
+    },
+    /// A change of the cluster's charter. The node keeps that beside its members, so only the command inside reaches a store.
+    Amend(Amendment),
+}
+
+/// Replaces the charter and applies a command, unless another amendment came first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Amendment {
+    /// The encoded charter that it replaces; empty for none.
+    pub expected: Bytes,
+    /// The new one.
+    pub charter: Bytes,
+    /// What must not happen under any other charter, such as a fence.
+    pub command: Option<Command>,
 }
 
 impl LogCommand<'_> {
@@ -28,7 +52,40 @@ impl LogCommand<'_> {
     pub fn command(&self) -> Option<&Command> {
         match self {
             Self::Plain(command) | Self::Write { command, .. } | Self::Copy { command, .. } => Some(command),
+            Self::CopyLarge { .. } => None,
+            Self::Amend(amendment) => amendment.command.as_ref(),
         }
+    }
+
+    /// The [`Command`] that it means in a state.
+    ///
+    /// # Panics
+    /// For an amendment, which the node has to decide first.
+    pub fn command_in(&self, state: &State) -> Cow<'_, Command> {
+        match self {
+            Self::Plain(command) | Self::Write { command, .. } | Self::Copy { command, .. } => {
+                Cow::Borrowed(command)
+            }
+            Self::CopyLarge { revision, .. } => {
+                Cow::Owned(Command::Standby(StandbyChange::Copy(revision.unpack(state))).by(Caller::Node))
+            }
+            Self::Amend(_) => panic!("an amendment has reached a store"),
+        }
+    }
+
+    /// The authors of the revisions that it copies, if it is a copy.
+    pub fn copied_authors(&self) -> Option<&[Authorship]> {
+        match self {
+            Self::Copy { authors, .. } | Self::CopyLarge { authors, .. } => Some(authors),
+            _ => None,
+        }
+    }
+
+    /// Whether it changes a standby.
+    pub fn is_of_standby(&self) -> bool {
+        let is_change = |command: &Command| matches!(command.bare(), Command::Standby(_));
+        self.command()
+            .map_or(matches!(self, Self::CopyLarge { .. }), is_change)
     }
 
     /// When it was sent, and from where.

@@ -4,17 +4,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::duration;
 
+/// The header in which a cluster names its history to a standby.
+#[doc(hidden)]
+pub const HISTORY_HEADER: &str = "quorate-history";
+
 /// What the leader says about copying the cluster, and about being a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Copies {
-    /// Present if the leader has `--archive`.
+    /// Present if the cluster has an archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<Archive>,
     /// Present if the cluster rejects writes because another one has them, or if the leader has `--standby-of`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<Standby>,
+    /// The ID of the cluster's history, in hexadecimal. A cluster gets one when it first has an archive or a standby.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<String>,
 }
 
 /// How far the archive is.
@@ -37,6 +44,100 @@ pub struct Archive {
     pub gap: Option<(i64, i64)>,
     /// Why the last attempt to upload or to tidy up has failed.
     pub error: Option<String>,
+    /// Whether the leader uploads nothing until its flags or the URL are changed.
+    pub is_refused: bool,
+    /// The object that has gone from it, until a new full backup has healed that.
+    pub loss: Option<String>,
+    /// Its timelines, as of the last minute.
+    pub timelines: Vec<Timeline>,
+}
+
+/// What an archive has of one cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Timeline {
+    /// Its number.
+    pub number: u32,
+    /// The ID of its history, in hexadecimal.
+    pub history: Option<String>,
+    /// The size of its objects.
+    pub bytes: u64,
+    /// Whether a restore takes it without being told.
+    pub is_default: bool,
+    /// Whether its cluster was replaced by force.
+    pub is_replaced: bool,
+    /// Timelines of other histories that went on beside it.
+    pub rivals: Vec<u32>,
+    /// What can be restored from it.
+    pub ranges: Vec<Range>,
+}
+
+/// A stretch of a timeline in which every revision can be restored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Range {
+    /// Its first point, which is a full backup.
+    pub first: Point,
+    /// Its last point.
+    pub last: Point,
+    /// The number of its full backups.
+    pub backups: usize,
+}
+
+/// A point that can be restored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Point {
+    /// Its revision.
+    pub revision: i64,
+    /// Its time, in milliseconds since 1970.
+    pub unix_ms: u64,
+}
+
+/// A full backup on its way to a standby.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Download {
+    /// What has arrived.
+    pub bytes: u64,
+    /// Its size, if that is known.
+    pub total_bytes: Option<u64>,
+}
+
+/// The values of [`Standby::state`](Standby#structfield.state).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StandbyState {
+    /// It waits for a full backup, or copies one.
+    Seeding,
+    /// It applies the changes of its source.
+    Following,
+    /// It is taking over.
+    Promoting,
+    /// It accepts writes.
+    Primary,
+    /// It has handed over, and does not follow yet.
+    Fenced,
+    /// It was replaced by force.
+    Diverged,
+}
+
+impl StandbyState {
+    /// Its name in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            StandbyState::Seeding => "seeding",
+            StandbyState::Following => "following",
+            StandbyState::Promoting => "promoting",
+            StandbyState::Primary => "primary",
+            StandbyState::Fenced => "fenced",
+            StandbyState::Diverged => "diverged",
+        }
+    }
 }
 
 /// The part of a cluster in a pair of primary and standby.
@@ -61,6 +162,10 @@ pub struct Standby {
     pub error: Option<String>,
     /// Why the last promotion under this leader was given up.
     pub promotion_error: Option<String>,
+    /// Why the last promotion under this leader went ahead without the last writes of the primary.
+    pub forced_because: Option<String>,
+    /// The full backup that it is fetching.
+    pub download: Option<Download>,
 }
 
 impl Archive {
@@ -76,23 +181,46 @@ impl Archive {
 }
 
 impl Standby {
+    /// Its state; `None` for one of a later release.
+    pub fn state(&self) -> Option<StandbyState> {
+        use StandbyState::{Diverged, Fenced, Following, Primary, Promoting, Seeding};
+        let all = [Seeding, Following, Promoting, Primary, Fenced, Diverged];
+        all.into_iter().find(|state| state.name() == self.state)
+    }
+
     /// Its state in words.
     pub fn in_words(&self) -> String {
         let (of, revision) = (self.of.as_deref().unwrap_or("another cluster"), self.revision);
-        match self.state.as_str() {
-            "primary" => format!("accepts writes, and follows {of} once that takes over"),
-            "fenced" if self.of.is_some() => {
+        match self.state() {
+            Some(StandbyState::Primary) if self.of.is_none() => {
+                "was promoted by force, and accepts writes".to_owned()
+            }
+            Some(StandbyState::Primary) => format!("accepts writes, and follows {of} once that takes over"),
+            Some(StandbyState::Fenced) if self.of.is_some() => {
                 format!("has handed over at revision {revision}, and waits for the new primary at {of}")
             }
-            "fenced" => format!("has handed over at revision {revision}, and follows nothing"),
-            "diverged" => format!("was replaced by force, and has stopped at revision {revision}"),
+            Some(StandbyState::Fenced) => {
+                format!("has handed over at revision {revision}, and follows nothing")
+            }
+            Some(StandbyState::Diverged) => {
+                format!("was replaced by force, and has stopped at revision {revision}")
+            }
             state => {
-                let behind = self.source_revision.map_or(String::new(), |source| {
+                // What it last heard says nothing while it cannot follow.
+                let known = self
+                    .source_revision
+                    .filter(|source| self.error.is_none() || *source > revision);
+                let behind = known.map_or(String::new(), |source| {
                     format!(" {} behind,", (source - revision).max(0))
                 });
-                let from = if state == "following" { "" } else { " from" };
+                let from = if state == Some(StandbyState::Following) {
+                    ""
+                } else {
+                    " from"
+                };
                 format!(
-                    "{state}{from} {of}: at revision {revision},{behind} lag {}",
+                    "{}{from} {of}: at revision {revision},{behind} lag {}",
+                    self.state,
                     duration(self.lag_ms)
                 )
             }

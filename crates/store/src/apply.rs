@@ -83,9 +83,7 @@ pub(crate) fn apply(live: &Live, entries: &[LogEntry<'_>], raft: Bytes) -> Resul
     let mut core = live.core.write();
     for &(index, ref logged) in entries {
         let Some(logged) = logged else { continue };
-        let (LogCommand::Plain(command)
-        | LogCommand::Write { command, .. }
-        | LogCommand::Copy { command, .. }) = logged;
+        let command = &*logged.command_in(&core.state);
         let values = CurrentValues {
             live,
             fetched: &fetched,
@@ -95,7 +93,7 @@ pub(crate) fn apply(live: &Live, entries: &[LogEntry<'_>], raft: Bytes) -> Resul
         match core.state.apply(&values, command, &mut effects) {
             Ok(outcome) => {
                 let revision = outcome.revision;
-                if let LogCommand::Copy { authors: given, .. } = logged {
+                if let Some(given) = logged.copied_authors() {
                     let is_written = |one: &&Authorship| (before + 1..=revision).contains(&one.revision);
                     authors.extend(given.iter().filter(is_written).cloned());
                 } else if let Some(origin) = logged.origin() {

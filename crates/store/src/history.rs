@@ -2,6 +2,7 @@
 
 use std::ops::{Bound, Range};
 
+use kv_core::internals::{Role, role};
 use kv_core::{KeyValue, Record, Revision};
 
 use crate::{
@@ -87,7 +88,11 @@ impl Store {
     /// The current revision, or an error if `from` is compacted.
     fn readable(&self, live: &Live, from: i64) -> Result<i64, HistoryError> {
         let core = live.core.read();
-        let compacted = core.state.compacted();
+        let compacted = match role(&core.state) {
+            // It has only what its source had left of compacted revisions, and keeps its own history to fall back on.
+            Role::Seeding { .. } => core.state.revision(),
+            _ => core.state.compacted(),
+        };
         if from < compacted {
             return Err(HistoryError::Compacted(compacted));
         }

@@ -3,9 +3,11 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use kv_core::internals::LogCommand;
 
 pub use crate::apply::LogEntry;
 pub use crate::erase::{EraseStep, erase, erase_step, free_space};
+pub use crate::times::{AmbiguousTime, Times};
 use crate::{
     Applied, Drive, OpenError, Options, Store, StoreFault, apply::commands, home::Home, sim::SimDir,
 };
@@ -65,5 +67,6 @@ pub fn apply(store: &Store, entries: &[LogEntry<'_>], raft: Bytes) -> Result<App
 
 /// [`Store::apply_may_block`] for every kind of command.
 pub fn apply_may_block(store: &Store, entries: &[LogEntry<'_>]) -> bool {
-    store.may_block(commands(entries))
+    let is_large = |(_, logged): &LogEntry<'_>| matches!(logged, Some(LogCommand::CopyLarge { .. }));
+    entries.iter().any(is_large) || store.may_block(commands(entries))
 }

@@ -2,7 +2,10 @@
 
 use std::ops::RangeInclusive;
 
-use kv_core::Authorship;
+use kv_core::{
+    Authorship,
+    internals::{ClockStep, ClockSteps},
+};
 
 use crate::{Store, authors::groups, error::StoreFault, live::Live};
 
@@ -30,17 +33,22 @@ impl Store {
         read(&live, revisions, limit).map_err(|fault| live.witness(fault))
     }
 
-    /// Finds a time, in milliseconds since 1970, by bisection.
+    /// Finds a time, in milliseconds since 1970, by bisection. It assumes that no clock has gone back.
     ///
     /// # Errors
     /// As [`Store::authors`].
     pub fn around(&self, unix_ms: u64) -> Result<Around, StoreFault> {
+        self.bisect(|one| one.unix_ms <= unix_ms)
+    }
+
+    /// Where the revisions end that meet a condition.
+    fn bisect(&self, is_past: impl Fn(&Authorship) -> bool) -> Result<Around, StoreFault> {
         let newest = self.revision();
         let (mut low, mut high, mut next) = (self.compacted(), newest, None);
         while low <= high {
             let middle = low.midpoint(high);
             match self.authors(middle..=high, 1)?.pop() {
-                Some(found) if found.unix_ms <= unix_ms => low = found.revision + 1,
+                Some(found) if is_past(&found) => low = found.revision + 1,
                 found => (high, next) = (middle - 1, found.or(next)),
             }
         }
@@ -51,6 +59,83 @@ impl Store {
             current: is_known.then_some(current),
             next,
         })
+    }
+}
+
+/// Authors that are read at a time.
+const SCANNED_MAX: usize = 1 << 16;
+
+/// Finds times in a store whose clocks may have gone back. It reads each author once, so keep it.
+#[derive(Debug, Clone, Default)]
+pub struct Times {
+    scanned_through: i64,
+    clock: ClockSteps,
+}
+
+/// A time that may mean any of several revisions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AmbiguousTime {
+    /// The reason.
+    pub step: ClockStep,
+    /// The revisions.
+    pub revisions: RangeInclusive<i64>,
+}
+
+impl Times {
+    /// Reads the times of new revisions, and returns all steps for a reader whose clock shows `now_ms`.
+    ///
+    /// # Errors
+    /// As [`Store::authors`].
+    pub fn steps(&mut self, store: &Store, now_ms: u64) -> Result<ClockSteps, StoreFault> {
+        let newest = store.revision();
+        while self.scanned_through < newest {
+            let authors = store.authors(self.scanned_through + 1..=newest, SCANNED_MAX)?;
+            authors
+                .iter()
+                .for_each(|one| self.clock.observe((one.revision, one.unix_ms)));
+            self.scanned_through = authors.last().map_or(newest, |last| last.revision);
+        }
+        let mut clock = self.clock.clone();
+        clock.observe_reader(newest, now_ms);
+        Ok(clock)
+    }
+
+    /// Like [`Store::around`].
+    ///
+    /// # Errors
+    /// As [`Store::authors`].
+    pub fn around(
+        &mut self,
+        store: &Store,
+        unix_ms: u64,
+        now_ms: u64,
+    ) -> Result<Result<Around, AmbiguousTime>, StoreFault> {
+        let clock = self.steps(store, now_ms)?;
+        planted!("clock-steps-ignored" => let clock = ClockSteps::default());
+        let stamp = |one: &Authorship| (one.revision, one.unix_ms);
+        let find = |unix_ms| store.bisect(|one| clock.settle(stamp(one), now_ms) <= unix_ms);
+        let last_of = |found: &Around| {
+            found
+                .next
+                .as_ref()
+                .map_or(store.revision(), |next| next.revision - 1)
+        };
+        let found = find(unix_ms)?;
+        let last = last_of(&found);
+        let neighbours = [
+            store.authors(last..=last, 1)?.first().map(stamp),
+            found.next.as_ref().map(stamp),
+        ];
+        let Some(step) = clock.doubt(unix_ms, neighbours, now_ms) else {
+            return Ok(Ok(found));
+        };
+        let first = last_of(&find(step.to_ms.saturating_sub(1))?).min(last);
+        let end = match step.was_correction(now_ms) {
+            true => step.revision - 1,
+            false => last_of(&find(step.from_ms)?),
+        };
+        let revisions = first..=end.max(last);
+        Ok(Err(AmbiguousTime { step, revisions }))
     }
 }
 

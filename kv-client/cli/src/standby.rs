@@ -1,28 +1,37 @@
 //! `standby promote`: lets a standby accept writes. Its leader does the work; this asks for it, and reports the result.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kv_archive::is_archive_url;
-use kv_core::{ERA_REVISIONS, Source, StandbyChange};
+use kv_core::{
+    StandbyChange,
+    internals::{Epoch, Promotion},
+};
 use kv_process::{errln, plain::Plain, time};
-use kv_proto::{cluster::duration, copies::Standby};
+use kv_proto::{
+    cluster::duration,
+    copies::{Standby, StandbyState},
+};
 
 use crate::{
     commands::{Outcome, Session},
     exit::{Exit, Failure},
     output::print,
     rewrite::confirm,
+    text::size,
 };
 
 const PROMOTE_HELP: &str = "\
 --endpoints names the nodes of the standby. It makes the primary stop accepting writes, copies the last ones, and only then accepts \
 writes itself, so nothing is lost. The primary can then follow it as the standby.
 
-With --force, it goes ahead if the primary does not answer. Writes that it has not copied are missing then, and it skips to a much \
+With --force, it first copies all that it can still reach, and goes ahead if the primary does not answer. Writes that it has not copied are missing then, and it skips to a much \
 higher revision, so that watchers read everything again. The old primary accepts writes until it sees this cluster or the archive.";
 
 /// Pause between two looks at a promotion.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Time between two lines about the progress of a promotion.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The report about a cluster is up to a second old, so it may take so many looks to show something new.
 const REPORT_LOOKS: usize = 30;
 
@@ -56,14 +65,18 @@ impl Session {
                 hint,
             ));
         }
-        let report = self.standby_report(|_| true).await?.ok_or_else(|| {
-            Failure::new(
-                Exit::Other,
-                "this cluster is a copy that `migrate` makes",
-                "promote it with `migrate --cutover`",
-            )
-        })?;
-        if !force && (report.of.is_none() || report.state == "diverged") {
+        let report = self
+            .standby_report(is_standby)
+            .await?
+            .filter(is_standby)
+            .ok_or_else(|| {
+                Failure::new(
+                    Exit::Other,
+                    "this cluster is a copy that `migrate` makes",
+                    "promote it with `migrate --cutover`",
+                )
+            })?;
+        if !force && (report.of.is_none() || report.state() == Some(StandbyState::Diverged)) {
             let hint = "start its members with --standby-of first; or use --force, if the cluster that took over is lost";
             return Err(Failure::new(
                 Exit::Other,
@@ -77,14 +90,44 @@ impl Session {
                 confirm("Promote? [y/N] ", "nothing was changed; pass --yes")?;
             }
         }
-        let id = if *force {
-            Source::FORCED
-        } else {
-            u64::from(rand::random::<u32>()) + 1
+        let promotion = match force {
+            true => Promotion::Forced,
+            false => Promotion::Planned(u64::from(rand::random::<u32>()) + 1),
         };
-        let cutover = StandbyChange::Cutover { id }.to_bytes().expect("it is small");
+        let after = self.promote(promotion).await?;
+        if after.source.is_some() {
+            let is_fenced = report.state() == Some(StandbyState::Fenced);
+            return Err(self.given_up(*force, is_fenced).await?);
+        }
+        let epoch = Epoch::of(after.revision);
+        if epoch <= Epoch::of(before.revision) {
+            print(
+                "Promoted: this cluster accepts writes, and has all of the old primary, which rejects them now.\n",
+            )?;
+            return Ok(Exit::Ok);
+        }
+        print(format!(
+            "Promoted by force: this cluster accepts writes from revision {} on. Stop the other cluster, or keep its clients away from it.\n",
+            epoch.first_revision()
+        ))?;
+        // The promotion has succeeded, whatever becomes of this request.
+        let report = self
+            .standby_report(|report| report.forced_because.is_some())
+            .await;
+        if let Some(why) = report.ok().flatten().and_then(|report| report.forced_because) {
+            errln!("It could copy nothing more: {}", Plain(why));
+        }
+        Ok(Exit::Ok)
+    }
+
+    /// Asks for a promotion, and shows its progress until it has ended.
+    async fn promote(&self, promotion: Promotion) -> Result<kv_proto::cluster::Standby, Failure> {
+        let cutover = StandbyChange::Cutover { id: promotion.id() }
+            .to_bytes()
+            .expect("it is small");
         let mut now = self.client.change_standby(cutover.into()).await?;
         errln!("Waiting for the last writes of the primary");
+        let (mut shown, mut shown_at) = (String::new(), Instant::now());
         while now.has_cutover {
             tokio::time::sleep(LOOK_INTERVAL).await;
             now = self.client.standby().await.map_err(|error| {
@@ -94,32 +137,28 @@ impl Session {
                     "the promotion goes on by itself: see `status`",
                 )
             })?;
+            if now.has_cutover && shown_at.elapsed() >= PROGRESS_INTERVAL {
+                shown_at = Instant::now();
+                let report = self
+                    .client
+                    .cluster_with_copies()
+                    .await
+                    .ok()
+                    .and_then(|(_, copies)| copies.standby);
+                if let Some(line) = report.as_ref().map(progress).filter(|line| *line != shown) {
+                    errln!("  {}", Plain(&line));
+                    shown = line;
+                }
+            }
         }
-        if now.source.is_some() {
-            let is_fenced = report.state == "fenced";
-            return Err(self.given_up(*force, is_fenced).await?);
-        }
-        print(match now.revision / ERA_REVISIONS > before.revision / ERA_REVISIONS {
-            true => format!(
-                "Promoted by force: this cluster accepts writes from revision {} on. Stop the other cluster, or keep its clients away from it.\n",
-                now.revision - now.revision % ERA_REVISIONS
-            ),
-            false => "Promoted: this cluster accepts writes, and has all of the old primary, which rejects them now.\n".to_owned(),
-        })?;
-        Ok(Exit::Ok)
+        Ok(now)
     }
 
     /// What the leader says about the standby, once that meets a condition, or else after a while.
     async fn standby_report(&self, is_new: impl Fn(&Standby) -> bool) -> Result<Option<Standby>, Failure> {
         let mut report = None;
         for _ in 0..REPORT_LOOKS {
-            report = self
-                .client
-                .cluster_with_copies()
-                .await?
-                .1
-                .standby
-                .filter(|report| report.state != "primary");
+            report = self.client.cluster_with_copies().await?.1.standby;
             if report.as_ref().is_some_and(&is_new) {
                 break;
             }
@@ -153,6 +192,29 @@ impl Session {
             hint,
         ))
     }
+}
+
+fn is_standby(report: &Standby) -> bool {
+    report.state() != Some(StandbyState::Primary)
+}
+
+/// How far a promotion is.
+fn progress(standby: &Standby) -> String {
+    let of = standby
+        .source_revision
+        .filter(|source| *source > standby.revision)
+        .map_or(String::new(), |source| format!(" of {source}"));
+    let detail = match (&standby.download, &standby.error) {
+        (Some(download), _) => {
+            let total = download
+                .total_bytes
+                .map_or(String::new(), |total| format!(" of {}", size(total)));
+            format!(", fetching a full backup: {}{total}", size(download.bytes))
+        }
+        (None, Some(error)) => format!(", still trying: {error}"),
+        (None, None) => String::new(),
+    };
+    format!("at revision {}{of}{detail}", standby.revision)
 }
 
 /// What a forced promotion would lose.

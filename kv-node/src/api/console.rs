@@ -48,6 +48,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "announcements.js": "text/javascript",
     "members.js": "text/javascript",
     "users.js": "text/javascript",
+    "archive.js": "text/javascript",
     "backups.js": "text/javascript",
     "trace.js": "text/javascript",
     "lesson.js": "text/javascript",

@@ -12,9 +12,11 @@ use kv_proto::{
     history::{self, History},
     rewrite::Change,
 };
+use kv_store::internals::AmbiguousTime;
 use kv_store::{Around, Store, StoreFault};
 
 use super::{calls::Consistency, errors::ApiError, problem::Problem, rewrite::excerpt, session::Session};
+use crate::node::Node;
 
 /// Keys visited at a time, while the state is locked.
 const KEYS_PER_SLICE: usize = 1024;
@@ -48,7 +50,10 @@ struct Writes {
 }
 
 /// Reads a page. The caller must be allowed to read the keys.
-pub(super) fn page(store: &Store, request: &Request) -> Result<History, StoreFault> {
+pub(super) fn page(node: &Node, request: &Request) -> Result<History, StoreFault> {
+    let store = node.store();
+    let settle = settled_times(node)?;
+    let mut later_ms = u64::MAX;
     let mut page = History::default();
     (page.revision, page.compacted) = (store.revision(), store.compacted().max(0));
     let limit = request.limit.min(LISTED_KEYS_MAX / request.keys.max(1));
@@ -62,7 +67,9 @@ pub(super) fn page(store: &Store, request: &Request) -> Result<History, StoreFau
         let mut shown = writes.counts;
         shown.revision = revision;
         let authorship = store.authors(revision..=revision, 1)?.pop();
-        shown.unix_ms = authorship.as_ref().map(|known| known.unix_ms);
+        // Concurrent requests can get their revisions in another order than their times.
+        shown.unix_ms = authorship.as_ref().map(|known| settle(known).min(later_ms));
+        later_ms = shown.unix_ms.unwrap_or(later_ms);
         shown.time = shown.unix_ms.map(time::utc);
         shown.author = author(authorship, request.with_addresses);
         for (mut change, write) in writes.listed {
@@ -74,6 +81,13 @@ pub(super) fn page(store: &Store, request: &Request) -> Result<History, StoreFau
         page.revisions.push(shown);
     }
     Ok(page)
+}
+
+/// Gives the times that are shown for revisions. They do not go back where a clock has.
+pub(super) fn settled_times(node: &Node) -> Result<impl Fn(&Authorship) -> u64, StoreFault> {
+    let now_ms = node.unix_ms();
+    let clock = node.inner.times.lock().steps(node.store(), now_ms)?;
+    Ok(move |one: &Authorship| clock.settle((one.revision, one.unix_ms), now_ms))
 }
 
 /// The newest revisions that have written any of the keys.
@@ -178,8 +192,21 @@ async fn around(session: &Session, when: When) -> Result<Around, Problem> {
     }
     // A node that is behind would take its last revision for the current one.
     session.wait_until_readable(Consistency::Linearizable).await?;
-    let around = session.scan(|| session.node().store().around(unix_ms)).await;
-    Ok(around.map_err(ApiError::from)?)
+    let node = session.node();
+    let around = session
+        .scan(|| node.inner.times.lock().around(node.store(), unix_ms, now_ms))
+        .await;
+    around.map_err(ApiError::from)?.map_err(|AmbiguousTime { step, revisions }| {
+        let message = format!(
+            "{} is ambiguous, because the cluster's clock went back from {} to {}: it may mean any revision from {} to {}. Give a revision instead",
+            time::utc(unix_ms),
+            time::utc(step.from_ms),
+            time::utc(step.to_ms),
+            revisions.start(),
+            revisions.end()
+        );
+        Problem::bad_request("time_ambiguous", message)
+    })
 }
 
 /// The revision that was the current one at a time. A revision stands for itself.

@@ -28,6 +28,7 @@ use super::{
     errors::ApiError,
     large_responses::{admission::Claim, returned},
 };
+use crate::format::types::AppliedCharter;
 use crate::{
     consensus::read_index::ReadBarrierError, format::types::ProposeError, security::auth::Source,
     telemetry::instruments::Meter,
@@ -417,5 +418,20 @@ impl Session {
         }
         measured.end(&written);
         written
+    }
+
+    /// Proposes a fence that fails if the charter has changed.
+    pub(super) async fn fence(&self, seen: &AppliedCharter, fence: Command) -> Result<(), ApiError> {
+        let node = self.node();
+        let fence = node.sent(fence.clone(), self.writer(&fence).await?, self.from.to_address());
+        let pending = self.account().write(None, &fence);
+        let amendment = seen.fenced(node.role(), fence.clone());
+        let written = async {
+            let outcome = node.inner.proposer.amend(amendment, self.api.deadline()).await?;
+            Ok((outcome.revision, outcome.result?))
+        };
+        let written = written.await;
+        pending.end(written.as_ref());
+        written.map(drop)
     }
 }

@@ -4,8 +4,10 @@
 //! | request | response |
 //! | --- | --- |
 //! | `GET /v1/cluster/standby` | how far the copy is, see [`kv_proto::cluster::Standby`] |
-//! | `POST /v1/cluster/standby` | the same after a change: an encoded [`kv_core::StandbyChange`] |
+//! | `POST /v1/cluster/standby?history=&promotions=` | the same after a change: an encoded [`kv_core::StandbyChange`]. A fence with a query applies only in that tenure |
 //! | `GET /v1/cluster/changes?revision=&index=` | the encoded [`kv_core::Changes`] after a position; nothing if some are compacted |
+//!
+//! The answers to `GET` have the cluster's history in a header, once it has an identity.
 
 use std::time::Duration;
 
@@ -17,12 +19,18 @@ use axum::{
     routing::get,
 };
 use http::{Request, StatusCode};
-use kv_core::{Command, Position, Request as Asked, StandbyChange};
-use kv_proto::cluster::Standby;
+use kv_core::{
+    Command, Position, Request as Asked, StandbyChange, StandbyError,
+    internals::{Lineage, Tenure},
+};
+use kv_proto::{cluster::Standby, copies::HISTORY_HEADER};
 use tokio::time::Instant;
 
 use super::{body::whole, calls::Api, errors::ApiError, problem::Problem, session::Session};
-use crate::{format::protocol::Feature, node::features::NOT_UPGRADED};
+use crate::{
+    format::protocol::Feature,
+    node::{Node, features::NOT_UPGRADED},
+};
 
 /// How long a request for changes waits for a new revision, and how often it looks. Changes of leases and users go with the next answer.
 const CHANGES_WAIT: Duration = Duration::from_millis(250);
@@ -52,22 +60,31 @@ async fn changes(
         while node.store().revision() == from.revision && from.index > 0 && Instant::now() < deadline {
             tokio::time::sleep(CHANGES_PAUSE).await;
         }
-        let changes = node.changes(from).await;
-        let changes = changes.map_err(|why| Problem::new(StatusCode::CONFLICT, "no_changes", why))?;
-        Ok::<_, Problem>(
-            session
-                .scan(|| changes.map(|changes| changes.to_bytes()))
-                .await
-                .unwrap_or_default(),
-        )
+        let no_changes = |why: String| Problem::new(StatusCode::CONFLICT, "no_changes", why);
+        node.found_history()
+            .await
+            .map_err(|error| no_changes(error.to_string()))?;
+        let changes = node.changes(from).await.map_err(no_changes)?;
+        let encoded = session.scan(|| changes.map(|changes| changes.to_bytes())).await;
+        Ok::<_, Problem>(with_history(node, encoded.unwrap_or_default()))
     };
     read.await.into_response()
+}
+
+/// The history is read last, so that it is at least as new as the answer.
+fn with_history(node: &Node, answer: impl IntoResponse) -> Response {
+    let json = node
+        .charter()
+        .history
+        .as_ref()
+        .map(|history| serde_json::json!(history).to_string());
+    (json.map(|json| [(HISTORY_HEADER, json)]), answer).into_response()
 }
 
 async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
     let session = api.session_of(request.headers(), request.extensions());
     match status(&session).await {
-        Ok(standby) => Json(standby).into_response(),
+        Ok(standby) => with_history(session.node(), Json(standby)),
         Err(refused) => Problem::from(refused).into_response(),
     }
 }
@@ -90,6 +107,9 @@ async fn status(session: &Session) -> Result<Standby, ApiError> {
 
 async fn change(State(api): State<Api>, request: Request<Body>) -> Response {
     let session = api.session_of(request.headers(), request.extensions());
+    let tenure = Query::<Tenure>::try_from_uri(request.uri())
+        .ok()
+        .map(|Query(tenure)| tenure);
     // Before the body is read: it can be large.
     if let Err(refused) = session.allow(Asked::Admin).await {
         return Problem::from(refused).into_response();
@@ -106,12 +126,31 @@ async fn change(State(api): State<Api>, request: Request<Body>) -> Response {
     if change.redirection().is_some() && !session.node().may_use(Feature::Standby) {
         return Problem::new(StatusCode::CONFLICT, "not_upgraded", NOT_UPGRADED).into_response();
     }
-    let changed = match session.propose(Command::Standby(change)).await {
-        Ok(_) => status(&session).await,
+    let changed = match propose(&session, change, tenure).await {
+        Ok(()) => status(&session).await,
         Err(refused) => Err(refused),
     };
     match changed {
         Ok(standby) => Json(standby).into_response(),
         Err(refused) => Problem::from(refused).into_response(),
+    }
+}
+
+/// A fence can arrive after the cluster has been promoted again, or be meant for another cluster that had these URLs.
+async fn propose(session: &Session, change: StandbyChange, tenure: Option<Tenure>) -> Result<(), ApiError> {
+    let is_fence = change.redirection().is_some();
+    let command = Command::Standby(change);
+    if !is_fence {
+        return session.propose(command).await.map(drop);
+    }
+    session.barrier().await?;
+    let charter = session.node().charter();
+    planted!("stale-fence-obeyed" => let tenure = None);
+    if tenure.is_some_and(|tenure| charter.history.as_ref().map(Lineage::tenure) != Some(tenure)) {
+        return Err(kv_core::Error::from(StandbyError::OtherCutover).into());
+    }
+    match charter.serial {
+        0 => session.propose(command).await.map(drop),
+        _ => session.fence(&charter, command).await,
     }
 }

@@ -7,7 +7,7 @@ use kv_client::{Client, Credentials};
 use kv_process::duration::with_days;
 
 use super::ConfigError;
-use crate::node::copies::{CopyOptions, upstream::Upstream};
+use crate::node::copies::{CopyOptions, Upstream};
 
 /// With a shorter retention, full backups would follow each other without a pause.
 const RETENTION_MIN: Duration = Duration::from_secs(10);
@@ -16,13 +16,13 @@ const RETENTION_MIN: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct CopyFlags {
     /// Where the leader uploads every change, and now and then a full backup: s3://BUCKET/PATH, gs://…, az://… or file:///PATH; the
-    /// same on all members
+    /// same on all members. `none` makes a cluster stop archiving
     #[arg(long, env = "QUORATE_ARCHIVE", value_name = "URL")]
     archive: Option<String>,
     /// How far back the archive can restore
     #[arg(long, env = "QUORATE_ARCHIVE_RETENTION", value_name = "DURATION", default_value = "7d", value_parser = retention)]
     archive_retention: Duration,
-    /// Public keys of age to which the archive and scheduled backups are encrypted
+    /// Public keys of age to which the archive and scheduled backups are encrypted. `none` makes a cluster stop encrypting them
     #[arg(
         long,
         env = "QUORATE_ENCRYPT_TO",
@@ -91,15 +91,24 @@ impl CopyFlags {
 
     /// Checks the flags and reads their files. Sends nothing.
     pub(crate) fn options(&self) -> Result<CopyOptions, ConfigError> {
-        let recipients =
-            Recipients::parse(self.encrypt_to.iter().map(String::as_str)).map_err(of("--encrypt-to"))?;
-        let url = self.archive.as_deref().filter(|url| !url.trim().is_empty());
+        let is_none = |value: &String| value.trim().eq_ignore_ascii_case("none");
+        let stops_encrypting = matches!(&self.encrypt_to[..], [only] if is_none(only));
+        let keys = self.encrypt_to.iter().filter(|_| !stops_encrypting);
+        let recipients = Recipients::parse(keys.map(String::as_str)).map_err(of("--encrypt-to"))?;
+        let stops_archiving = self.archive.as_ref().is_some_and(is_none);
+        let url = self
+            .archive
+            .as_deref()
+            .filter(|url| !url.trim().is_empty() && !stops_archiving);
         let archive = url.map(Archive::open).transpose().map_err(of("--archive"))?;
         Ok(CopyOptions {
             archive: archive.map(|archive| archive.encrypting(recipients.clone())),
             retention: self.archive_retention,
             recipients,
             upstream: self.upstream()?,
+            stops_archiving,
+            stops_encrypting,
+            ..CopyOptions::default()
         })
     }
 

@@ -9,13 +9,15 @@ use std::{
 
 use bytes::Bytes;
 use kv_core::{
-    Alarm, AlarmKind, AuthMetadata, LeaseTerm, MetadataEntry, PasswordHash, Secret, Settings, User,
+    Alarm, AlarmKind, AuthMetadata, Command, Copied, Effects, KeyValue, LeaseTerm, MetadataEntry,
+    PasswordHash, Revision, Secret, Settings, Source, StandbyChange, State, User,
+    internals::{Amendment, LargeRevision, Lineage, LogCommand},
 };
 use kv_wal::Position;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Record, decode, encode,
+    Record, decode, decode_command, encode, encode_command,
     entry::{from_wal, to_wal},
     samples::{self, Named, every},
 };
@@ -30,7 +32,7 @@ use crate::{
         identity::Identity,
         last_start::{Advertised, LastStart},
     },
-    format::types::Ballot,
+    format::types::{Ballot, Charter, RaftPoint},
 };
 
 /// A file with lines `NAME = ENCODED`, which are compared with samples.
@@ -372,4 +374,109 @@ fn json_of_changes() {
         golden.json(&name, &answer);
     }
     golden.finish();
+}
+
+#[test]
+fn charters_and_large_copies() {
+    let mut golden = Golden::new("charter.txt", include_str!("golden/charter.txt"));
+    let parent = Lineage::founded(3, 1);
+    let charter = Charter {
+        serial: 4,
+        incarnation: u64::MAX,
+        history: Some(Lineage::founded(5, 90).forked_from(Some(&parent), 80, true)),
+        archive: Some("s3://bucket/path".to_owned()),
+        is_encrypted: true,
+        has_followed: true,
+        fallback: Some(80),
+        is_forcing: true,
+    };
+    golden.json("Charter", &charter);
+    let charter = Bytes::from_static(br#"{"serial":1}"#);
+    for (name, membership) in [
+        ("RaftPoint", samples::membership()),
+        ("RaftPoint later", samples::later_membership()),
+    ] {
+        golden.frame(
+            name,
+            &RaftPoint {
+                charter: charter.clone(),
+                ..samples::point(membership)
+            },
+        );
+    }
+    let mut state = State::new();
+    let at = |main, sub| Revision { main, sub };
+    let put = |key: &'static str| KeyValue {
+        key: key.into(),
+        value: "v".into(),
+        create_revision: 2,
+        mod_revision: 2,
+        version: 1,
+        lease: 0,
+    };
+    let records = ["a", "b", "c"]
+        .into_iter()
+        .zip(0..)
+        .map(|(key, sub)| (at(2, sub), kv_core::Record::Put(put(key))))
+        .collect();
+    let source = Source {
+        cluster_id: 1,
+        backup_revision: 0,
+        cutover: 0,
+    };
+    for change in [
+        StandbyChange::Begin(source),
+        StandbyChange::Copy(Copied {
+            records,
+            ..Copied::default()
+        }),
+    ] {
+        state
+            .apply(&NoValues, &Command::Standby(change), &mut Effects::default())
+            .unwrap();
+    }
+    let deletions: Vec<_> = ["a", "c", "d"]
+        .into_iter()
+        .zip(0..)
+        .map(|(key, sub)| (at(3, sub), kv_core::Record::Delete { key: key.into() }))
+        .collect();
+    let command = Some(Command::Standby(StandbyChange::Promote { id: 1, revision: 2 }));
+    for (name, logged) in [
+        (
+            "Amend",
+            LogCommand::Amend(Amendment {
+                expected: Bytes::new(),
+                charter,
+                command,
+            }),
+        ),
+        (
+            "CopyLarge",
+            LogCommand::CopyLarge {
+                revision: LargeRevision::pack(&state, &deletions),
+                authors: Vec::new(),
+            },
+        ),
+    ] {
+        let read = |kept: &str| {
+            decode_command(Box::leak(Box::new(unhex(kept).into()))).map_err(|error| error.to_string())
+        };
+        golden.check(
+            name,
+            &logged,
+            |logged| hex(&encode_command(logged).unwrap()),
+            read,
+        );
+    }
+    golden.finish();
+}
+
+struct NoValues;
+
+impl kv_core::Values for NoValues {
+    type Error = Revision;
+
+    fn get(&self, at: Revision) -> Result<KeyValue, Revision> {
+        Err(at)
+    }
 }

@@ -1,5 +1,6 @@
 //! The applied point of a store, and the first frame of a snapshot.
 
+use bytes::Bytes;
 use kv_store::SnapshotHeader;
 use serde::{Deserialize, Serialize};
 
@@ -19,21 +20,59 @@ struct PointForm<M> {
 
 impl<M: Form<Member>> Form<RaftPoint> for PointForm<M> {
     fn of(point: &RaftPoint) -> Option<PointForm<M>> {
-        Some(PointForm {
-            last_applied: Form::of(&point.last_applied)?,
-            membership: Form::of(&point.membership)?,
-        })
+        point
+            .charter
+            .is_empty()
+            .then(|| PointForm::without_charter(point))?
     }
 
     fn value(self) -> Result<RaftPoint, FormatError> {
         Ok(RaftPoint {
             last_applied: self.last_applied.value()?,
             membership: self.membership.value()?,
+            charter: Bytes::new(),
         })
     }
 }
 
-versions!(RaftPoint { 1 => PointForm<MemberV1>, 2 => PointForm<MemberV2> });
+impl<M: Form<Member>> PointForm<M> {
+    fn without_charter(point: &RaftPoint) -> Option<PointForm<M>> {
+        Some(PointForm {
+            last_applied: Form::of(&point.last_applied)?,
+            membership: Form::of(&point.membership)?,
+        })
+    }
+}
+
+/// Under [`super::protocol::Feature::Charter`].
+#[derive(Serialize, Deserialize)]
+struct CharteredForm<M> {
+    point: PointForm<M>,
+    charter: Bytes,
+}
+
+impl<M: Form<Member>> Form<RaftPoint> for CharteredForm<M> {
+    fn of(point: &RaftPoint) -> Option<CharteredForm<M>> {
+        Some(CharteredForm {
+            point: PointForm::without_charter(point)?,
+            charter: point.charter.clone(),
+        })
+    }
+
+    fn value(self) -> Result<RaftPoint, FormatError> {
+        Ok(RaftPoint {
+            charter: self.charter,
+            ..self.point.value()?
+        })
+    }
+}
+
+versions!(RaftPoint {
+    1 => PointForm<MemberV1>,
+    2 => PointForm<MemberV2>,
+    3 => CharteredForm<MemberV1>,
+    4 => CharteredForm<MemberV2>,
+});
 
 /// What a follower receives before the chunks of a snapshot.
 type Announced = (Vote, SnapshotMeta, SnapshotHeader);

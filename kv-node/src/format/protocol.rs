@@ -19,6 +19,8 @@ pub(crate) enum Feature {
     Rewrites,
     /// Copies with their authors, fencing and promotion.
     Standby,
+    /// The cluster's charter, and copies of revisions of any size.
+    Charter,
 }
 
 impl Feature {
@@ -26,6 +28,7 @@ impl Feature {
     pub(crate) const fn since(self) -> u32 {
         match self {
             Feature::RenewalsInMemory | Feature::StoreFormat4 | Feature::Rewrites | Feature::Standby => 2,
+            Feature::Charter => 3,
         }
     }
 
@@ -34,6 +37,7 @@ impl Feature {
         match command {
             LogCommand::Plain(_) | LogCommand::Write { .. } => None,
             LogCommand::Copy { .. } => Some(Feature::Standby),
+            LogCommand::CopyLarge { .. } | LogCommand::Amend(_) => Some(Feature::Charter),
         }
     }
 }
@@ -48,7 +52,11 @@ pub struct Formats {
 }
 
 /// The releases in which the formats have changed. 0.1.0 is missing, because a start converts its store at once.
-const CHANGES: &[([u32; 3], Formats)] = &[([0, 1, 1], Formats::new(1, 3)), ([0, 1, 2], Formats::new(2, 4))];
+const CHANGES: &[([u32; 3], Formats)] = &[
+    ([0, 1, 1], Formats::new(1, 3)),
+    ([0, 1, 2], Formats::new(2, 4)),
+    ([0, 1, 3], Formats::new(3, 4)),
+];
 
 impl Formats {
     /// Those of this build.

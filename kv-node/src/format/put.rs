@@ -1,15 +1,21 @@
 //! The frames of the commands in the log. Reading them does not copy the values of puts.
 
 use bytes::Bytes;
-use kv_core::{Caller, Command, Compare, DeleteRange, Op, Origin, Put, Range, Txn, internals::LogCommand};
+use kv_core::{
+    Caller, Command, Compare, DeleteRange, Op, Origin, Put, Range, Txn,
+    internals::{Amendment, LogCommand},
+};
 use serde::Deserialize;
 
-use super::{FormatError, Record, frame};
+use super::{FormatError, Record, frame, types::Charter};
 
 /// The number of [`Command::As`], with which its encoding begins.
 const AS: u8 = 5;
 /// The version of the frame of a [`LogCommand::Copy`].
 const WITH_AUTHORS: u8 = 2;
+/// Those of a [`LogCommand::CopyLarge`] and a [`LogCommand::Amend`].
+const LARGE_COPY: u8 = 3;
+const AMENDMENT: u8 = 4;
 /// The number of [`Caller::User`], as which an origin is encoded.
 const USER: u8 = 2;
 
@@ -117,6 +123,19 @@ pub(crate) fn decode_command(frame: &Bytes) -> Result<LogCommand<'_>, FormatErro
             let (authors, command) = frame::read(body)?;
             return Ok(LogCommand::Copy { command, authors });
         }
+        (LARGE_COPY, _) => {
+            let (authors, revision) = frame::read(body)?;
+            return Ok(LogCommand::CopyLarge { revision, authors });
+        }
+        (AMENDMENT, _) => {
+            let (expected, charter, command): (_, Bytes, _) = frame::read(body)?;
+            Charter::decode(&charter)?;
+            return Ok(LogCommand::Amend(Amendment {
+                expected,
+                charter,
+                command,
+            }));
+        }
         _ => {}
     }
     Command::from_body(version, body).map(LogCommand::Plain)
@@ -145,6 +164,12 @@ pub(crate) fn encode_command(logged: &LogCommand<'_>) -> Result<Bytes, FormatErr
             frame::seal(1, &(AS, caller, AS, USER, origin.address, origin.unix_ms, write))
         }
         LogCommand::Copy { command, authors } => frame::seal(WITH_AUTHORS, &(authors, command)),
+        LogCommand::CopyLarge { revision, authors } => frame::seal(LARGE_COPY, &(authors, revision)),
+        LogCommand::Amend(Amendment {
+            expected,
+            charter,
+            command,
+        }) => frame::seal(AMENDMENT, &(expected, charter, command)),
     }
 }
 

@@ -26,6 +26,8 @@ impl Node {
             Feature::Standby => {
                 kv_store::internals::format(self.store()) >= 4 && releases.responding_have(feature)
             }
+            // Nor must it here. A cluster has a charter only once all had the feature.
+            Feature::Charter => self.inner.charter.borrow().serial > 0 || releases.all_have(feature),
             _ => releases.all_have(feature),
         }
     }

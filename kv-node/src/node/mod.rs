@@ -6,7 +6,8 @@
 //! | --- | --- |
 //! | this one | [`Node`] |
 //! | `maintenance` | compaction, backups, alarms, comparing members |
-//! | `copies` | the archive, and following another cluster as a standby |
+//! | `archiver`, `replication` | the archive; following another cluster as a standby, and taking over |
+//! | `charter`, `copies` | what these two share: the identity of the history, their flags, the stream of changes |
 //! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
 
 use std::{
@@ -14,19 +15,24 @@ use std::{
     time::Duration,
 };
 
+use kv_archive::internals::Parent;
 use kv_core::{Alarm, AlarmKind, AuthError, Caller, Command, Outcome, Source};
-use kv_store::{Store, StoreFault};
+use kv_store::{Store, StoreFault, internals::Times};
 use kv_wal::Wal;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub(crate) mod archiver;
+pub(crate) mod charter;
 pub(crate) mod copies;
 pub(crate) mod env;
 #[cfg(feature = "faults")]
 pub(crate) mod faults;
 pub(crate) mod features;
 pub(crate) mod maintenance;
+pub(crate) mod replication;
 
 use crate::{
     cluster::{
@@ -45,6 +51,7 @@ use crate::{
         write::propose::Proposer,
     },
     data_dir::{last_error::LastError, quota::Space},
+    format::types::AppliedCharter,
     security::auth::Authenticator,
     telemetry::{audit::Audit, instruments::Instruments},
     watch::Hub,
@@ -111,6 +118,13 @@ pub(crate) struct NodeInner {
     pub(crate) copies: copies::Reports,
     /// What the cluster is a standby of, according to the locally applied state.
     pub(crate) source: watch::Receiver<Option<Source>>,
+    pub(crate) charter: watch::Receiver<AppliedCharter>,
+    /// What its data directory was restored from.
+    pub(crate) restored: Option<Parent>,
+    /// When this node was last known to lead, if it has an archive.
+    pub(crate) led_at: Mutex<Option<Instant>>,
+    /// Held while the times of new revisions are read.
+    pub(crate) times: Mutex<Times>,
     /// Whether it has `--standby-of`.
     pub(crate) is_to_follow: bool,
     pub(crate) started: Instant,

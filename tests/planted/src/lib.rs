@@ -19,7 +19,7 @@ pub struct Mistake {
     pub like: &'static str,
 }
 
-/// All mistakes.
+/// The mistakes within one cluster.
 pub const MISTAKES: [Mistake; 28] = [
     mistake(
         "ack-before-sync",
@@ -163,6 +163,95 @@ pub const MISTAKES: [Mistake; 28] = [
     ),
 ];
 
+/// Mistakes of the archive and of failover, which need the simulation of several sites.
+pub const OF_SITES: [Mistake; 17] = [
+    mistake(
+        "conflict-counts-as-stored",
+        "a merge deletes its parts after a 409, as if the merged object existed",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "missing-objects-unnoticed",
+        "the status calls an archive restorable although objects have gone from it",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "deadline-for-whole-upload",
+        "an upload must end within 30 s, whatever its size",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "stop-without-last-upload",
+        "a clean stop leaves the last writes out of the archive",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "compacted-counts-as-same-history",
+        "a cluster with the same ID continues an archive, or fills a standby, once it has compacted",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "practice-restore-takes-over",
+        "a restore for practice becomes the default, and expires the timeline of production",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "leader-without-key-uploads",
+        "a leader without --encrypt-to adds plain objects to an encrypted archive",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "missing-archive-flag-unnoticed",
+        "a leader without --archive says nothing about it",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "stale-fence-obeyed",
+        "a fence from an earlier attempt stops a cluster that has been promoted since",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "force-gives-up-on-slow-download",
+        "a forced promotion goes ahead while archived writes are still arriving",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "failing-step-counts-as-progress",
+        "a promotion never ends if the standby cannot apply a segment",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "large-revision-stops-standby",
+        "a standby cannot copy a revision that is larger than an entry of its log",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "seeding-gives-up-old-state",
+        "a standby that has copied half of a full backup has no complete state left",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "left-behind-unnoticed",
+        "a standby says that it is current although another cluster has taken the place of its source",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "clock-steps-ignored",
+        "a time is found by bisection although a clock has gone back",
+        "Quorate at release 0.1.2",
+    ),
+    mistake(
+        "fenced-primary-copies-from-successor",
+        "a fenced primary copies the older leases, users and roles of its successor",
+        "Quorate before release 0.1.2",
+    ),
+    mistake(
+        "promotion-misses-new-timeline",
+        "a forced promotion does not look whether the source has begun another timeline",
+        "Quorate before release 0.1.2",
+    ),
+];
+
 /// Mistakes that only have an effect on a busy machine, where they cause elections although no leader has failed.
 pub const ON_A_BUSY_MACHINE: [&str; 1] = ["openraft-times-elections"];
 
@@ -181,7 +270,10 @@ pub fn plant(mistake: Mistake) {
 /// Whether this mistake is enabled.
 pub fn is(name: &str) -> bool {
     debug_assert!(
-        MISTAKES.iter().any(|mistake| mistake.name == name),
+        MISTAKES
+            .iter()
+            .chain(&OF_SITES)
+            .any(|mistake| mistake.name == name),
         "there is no mistake {name}"
     );
     CHOSEN.get().is_some_and(|chosen| chosen.name == name)

@@ -1,6 +1,7 @@
 //! Archives and standbys, as operators use them, with a real S3 server.
 
 mod archive;
+mod disasters;
 mod standby;
 
 use std::{

@@ -125,9 +125,7 @@ impl Salvage {
 
     /// Applies the next entry. One that needs a lost value is left out.
     pub fn apply(&mut self, logged: &LogCommand<'_>) -> Result<()> {
-        let (LogCommand::Plain(command)
-        | LogCommand::Write { command, .. }
-        | LogCommand::Copy { command, .. }) = logged;
+        let command = &*logged.command_in(&self.state);
         self.has_seen_user |= matches!(command.split().0, Caller::User { .. });
         // What a standby accepts depends on its revision.
         if self.uncertain_entries > 0 && matches!(command.bare(), Command::Standby(_)) {
@@ -167,7 +165,7 @@ impl Salvage {
         } else {
             self.state.apply(&Blanks, command, &mut effects)?
         };
-        if let LogCommand::Copy { authors, .. } = logged {
+        if let Some(authors) = logged.copied_authors() {
             let written = before + 1..=outcome.revision;
             self.authors.extend(
                 authors

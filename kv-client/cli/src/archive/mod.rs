@@ -1,5 +1,6 @@
 //! `archive list|verify`, and what other commands read from an archive.
 
+mod own;
 mod source;
 mod verify;
 
@@ -68,14 +69,35 @@ pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
     };
     let archive = &read.open(url)?;
     let mut timeline = read.timelines(archive).await?.pop().expect("there is one");
-    if let Some(damage) = timeline.problems.pop() {
+    if let Some(rival) = timeline.rivals().first().filter(|_| read.timeline.is_none()) {
+        let what = format!(
+            "timelines {rival} and {} are of different histories that both went on",
+            timeline.number
+        );
+        return Err(Failure::new(
+            Exit::Other,
+            what,
+            "a restore needs --timeline, and so does this; `archive list URL` shows both",
+        ));
+    }
+    // Damage before a later full backup only costs earlier points.
+    let whole_from = timeline.whole_from();
+    let is_healed = !*all && timeline.is_healed();
+    if !is_healed && let Some(damage) = timeline.problems.pop() {
         return Err(damage.into());
+    }
+    for damage in &timeline.problems {
+        errln!(
+            "warning: {}, so only points from {} on are checked",
+            Plain(damage),
+            timeline.backups[whole_from].reached()
+        );
     }
     let (timeline, dir) = (&timeline, &scratch.clone().unwrap_or_else(std::env::temp_dir));
     let first = if *all {
         0
     } else {
-        timeline.backups.len().saturating_sub(2)
+        timeline.backups.len().saturating_sub(2).max(whole_from)
     };
     let (reached, contents) = Drill {
         archive,
@@ -96,7 +118,10 @@ async fn list(global: &Global, url: &str) -> Outcome {
     let (read, mut listed) = (ReadFlags::default(), Vec::new());
     let archive = read.open(url)?;
     let timelines = read.timelines(&archive).await?;
-    let default = timelines.last().map(|timeline| timeline.number);
+    let default = timelines
+        .last()
+        .filter(|last| last.rivals().is_empty())
+        .map(|last| last.number);
     for timeline in timelines {
         listed.push((archive.spans(&timeline).await?, timeline));
     }
@@ -120,6 +145,8 @@ fn as_json(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
         json!({
             "timeline": timeline.number,
             "cluster_id": timeline.cluster_id().map(|id| format!("{id:x}")),
+            "history": timeline.lineage().map(|lineage| format!("{:x}", lineage.id)),
+            "rivals": timeline.rivals(),
             "is_default": Some(timeline.number) == default,
             "replaced_by": timeline.replaced_by.map(|id| format!("{id:x}")),
             "bytes": timeline.bytes(),
@@ -153,8 +180,14 @@ fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
                 backups.to_string(),
             ]);
         }
+        let rivals: Vec<String> = timeline.rivals().iter().map(ToString::to_string).collect();
+        let beside = format!(
+            ", went on beside {}, so a restore needs --timeline",
+            rivals.join(" and ")
+        );
         let remarks = [
             (Some(timeline.number) == default, ", the default for a restore"),
+            (!rivals.is_empty(), &beside[..]),
             (timeline.replaced_by.is_some(), ", replaced by force"),
             (spans.is_empty(), ", without a full backup yet"),
             (spans.len() > 1, ", with gaps"),
@@ -166,23 +199,43 @@ fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
             .collect();
         let (number, cluster_id) = (timeline.number, timeline.cluster_id().unwrap_or(0));
         notes += &format!(
-            "Timeline {number}: cluster {cluster_id:x}, {}{remarks}\n",
+            "Timeline {number}: cluster {cluster_id:x}, {}{}{remarks}\n",
+            origin(timeline, listed),
             size(timeline.bytes())
         );
     }
     format!("{rows}\n{notes}")
 }
 
+/// Where the history of a timeline has left another one, with a comma behind it.
+fn origin(timeline: &Timeline, listed: &[(Vec<Span>, Timeline)]) -> String {
+    let fork = timeline.lineage().and_then(|lineage| lineage.ancestors.first());
+    let found = fork.and_then(|fork| {
+        let (_, parent) = listed
+            .iter()
+            .find(|(_, other)| other.lineage().is_some_and(|other| other.id == fork.id))?;
+        let how = if fork.is_forced {
+            "promoted by force"
+        } else {
+            "restored"
+        };
+        Some(format!(
+            "{how} from revision {} of timeline {}, ",
+            fork.revision, parent.number
+        ))
+    });
+    found.unwrap_or_default()
+}
+
 /// The import that makes a key or a prefix what it is at a point of an archive.
 pub(crate) async fn revert(
+    client: &Client,
     url: &str,
     read: &ReadFlags,
     (key, is_prefix): (&Bytes, bool),
     to: When,
 ) -> Result<Rewrite, Failure> {
-    let restored = read
-        .read(&read.open(url)?, Some(to), &std::env::temp_dir())
-        .await?;
+    let restored = own::read_own(client, url, read, to).await?;
     let (mut found, mut bytes) = (BTreeMap::new(), 0);
     for record in restored.records() {
         let (_, record) = record?;

@@ -22,7 +22,7 @@ pub(crate) struct ReadFlags {
     /// File with the private key, if the archive or backup is encrypted
     #[arg(long, env = "QUORATE_IDENTITY", value_name = "FILE")]
     pub(crate) identity: Option<PathBuf>,
-    /// Read this timeline of the archive [default: the one with the latest changes that has the point]
+    /// Read this timeline of the archive [default: the latest one that has the point]
     #[arg(long, value_name = "N")]
     pub(crate) timeline: Option<u32>,
 }
@@ -112,30 +112,41 @@ impl ReadFlags {
         when: Option<When>,
         dir: &Path,
     ) -> Result<Restored, Failure> {
-        let (point, timelines, steps) = (point_of(when)?, self.timelines(archive).await?, Steps::new());
-        let restored = archive
-            .restore(&timelines, point, dir, &|step, bytes, total| {
-                steps.show(step, bytes, total)
-            })
-            .await?;
-        drop(steps);
-        for damage in &restored.skipped {
-            errln!(
-                "warning: {}, so an earlier full backup was used",
-                kv_process::plain::Plain(damage)
-            );
-        }
-        if timelines.len() > 1 {
-            errln!(
-                "note: this is timeline {}; `archive list` shows the others",
-                restored.timeline
-            );
-        }
-        Ok(restored)
+        let point = point_of(when)?;
+        read_from(archive, &self.timelines(archive).await?, point, dir).await
     }
 }
 
-fn point_of(when: Option<When>) -> Result<Point, Failure> {
+/// The state at a point of one of these timelines.
+pub(super) async fn read_from(
+    archive: &Archive,
+    timelines: &[Timeline],
+    point: Point,
+    dir: &Path,
+) -> Result<Restored, Failure> {
+    let steps = Steps::new();
+    let restored = archive
+        .restore(timelines, point, dir, &|step, bytes, total| {
+            steps.show(step, bytes, total)
+        })
+        .await?;
+    drop(steps);
+    for damage in &restored.skipped {
+        errln!(
+            "warning: {}, so an earlier full backup was used",
+            kv_process::plain::Plain(damage)
+        );
+    }
+    if timelines.len() > 1 {
+        errln!(
+            "note: this is timeline {}; `archive list` shows the others",
+            restored.timeline
+        );
+    }
+    Ok(restored)
+}
+
+pub(super) fn point_of(when: Option<When>) -> Result<Point, Failure> {
     let ms = |time: SystemTime| {
         u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
     };

@@ -58,7 +58,7 @@ impl Session {
                 read,
                 consent,
             } => (
-                crate::archive::revert(url, read, (key, *prefix), *to).await?,
+                crate::archive::revert(&self.client, url, read, (key, *prefix), *to).await?,
                 consent,
             ),
             RewriteCommand::Revert { read, .. } if read.timeline.is_some() => {

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use kv_archive::Archive;
+use kv_archive::{Archive, internals::Parent};
 use kv_backup::{Backup, Changes, Founder, RESTORE_FILE, etcd, etcd_log};
 use kv_client::When;
 use kv_process::{errln, private};
@@ -142,6 +142,10 @@ async fn from_archive(
     })?;
     drop(steps);
     out.sync_all().map_err(not_written)?;
+    restored
+        .parent()
+        .save(data_dir)
+        .map_err(|error| unwritable(&Parent::file(data_dir), &error))?;
     errln!("Read {} from the archive", restored.reached);
     if args.bump_revision > 0 {
         warn_of_used_revisions(archive, restored.reached.revision + args.bump_revision).await;
@@ -256,7 +260,12 @@ impl Drop for Unfinished<'_> {
         if self.dir.join(RESTORE_FILE).exists() {
             return;
         }
-        for file in [self.part(), Changes::file(self.dir), Founder::file(self.dir)] {
+        for file in [
+            self.part(),
+            Changes::file(self.dir),
+            Founder::file(self.dir),
+            Parent::file(self.dir),
+        ] {
             let _ = fs::remove_file(file);
         }
         for dir in &self.created {

@@ -38,7 +38,8 @@ info:
     ### Times
 
     Below `/v1`, a time can stand for the revision that was the current one then: a time ago (`10m`, `2d12h`), RFC 3339
-    (`2026-03-01T14:30:00Z`), or seconds since 1970 (`@1772375400`). A time more than a minute ahead gets 400 `future_time`, and
+    (`2026-03-01T14:30:00Z`), or seconds since 1970 (`@1772375400`). A time more than a minute ahead gets 400 `future_time`,
+    one that may mean several revisions, because a clock has gone back, 400 `time_ambiguous`, and
     one whose revision is not known gets 410 `time_unknown`. Looking up a time needs a quorum, even for a serializable read.
 
     ### Limits

@@ -75,9 +75,7 @@ async fn page(session: &Session, head: &Parts) -> Result<Response, Problem> {
         with_values: query.values,
         with_addresses: session.check(Asked::Admin).await.is_ok(),
     };
-    let page = session
-        .scan(|| history::page(session.node().store(), &request))
-        .await;
+    let page = session.scan(|| history::page(session.node(), &request)).await;
     // The page must not show what was written after the permission was revoked.
     session.check(Asked::Read(keys.range())).await?;
     Ok(Json(page.map_err(ApiError::from)?).into_response())
@@ -93,12 +91,11 @@ async fn moment(session: &Session, head: &Parts) -> Result<Response, Problem> {
     if moment.revision > store.revision() {
         return Err(ApiError::from(Error::FutureRevision).into());
     }
-    let known = session
-        .scan(|| store.authors(moment.revision..=moment.revision, 1))
-        .await;
-    moment.time = known
-        .map_err(ApiError::from)?
-        .pop()
-        .map(|known| time::utc(known.unix_ms));
+    let time = || {
+        let known = store.authors(moment.revision..=moment.revision, 1)?.pop();
+        let settle = history::settled_times(session.node())?;
+        Ok::<_, kv_store::StoreFault>(known.map(|known| time::utc(settle(&known))))
+    };
+    moment.time = session.scan(time).await.map_err(ApiError::from)?;
     Ok(Json(moment).into_response())
 }

@@ -6,7 +6,10 @@
 use std::{io, ops::Deref, sync::Arc, time::Duration};
 
 use futures::{FutureExt, Stream, StreamExt};
-use kv_core::{Command, Record, Revision, Source, State, internals::LogCommand};
+use kv_core::{
+    Command, Outcome, Record, Revision, Source, State,
+    internals::{LogCommand, Role, role},
+};
 use kv_store::{PreparedSnapshot, SnapshotView, Store, StoreFault, internals::LogEntry};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
@@ -20,7 +23,10 @@ use crate::{
     consensus::clock::ClusterClock,
     format::{
         self,
-        types::{EntryOutcome, LogId, RaftPoint, SnapshotMeta, StoredMembership, TypeConfig},
+        types::{
+            Admission, AppliedCharter, EntryOutcome, LogId, RaftPoint, SnapshotMeta, StoredMembership,
+            TypeConfig,
+        },
     },
     runtime::blocking::{block_in_place, spawn_blocking},
     telemetry::{
@@ -65,6 +71,7 @@ pub(crate) struct StateMachine {
     point: RaftPoint,
     applied: Arc<watch::Sender<Option<u64>>>,
     source: watch::Sender<Option<Source>>,
+    charter: watch::Sender<AppliedCharter>,
     clock: ClusterClock,
     leases: Counts,
     operations: &'static Operations,
@@ -95,6 +102,7 @@ impl StateMachine {
         let machine = StateMachine {
             store,
             hub,
+            charter: watch::Sender::new(AppliedCharter::of(point.charter.clone())?),
             point,
             applied,
             source: watch::Sender::new(None),
@@ -115,6 +123,19 @@ impl StateMachine {
         self.source.subscribe()
     }
 
+    /// Follows the charter.
+    pub(crate) fn charter(&self) -> watch::Receiver<AppliedCharter> {
+        self.charter.subscribe()
+    }
+
+    /// Called before the store changes, so that whoever has read changes finds the charter under which they were made.
+    fn set_charter(&self, bytes: &bytes::Bytes) -> Result<(), format::FormatError> {
+        if self.charter.borrow().bytes != *bytes {
+            self.charter.send_replace(AppliedCharter::of(bytes.clone())?);
+        }
+        Ok(())
+    }
+
     fn set_source(&self) {
         let source = self.store.with_state(|state| state.source().copied());
         self.source
@@ -125,7 +146,14 @@ impl StateMachine {
     /// it has only some records or none. Watches then continue from the store, which tells them so.
     fn publish_copied(&self, records: &[(Revision, Record)]) {
         self.set_source();
-        match self.store.compacted() > self.hub.published() + 1 {
+        let next = self.hub.published() + 1;
+        let has_skipped = records
+            .first()
+            .map_or(self.store.revision() >= next, |(first, _)| first.main > next);
+        match has_skipped
+            || self.store.compacted() > next
+            || matches!(self.store.with_state(role), Role::Seeding { .. })
+        {
             true => self.hub.replaced(self.store.revision()),
             false => self.hub.publish(records),
         }
@@ -155,10 +183,23 @@ impl StateMachine {
     async fn apply_batch(&mut self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let mut entries = Vec::with_capacity(batch.len());
         let mut stamped = None;
+        // The results of amendments that the store does not see, by their index.
+        let mut decided = Vec::new();
+        let mut is_amended = false;
         for (entry, _) in &batch {
             let logged = match &entry.payload {
                 EntryPayload::Blank => None,
-                EntryPayload::Normal(proposal) => Some(format::decode_command(&proposal.encoded)?),
+                EntryPayload::Normal(proposal) => {
+                    let logged = format::decode_command(&proposal.encoded)?;
+                    is_amended |= matches!(logged, LogCommand::Amend(_));
+                    match self.point.admit(logged) {
+                        Admission::Apply(logged) => Some(logged),
+                        Admission::Done(result) => {
+                            decided.push((entry.log_id.index, result));
+                            None
+                        }
+                    }
+                }
                 EntryPayload::Membership(membership) => {
                     self.point.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                     None
@@ -176,6 +217,9 @@ impl StateMachine {
         }
         let last = self.point.last_applied.map_or(0, |id| id.index);
         self.instruments.reached(Stage::Committed, last);
+        if is_amended {
+            self.set_charter(&self.point.charter)?;
+        }
         let kv_store::Applied { outcomes, records } = self.store_batch(&entries).await?;
         assert_eq!(
             outcomes.len(),
@@ -188,10 +232,11 @@ impl StateMachine {
         self.leases.see(&outcomes);
         self.operations.see(&outcomes);
         // Before the writers get their responses, so that a client that knows about a write can rely on its event.
-        let mut commands = entries
+        match entries
             .iter()
-            .filter_map(|(_, logged)| logged.as_ref()?.command());
-        match commands.any(|command| matches!(command.bare(), Command::Standby(_))) {
+            .flat_map(|(_, logged)| logged)
+            .any(LogCommand::is_of_standby)
+        {
             true => self.publish_copied(&records),
             false => self.hub.publish(&records),
         }
@@ -203,7 +248,16 @@ impl StateMachine {
             let keys = records.iter().map(|(_, record)| record.key().as_ref());
             self.instruments.keys().written(keys);
         }
-        respond(batch, outcomes);
+        let decided = decided.into_iter().map(|(index, result)| {
+            (
+                index,
+                Outcome {
+                    revision: self.store.revision(),
+                    result,
+                },
+            )
+        });
+        respond(batch, outcomes, decided);
         Ok(())
     }
 
@@ -249,11 +303,20 @@ fn bytes_of((entry, _): &EntryResponder<TypeConfig>) -> usize {
     }
 }
 
-fn respond(batch: Vec<EntryResponder<TypeConfig>>, outcomes: Vec<kv_core::Outcome>) {
+fn respond(
+    batch: Vec<EntryResponder<TypeConfig>>,
+    outcomes: Vec<Outcome>,
+    decided: impl Iterator<Item = (u64, Outcome)>,
+) {
     let mut outcomes = outcomes.into_iter();
+    let mut decided = decided.peekable();
     for (entry, responder) in batch {
         let is_command = matches!(entry.payload, EntryPayload::Normal(_));
-        let outcome = if is_command { outcomes.next() } else { None };
+        let outcome = match decided.next_if(|(index, _)| *index == entry.log_id.index) {
+            Some((_, outcome)) => Some(outcome),
+            None if is_command => outcomes.next(),
+            None => None,
+        };
         if let Some(responder) = responder {
             responder.send(EntryOutcome(outcome));
         }
@@ -299,6 +362,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 "a snapshot must be received before it is installed",
             ));
         };
+        self.set_charter(&RaftPoint::decode(&prepared.header().raft)?.charter)?;
         block_in_place(|| self.store.install(*prepared)).map_err(io::Error::other)?;
         self.hub.replaced(self.store.revision());
         let point = RaftPoint::of(&self.store)?;

@@ -7,7 +7,10 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_core::{Caller, Command, Outcome, internals::LogCommand};
+use kv_core::{
+    Caller, Command, Outcome,
+    internals::{Amendment, LogCommand},
+};
 use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::task::TaskTracker;
 
@@ -108,12 +111,37 @@ impl Proposer {
         command: &Command,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
+        let proposal = || Proposal::new(command);
+        self.propose_encoded(proposal, Some(command), deadline).await
+    }
+
+    /// Like [`Proposer::propose`], for an amendment that all members understand.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub(crate) async fn amend(
+        &self,
+        amendment: Amendment,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
+        let proposal =
+            || format::encode_command(&LogCommand::Amend(amendment)).map(|encoded| Proposal { encoded });
+        self.propose_encoded(proposal, None, deadline).await
+    }
+
+    /// `command` is what the proposal contains, unless it is an amendment, which has no time and does not grow the store.
+    async fn propose_encoded(
+        &self,
+        proposal: impl FnOnce() -> Result<Proposal, format::FormatError>,
+        command: Option<&Command>,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
         let _pending = self
             .pending
             .try_acquire()
             .map_err(|_| ProposeError::TooManyRequests)?;
-        let proposal = Proposal::new(command).map_err(|_| ProposeError::TooLarge)?;
-        let (proposal, sent_ms) = (&proposal, command.origin().map(|origin| origin.unix_ms));
+        let proposal = &proposal().map_err(|_| ProposeError::TooLarge)?;
+        let sent_ms = command.and_then(Command::origin).map(|origin| origin.unix_ms);
         let attempt = |leader| async move {
             let attempt = match leader {
                 Leader::Here => self.here(proposal.clone(), command, sent_ms, deadline).await,
@@ -194,14 +222,14 @@ impl Proposer {
     async fn here(
         &self,
         proposal: Proposal,
-        command: &Command,
+        command: Option<&Command>,
         sent_ms: Option<u64>,
         deadline: Instant,
     ) -> Attempt {
         let Some(proposal) = self.on_time(proposal, sent_ms).filter(Proposal::fits_log) else {
             return Attempt::Failed(ProposeError::TooLarge);
         };
-        if command.grows() && self.space.is_exhausted() {
+        if command.is_some_and(Command::grows) && self.space.is_exhausted() {
             self.space.quota_alarm_is_raised(deadline).await;
             return Attempt::Failed(ProposeError::NoSpace);
         }
@@ -238,8 +266,12 @@ impl Proposer {
         Proposal::new(&command).ok()
     }
 
-    async fn submit(&self, proposal: Proposal, command: &Command) -> Result<EntryOutcome, SubmitError> {
-        if !command.is_stamped() {
+    async fn submit(
+        &self,
+        proposal: Proposal,
+        command: Option<&Command>,
+    ) -> Result<EntryOutcome, SubmitError> {
+        if !command.is_some_and(Command::is_stamped) {
             return self.submitter.submit(proposal).await;
         }
         let term = self.leadership.own_term().ok_or(SubmitError::NotLeader)?;
@@ -280,11 +312,16 @@ impl Proposer {
                 }
             };
             let sent_ms = logged.origin().map(|origin| origin.unix_ms);
-            // Only the leader proposes the others, once it has checked that all members understand them.
-            let (LogCommand::Plain(command) | LogCommand::Write { command, .. }) = logged else {
-                return Attempt::Failed(ProposeError::NotUnderstood);
+            let command = match logged {
+                LogCommand::Plain(command) | LogCommand::Write { command, .. } => Some(command),
+                LogCommand::Amend(_) => None,
+                // Only the leader copies.
+                LogCommand::Copy { .. } | LogCommand::CopyLarge { .. } => {
+                    return Attempt::Failed(ProposeError::NotUnderstood);
+                }
             };
-            self.here(Proposal { encoded }, &command, sent_ms, deadline).await
+            self.here(Proposal { encoded }, command.as_ref(), sent_ms, deadline)
+                .await
         });
         futures::future::join_all(attempts).await
     }

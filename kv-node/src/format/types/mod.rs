@@ -8,15 +8,17 @@ use kv_core::{Command, Outcome};
 
 mod attempt;
 mod ballot;
+mod charter;
 mod member;
 mod point;
 
 use crate::format::{self, FormatError};
 pub use attempt::{Attempt, ProposeError};
 pub(crate) use ballot::Ballot;
+pub(crate) use charter::{AppliedCharter, Charter};
 pub use member::Member;
 pub(crate) use member::MemberRole;
-pub(crate) use point::RaftPoint;
+pub(crate) use point::{Admission, RaftPoint};
 
 openraft::declare_raft_types!(
     /// At most one leader per term, as in the Raft paper, so a log ID consists of a term and an index.

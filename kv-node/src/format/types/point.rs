@@ -1,5 +1,7 @@
 //! How far a store has applied the log.
 
+use bytes::Bytes;
+use kv_core::{Error, Response, StandbyError, internals::LogCommand};
 use kv_store::Store;
 
 use super::{LogId, SnapshotMeta, StoredMembership};
@@ -12,6 +14,16 @@ pub(crate) struct RaftPoint {
     pub last_applied: Option<LogId>,
     /// The last applied membership.
     pub membership: StoredMembership,
+    /// The encoded [`super::Charter`]; empty if there is none. It is written with every batch, and rarely changes.
+    pub charter: Bytes,
+}
+
+/// What becomes of a command in the log.
+pub(crate) enum Admission<'a> {
+    /// The store applies this.
+    Apply(LogCommand<'a>),
+    /// It has ended with this result.
+    Done(Result<Response, Error>),
 }
 
 impl RaftPoint {
@@ -30,6 +42,22 @@ impl RaftPoint {
             [] => Ok(RaftPoint::default()),
             stored => format::decode(stored),
         }
+    }
+
+    /// Carries out an amendment. Other commands pass.
+    pub(crate) fn admit<'a>(&mut self, logged: LogCommand<'a>) -> Admission<'a> {
+        let LogCommand::Amend(amendment) = logged else {
+            return Admission::Apply(logged);
+        };
+        if amendment.expected != self.charter {
+            return Admission::Done(Err(StandbyError::OtherCutover.into()));
+        }
+        self.charter = amendment.charter;
+        amendment
+            .command
+            .map_or(Admission::Done(Ok(Response::Standby)), |command| {
+                Admission::Apply(LogCommand::Plain(command))
+            })
     }
 
     /// openraft's metadata for a snapshot taken at this point.

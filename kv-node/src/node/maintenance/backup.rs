@@ -66,12 +66,13 @@ pub(crate) struct Piece {
 /// Returns as soon as the contents of the backup are fixed. The first piece comes only after all of them have been counted,
 /// which for a large store takes longer than clients wait for a response to begin.
 pub(crate) async fn stream(store: Store) -> impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static {
-    stream_at(store).await.1
+    stream_at(store, UNREAD_MAX).await.1
 }
 
-/// Like [`stream`], with the position of the contents, unless the stream has nothing but an error.
+/// Like [`stream`], with the position of the contents, unless the stream has nothing but an error. It ends if nothing is read for `unread_max`.
 pub(crate) async fn stream_at(
     store: Store,
+    unread_max: Duration,
 ) -> (
     Option<Position>,
     impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static,
@@ -89,7 +90,7 @@ pub(crate) async fn stream_at(
         // This fails once the client has disconnected, or if it does not read. The end is missing then.
         let send = |piece| match sender.try_send(piece) {
             Err(TrySendError::Full(piece)) => {
-                runtime.block_on(sender.send_timeout(piece, UNREAD_MAX)).is_ok()
+                runtime.block_on(sender.send_timeout(piece, unread_max)).is_ok()
             }
             sent => sent.is_ok(),
         };
@@ -282,6 +283,7 @@ impl Backup {
         let point = RaftPoint {
             last_applied: Some(first),
             membership: StoredMembership::new(Some(first), membership),
+            charter: Bytes::new(),
         };
         let point = AppliedPoint {
             index: 0,

@@ -15,7 +15,7 @@ use std::{
 };
 
 use futures::StreamExt;
-use kv_archive::{ArchiveError, Recipients};
+use kv_archive::{ArchiveError, internals::NOT_ENCRYPTING};
 use kv_backup::{Backup, BackupError};
 use kv_process::{child::Group, private};
 use kv_store::StoreFault;
@@ -27,6 +27,7 @@ use tokio::{
 };
 
 use super::backup;
+use crate::node::{archiver::policy::lacks_key, copies::CopyOptions};
 use crate::{
     consensus::raft::{
         leader::Leader,
@@ -106,7 +107,7 @@ enum ScheduleError {
 }
 
 /// Saves backups while this node leads. They give way to `writes`.
-pub(crate) async fn run(node: Node, schedule: Schedule, recipients: Recipients, writes: Writes) {
+pub(crate) async fn run(node: Node, schedule: Schedule, options: CopyOptions, writes: Writes) {
     describe_gauge!(
         LAST,
         "When the last scheduled backup succeeded, in seconds since 1970."
@@ -118,13 +119,13 @@ pub(crate) async fn run(node: Node, schedule: Schedule, recipients: Recipients, 
             dir: schedule.dir.clone(),
             prefix: format!("quorate-{:x}-", ids.cluster_id),
             member: format!("{:x}", ids.member_id),
-            is_encrypted: !recipients.is_empty(),
+            is_encrypted: !options.recipients.is_empty(),
         },
         last: gauge!(LAST),
         failures: counter!(FAILURES),
         node,
         schedule,
-        recipients,
+        options,
         writes,
     };
     scheduled.run().await;
@@ -133,7 +134,7 @@ pub(crate) async fn run(node: Node, schedule: Schedule, recipients: Recipients, 
 struct Scheduled {
     node: Node,
     schedule: Schedule,
-    recipients: Recipients,
+    options: CopyOptions,
     writes: Writes,
     files: Files,
     last: Gauge,
@@ -159,6 +160,14 @@ impl Scheduled {
 
     /// Saves a backup if one is due.
     async fn back_up_if_due(&self) -> Result<(), ScheduleError> {
+        // A new leader may not have applied the charter yet.
+        let deadline = tokio::time::Instant::now() + self.node.limits().request_timeout;
+        if self.node.since_start(deadline).await.is_err() {
+            return Ok(());
+        }
+        if lacks_key(&self.options, &self.node.charter()) {
+            return Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned()).into());
+        }
         let mut last = self.saved().await?;
         let is_young = |last: &Saved| {
             let age = last.at.elapsed();
@@ -232,7 +241,7 @@ impl Scheduled {
     async fn write(&self, mut out: File) -> Result<(), ScheduleError> {
         let (mut pace, mut unsynced, mut is_first) = (Pace::new(self.writes.clone()), 0, true);
         let mut pieces = std::pin::pin!(backup::stream(self.node.store().clone()).await);
-        let mut encryptor = self.recipients.encryptor()?;
+        let mut encryptor = self.options.recipients.encryptor()?;
         loop {
             let piece = pieces.next().await.ok_or(ScheduleError::Interrupted)??;
             if std::mem::take(&mut is_first) {

@@ -1,166 +1,207 @@
-//! Applies the stream of changes of a source, with the same revisions.
+//! Applies the stream of changes of a source, with the same revisions, and only if it continues this cluster's history.
 
 use std::{path::Path, time::Duration};
 
-use kv_core::{Changes, Record, SharedMetadata, Source, StandbyChange};
-use tokio::time::{Instant, sleep_until};
+use kv_core::{
+    Changes, Record, SharedMetadata, Source, StandbyChange, State,
+    internals::{Epoch, Evidence, Lineage, LogCommand, Role},
+};
+use tokio::time::{Instant, sleep};
 
 use super::{
-    CopyError, seed,
-    upstream::{Cursor, Next, Upstream},
+    copy::Leader,
+    error::ReplicationError,
+    failover::Heard,
+    seed,
+    upstream::{self, Cursor, Fetched, Next, Transfer, Wanted},
 };
-use crate::node::Node;
+use crate::{
+    node::copies::{POLL_INTERVAL, Upstream},
+    runtime::blocking::block_in_place,
+};
 
-/// After a full backup could not be applied, such as for lack of space, the source gets this pause before it has to send another.
+/// After a full backup could not be applied, such as for lack of space, it is tried again after this pause.
 const SEED_PAUSE: Duration = Duration::from_secs(10);
 
 /// Follows during one term as the leader.
-pub(super) struct Follower<'a> {
-    node: &'a Node,
-    term: u64,
-    pub(super) upstream: &'a Upstream,
+pub(super) struct Replicator<'a> {
+    leader: Leader<'a>,
+    upstream: &'a Upstream,
     /// For a full backup, while it is copied.
     dir: &'a Path,
-    pub(super) cursor: Cursor,
+    transfer: &'a Transfer,
+    cursor: Cursor,
+    /// The history of the source when it was last heard of.
+    source_history: Option<Lineage>,
+    /// A backup that is not applied completely. The source may be lost before it can send another.
+    fetched: Option<Fetched>,
+    /// The last failure with a full backup, until it is time for the next attempt.
     seed_after: Instant,
+    /// Whether the archive that it followed knows that this cluster has taken over.
+    has_replaced: bool,
 }
 
-/// What a step has learned about the source.
-#[derive(Default)]
-pub(super) struct Heard {
-    /// Its revision.
-    pub(super) revision: Option<i64>,
-    /// Whether the standby has all that it had.
-    pub(super) is_complete: bool,
-    /// What it was a standby of, after the last changes.
-    pub(super) source: Option<Source>,
-}
-
-impl<'a> Follower<'a> {
-    pub(super) fn new(node: &'a Node, term: u64, upstream: &'a Upstream, dir: &'a Path) -> Follower<'a> {
-        Follower {
-            node,
-            term,
+impl<'a> Replicator<'a> {
+    pub(super) fn new(
+        leader: Leader<'a>,
+        upstream: &'a Upstream,
+        dir: &'a Path,
+        transfer: &'a Transfer,
+    ) -> Replicator<'a> {
+        Replicator {
+            leader,
             upstream,
             dir,
+            transfer,
             cursor: Cursor::default(),
+            source_history: None,
+            fetched: None,
             seed_after: Instant::now(),
+            has_replaced: false,
         }
     }
 
+    fn own_id(&self) -> u64 {
+        self.leader.node.identity().cluster_id
+    }
+
+    fn is_unused(&self) -> bool {
+        self.leader.node.store().with_state(State::is_unused)
+    }
+
     /// Copies the next changes.
-    pub(super) async fn step(&mut self) -> Result<Heard, CopyError> {
+    pub(super) async fn step(&mut self, look_again: bool) -> Result<Heard, ReplicationError> {
         // Only a step that succeeds keeps its place. One that is cancelled may have read changes without applying them.
         let mut cursor = std::mem::take(&mut self.cursor);
-        let (source, revision) = self
-            .node
-            .store()
-            .with_state(|state| (state.source().copied(), state.revision()));
-        let source = source.ok_or(kv_core::Error::from(kv_core::StandbyError::NotStandby))?;
-        if source.cluster_id == 0 {
-            return self.identify(source).await.map(|()| Heard::default());
-        }
-        // The successor is about to begin a timeline, and an earlier cluster with its ID may have left one.
-        if source.awaits_successor() {
+        self.has_replaced = false;
+        let node = self.leader.node;
+        let (role, revision) = (node.role(), node.store().revision());
+        let Some(cluster_id) = role.other() else {
+            return self.identify().await.map(|()| Heard::default());
+        };
+        // The successor of a fenced cluster is about to begin a timeline.
+        let expects_timeline = look_again || matches!(role, Role::Fenced { .. });
+        planted!("promotion-misses-new-timeline" => let expects_timeline = false);
+        if expects_timeline {
             cursor.expect_timeline();
         }
-        let own_id = self.node.identity().cluster_id;
+        let own = node.charter().history.clone().filter(|_| !self.is_unused());
+        let wanted = Wanted {
+            cluster_id,
+            history: own.as_ref(),
+        };
         // The stream may reach back to a copy that was interrupted, but lacks the leases that come at its end.
-        let next = match revision < source.backup_revision {
-            true => Next::Backup,
-            false => {
+        let next = match role {
+            Role::Seeding { .. } => Next::Backup,
+            _ => {
                 self.upstream
-                    .next(&mut cursor, source.cluster_id, revision)
+                    .next(&mut cursor, wanted, revision, self.transfer)
                     .await?
             }
         };
-        let heard = match next.after(cursor.held.take()) {
-            Next::Changes(changes) if may_be_outdated(&changes, own_id, source, revision) => {
-                let heard = Heard {
-                    revision: Some(changes.newest),
-                    is_complete: changes.are_current(),
-                    source: None,
-                };
-                cursor.held = Some(changes);
-                heard
-            }
-            Next::Changes(changes) => self.apply(*changes, source, revision).await?,
-            Next::Nothing => Heard {
-                is_complete: true,
-                ..Heard::default()
-            },
-            Next::Backup => return self.seed(source, revision).await.map(|()| Heard::default()),
+        let mut heard = Heard {
+            is_complete: true,
+            ..Heard::default()
         };
+        match next.after(cursor.held.take()) {
+            Next::Changes(changes) => {
+                heard.revision = Some(changes.newest.max(cursor.end.unwrap_or(0)));
+                heard.is_complete = changes.are_current();
+                let theirs = cursor.history.as_ref();
+                if may_be_outdated(
+                    &changes,
+                    role,
+                    revision,
+                    has_taken_over(&changes, self.own_id(), own.as_ref(), theirs),
+                ) {
+                    cursor.held = Some(changes);
+                } else {
+                    self.check(&changes, wanted, theirs, revision)?;
+                    self.join(role, theirs).await?;
+                    self.apply(*changes).await?;
+                    self.source_history = cursor.history.clone();
+                    heard.role = cursor.role;
+                }
+            }
+            Next::Nothing => {}
+            Next::Backup => return self.seed(wanted, &cursor).await.map(|()| Heard::default()),
+        }
+        if heard.is_complete && !matches!(node.role(), Role::Fenced { .. }) {
+            heard.left_behind = left_behind(&cursor, self.own_id());
+        }
         self.cursor = cursor;
         Ok(heard)
     }
 
     /// Notes which cluster a new standby follows.
-    async fn identify(&self, source: Source) -> Result<(), CopyError> {
-        let cluster_id = self.upstream.cluster_id().await?;
-        if cluster_id == self.node.identity().cluster_id {
-            let why = "the source has the same ID as this cluster: give the standby another --initial-cluster-token";
-            return Err(CopyError::Other(why.to_owned()));
+    async fn identify(&self) -> Result<(), ReplicationError> {
+        let of = self.upstream.cluster_id().await?;
+        if of == self.own_id() {
+            return Err(ReplicationError::SameId);
         }
-        let to = StandbyChange::redirect(Source { cluster_id, ..source });
-        self.node.change_standby(self.term, to, &[]).await
-    }
-
-    async fn seed(&mut self, source: Source, revision: i64) -> Result<(), CopyError> {
-        sleep_until(self.seed_after).await;
-        let backup = self
-            .upstream
-            .backup(source.cluster_id, revision, self.dir)
-            .await?;
-        let copied = seed::copy(self.node, self.term, source, &backup).await;
-        copied.inspect_err(|_| self.seed_after = Instant::now() + SEED_PAUSE)
+        let source = Role::Following { of, seeded: 0 }
+            .source()
+            .expect("it is a standby");
+        self.leader.change(StandbyChange::redirect(source)).await
     }
 
     /// Fails unless the changes continue the history of this cluster.
-    fn check(&self, changes: &Changes, source: Source, revision: i64) -> Result<(), CopyError> {
-        let own_ms = self
-            .node
-            .store()
-            .authors(revision..=revision, 1)
-            .map_err(|fault| CopyError::Other(fault.to_string()))?;
-        let is_other_write = own_ms
-            .first()
-            // A source that is behind gives the time of its own last revision.
-            .zip(changes.from_ms.filter(|_| changes.from.revision == revision))
-            .is_some_and(|(own, theirs)| own.unix_ms != theirs);
-        if changes.cluster_id != source.cluster_id || is_other_write {
-            return Err(CopyError::OtherHistory);
+    fn check(
+        &self,
+        changes: &Changes,
+        wanted: Wanted<'_>,
+        theirs: Option<&Lineage>,
+        revision: i64,
+    ) -> Result<(), ReplicationError> {
+        let own = self.leader.node.store().authors(revision..=revision, 1)?;
+        // A source that is behind gives the time of its own last revision.
+        let their_ms = changes.from_ms.filter(|_| changes.from.revision == revision);
+        let evidence = Evidence::of_times(own.first().map(|own| own.unix_ms), their_ms);
+        // Changes that follow on each other are some evidence themselves.
+        let is_unnamed = evidence == Evidence::Lacking && wanted.history.zip(theirs).is_none();
+        if changes.cluster_id != wanted.cluster_id
+            || !(is_unnamed || is_same_history(wanted.history, theirs, evidence))
+        {
+            return Err(ReplicationError::OtherHistory);
         }
         if changes.from.revision != revision {
-            let why = format!(
-                "the source is at revision {}, which is behind this cluster",
-                changes.newest
-            );
-            return Err(CopyError::Other(why));
+            return Err(ReplicationError::SourceBehind(changes.newest));
         }
-        let own_id = self.node.identity().cluster_id;
-        if follows(changes, own_id) && self.node.store().with_state(kv_core::State::is_unused) {
-            let why = "both clusters are empty, and each is the standby of the other: start the primary with empty data directories and without --standby-of";
-            return Err(CopyError::Other(why.to_owned()));
+        match follows(changes, self.own_id()) && self.is_unused() {
+            true => Err(ReplicationError::BothEmpty),
+            false => Ok(()),
+        }
+    }
+
+    /// Takes on the history of a source that is known to continue this cluster's. A fenced cluster has seen it take over then.
+    async fn join(&self, role: Role, theirs: Option<&Lineage>) -> Result<(), ReplicationError> {
+        let Leader { node, term, .. } = self.leader;
+        let seen = node.charter();
+        let is_news = |theirs: &&Lineage| {
+            seen.history
+                .as_ref()
+                .is_none_or(|own| own.id != theirs.id || own.promotions < theirs.promotions)
+        };
+        let news = theirs.filter(is_news);
+        let adopt = |charter: &mut crate::format::types::Charter| {
+            charter.has_followed = true;
+            charter.history = news.cloned().or(charter.history.take());
+        };
+        if let Role::Fenced { by, .. } = role {
+            node.change_role(term, StandbyChange::redirect(Source::succeeded(by)), adopt)
+                .await?;
+        } else if (news.is_some() || (seen.history.is_some() && !seen.has_followed)) && node.may_amend() {
+            node.apply_in_term(term, &LogCommand::Amend(seen.amended(None, adopt)))
+                .await?;
         }
         Ok(())
     }
 
-    async fn apply(&self, changes: Changes, source: Source, revision: i64) -> Result<Heard, CopyError> {
-        self.check(&changes, source, revision)?;
-        if source.awaits_successor() {
-            let to = StandbyChange::redirect(Source::succeeded(source.cluster_id));
-            self.node.change_standby(self.term, to, &[]).await?;
-        }
-        let store = self.node.store();
-        let heard = Heard {
-            revision: Some(changes.newest),
-            is_complete: changes.are_current(),
-            source: changes.source,
-        };
+    async fn apply(&self, changes: Changes) -> Result<(), ReplicationError> {
+        let store = self.leader.node.store();
         let is_compacted = (store.compacted() + 1..=changes.to.revision).contains(&changes.compacted);
         if changes.is_empty() && !is_compacted {
-            return Ok(heard);
+            return Ok(());
         }
         // Most changes concern neither leases nor users, of which there can be many.
         let has_lease = |(_, record): &(_, Record)| matches!(record, Record::Put(kv) if kv.lease != 0);
@@ -171,12 +212,159 @@ impl<'a> Follower<'a> {
                 seed::secret_of(state),
             )
         });
-        let copy = changes.into_copy(own.unwrap_or_default(), secret);
-        let (copied, authors) = copy.map_err(|error| CopyError::Other(error.to_string()))?;
-        self.node
-            .change_standby(self.term, StandbyChange::Copy(copied), &authors)
+        let (copied, authors) = changes
+            .into_copy(own.unwrap_or_default(), secret)
+            .map_err(|_| ReplicationError::Unreadable)?;
+        self.leader.copy(copied, &authors, 0).await
+    }
+
+    async fn seed(&mut self, wanted: Wanted<'_>, cursor: &Cursor) -> Result<(), ReplicationError> {
+        let node = self.leader.node;
+        let is_other = |(own, theirs): (&Lineage, &Lineage)| own.id != theirs.id && !theirs.may_be_renamed();
+        let is_other = matches!(self.upstream, Upstream::Cluster(..))
+            && wanted.history.zip(cursor.history.as_ref()).is_some_and(is_other);
+        planted!("compacted-counts-as-same-history" => let is_other = false);
+        if is_other {
+            return Err(ReplicationError::OtherHistory);
+        }
+        while Instant::now() < self.seed_after
+            && node
+                .store()
+                .with_state(|state| state.source().is_some_and(|source| source.cutover == 0))
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+        if !node.is_seeding() {
+            self.fetched = None;
+        }
+        if self.fetched.is_none() {
+            self.fetched = Some(
+                self.upstream
+                    .backup(wanted, node.store().revision(), self.dir, self.transfer)
+                    .await?,
+            );
+        }
+        let copied = self.copy_backup(wanted).await;
+        self.fetched
+            .take_if(|_| !matches!(copied, Err(ReplicationError::NotApplied(_))));
+        copied.inspect_err(|_| self.seed_after = Instant::now() + SEED_PAUSE)
+    }
+
+    async fn copy_backup(&self, wanted: Wanted<'_>) -> Result<(), ReplicationError> {
+        let node = self.leader.node;
+        let Fetched { database, history } = self.fetched.as_ref().expect("it has been fetched");
+        let summary = block_in_place(|| database.check())?;
+        self.transfer.add(1);
+        let own = node.store().revision();
+        let until = match node.role() {
+            Role::Seeding { until, .. } => until,
+            _ => own,
+        };
+        // A source in a later epoch was promoted by force, and may lack writes that this cluster has.
+        let is_same = Epoch::of(summary.revision) <= Epoch::of(until)
+            && is_same_history(
+                wanted.history,
+                history.as_ref(),
+                block_in_place(|| seed::evidence(node, database))?,
+            );
+        planted!("compacted-counts-as-same-history" => let is_same = true);
+        if own > State::FIRST_REVISION && !is_same {
+            return Err(ReplicationError::OtherHistory);
+        }
+        if summary.revision <= own || !summary.has_hash {
+            return Err(ReplicationError::BadBackup);
+        }
+        self.join(node.role(), history.as_ref()).await?;
+        seed::copy(self.leader, wanted.cluster_id, database, &summary, self.transfer).await
+    }
+
+    /// Asks the source to stop its writes. Returns whether that names its tenure.
+    pub(super) async fn fence(&self, token: u32) -> Result<bool, ReplicationError> {
+        let tenure = self.source_history.as_ref().map(Lineage::tenure);
+        self.upstream
+            .fence(self.source(), (self.own_id(), token), tenure)
             .await?;
-        Ok(heard)
+        Ok(tenure.is_some())
+    }
+
+    pub(super) async fn withdraw(&self) -> Result<(), ReplicationError> {
+        self.upstream.withdraw(self.source()).await
+    }
+
+    fn source(&self) -> Wanted<'_> {
+        Wanted {
+            cluster_id: self.leader.node.role().other().unwrap_or(0),
+            history: self.source_history.as_ref(),
+        }
+    }
+
+    /// For a cluster that accepts writes: makes sure that the other one does not.
+    pub(super) async fn guard(&mut self) -> Result<(), ReplicationError> {
+        // A former primary can return at any time, and be fenced at any time.
+        self.cursor = Cursor::default();
+        self.fetched = None;
+        let Leader { node, term, .. } = self.leader;
+        let charter = node.charter();
+        let own = (Epoch::of(node.store().revision()), charter.history.as_ref());
+        let client = match self.upstream {
+            Upstream::Archive(archive) => {
+                if !self.has_replaced {
+                    archive.replace_ancestors(self.own_id(), own.1, own.0).await?;
+                    self.has_replaced = true;
+                }
+                return Ok(());
+            }
+            Upstream::Cluster(client, _) => client,
+        };
+        let (history, revision) = match client.standby_and_history().await {
+            // An empty one may be about to become the standby.
+            Ok((history, other)) if other.source.is_none() && other.revision > State::FIRST_REVISION => {
+                (upstream::lineage(history.as_deref())?, other.revision)
+            }
+            Err(refused) if refused.is_refusal() => return Err(refused.into()),
+            // It may be gone for good.
+            _ => return Ok(()),
+        };
+        let other = (Epoch::of(revision), history.as_ref());
+        if supersedes(own, other) {
+            upstream::fence(
+                client,
+                Source::diverged(self.own_id()),
+                other.1.map(Lineage::tenure),
+            )
+            .await
+        } else if supersedes(other, own) {
+            let fence = Source::diverged(self.upstream.cluster_id().await?);
+            Ok(node.fence_self(term, &charter, fence).await?)
+        } else if node.is_standby() {
+            // The other one has just taken over.
+            Ok(())
+        } else {
+            Err(ReplicationError::TwoPrimaries)
+        }
+    }
+}
+
+/// Whether one primary has replaced another by force. That includes one that was started again with empty disks.
+fn supersedes(
+    (epoch, history): (Epoch, Option<&Lineage>),
+    (other_epoch, other): (Epoch, Option<&Lineage>),
+) -> bool {
+    let replaces = |(own, other): (&Lineage, &Lineage)| {
+        let was_forced = own.ancestors.first().is_some_and(|fork| fork.is_forced);
+        own.replaces(other) || own.may_be_renamed() || (was_forced && other.ancestors.is_empty())
+    };
+    epoch > other_epoch && history.zip(other).is_none_or(replaces)
+}
+
+/// Whether a source has the history of this cluster. Where one of them ran 0.1.2, their data must tell.
+fn is_same_history(own: Option<&Lineage>, theirs: Option<&Lineage>, evidence: Evidence) -> bool {
+    match (own, theirs, evidence) {
+        (_, _, Evidence::Contradicts) => false,
+        (Some(own), Some(theirs), _) if own.id == theirs.id => true,
+        (Some(_), Some(theirs), _) if !theirs.may_be_renamed() => false,
+        (None, None, _) => true,
+        _ => evidence == Evidence::Confirms,
     }
 }
 
@@ -184,12 +372,42 @@ impl<'a> Follower<'a> {
 ///
 /// Leases, users and roles have no revision that would tell. An archive repeats all their changes since the last revision, and the successor
 /// of a fenced primary lacks the last ones until it is promoted. It would then copy their loss from here.
-fn may_be_outdated(changes: &Changes, own_id: u64, source: Source, revision: i64) -> bool {
-    let is_nothing_new = changes.cluster_id == source.cluster_id && changes.to.revision <= revision;
-    is_nothing_new && (!changes.are_current() || (source.awaits_successor() && follows(changes, own_id)))
+fn may_be_outdated(changes: &Changes, role: Role, revision: i64, has_taken_over: bool) -> bool {
+    planted!("fenced-primary-copies-from-successor" => let has_taken_over = true);
+    let is_nothing_new = Some(changes.cluster_id) == role.other() && changes.to.revision <= revision;
+    is_nothing_new && (!changes.are_current() || (matches!(role, Role::Fenced { .. }) && !has_taken_over))
+}
+
+/// Whether changes come from a cluster that has been the primary since this one was.
+fn has_taken_over(changes: &Changes, own_id: u64, own: Option<&Lineage>, theirs: Option<&Lineage>) -> bool {
+    // An archive may still end with what the other cluster wrote in an earlier tenure.
+    let is_later = own
+        .zip(theirs)
+        .is_none_or(|(own, theirs)| own.id != theirs.id || theirs.promotions > own.promotions);
+    is_later && !follows(changes, own_id)
 }
 
 /// Whether the changes come from a standby of this cluster.
 fn follows(changes: &Changes, own_id: u64) -> bool {
     changes.source.is_some_and(|theirs| theirs.cluster_id == own_id)
+}
+
+/// Why a standby that has everything of its source is behind nevertheless.
+fn left_behind(cursor: &Cursor, own_id: u64) -> Option<String> {
+    planted!("left-behind-unnoticed" => return None);
+    let what = match (cursor.role, cursor.replaced_by) {
+        (Some(Role::Fenced { by, .. }), _) if by != own_id => {
+            format!("its source has handed over to cluster {by:x}")
+        }
+        (Some(Role::Diverged { by }), _) => format!("cluster {by:x} has replaced its source by force"),
+        // It gets the changes of its source's successor through its source.
+        (Some(Role::Succeeded { .. } | Role::Following { .. }), _) => return None,
+        (_, Some(number)) => {
+            format!("another cluster writes timeline {number} of the archive in place of its source")
+        }
+        _ => return None,
+    };
+    Some(format!(
+        "it was left behind: {what}. To follow that one, start all members again with empty data directories"
+    ))
 }

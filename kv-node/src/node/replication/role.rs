@@ -1,34 +1,31 @@
 //! Whether the cluster is a primary or a standby, according to the locally applied state.
 
-use kv_core::{Source, State};
+use kv_core::{
+    Source, State,
+    internals::{Role, role},
+};
 
 use crate::node::Node;
 
-/// Whether a standby has only a part of a full backup, which is no state that its source ever had.
-pub(super) fn is_seeding(state: &State) -> bool {
-    state
-        .source()
-        .is_some_and(|source| state.revision() < source.backup_revision)
-}
-
 impl Node {
+    pub(crate) fn role(&self) -> Role {
+        self.inner.store.with_state(role)
+    }
+
     /// Whether the cluster copies another one and waits to be promoted.
     pub(crate) fn is_standby(&self) -> bool {
-        self.inner.store.with_state(|state| state.source().is_some())
+        self.role() != Role::Primary
     }
 
     /// Whether the cluster is new, and is about to become a standby. A write would make it a second primary instead.
     pub(crate) fn awaits_source(&self) -> bool {
-        self.inner.is_to_follow
-            && self
-                .inner
-                .store
-                .with_state(|state| state.source().is_none() && state.is_unused())
+        let is_new = |state: &State| role(state) == Role::Primary && state.is_unused();
+        self.inner.is_to_follow && self.inner.store.with_state(is_new)
     }
 
-    /// See [`is_seeding`].
+    /// See [`Role::Seeding`].
     pub(crate) fn is_seeding(&self) -> bool {
-        self.inner.store.with_state(is_seeding)
+        matches!(self.role(), Role::Seeding { .. })
     }
 
     /// Whether it was the primary until another cluster took over.

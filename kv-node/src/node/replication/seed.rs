@@ -2,19 +2,27 @@
 //!
 //! Records that the standby has are skipped, as with `migrate`. A deletion that was compacted has left no record, so the standby deletes
 //! those of its keys that the backup does not know. It is safe to interrupt this, and to continue with a later backup.
+//!
+//! A standby that had a complete state keeps it until the last entry: it compacts nothing, and changes no user. So if the source is lost
+//! meanwhile, a forced promotion can go back to that state, see `takeover`.
 
 use std::{collections::HashSet, fs::File, iter::Peekable, ops::Range};
 
 use bytes::Bytes;
-use kv_backup::{BackupError, etcd::Database};
+use kv_backup::{
+    BackupError,
+    etcd::{Database, Summary},
+};
 use kv_core::{
-    Authorship, Copied, ERA_REVISIONS, Parts, Record, Revision, Secret, SharedMetadata, Source,
-    StandbyChange, State,
+    Authorship, Copied, Parts, Record, Revision, Secret, SharedMetadata, StandbyChange, State,
+    internals::{Evidence, Role},
 };
 
-use super::CopyError;
+use super::{copy::Leader, error::ReplicationError, upstream::Transfer};
 use crate::{node::Node, runtime::blocking::block_in_place};
 
+/// So many writes that a backup and the standby both have are compared.
+const COMPARED_MAX: usize = 64;
 /// Keys visited at a time, while the state is locked.
 const KEYS_PER_SLICE: usize = 1024;
 /// Records that are read at a time, between which other tasks run.
@@ -29,54 +37,87 @@ pub(super) fn secret_of(state: &State) -> Secret {
         .unwrap_or_else(|| Secret(rand::random()))
 }
 
+/// Compares writes that the standby has with those of a backup at the same revisions.
+pub(super) fn evidence(node: &Node, backup: &Database<File>) -> Result<Evidence, ReplicationError> {
+    let (store, mut compared) = (node.store(), 0);
+    let own = store.revision();
+    for record in backup.records() {
+        let (at, record) = record?;
+        if at.main > own || compared == COMPARED_MAX {
+            break;
+        }
+        let Record::Put(theirs) = record else { continue };
+        if store.with_state(|state| state.last_write(&theirs.key)) == Some(at.main) {
+            let key = kv_core::Range {
+                key: theirs.key.clone(),
+                ..kv_core::Range::default()
+            };
+            if store.range(&key)?.result.kvs != [theirs] {
+                return Ok(Evidence::Contradicts);
+            }
+            compared += 1;
+        }
+    }
+    Ok(if compared > 0 {
+        Evidence::Confirms
+    } else {
+        Evidence::Lacking
+    })
+}
+
+/// Makes the cluster a seeding standby. Returns whether it keeps its last complete state.
+async fn begin(leader: Leader<'_>, of: u64, until: i64) -> Result<bool, ReplicationError> {
+    let node = leader.node;
+    let complete = (!node.store().with_state(State::is_unused)).then(|| node.store().revision());
+    let fallback = if node.is_seeding() {
+        node.charter().fallback
+    } else {
+        complete
+    };
+    planted!("seeding-gives-up-old-state" => let fallback = None);
+    let seeding = StandbyChange::redirect(Role::Seeding { of, until }.source().expect("it is a standby"));
+    match fallback {
+        None if node.charter().fallback.is_none() => leader.change(seeding).await?,
+        _ => {
+            node.change_role(leader.term, seeding, |charter| charter.fallback = fallback)
+                .await?
+        }
+    }
+    Ok(node.charter().fallback.is_some())
+}
+
+/// Copies a backup that has been checked.
 pub(super) async fn copy(
-    node: &Node,
-    term: u64,
-    source: Source,
+    leader: Leader<'_>,
+    source_id: u64,
     backup: &Database<File>,
-) -> Result<(), CopyError> {
+    summary: &Summary,
+    transfer: &Transfer,
+) -> Result<(), ReplicationError> {
+    let node = leader.node;
     let (own, secret) = node
         .store()
         .with_state(|state| (state.revision(), secret_of(state)));
-    let (summary, metadata) =
-        block_in_place(|| Ok::<_, BackupError>((backup.check()?, SharedMetadata::of(backup.metadata()?))))?;
+    let metadata = SharedMetadata::of(block_in_place(|| backup.metadata())?);
     let (revision, compacted) = (summary.revision, summary.compacted);
-    if own > State::FIRST_REVISION
-        && revision / ERA_REVISIONS > own.max(source.backup_revision) / ERA_REVISIONS
-    {
-        // It was promoted by force, and may lack writes that this cluster has.
-        return Err(CopyError::OtherHistory);
+    let has_fallback = begin(leader, source_id, revision).await?;
+    tracing::info!(revision, has_fallback, "copying a full backup of the source");
+    let auth = Some(metadata.auth(secret));
+    if !has_fallback {
+        // The users come first, so that the data are protected from the beginning.
+        leader
+            .change(StandbyChange::Copy(Copied {
+                auth: auth.clone(),
+                ..Copied::default()
+            }))
+            .await?;
     }
-    if revision <= own || !summary.has_hash {
-        return Err(CopyError::Other(
-            "the source has sent an outdated or incomplete backup".to_owned(),
-        ));
-    }
-    tracing::info!(revision, "copying a full backup of the source");
-    let copy = async |copied, authors: &[Authorship]| {
-        node.change_standby(term, StandbyChange::Copy(copied), authors)
-            .await
-    };
-    let seeding = Source {
-        backup_revision: revision,
-        ..source
-    };
-    node.change_standby(term, StandbyChange::redirect(seeding), &[])
-        .await?;
-    // The users come first, so that the data are protected from the beginning.
-    let users = Copied {
-        auth: Some(metadata.auth(secret)),
-        ..Copied::default()
-    };
-    copy(users, &[]).await?;
     let stale = block_in_place(|| stale_keys(node, backup, compacted, own))?;
     let records = backup
         .records()
         .filter(|record| !matches!(record, Ok((at, _)) if at.main <= own));
-    let (mut records, mut parts) = (
-        with_deletions(records, stale, own + 1..compacted),
-        Parts::default(),
-    );
+    let mut records = with_deletions(records, stale, own + 1..compacted);
+    let mut parts = Parts::default();
     let mut authors = backup
         .authors()
         .flat_map(|group| group.unwrap_or_default())
@@ -84,6 +125,7 @@ pub(super) async fn copy(
     loop {
         let turn: Vec<_> =
             block_in_place(|| records.by_ref().take(RECORDS_PER_TURN).collect::<Result<_, _>>())?;
+        transfer.add(1);
         if turn.is_empty() {
             break;
         }
@@ -92,14 +134,17 @@ pub(super) async fn copy(
                 continue;
             };
             let authors = authors_through(&mut authors, own, at.main - 1);
-            // Watches must not take what is left of compacted revisions for all of their events.
             let part = Copied {
                 records,
                 revision: at.main - 1,
-                compacted: compacted.min(at.main - 1),
+                compacted: if has_fallback {
+                    0
+                } else {
+                    compacted.min(at.main - 1)
+                },
                 ..Copied::default()
             };
-            copy(part, &authors).await?;
+            leader.copy(part, &authors, compacted).await?;
         }
     }
     let rest = Copied {
@@ -107,9 +152,11 @@ pub(super) async fn copy(
         revision,
         compacted,
         leases: Some(metadata.leases()),
-        auth: None,
+        auth,
     };
-    copy(rest, &authors_through(&mut authors, own, revision)).await
+    leader
+        .copy(rest, &authors_through(&mut authors, own, revision), compacted)
+        .await
 }
 
 fn authors_through(

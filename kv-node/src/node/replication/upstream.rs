@@ -1,27 +1,30 @@
 //! The source of a standby: another cluster, or an archive. Both deliver the same stream of changes.
 
-use std::{fmt, fs::File, io::Write, path::Path, time::Duration};
+use std::{
+    fmt,
+    fs::File,
+    io::Write,
+    path::Path,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
-use kv_archive::{Archive, ArchiveError, LogReader, Successor, Timeline, scratch_file};
+use kv_archive::{Archive, ArchiveError, LogReader, Successor, Timeline, internals::Fence, scratch_file};
 use kv_backup::etcd::Database;
 use kv_client::Client;
-use kv_core::{Changes, Position, Source, StandbyChange};
+use kv_core::{
+    Changes, Position, Source, StandbyChange,
+    internals::{Lineage, Role, Tenure},
+};
+use kv_proto::copies::Download;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::CopyError;
-use crate::runtime::blocking::block_in_place;
+use super::error::ReplicationError;
+use crate::{node::copies::Upstream, runtime::blocking::block_in_place};
 
 /// How often a standby looks whether its source has begun another timeline. The old one would just seem to have no more changes.
 const TIMELINE_INTERVAL: Duration = Duration::from_secs(10);
-
-/// `--standby-of`.
-#[derive(Clone)]
-pub enum Upstream {
-    /// A cluster, and its endpoints.
-    Cluster(Client, Vec<String>),
-    /// The archive of a cluster.
-    Archive(Archive),
-}
 
 impl fmt::Display for Upstream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -30,6 +33,13 @@ impl fmt::Display for Upstream {
             Upstream::Archive(archive) => archive.fmt(f),
         }
     }
+}
+
+/// The cluster that a standby follows, and the history that it has of it.
+#[derive(Clone, Copy)]
+pub(super) struct Wanted<'a> {
+    pub cluster_id: u64,
+    pub history: Option<&'a Lineage>,
 }
 
 /// What a source has for a standby.
@@ -64,8 +74,16 @@ pub(super) struct Cursor {
     /// For an archive: the number of the timeline, and when that was last known to be the cluster's latest.
     log: Option<(u32, LogReader)>,
     looked_at: Option<Instant>,
+    /// The revision at which that timeline ended then.
+    pub end: Option<i64>,
+    /// The timeline of another cluster that had taken its place by then.
+    pub replaced_by: Option<u32>,
+    /// The history of the source at this place.
+    pub history: Option<Lineage>,
+    /// Its role at the end of the last changes that were all it had.
+    pub role: Option<Role>,
     /// Changes before this place that are not applied yet. They have no records.
-    pub(super) held: Option<Box<Changes>>,
+    pub held: Option<Box<Changes>>,
 }
 
 impl Cursor {
@@ -75,8 +93,58 @@ impl Cursor {
     }
 }
 
+/// What has arrived from the source. Deadlines go by this, and not by the size of what is to come.
+#[derive(Default)]
+pub(super) struct Transfer {
+    /// Bytes from a cluster, and one for each piece of local work.
+    moved: AtomicU64,
+    /// While a full backup arrives: the bytes that had moved before it, and its size if that is known.
+    backup: Mutex<Option<(u64, Option<u64>)>>,
+}
+
+impl Transfer {
+    pub(super) fn add(&self, bytes: usize) {
+        self.moved.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Grows whenever anything moves.
+    pub(super) fn moved(&self, upstream: &Upstream) -> u64 {
+        let of_archive = match upstream {
+            Upstream::Archive(archive) => archive.received_bytes(),
+            Upstream::Cluster(..) => 0,
+        };
+        of_archive + self.moved.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn download(&self, upstream: &Upstream) -> Option<Download> {
+        let (before, total) = (*self.backup.lock())?;
+        let mut download = Download::default();
+        download.bytes = self.moved(upstream) - before;
+        download.total_bytes = total;
+        Some(download)
+    }
+
+    /// A download lasts until the result is dropped.
+    fn begin(&self, upstream: &Upstream, total: Option<u64>) -> impl Drop {
+        struct Running<'a>(&'a Transfer);
+        impl Drop for Running<'_> {
+            fn drop(&mut self) {
+                *self.0.backup.lock() = None;
+            }
+        }
+        *self.backup.lock() = Some((self.moved(upstream), total));
+        Running(self)
+    }
+}
+
+/// A full backup of the source, in a file without a name.
+pub(super) struct Fetched {
+    pub database: Database<File>,
+    pub history: Option<Lineage>,
+}
+
 impl Upstream {
-    /// Timeout of a request to another cluster, which can carry several megabytes.
+    /// Timeout for another cluster's answer to begin, and for each part of it.
     pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
     /// The pause after the standby has got everything. A cluster waits for changes itself.
@@ -88,102 +156,88 @@ impl Upstream {
     }
 
     /// The ID of the cluster that is to be followed.
-    pub(super) async fn cluster_id(&self) -> Result<u64, CopyError> {
-        Ok(match self {
-            Upstream::Cluster(client, _) => client
+    pub(super) async fn cluster_id(&self) -> Result<u64, ReplicationError> {
+        match self {
+            Upstream::Cluster(client, _) => Ok(client
                 .member_list(true)
                 .await?
                 .header
-                .map_or(0, |header| header.cluster_id),
-            Upstream::Archive(archive) => timeline_of(archive, None).await?.cluster_id().unwrap_or(0),
-        })
+                .map_or(0, |header| header.cluster_id)),
+            Upstream::Archive(archive) => {
+                let default = archive
+                    .timelines()
+                    .await?
+                    .pop()
+                    .ok_or(ReplicationError::NoTimeline)?;
+                match default.rivals().first() {
+                    Some(rival) => Err(ReplicationError::Rivals(
+                        default.number.min(*rival),
+                        default.number.max(*rival),
+                    )),
+                    None => default.cluster_id().ok_or(ReplicationError::NoTimeline),
+                }
+            }
+        }
     }
 
-    /// What comes after a revision of a cluster.
+    /// What comes after a revision.
     pub(super) async fn next(
         &self,
         cursor: &mut Cursor,
-        cluster_id: u64,
+        wanted: Wanted<'_>,
         revision: i64,
-    ) -> Result<Next, CopyError> {
-        let archive = match self {
-            Upstream::Archive(archive) => archive,
+        transfer: &Transfer,
+    ) -> Result<Next, ReplicationError> {
+        let next = match self {
+            Upstream::Archive(archive) => next_in_archive(archive, cursor, wanted, revision).await?,
             Upstream::Cluster(client, _) => {
-                let encoded = client.changes(revision, cursor.index).await?;
+                let (history, encoded) = client
+                    .changes_and_history(revision, cursor.index, &|bytes| transfer.add(bytes))
+                    .await?;
+                cursor.history = lineage(history.as_deref())?;
                 if encoded.is_empty() {
                     return Ok(Next::Backup);
                 }
-                let changes = block_in_place(|| Changes::from_bytes(&encoded));
-                let changes = changes.ok_or_else(|| {
-                    CopyError::Other("its changes cannot be read: run the same release".to_owned())
-                })?;
+                let changes =
+                    block_in_place(|| Changes::from_bytes(&encoded)).ok_or(ReplicationError::Unreadable)?;
                 cursor.index = changes.to.index;
-                return Ok(Next::Changes(changes.into()));
+                Next::Changes(changes.into())
             }
         };
-        if cursor
-            .looked_at
-            .is_none_or(|at| at.elapsed() >= TIMELINE_INTERVAL)
-        {
-            let number = timeline_of(archive, Some(cluster_id)).await?.number;
-            if cursor.log.as_ref().is_none_or(|(own, _)| *own != number) {
-                cursor.log = Some((number, archive.log_before(number, revision).await?));
-            }
-            cursor.looked_at = Some(Instant::now());
+        if let Next::Changes(changes) = &next {
+            cursor.role = changes
+                .are_current()
+                .then(|| Role::of(changes.source, changes.to.revision));
         }
-        let (_, log) = cursor.log.as_mut().expect("it was opened at the first look");
-        loop {
-            let segment = match log.next().await {
-                // A later full backup can bridge the damage.
-                Err(damage @ ArchiveError::Damaged { .. }) => {
-                    let newest = timeline_of(archive, Some(cluster_id)).await?.backups.pop();
-                    let is_bridged = newest.is_some_and(|newest| newest.position.revision > revision);
-                    return if is_bridged {
-                        Ok(Next::Backup)
-                    } else {
-                        Err(damage.into())
-                    };
-                }
-                segment => segment?,
-            };
-            match segment {
-                None => return Ok(Next::Nothing),
-                Some(segment) if segment.header.to.revision < revision => {}
-                Some(segment) if segment.header.from.revision > revision => return Ok(Next::Backup),
-                Some(segment) => {
-                    let mut changes = block_in_place(|| archive.unpack(&segment))?;
-                    changes.skip_through(Position { revision, index: 0 });
-                    // Only the end of the archive tells whether there is more.
-                    changes.newest = changes
-                        .newest
-                        .max(changes.to.revision + i64::from(log.has_more()));
-                    return Ok(Next::Changes(changes.into()));
-                }
-            }
-        }
+        Ok(next)
     }
 
-    /// Downloads a full backup of a cluster that is later than a revision, to a file without a name in a directory.
+    /// Downloads a full backup that is later than a revision, to a directory.
     pub(super) async fn backup(
         &self,
-        cluster_id: u64,
+        wanted: Wanted<'_>,
         after: i64,
         dir: &Path,
-    ) -> Result<Database<File>, CopyError> {
+        transfer: &Transfer,
+    ) -> Result<Fetched, ReplicationError> {
         match self {
             Upstream::Archive(archive) => {
-                let newest = timeline_of(archive, Some(cluster_id)).await?.backups.pop();
-                let newest = newest.filter(|newest| newest.position.revision > after);
-                let newest = newest.ok_or_else(|| {
-                    CopyError::Other("it waits for a full backup to arrive in the archive".to_owned())
-                })?;
-                Ok(archive.get_backup(&newest, dir, &|_| {}).await?)
+                let timeline = own_timeline(archive.timelines().await?, wanted)?;
+                let newest = newest_backup(&timeline, after).ok_or(ReplicationError::AwaitsBackup)?;
+                let _running = transfer.begin(self, Some(newest.bytes));
+                let database = archive.get_backup(newest, dir, &|_| {}).await?;
+                Ok(Fetched {
+                    database,
+                    history: timeline.lineage().cloned(),
+                })
             }
             Upstream::Cluster(client, endpoints) => {
-                let mut failed = CopyError::Other("it has no endpoint".to_owned());
+                let history = history_of(client).await?;
+                let mut failed = ReplicationError::BadBackup;
                 for endpoint in endpoints {
-                    match download(client, endpoint, cluster_id, dir).await {
-                        Ok(file) => return Ok(Database::open(file)?),
+                    let _running = transfer.begin(self, None);
+                    match download(client, endpoint, wanted.cluster_id, dir, transfer).await {
+                        Ok(file) => return fetched_from(client, file, history).await,
                         Err(error) => failed = error,
                     }
                 }
@@ -192,56 +246,215 @@ impl Upstream {
         }
     }
 
-    /// Asks the cluster with this ID to stop its writes, see [`Source::fenced`]. With `None`, withdraws that as far as possible.
-    pub(super) async fn ask_to_stop(
+    /// Asks the source to stop its writes for a successor, if it is still in this tenure.
+    pub(super) async fn fence(
         &self,
-        cluster_id: u64,
-        successor: Option<(u64, u32)>,
-    ) -> Result<(), CopyError> {
-        match (self, successor) {
-            (Upstream::Cluster(client, _), Some((successor, token))) => {
-                fence(client, Source::fenced(successor, token)).await
+        wanted: Wanted<'_>,
+        (by, token): (u64, u32),
+        tenure: Option<Tenure>,
+    ) -> Result<(), ReplicationError> {
+        match self {
+            Upstream::Cluster(client, _) => fence(client, Source::fenced(by, token), tenure).await,
+            Upstream::Archive(archive) => {
+                let successor = Successor::Waiting {
+                    cluster_id: by,
+                    token,
+                };
+                set_fence(archive, wanted, Some(Fence { successor, tenure })).await
             }
-            (Upstream::Cluster(..), None) => Ok(()),
-            (Upstream::Archive(archive), _) => {
-                let timeline = timeline_of(archive, Some(cluster_id)).await?;
-                if timeline.replaced_by.is_some() {
-                    return Err(CopyError::Other(
-                        "another cluster has replaced the primary by force".to_owned(),
-                    ));
-                }
-                let waiting = successor.map(|(cluster_id, token)| Successor::Waiting { cluster_id, token });
-                Ok(archive.set_successor(timeline.number, waiting).await?)
+        }
+    }
+
+    /// Takes [`Upstream::fence`] back, unless it has arrived.
+    pub(super) async fn withdraw(&self, wanted: Wanted<'_>) -> Result<(), ReplicationError> {
+        match self {
+            Upstream::Cluster(..) => Ok(()),
+            Upstream::Archive(archive) => set_fence(archive, wanted, None).await,
+        }
+    }
+}
+
+async fn next_in_archive(
+    archive: &Archive,
+    cursor: &mut Cursor,
+    wanted: Wanted<'_>,
+    revision: i64,
+) -> Result<Next, ReplicationError> {
+    if cursor
+        .looked_at
+        .is_none_or(|at| at.elapsed() >= TIMELINE_INTERVAL)
+    {
+        look(archive, cursor, wanted, revision).await?;
+    }
+    let (_, log) = cursor.log.as_mut().expect("it was opened at the first look");
+    loop {
+        let segment = match log.next().await {
+            // A later full backup can bridge the damage.
+            Err(damage @ ArchiveError::Damaged { .. }) => {
+                let timeline = own_timeline(archive.timelines().await?, wanted)?;
+                return newest_backup(&timeline, revision)
+                    .map(|_| Next::Backup)
+                    .ok_or(damage.into());
+            }
+            segment => segment?,
+        };
+        match segment {
+            None => return Ok(Next::Nothing),
+            Some(segment) if segment.header.to.revision < revision => {}
+            Some(segment) if segment.header.from.revision > revision => return Ok(Next::Backup),
+            Some(segment) => {
+                let mut changes = block_in_place(|| archive.unpack(&segment))?;
+                changes.skip_through(Position { revision, index: 0 });
+                // Only the end of the archive tells whether there is more.
+                changes.newest = changes
+                    .newest
+                    .max(changes.to.revision + i64::from(log.has_more()));
+                cursor.history = segment.header.lineage().cloned();
+                return Ok(Next::Changes(changes.into()));
             }
         }
     }
 }
 
-/// Gives another cluster a fenced source.
-pub(super) async fn fence(client: &Client, source: Source) -> Result<(), CopyError> {
-    let change = StandbyChange::redirect(source).to_bytes().expect("it is small");
-    Ok(client.change_standby(change.into()).await.map(drop)?)
-}
-
-/// The latest timeline of a cluster, or else the one that a restore would take.
-async fn timeline_of(archive: &Archive, cluster_id: Option<u64>) -> Result<Timeline, CopyError> {
-    let mut timelines = archive.timelines().await?;
-    if cluster_id.is_some() {
-        timelines.retain(|timeline| timeline.cluster_id() == cluster_id);
-        timelines.sort_by_key(|timeline| timeline.number);
+/// Moves the cursor to the latest timeline of the source, and notes whether another cluster has taken its place.
+async fn look(
+    archive: &Archive,
+    cursor: &mut Cursor,
+    wanted: Wanted<'_>,
+    revision: i64,
+) -> Result<(), ReplicationError> {
+    let timelines = archive.timelines().await?;
+    let default = timelines.last().map(|default| {
+        (
+            default.number,
+            default.cluster_id(),
+            default.lineage().map(Lineage::tenure),
+        )
+    });
+    let own = own_timeline(timelines, wanted)?;
+    // A former primary goes on with its timeline as a standby, and a restore for practice replaces nothing.
+    let is_other = |(number, cluster_id, tenure): &(u32, Option<u64>, Option<Tenure>)| {
+        let is_successor = match tenure.zip(own.lineage().map(Lineage::tenure)) {
+            Some((theirs, own)) => theirs.history != own.history || theirs.promotions > own.promotions,
+            None => *number > own.number && *cluster_id != own.cluster_id(),
+        };
+        is_successor && !own.rivals().contains(number)
+    };
+    cursor.replaced_by = default.filter(is_other).map(|(number, ..)| number);
+    cursor.end = own.head.as_ref().map(|head| head.to.revision);
+    if cursor
+        .log
+        .as_ref()
+        .is_none_or(|(number, _)| *number != own.number)
+        || cursor.end < Some(revision)
+    {
+        cursor.log = Some((own.number, open_log(archive, &own, revision).await?));
     }
-    let why = "the primary has not written to this archive yet";
-    timelines.pop().ok_or_else(|| CopyError::Other(why.to_owned()))
+    cursor.looked_at = Some(Instant::now());
+    Ok(())
 }
 
-async fn download(client: &Client, endpoint: &str, cluster_id: u64, dir: &Path) -> Result<File, CopyError> {
+async fn open_log(archive: &Archive, timeline: &Timeline, revision: i64) -> Result<LogReader, ArchiveError> {
+    // A backup has all that came before it, so damage there does not matter.
+    let passed = timeline
+        .backups
+        .iter()
+        .rfind(|backup| backup.position.revision <= revision && !timeline.problems.is_empty());
+    match passed {
+        Some(backup) => Ok(archive.log(timeline.number, backup.after)),
+        None => archive.log_before(timeline.number, revision).await,
+    }
+}
+
+/// The latest timeline of a cluster, of the standby's history if it has one there.
+fn own_timeline(timelines: Vec<Timeline>, wanted: Wanted<'_>) -> Result<Timeline, ReplicationError> {
+    let is_wanted = |timeline: &Timeline| {
+        timeline
+            .lineage()
+            .zip(wanted.history)
+            .is_some_and(|(theirs, own)| theirs.id == own.id)
+    };
+    let of_cluster = timelines
+        .into_iter()
+        .filter(|timeline| timeline.cluster_id() == Some(wanted.cluster_id));
+    of_cluster
+        .max_by_key(|timeline| (is_wanted(timeline), timeline.number))
+        .ok_or(ReplicationError::NoTimeline)
+}
+
+fn newest_backup(timeline: &Timeline, after: i64) -> Option<&kv_archive::BackupInfo> {
+    timeline
+        .backups
+        .iter()
+        .rfind(|backup| backup.is_present() && backup.position.revision > after)
+}
+
+async fn set_fence(
+    archive: &Archive,
+    wanted: Wanted<'_>,
+    fence: Option<Fence>,
+) -> Result<(), ReplicationError> {
+    let timeline = own_timeline(archive.timelines().await?, wanted)?;
+    if timeline.replaced_by.is_some() {
+        return Err(ReplicationError::Replaced);
+    }
+    Ok(archive.set_fence(timeline.number, fence).await?)
+}
+
+/// Gives another cluster a fenced source, if it is still in this tenure.
+pub(super) async fn fence(
+    client: &Client,
+    source: Source,
+    tenure: Option<Tenure>,
+) -> Result<(), ReplicationError> {
+    let change = StandbyChange::redirect(source).to_bytes().expect("it is small");
+    let tenure = tenure.map(|tenure| (tenure.history, tenure.promotions));
+    Ok(client.change_standby_in(change.into(), tenure).await.map(drop)?)
+}
+
+pub(super) fn lineage(header: Option<&[u8]>) -> Result<Option<Lineage>, ReplicationError> {
+    header
+        .map(serde_json::from_slice)
+        .transpose()
+        .map_err(|_| ReplicationError::Unreadable)
+}
+
+async fn history_of(client: &Client) -> Result<Option<Lineage>, ReplicationError> {
+    lineage(client.standby_and_history().await?.0.as_deref())
+}
+
+/// A backup does not name its history, so the source must have had the same one before and after it.
+async fn fetched_from(
+    client: &Client,
+    file: File,
+    history: Option<Lineage>,
+) -> Result<Fetched, ReplicationError> {
+    let id = |history: &Lineage| history.id;
+    match history_of(client).await?.as_ref().map(id) == history.as_ref().map(id) {
+        true => Ok(Fetched {
+            database: Database::open(file)?,
+            history,
+        }),
+        false => Err(ReplicationError::BadBackup),
+    }
+}
+
+async fn download(
+    client: &Client,
+    endpoint: &str,
+    cluster_id: u64,
+    dir: &Path,
+    transfer: &Transfer,
+) -> Result<File, ReplicationError> {
     let header = client.status(endpoint).await?.header;
     if header.is_none_or(|header| header.cluster_id != cluster_id) {
-        return Err(CopyError::OtherHistory);
+        return Err(ReplicationError::OtherHistory);
     }
-    let (mut parts, mut file) = (client.snapshot(endpoint).await?, scratch_file(dir)?);
+    let mut parts = client.snapshot(endpoint).await?;
+    let mut file = scratch_file(dir)?;
     while let Some(part) = parts.part().await? {
         block_in_place(|| file.write_all(&part.blob))?;
+        transfer.add(part.blob.len());
     }
     Ok(file)
 }

@@ -74,6 +74,8 @@ impl Running {
         )
         .map_err(StorageError::from)?;
         let source = machine.source();
+        let charter = machine.charter();
+        let is_restored = self.local.lock().identity().restored.is_some();
         let config = raft_config(&self.settings, ids.cluster_id);
         planted!("openraft-times-elections" => let config = with_elections(config));
         let raft = Raft::new(
@@ -151,6 +153,10 @@ impl Running {
                 audit: self.audit.clone(),
                 copies: Default::default(),
                 source,
+                charter,
+                restored: is_restored.then(|| kv_archive::internals::Parent::load(&self.settings.data_dir)),
+                led_at: Default::default(),
+                times: Default::default(),
                 is_to_follow: self.settings.copies.upstream.is_some(),
                 started: Instant::now(),
                 applying: Default::default(),

@@ -242,7 +242,7 @@ impl Running {
             self.progress.send_replace("restoring a backup".to_owned());
         }
         let checked = self.backup.clone();
-        tokio::task::spawn_blocking(move || {
+        crate::runtime::blocking::spawn_blocking(move || {
             let backup = Backup::find(&dir)?.map(|found| checked.unwrap_or(found));
             match (founders, backup) {
                 (Some(founders), Some(backup)) => {

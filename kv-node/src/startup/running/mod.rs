@@ -59,7 +59,10 @@ use crate::{
         reconcile::reconcile,
     },
     data_dir::{identity::DataDir, last_error::LastError, log_dir, shared, storage::SALVAGE},
-    format::types::Member,
+    format::{
+        protocol::Feature,
+        types::{Member, RaftPoint},
+    },
     node::{Ids, Node, env::Env, maintenance::backup::Backup},
     runtime::{blocking::block_in_place, urls::Listen},
     security::auth::Authenticator,
@@ -277,7 +280,11 @@ pub fn open(settings: Settings) -> BoxFuture<'static, Result<Running, RunError>>
 /// When the data directory or the audit log cannot be used.
 pub fn without_ports(settings: Settings, dir: DataDir) -> Result<Running, RunError> {
     let audit = open_audit(&settings)?;
-    Running::with(settings, audit, dir, None, None)
+    let mut backup = Backup::find(&settings.data_dir)?;
+    let hash = backup.as_mut().map(Backup::check).transpose()?;
+    let mut running = Running::with(settings, audit, dir, hash, None)?;
+    running.backup = backup;
+    Ok(running)
 }
 
 fn open_audit(settings: &Settings) -> Result<Option<Audit>, RunError> {
@@ -292,6 +299,7 @@ fn open_audit(settings: &Settings) -> Result<Option<Audit>, RunError> {
 /// An operator who asks for a way back must learn that there is none.
 fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
     let found = kv_store::internals::format(store);
+    let has_charter = RaftPoint::of(store).is_ok_and(|point| !point.charter.is_empty());
     match &settings.compatible_with {
         Some(release) if found > settings.formats.store => Err(ConfigError::Invalid(
             "--compatible-with",
@@ -299,6 +307,14 @@ fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
                 "the store already has format {found}, which release {release} cannot open: start without the flag"
             ),
         )),
+        Some(release) if has_charter && settings.formats.protocol < Feature::Charter.since() => {
+            Err(ConfigError::Invalid(
+                "--compatible-with",
+                format!(
+                    "the cluster has recorded its history or its archive, which release {release} cannot read: start without the flag"
+                ),
+            ))
+        }
         _ => Ok(()),
     }
 }

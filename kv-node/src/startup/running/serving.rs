@@ -17,18 +17,20 @@ use crate::{
     consensus::{
         peer::{network::Network, service::PeerService},
         raft::{
-            Raft, closing, elections, handover, heartbeats::Answerer, leader_changes,
-            snapshot_transfer::receive::Arrivals,
+            Raft, closing, elections, handover,
+            heartbeats::Answerer,
+            leader_changes,
+            snapshot_transfer::{receive::Arrivals, writes::Writes},
         },
     },
     data_dir::quota::FreeBytes,
     node::{
-        Ids, Node,
-        copies::{archiver::Archiver, standby},
+        Ids, Node, archiver,
         maintenance::{
             alarms, allowance, compaction, corruption, erase, format, log_size, repair::Repairer, schedule,
             scrub, sweep, unreadable_log,
         },
+        replication,
     },
     overview::{self, Overview},
     runtime::{
@@ -175,32 +177,12 @@ impl Running {
                 schedule::run(
                     node.clone(),
                     schedule,
-                    self.settings.copies.recipients.clone(),
+                    self.settings.copies.clone(),
                     network.transfers().writes(),
                 ),
             );
         }
-        if let Some(archive) = self.settings.copies.archive.clone() {
-            let is_restored = self.local.lock().identity().restored.is_some();
-            let archiver = Archiver::new(
-                node.clone(),
-                archive,
-                self.settings.copies.retention,
-                is_restored,
-                network.transfers().writes(),
-            );
-            // It compresses, hashes and encrypts megabytes at a time, for which requests must not wait.
-            let task = until_closed(Box::pin(archiver.run()), inner.raft.clone());
-            inner.background.spawn(on_own_thread(Box::pin(task)));
-        }
-        self.background(
-            node,
-            standby::run(
-                node.clone(),
-                self.settings.copies.upstream.clone(),
-                self.settings.data_dir.clone(),
-            ),
-        );
+        self.start_copies(node, network.transfers().writes());
         let checks = self.settings.corruption_checks;
         self.background(node, corruption::run(node.clone(), client, checks));
         self.background(node, sweep::sweep(inner.store.clone(), inner.space.quota_bytes()));
@@ -267,6 +249,22 @@ impl Running {
             name = self.settings.name,
             clients = self.settings.client_urls.join(","),
             "serving"
+        );
+    }
+
+    /// Starts the archiver and replication. Full backups give way to `writes`.
+    fn start_copies(&self, node: &Node, writes: Writes) {
+        let options = &self.settings.copies;
+        if let Some(archive) = options.archive.clone() {
+            let archiver = archiver::run(node.clone(), archive, options.clone(), writes);
+            // It compresses, hashes and encrypts megabytes at a time, for which requests must not wait.
+            let task = until_closed(Box::pin(archiver), node.inner.raft.clone());
+            node.inner.background.spawn(on_own_thread(Box::pin(task)));
+        }
+        self.background(node, archiver::policy::run(node.clone(), options.clone()));
+        self.background(
+            node,
+            replication::driver::run(node.clone(), options.clone(), self.settings.data_dir.clone()),
         );
     }
 

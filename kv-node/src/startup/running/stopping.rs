@@ -16,7 +16,7 @@ use crate::{
     },
     consensus::raft::{closing, handover},
     data_dir::identity::Identity,
-    node::Node,
+    node::{Node, archiver},
     runtime::blocking::{block_in_place, spawn_blocking},
 };
 
@@ -64,6 +64,12 @@ impl Running {
 
     /// Transfers leadership, lets requests finish, then stops Raft, closes the log and unlocks the data directory.
     pub async fn stop(self, node: &Node) {
+        let note_lead = || {
+            if node.inner.leadership.own_term().is_some() {
+                *node.inner.led_at.lock() = Some(Instant::now());
+            }
+        };
+        note_lead();
         handover::hand_over(&node.inner.raft).await;
         self.stop.cancel();
         self.client_servers.close();
@@ -77,6 +83,8 @@ impl Running {
                 "stopping before all proposals of other nodes are answered: their outcome is unknown"
             );
         }
+        // Another node that stops may have handed over to this one.
+        note_lead();
         // The peer ports stay open for a moment, to deliver those outcomes.
         closing::token(&node.inner.raft).cancel();
         // Raft may be waiting for a full disk; closing the log then unblocks it. A separate task, which is never
@@ -92,6 +100,7 @@ impl Running {
         self.close().await;
         node.inner.background.close();
         node.inner.background.wait().await;
+        Box::pin(archiver::upload_last_changes(node, &self.settings.copies)).await;
         let store = node.inner.store.clone();
         let wal = node.inner.wal.clone();
         let local = self.local.clone();

@@ -17,7 +17,7 @@ use super::{error::Error, progress::Progress};
 use crate::format::{
     self,
     entry::{from_wal, position},
-    types::{Entry, RaftPoint, StoredMembership},
+    types::{Admission, Entry, RaftPoint, StoredMembership},
 };
 
 /// What all attempts have in common.
@@ -122,7 +122,11 @@ impl Attempt {
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Normal(proposal) => match format::decode_command(&proposal.encoded) {
-                Ok(logged) => self.salvage.apply(&logged)?,
+                Ok(logged) => {
+                    if let Admission::Apply(logged) = self.point.admit(logged) {
+                        self.salvage.apply(&logged)?;
+                    }
+                }
                 Err(_) => return Ok(()),
             },
             EntryPayload::Membership(members) => {

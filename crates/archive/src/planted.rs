@@ -1,0 +1,9 @@
+//! Known mistakes for the simulation to find, see tests/planted.
+
+/// Makes a mistake if it is enabled, see `quorate_planted::when`. Without the feature `planted`, this does nothing.
+macro_rules! planted {
+    ($($mistake:tt)*) => {
+        #[cfg(feature = "planted")]
+        quorate_planted::when!($($mistake)*);
+    };
+}

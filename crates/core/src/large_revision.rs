@@ -1,0 +1,184 @@
+//! A revision that is too large for an entry of the log, as a standby applies it.
+//!
+//! Only deletions make a revision much larger than its request: those of a range, or of a lease. The standby has the same keys as its source
+//! had before that revision, so the entry names them by their places among those. That takes at most about a byte for each key of the store.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{Copied, KeyRange, Record, Revision, State};
+
+/// The records of one revision. Logs keep its encoding.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LargeRevision {
+    /// The revision of the state whose keys it counts.
+    after: i64,
+    main: i64,
+    /// Each with the number of its first record within the revision.
+    pieces: Vec<(i64, Piece)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Piece {
+    Record(Record),
+    /// From this key on, so many keys are deleted, so many stay, so many are deleted, and so on.
+    Deletions(Bytes, Vec<u64>),
+}
+
+/// Rather than pass so many keys, a new piece begins. So the work grows with the records, and not with the store.
+const PASSED_MAX: u64 = 250;
+
+impl LargeRevision {
+    /// Packs the records of a revision, for the state before it. The deletion of a key that the state lacks stays a record.
+    ///
+    /// # Panics
+    /// If there are no records.
+    pub fn pack(state: &State, records: &[(Revision, Record)]) -> LargeRevision {
+        let (mut pieces, mut rest) = (Vec::new(), records);
+        while let [(at, record), ..] = rest {
+            let (count, runs) = runs_of(state, rest);
+            let piece = match count {
+                0 | 1 => Piece::Record(record.clone()),
+                _ => Piece::Deletions(Bytes::copy_from_slice(record.key()), runs),
+            };
+            pieces.push((at.sub, piece));
+            rest = &rest[count.max(1)..];
+        }
+        LargeRevision {
+            after: state.revision(),
+            main: records[0].0.main,
+            pieces,
+        }
+    }
+
+    /// The copy that it stands for. In another state than it was packed for, that copy is invalid, and changes nothing.
+    pub fn unpack(&self, state: &State) -> Copied {
+        let mut records = Vec::new();
+        for (first, piece) in &self.pieces {
+            let places = (*first..i64::MAX).map(|sub| Revision { main: self.main, sub });
+            match piece {
+                Piece::Record(record) => records.extend(places.zip([record.clone()])),
+                Piece::Deletions(from, runs) => records.extend(places.zip(deletions(state, from, runs))),
+            }
+        }
+        Copied {
+            records,
+            revision: if state.revision() == self.after {
+                self.main
+            } else {
+                i64::MAX
+            },
+            ..Copied::default()
+        }
+    }
+}
+
+/// How many records from the first on delete existing keys in order, and their runs.
+fn runs_of(state: &State, records: &[(Revision, Record)]) -> (usize, Vec<u64>) {
+    let (first_at, first) = &records[0];
+    let (mut count, mut passed, mut runs) = (0, 0, vec![0]);
+    state
+        .index
+        .visit(KeyRange::From(first.key()), state.revision(), |parts, _, _| {
+            let Some((at, Record::Delete { key })) = records.get(count) else {
+                return false;
+            };
+            if at.sub != first_at.sub + count as i64 {
+                return false;
+            }
+            if parts.to_vec() != *key {
+                passed += 1;
+                return count > 0 && passed <= PASSED_MAX;
+            }
+            if passed > 0 {
+                runs.extend([std::mem::take(&mut passed), 0]);
+            }
+            *runs.last_mut().expect("it begins with one") += 1;
+            count += 1;
+            true
+        });
+    (count, runs)
+}
+
+fn deletions(state: &State, from: &[u8], runs: &[u64]) -> Vec<Record> {
+    let mut is_deleted = runs
+        .iter()
+        .zip([true, false].into_iter().cycle())
+        .flat_map(|(count, is_deleted)| (0..*count).map(move |_| is_deleted));
+    let mut records = Vec::new();
+    state
+        .index
+        .visit(KeyRange::From(from), state.revision(), |parts, _, _| {
+            let next = is_deleted.next();
+            if next == Some(true) {
+                records.push(Record::Delete {
+                    key: parts.to_vec().into(),
+                });
+            }
+            next.is_some()
+        });
+    records
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{Command, Effects, KeyValue, Put, Values};
+
+    struct Nothing;
+
+    impl Values for Nothing {
+        type Error = Revision;
+
+        fn get(&self, at: Revision) -> Result<KeyValue, Revision> {
+            Err(at)
+        }
+    }
+
+    fn key(number: u32) -> Bytes {
+        format!("some/long/key/{number:06}").into()
+    }
+
+    fn state_with(numbers: impl IntoIterator<Item = u32>) -> State {
+        let mut state = State::new();
+        for key in numbers.into_iter().map(key) {
+            let put = Command::Put(Put {
+                key,
+                ..Put::default()
+            });
+            state.apply(&Nothing, &put, &mut Effects::default()).unwrap();
+        }
+        state
+    }
+
+    fn deleting(state: &State, numbers: impl IntoIterator<Item = u32>) -> Vec<(Revision, Record)> {
+        let main = state.revision() + 1;
+        let record = |(number, sub)| (Revision { main, sub }, Record::Delete { key: key(number) });
+        numbers.into_iter().zip(0..).map(record).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn any_deletions_come_back(
+            existing in prop::collection::btree_set(0..600_u32, 0..500),
+            runs in prop::collection::vec(prop::collection::btree_set(0..600_u32, 1..60), 1..4),
+            left_out: prop::sample::Index,
+        ) {
+            let state = state_with(existing);
+            let mut records = deleting(&state, runs.into_iter().flatten().chain([0]));
+            records.remove(left_out.index(records.len()));
+            let copied = LargeRevision::pack(&state, &records).unpack(&state);
+            prop_assert_eq!((copied.revision, copied.records), (state.revision() + 1, records));
+        }
+    }
+
+    #[test]
+    fn a_range_is_one_number_and_other_states_refuse_it() {
+        let state = state_with(0..5000);
+        let packed = LargeRevision::pack(&state, &deleting(&state, 100..4000));
+        assert_eq!(packed.pieces, [(0, Piece::Deletions(key(100), vec![3900]))]);
+        assert!(packed.unpack(&state_with(0..4999)).revision > crate::history::NUMBER_MAX);
+    }
+}

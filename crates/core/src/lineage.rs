@@ -1,0 +1,193 @@
+//! The identity of a history, and its ancestry.
+//!
+//! A *history* is one sequence of revisions. A standby has that of its primary, and continues it after a planned promotion. A restore or a
+//! forced promotion begins a new one, because the old one may go on elsewhere. Cluster IDs cannot tell histories apart: they follow from the
+//! flags, so a cluster that starts again with empty disks has the same one.
+
+use serde::{Deserialize, Serialize};
+
+/// Every segment of an archive repeats the ancestors, so older ones are forgotten.
+const ANCESTORS_MAX: usize = 16;
+/// Stands for an ancestor whose ID is not known, such as that of a backup file.
+const UNKNOWN: u64 = 0;
+
+/// The identity of a history. It is stored as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lineage {
+    /// Random, and not 0.
+    pub id: u64,
+    /// The revision at which it got this ID. Later ones were never archived without it.
+    pub since: i64,
+    /// The number of planned promotions so far.
+    pub promotions: u64,
+    /// The histories that it continues, the nearest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<Fork>,
+}
+
+/// Where a history has left another one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Fork {
+    /// The ID of the other one; 0 if that is unknown.
+    pub id: u64,
+    /// The last revision that they share.
+    pub revision: i64,
+    /// Whether that was a forced promotion, and not a restore.
+    pub is_forced: bool,
+}
+
+/// The time during which one cluster is the primary of a history. A fence names it, so that a late one cannot stop a later primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tenure {
+    /// [`Lineage::id`].
+    pub history: u64,
+    /// [`Lineage::promotions`].
+    pub promotions: u64,
+}
+
+/// What the data of two clusters say about their histories.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evidence {
+    /// They have written the same thing at the same revision.
+    Confirms,
+    /// They have written different things at the same revision.
+    Contradicts,
+    /// Neither, such as after a compaction.
+    Lacking,
+}
+
+impl Evidence {
+    /// From the times that they have for one revision.
+    pub fn of_times(own_ms: Option<u64>, their_ms: Option<u64>) -> Evidence {
+        match own_ms.zip(their_ms) {
+            Some((own, theirs)) if own == theirs => Evidence::Confirms,
+            Some(_) => Evidence::Contradicts,
+            None => Evidence::Lacking,
+        }
+    }
+}
+
+impl Lineage {
+    /// A history that continues none.
+    pub fn founded(random: u64, since: i64) -> Lineage {
+        Lineage {
+            id: random.max(1),
+            since,
+            ..Lineage::default()
+        }
+    }
+
+    /// The same, as one that continues `parent` after a revision. With `None`, it is not known which history that was.
+    #[must_use]
+    pub fn forked_from(mut self, parent: Option<&Lineage>, revision: i64, is_forced: bool) -> Lineage {
+        let fork = Fork {
+            id: parent.map_or(UNKNOWN, |parent| parent.id),
+            revision,
+            is_forced,
+        };
+        let earlier = parent
+            .into_iter()
+            .flat_map(|parent| &parent.ancestors)
+            .map(|earlier| Fork {
+                revision: earlier.revision.min(revision),
+                ..*earlier
+            });
+        self.ancestors = std::iter::once(fork).chain(earlier).take(ANCESTORS_MAX).collect();
+        self
+    }
+
+    /// That of its current primary.
+    pub fn tenure(&self) -> Tenure {
+        Tenure {
+            history: self.id,
+            promotions: self.promotions,
+        }
+    }
+
+    /// The last revision that it has in common with another history, if that is itself or an ancestor.
+    pub fn shares_through(&self, id: u64) -> Option<i64> {
+        let fork = self.ancestors.iter().find(|fork| fork.id == id);
+        (id == self.id)
+            .then_some(i64::MAX)
+            .or(fork.map(|fork| fork.revision))
+    }
+
+    /// Whether it may descend from the other, or from an ancestor of that. A history that was founded empty descends from none.
+    pub fn may_continue(&self, other: &Lineage) -> bool {
+        meet(&self.ids(|_| true), &other.ids(|_| true))
+    }
+
+    /// Whether it began with a forced promotion that was meant to replace the other, or a common ancestor. A restore replaces nothing.
+    pub fn replaces(&self, other: &Lineage) -> bool {
+        let own = self.ids(|fork| fork.is_forced);
+        own.len() > 1 && meet(&own, &other.ids(|fork| fork.is_forced))
+    }
+
+    /// Its ID, and those of its ancestors up to the first fork that does not meet a condition.
+    fn ids(&self, condition: impl Fn(&Fork) -> bool) -> Vec<u64> {
+        let forks = self.ancestors.iter().take_while(|fork| condition(fork));
+        std::iter::once(self.id)
+            .chain(forks.map(|fork| fork.id))
+            .collect()
+    }
+
+    /// Whether it got its ID when it already had data from elsewhere, such as a standby that was promoted while it ran 0.1.2. Other
+    /// clusters may then know the same history by another ID.
+    pub fn may_be_renamed(&self) -> bool {
+        matches!(
+            self.ancestors[..],
+            [Fork {
+                id: UNKNOWN,
+                is_forced: false,
+                ..
+            }]
+        )
+    }
+}
+
+fn meet(own: &[u64], other: &[u64]) -> bool {
+    own.iter().any(|id| *id == UNKNOWN || other.contains(id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fork(id: u64, parent: &Lineage, revision: i64, is_forced: bool) -> Lineage {
+        Lineage::founded(id, revision).forked_from(Some(parent), revision, is_forced)
+    }
+
+    #[test]
+    fn a_forced_promotion_replaces_its_family_and_a_restore_nothing() {
+        let east = Lineage::founded(1, 1);
+        let [west, rescued] = [2, 3].map(|id| fork(id, &east, 50, true));
+        let practice = fork(4, &west, 70, false);
+        assert!(west.replaces(&east) && rescued.replaces(&west));
+        assert!(!east.replaces(&west) && !practice.replaces(&east) && !practice.replaces(&west));
+        assert!(!rescued.replaces(&practice) && rescued.may_continue(&practice));
+        let from_file = Lineage::founded(7, 9).forked_from(None, 9, false);
+        let empty = Lineage::founded(5, 1);
+        assert!(
+            !empty.may_continue(&practice)
+                && !empty.may_continue(&from_file)
+                && from_file.may_continue(&empty)
+        );
+        assert!(Lineage::founded(6, 9).forked_from(None, 9, true).replaces(&east));
+    }
+
+    #[test]
+    fn a_restore_to_an_earlier_revision_shares_less_with_every_ancestor() {
+        let first = Lineage::founded(1, 1);
+        let third = fork(3, &fork(2, &first, 50, false), 40, false);
+        let shared = [1, 2, 3, 4].map(|id| third.shares_through(id));
+        assert_eq!(shared, [Some(40), Some(40), Some(i64::MAX), None]);
+    }
+
+    #[test]
+    fn only_the_nearest_ancestors_are_kept() {
+        let last = (2..100).fold(Lineage::founded(1, 1), |parent, id| fork(id, &parent, 1, false));
+        assert_eq!((last.ancestors.len(), last.ancestors[0].id), (ANCESTORS_MAX, 98));
+    }
+}

@@ -1,0 +1,178 @@
+//! What a cluster is to another one. [`Source`] is the stored form, with its states in sentinels; this is their only decoder.
+
+use crate::{ERA_REVISIONS, Source, State};
+
+/// Revisions between two forced promotions. Each skips to the beginning of a later epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Epoch(pub i64);
+
+impl Epoch {
+    /// That of a cluster that was never promoted by force.
+    pub const FIRST: Epoch = Epoch(0);
+
+    /// The epoch of a revision.
+    pub fn of(revision: i64) -> Epoch {
+        Epoch(revision / ERA_REVISIONS)
+    }
+
+    /// The revision to which a forced promotion skips.
+    pub fn first_revision(self) -> i64 {
+        self.0 * ERA_REVISIONS
+    }
+}
+
+/// The replicated state of a cluster, as far as failover is concerned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It accepts writes.
+    Primary,
+    /// A new standby that has not reached its source yet.
+    Unidentified,
+    /// It has a part of a full backup, which is no state that its source ever had.
+    Seeding {
+        /// The ID of the source.
+        of: u64,
+        /// The revision of the backup.
+        until: i64,
+    },
+    /// It applies the changes of its source.
+    Following {
+        /// The ID of the source.
+        of: u64,
+        /// The revision of the last backup that it has copied; 0 for none.
+        seeded: i64,
+    },
+    /// A primary that has stopped its writes for a successor, which may still lack some.
+    Fenced {
+        /// The ID of the successor.
+        by: u64,
+        /// Names the successor's attempt.
+        token: u32,
+    },
+    /// A former primary that has seen its successor take over, and follows it.
+    Succeeded {
+        /// The ID of the successor.
+        by: u64,
+    },
+    /// A former primary that was replaced by force. It may have writes that its successor lacks, so it cannot follow.
+    Diverged {
+        /// The ID of the successor.
+        by: u64,
+    },
+}
+
+impl Role {
+    /// Decodes the source of a cluster at a revision.
+    pub fn of(source: Option<Source>, revision: i64) -> Role {
+        let Some(source) = source else {
+            return Role::Primary;
+        };
+        let (of, by) = (source.cluster_id, source.cluster_id);
+        match source.backup_revision {
+            _ if source.has_diverged() => Role::Diverged { by },
+            encoded if source.awaits_successor() => Role::Fenced {
+                by,
+                token: (Source::fenced(by, 0).backup_revision - encoded) as u32,
+            },
+            ..0 => Role::Succeeded { by },
+            _ if of == 0 => Role::Unidentified,
+            until if revision < until => Role::Seeding { of, until },
+            seeded => Role::Following { of, seeded },
+        }
+    }
+
+    /// The stored form, without a promotion.
+    pub fn source(self) -> Option<Source> {
+        let standby = |cluster_id, backup_revision| Source {
+            cluster_id,
+            backup_revision,
+            cutover: 0,
+        };
+        match self {
+            Role::Primary => None,
+            Role::Unidentified => Some(standby(0, 0)),
+            Role::Seeding { of, until } => Some(standby(of, until)),
+            Role::Following { of, seeded } => Some(standby(of, seeded)),
+            Role::Fenced { by, token } => Some(Source::fenced(by, token)),
+            Role::Succeeded { by } => Some(Source::succeeded(by)),
+            Role::Diverged { by } => Some(Source::diverged(by)),
+        }
+    }
+
+    /// The ID of the cluster that it follows, or that has taken over from it.
+    pub fn other(self) -> Option<u64> {
+        self.source()
+            .map(|source| source.cluster_id)
+            .filter(|id| *id != 0)
+    }
+}
+
+/// A promotion that an operator has asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Promotion {
+    /// It needs the last write of the primary. The number is not 0.
+    Planned(u64),
+    /// It goes ahead without the primary.
+    Forced,
+}
+
+impl Promotion {
+    /// The one that is in progress.
+    pub fn of(source: Option<Source>) -> Option<Promotion> {
+        match source?.cutover {
+            0 => None,
+            Source::FORCED => Some(Promotion::Forced),
+            id => Some(Promotion::Planned(id)),
+        }
+    }
+
+    /// The stored form.
+    pub fn id(self) -> u64 {
+        match self {
+            Promotion::Planned(id) => id,
+            Promotion::Forced => Source::FORCED,
+        }
+    }
+}
+
+/// The role of the cluster that has this state.
+pub fn role(state: &State) -> Role {
+    Role::of(state.source().copied(), state.revision())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const REVISION: i64 = 50;
+
+    fn roles() -> impl Strategy<Value = Role> {
+        let token = prop_oneof![Just(0), Just(u32::MAX), any::<u32>()];
+        (1..=u64::MAX, token, 0..=REVISION).prop_flat_map(|(id, token, seeded)| {
+            let until = REVISION + 1 + seeded;
+            prop::sample::select(vec![
+                Role::Primary,
+                Role::Unidentified,
+                Role::Seeding { of: id, until },
+                Role::Following { of: id, seeded },
+                Role::Fenced { by: id, token },
+                Role::Succeeded { by: id },
+                Role::Diverged { by: id },
+            ])
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn a_role_and_its_promotion_come_back(role in roles(), id in 1..Source::FORCED) {
+            for promotion in [None, Some(Promotion::Planned(id)), Some(Promotion::Forced)] {
+                let cutover = promotion.map_or(0, Promotion::id);
+                let source = role.source().map(|source| Source { cutover, ..source });
+                prop_assert_eq!(Role::of(source, REVISION), role);
+                prop_assert_eq!(Promotion::of(source), promotion.filter(|_| role != Role::Primary));
+            }
+        }
+    }
+}

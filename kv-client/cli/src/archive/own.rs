@@ -1,0 +1,60 @@
+//! Reads a point of an archive that is in the past of a running cluster.
+
+use kv_archive::{Restored, Timeline};
+use kv_client::{Client, When};
+
+use super::source::{ReadFlags, point_of, read_from};
+use crate::exit::{Exit, Failure};
+
+const HINT: &str = "nothing was changed; to take values from another history, name its timeline with --timeline: `archive list URL` shows them";
+
+/// Another history has other values at the same revisions and times, so it is read only if `--timeline` names it.
+pub(super) async fn read_own(
+    client: &Client,
+    url: &str,
+    read: &ReadFlags,
+    to: When,
+) -> Result<Restored, Failure> {
+    let (archive, point, dir) = (read.open(url)?, point_of(Some(to))?, std::env::temp_dir());
+    let mut timelines = read.timelines(&archive).await?;
+    if read.timeline.is_some() {
+        return read_from(&archive, &timelines, point, &dir).await;
+    }
+    let (cluster, copies) = client.cluster_with_copies().await?;
+    let is_own = |id: u64| copies.history == Some(format!("{id:x}"));
+    let own = timelines
+        .iter()
+        .filter_map(Timeline::lineage)
+        .find(|lineage| is_own(lineage.id))
+        .cloned();
+    // The last revision of a timeline that the cluster has had too.
+    let shared = |timeline: &Timeline| match timeline.lineage() {
+        Some(theirs) => own.as_ref()?.shares_through(theirs.id),
+        None => {
+            (timeline.cluster_id() == u64::from_str_radix(&cluster.cluster_id, 16).ok()).then_some(i64::MAX)
+        }
+    };
+    timelines.retain(|timeline| shared(timeline).is_some());
+    if timelines.is_empty() {
+        return Err(Failure::new(
+            Exit::Other,
+            format!("{archive} has no timeline of this cluster's history"),
+            HINT,
+        ));
+    }
+    let restored = read_from(&archive, &timelines, point, &dir).await?;
+    let through = timelines
+        .iter()
+        .find(|timeline| timeline.number == restored.timeline)
+        .and_then(shared);
+    match through.filter(|through| restored.reached.revision > *through) {
+        None => Ok(restored),
+        Some(through) => {
+            let what = format!(
+                "that point is {} in timeline {}, which this cluster left after revision {through}",
+                restored.reached, restored.timeline
+            );
+            Err(Failure::new(Exit::Other, what, HINT))
+        }
+    }
+}

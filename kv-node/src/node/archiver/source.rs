@@ -1,0 +1,107 @@
+//! The node, as the archive sees it.
+
+use std::time::Duration;
+
+use kv_archive::{
+    ArchiveError, Cluster, Shipper,
+    internals::{NOT_ENCRYPTING, Writer},
+};
+use kv_core::{Changes, Position};
+use tokio::time::{Instant, timeout};
+
+use super::policy::lacks_key;
+use crate::node::{Node, copies::CopyOptions};
+
+/// A node that stops waits so long for its last upload.
+const LAST_UPLOAD_WITHIN: Duration = Duration::from_secs(5);
+/// The next leader may be stopping as well, so a node that has led this recently uploads what it has.
+const LED_RECENTLY: Duration = Duration::from_secs(30);
+
+pub(super) struct Source<'a> {
+    node: &'a Node,
+    options: &'a CopyOptions,
+    /// False once Raft has stopped.
+    is_leading: bool,
+}
+
+impl<'a> Source<'a> {
+    pub(super) fn leading(node: &'a Node, options: &'a CopyOptions) -> Source<'a> {
+        Source {
+            node,
+            options,
+            is_leading: true,
+        }
+    }
+}
+
+impl Cluster for Source<'_> {
+    fn id(&self) -> u64 {
+        self.node.identity().cluster_id
+    }
+
+    fn is_descendant(&self) -> bool {
+        self.node.is_descendant()
+    }
+
+    async fn catch_up(&self) -> Result<(), ArchiveError> {
+        if !self.is_leading {
+            return Ok(());
+        }
+        let caught_up = self
+            .node
+            .read_barrier(Instant::now() + self.node.limits().request_timeout);
+        caught_up
+            .await
+            .map_err(|error| ArchiveError::Cluster(error.to_string()))
+    }
+
+    async fn changes(&self, from: Position) -> Result<Option<Changes>, ArchiveError> {
+        let changes = self.node.changes(from).await.map_err(ArchiveError::Cluster)?;
+        match lacks_key(self.options, &self.node.charter()) && !self.may_stop_encrypting() {
+            true => Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned())),
+            false => Ok(changes),
+        }
+    }
+
+    fn writer(&self) -> Option<Writer> {
+        let charter = self.node.charter();
+        let incarnation = charter.incarnation;
+        charter
+            .history
+            .clone()
+            .map(|lineage| Writer { incarnation, lineage })
+    }
+
+    fn may_stop_encrypting(&self) -> bool {
+        planted!("leader-without-key-uploads" => return true);
+        self.options.stops_encrypting
+    }
+}
+
+/// Uploads what a node has applied since the last segment, when it takes no more writes. That is safe beside a new leader, because it is
+/// all committed.
+pub(crate) async fn upload_last_changes(node: &Node, options: &CopyOptions) {
+    planted!("stop-without-last-upload" => return);
+    let has_led = node
+        .inner
+        .led_at
+        .lock()
+        .is_some_and(|at| at.elapsed() < LED_RECENTLY);
+    let Some(archive) = options.archive.clone().filter(|_| has_led && !node.is_seeding()) else {
+        return;
+    };
+    let source = Source {
+        node,
+        options,
+        is_leading: false,
+    };
+    let error = match timeout(LAST_UPLOAD_WITHIN, Shipper::new(archive).finish(&source)).await {
+        Ok(Ok(())) => return,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("that takes more than {} s", LAST_UPLOAD_WITHIN.as_secs()),
+    };
+    tracing::warn!(
+        error,
+        "stopping before the last changes are in the archive: the next leader uploads them"
+    );
+}

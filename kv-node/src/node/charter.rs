@@ -1,0 +1,169 @@
+//! Reads and amends the cluster's [`Charter`].
+
+use std::time::Duration;
+
+use kv_archive::internals::Parent;
+use kv_core::{
+    Caller, Command, Source, StandbyChange,
+    internals::{Amendment, Epoch, Lineage, LogCommand, Role},
+};
+use tokio::time::Instant;
+
+use super::{Node, ProposeError, features::NOT_UPGRADED};
+use crate::format::{
+    protocol::Feature,
+    types::{AppliedCharter, Charter},
+};
+
+/// An entry can be large, and no client waits for it.
+const APPLY_WITHIN: Duration = Duration::from_secs(60);
+
+/// Why the cluster has not applied a change of its charter or its role.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotApplied {
+    #[error("{NOT_UPGRADED}")]
+    NotUpgraded,
+    #[error("this cluster does not take the change: {0}")]
+    Propose(ProposeError),
+    #[error(transparent)]
+    Refused(#[from] kv_core::Error),
+}
+
+impl From<ProposeError> for NotApplied {
+    fn from(error: ProposeError) -> NotApplied {
+        match error {
+            ProposeError::NotUnderstood => NotApplied::NotUpgraded,
+            error => NotApplied::Propose(error),
+        }
+    }
+}
+
+impl AppliedCharter {
+    /// The entry that makes this change, unless another one comes first.
+    pub(crate) fn amended(&self, command: Option<Command>, change: impl FnOnce(&mut Charter)) -> Amendment {
+        let mut charter = Charter::clone(self);
+        if charter.serial == 0 {
+            charter.incarnation = rand::random();
+        }
+        charter.serial += 1;
+        change(&mut charter);
+        Amendment {
+            expected: self.bytes.clone(),
+            charter: charter.encode(),
+            command,
+        }
+    }
+
+    /// The entry that stops the writes of a cluster in a role. It fails if the cluster has been promoted since this charter.
+    pub(crate) fn fenced(&self, role: Role, fence: Command) -> Amendment {
+        self.amended(Some(fence), |charter| {
+            // These are left from its last promotion.
+            if role == Role::Primary {
+                charter.is_forcing = false;
+                charter.fallback = None;
+            }
+        })
+    }
+}
+
+/// A change of a standby, by the node itself.
+pub(super) fn own(change: StandbyChange) -> Command {
+    Command::Standby(change).by(Caller::Node)
+}
+
+impl Node {
+    /// According to the locally applied state. It is never older than what the store shows.
+    pub(crate) fn charter(&self) -> AppliedCharter {
+        self.inner.charter.borrow().clone()
+    }
+
+    /// Whether all members understand a charter.
+    pub(crate) fn may_amend(&self) -> bool {
+        self.may_use(Feature::Charter)
+    }
+
+    /// Proposes an entry and waits until it is applied, if this node still leads in a term: a change of an earlier leader must not
+    /// follow those of a later one.
+    pub(super) async fn apply_in_term(&self, term: u64, logged: &LogCommand<'_>) -> Result<(), NotApplied> {
+        let outcome = self
+            .propose_as_leader(logged, term, Instant::now() + APPLY_WITHIN)
+            .await?;
+        Ok(outcome.result.map(drop)?)
+    }
+
+    /// Applies a change of the standby, together with one of the charter if the cluster can have that.
+    pub(super) async fn change_role(
+        &self,
+        term: u64,
+        change: StandbyChange,
+        amend: impl FnOnce(&mut Charter),
+    ) -> Result<(), NotApplied> {
+        let command = own(change);
+        let logged = match self.may_amend() {
+            true => LogCommand::Amend(self.charter().amended(Some(command), amend)),
+            false => LogCommand::Copy {
+                command,
+                authors: Vec::new(),
+            },
+        };
+        self.apply_in_term(term, &logged).await
+    }
+
+    /// Stops the writes of this cluster, unless it has been promoted since `seen` was its charter.
+    pub(super) async fn fence_self(
+        &self,
+        term: u64,
+        seen: &AppliedCharter,
+        fence: Source,
+    ) -> Result<(), NotApplied> {
+        let command = own(StandbyChange::redirect(fence));
+        let logged = match self.may_amend() {
+            true => LogCommand::Amend(seen.fenced(self.role(), command)),
+            false => LogCommand::Copy {
+                command,
+                authors: Vec::new(),
+            },
+        };
+        self.apply_in_term(term, &logged).await
+    }
+
+    /// Whether it has got its data from another cluster, as far as this node can tell without a charter.
+    pub(super) fn is_descendant(&self) -> bool {
+        self.inner.restored.is_some()
+            || self.inner.is_to_follow
+            || Epoch::of(self.store().revision()) > Epoch::FIRST
+    }
+
+    /// Gives the history of a primary an identity, unless it has one or cannot have one yet. Any member can ask for that.
+    pub(crate) async fn found_history(&self) -> Result<(), NotApplied> {
+        loop {
+            let seen = self.charter();
+            match self.found_history_under(&seen).await {
+                // Another amendment came first.
+                Err(NotApplied::Refused(_)) if self.charter() != seen => {}
+                founded => return founded,
+            }
+        }
+    }
+
+    async fn found_history_under(&self, seen: &AppliedCharter) -> Result<(), NotApplied> {
+        if seen.history.is_some() || !self.may_amend() || self.role() != Role::Primary || self.awaits_source()
+        {
+            return Ok(());
+        }
+        let revision = self.store().revision();
+        let founded = Lineage::founded(rand::random(), revision);
+        let history = match &self.inner.restored {
+            Some(Parent {
+                lineage: Some(parent),
+                revision,
+            }) => founded.forked_from(Some(parent), *revision, false),
+            _ if self.is_descendant() => founded.forked_from(None, revision, false),
+            _ => founded,
+        };
+        let amendment = seen.amended(None, |charter| charter.history = Some(history));
+        let deadline = Instant::now() + self.limits().request_timeout;
+        let outcome = self.inner.proposer.amend(amendment, deadline).await?;
+        Ok(outcome.result.map(drop)?)
+    }
+}

@@ -1,0 +1,75 @@
+//! Why a step of replication has failed.
+
+use kv_archive::ArchiveError;
+
+use crate::node::charter::NotApplied;
+
+/// The texts appear in the status.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReplicationError {
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Source(#[from] kv_client::Error),
+    #[error(transparent)]
+    NotApplied(#[from] NotApplied),
+    #[error(transparent)]
+    Backup(#[from] kv_backup::BackupError),
+    #[error(transparent)]
+    Store(#[from] kv_store::StoreFault),
+    #[error(transparent)]
+    Read(#[from] kv_store::ReadError),
+    #[error(
+        "the source has another history than this cluster, which keeps its data. If the source has lost its own, promote this cluster \
+         with --force; otherwise check --standby-of, or start all members again with empty data directories"
+    )]
+    OtherHistory,
+    #[error("the source has the same ID as this cluster: give the standby another --initial-cluster-token")]
+    SameId,
+    #[error("the source is at revision {0}, which is behind this cluster")]
+    SourceBehind(i64),
+    #[error(
+        "both clusters are empty, and each is the standby of the other: start the primary with empty data directories and without --standby-of"
+    )]
+    BothEmpty,
+    #[error("both clusters accept writes: one that already has data does not become a standby")]
+    TwoPrimaries,
+    #[error("its changes cannot be read: run the same release")]
+    Unreadable,
+    #[error("the source has sent an outdated or incomplete backup")]
+    BadBackup,
+    #[error("it waits for a full backup to arrive in the archive")]
+    AwaitsBackup,
+    #[error("the primary has not written to this archive yet")]
+    NoTimeline,
+    #[error(
+        "timelines {0} and {1} of the archive are of different histories that both went on: delete the one that is not needed"
+    )]
+    Rivals(u32, u32),
+    #[error("another cluster has replaced the primary by force")]
+    Replaced,
+    #[error("it needs space to go back to its last complete state: raise --quota-backend-bytes")]
+    NoSpace,
+}
+
+impl ReplicationError {
+    /// Whether another attempt cannot help before somebody has changed something.
+    pub(super) fn is_lasting(&self) -> bool {
+        use ArchiveError::{Damaged, Key};
+        matches!(
+            self,
+            Self::Archive(Key(_) | Damaged { .. })
+                | Self::OtherHistory
+                | Self::Unreadable
+                | Self::AwaitsBackup
+                | Self::NoTimeline
+                | Self::Replaced
+        )
+    }
+}
+
+impl From<std::io::Error> for ReplicationError {
+    fn from(error: std::io::Error) -> ReplicationError {
+        ArchiveError::from(error).into()
+    }
+}

@@ -1,0 +1,21 @@
+//! A cluster as the standby of another one: following it, and taking over from it. The leader does all of it.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `failover` | what the leader does next, without I/O or a clock |
+//! | `driver` | carries that out, and reports it |
+//! | `replicator`, `seed` | apply the stream of changes; and a full backup, where the stream does not reach back far enough |
+//! | `copy` | divides a copy into entries of the log |
+//! | `takeover` | the last steps of a promotion |
+//! | `upstream` | a cluster or an archive as the source |
+//! | `role`, `error` | whether the cluster is a primary or a standby; why a step has failed |
+
+mod copy;
+pub(crate) mod driver;
+mod error;
+mod failover;
+mod replicator;
+mod role;
+mod seed;
+mod takeover;
+mod upstream;

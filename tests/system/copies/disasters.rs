@@ -1,0 +1,263 @@
+//! The bad day, through the commands. `tests/sim/src/sites` has many more orders of events.
+
+use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op::Request};
+
+use super::{Site, WITHIN, World};
+use crate::harness::eventually;
+
+impl Site<'_> {
+    async fn stop(&mut self) {
+        for node in &mut self.cluster.nodes {
+            assert!(node.terminate(WITHIN).await.success());
+        }
+    }
+
+    /// Kills the nodes, and starts them with other flags for the archive.
+    async fn restart_with(&mut self, flags: &str) {
+        self.kill();
+        for node in &mut self.cluster.nodes {
+            node.program()
+                .arguments
+                .retain(|flag| !flag.starts_with("--archive=") && !flag.starts_with("--encrypt-to="));
+        }
+        self.start(flags).await;
+    }
+
+    async fn warns(&self, words: &str) {
+        eventually(words, WITHIN, || async {
+            let (cluster, _) = self
+                .client
+                .cluster_with_copies()
+                .await
+                .map_err(|error| error.to_string())?;
+            let has_it = cluster
+                .problems
+                .iter()
+                .any(|problem| problem.text.contains(words));
+            has_it.then_some(()).ok_or(format!("{:?}", cluster.problems))
+        })
+        .await;
+    }
+}
+
+impl World {
+    /// The names in a folder of the first timeline of a `file://` archive.
+    fn objects(&self, folder: &str) -> Vec<std::path::PathBuf> {
+        let entries = std::fs::read_dir(self.path(&format!("archive/0001/{folder}"))).unwrap();
+        let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+        paths.sort();
+        paths
+    }
+
+    fn restores(&self, url: &str, revision: i64) {
+        let dir = self.path(&format!("restored-{:x}", rand::random::<u32>()));
+        let said = self.run(&format!("snapshot restore {url} --data-dir {dir}"));
+        assert!(
+            said.contains(&format!("the data of revision {revision}.")),
+            "{said}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clean_stop_completes_the_archive_and_empty_disks_keep_off_it() {
+    let world = World::without_s3();
+    let (url, mut east) = (world.url("archive"), world.site("east", 1));
+    east.start(&format!("--archive={url}")).await;
+    east.has_archived(1).await;
+    let last = east.write("real/", 20).await;
+    east.stop().await;
+    world.restores(&url, last);
+
+    east.destroy();
+    east.start("").await;
+    let passed = east.write("heartbeat/", 60).await;
+    east.run(&format!("compact {passed}"));
+    east.kill();
+    east.start("").await;
+    east.warns("belongs to another cluster").await;
+    world.restores(&url, last);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_for_practice_is_read_only_if_it_is_named() {
+    let world = World::without_s3();
+    let (url, mut east, mut practice) = (
+        world.url("archive"),
+        world.site("east", 1),
+        world.site("practice", 1),
+    );
+    let flags = format!("--archive={url} --archive-retention=16s");
+    east.start(&flags).await;
+    east.run("put db production");
+    east.has_archived(2).await;
+    world.run(&format!(
+        "snapshot restore {url} --data-dir {}",
+        practice.cluster.members[0].data_dir.display()
+    ));
+    practice.start(&flags).await;
+    practice.run("put db practice");
+    practice.has_archived(3).await;
+    east.warns("Another history has gone on in the archive, in timeline 2")
+        .await;
+    world.fails(
+        &format!("snapshot restore {url} --data-dir {}", world.path("new")),
+        &["timelines 1 and 2", "--timeline"],
+    );
+    world.fails(&format!("archive verify {url}"), &["--timeline"]);
+    assert!(
+        world
+            .run(&format!("archive list {url}"))
+            .contains("restored from revision 2 of timeline 1")
+    );
+
+    east.run("put db mistake");
+    east.run("put other thing");
+    east.has_archived(4).await;
+    east.run("del db");
+    east.run(&format!("revert db --to 3 --from {url} --yes"));
+    assert_eq!(east.run("get db --print-value-only"), "mistake\n");
+    east.run(&format!("revert db --to 3 --from {url} --timeline 2 --yes"));
+    assert_eq!(east.run("get db --print-value-only"), "practice\n");
+
+    practice.kill();
+    std::fs::remove_dir_all(world.path("archive/0002")).unwrap();
+    east.has_archived(7).await;
+    world.restores(&url, 7);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_the_flags_refuses_until_they_are_turned_off() {
+    let world = World::without_s3();
+    let (url, mut east) = (world.url("archive"), world.site("east", 1));
+    let (_, key) = world.keys("key");
+    east.start(&format!("--archive={url} --encrypt-to={key}")).await;
+    east.has_archived(east.write("secret/", 1).await).await;
+    let has_plain_backup = || {
+        world
+            .objects("backup")
+            .iter()
+            .any(|path| path.extension().is_some_and(|ending| ending == "db"))
+    };
+
+    east.restart_with("").await;
+    east.warns("its leader lacks --archive").await;
+    east.restart_with(&format!("--archive={url}")).await;
+    east.warns("its leader lacks --encrypt-to").await;
+    assert!(!has_plain_backup());
+
+    east.restart_with(&format!("--archive={url} --encrypt-to=none"))
+        .await;
+    eventually("a plain backup", WITHIN, || async {
+        has_plain_backup().then_some(()).ok_or(String::new())
+    })
+    .await;
+    east.restart_with("--archive=none").await;
+    east.reports("no archive", |copies| {
+        copies.archive.is_none() && copies.history.is_some()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_objects_are_healed_and_an_unreadable_fence_is_an_error() {
+    let world = World::without_s3();
+    let (url, mut east) = (world.url("archive"), world.site("east", 1));
+    east.start(&format!("--archive={url}")).await;
+    for _ in 0..3 {
+        east.has_archived(east.write("k/", 1).await).await;
+    }
+    let segments = world.objects("log");
+    std::fs::remove_file(&segments[segments.len() - 2]).unwrap();
+    world.fails(&format!("archive verify {url}"), &["is missing"]);
+    let last = east.write("later/", 1).await;
+    let is_healed = || async {
+        world
+            .output(&format!("archive verify {url}"))
+            .status
+            .success()
+            .then_some(())
+            .ok_or(String::new())
+    };
+    eventually("a new full backup", WITHIN, is_healed).await;
+    world.restores(&url, last);
+    world.fails(&format!("archive verify {url} --all"), &["is missing"]);
+
+    std::fs::write(world.path("archive/0001/successor"), "{\"forc").unwrap();
+    east.warns("0001/successor cannot be read").await;
+    world.fails(
+        &format!("archive verify {url}"),
+        &["0001/successor cannot be read"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_copies_a_deletion_that_is_larger_than_an_entry_of_the_log() {
+    const KEY_BYTES: usize = 8_000;
+    let world = World::without_s3();
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    east.start("").await;
+    for batch in 0..(34 << 20) / KEY_BYTES / 128 {
+        let op = |number| {
+            let key = format!("{:x<KEY_BYTES$}", format!("big/{batch}/{number}/")).into();
+            RequestOp {
+                request: Some(Request::RequestPut(PutRequest {
+                    key,
+                    ..PutRequest::default()
+                })),
+            }
+        };
+        east.client
+            .txn(TxnRequest {
+                success: (0..128).map(op).collect(),
+                ..TxnRequest::default()
+            })
+            .await
+            .unwrap();
+    }
+    let all = DeleteRangeRequest {
+        key: "big/".into(),
+        range_end: "big0".into(),
+        prev_kv: false,
+    };
+    east.client.delete_range(all).await.unwrap();
+    let last = east.write("later/", 1).await;
+    west.start(&format!("--standby-of={}", east.cluster.urls().join(",")))
+        .await;
+    west.is_standby("following", last).await;
+    assert_eq!(west.keys_at(last).await, east.keys_at(last).await);
+    let hash = |site: &Site<'_>| {
+        site.run(&format!("endpoint hashkv --rev {last}"))
+            .split(", ")
+            .nth(1)
+            .map(str::to_owned)
+    };
+    assert_eq!(hash(&west).unwrap(), hash(&east).unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_keeps_its_data_from_a_primary_with_empty_disks() {
+    let world = World::without_s3();
+    let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+    east.start("").await;
+    let last = east.write("real/", 20).await;
+    let real = east.keys_at(last).await;
+    west.start(&format!("--standby-of={}", east.cluster.urls().join(",")))
+        .await;
+    west.is_standby("following", last).await;
+    west.kill();
+    east.destroy();
+    east.start("").await;
+    let passed = east.write("heartbeat/", 60).await;
+    east.run(&format!("compact {passed}"));
+    west.start("").await;
+    west.warns("the source has another history").await;
+    let promoted = world.output(&west.line("standby promote --force --yes"));
+    assert!(
+        String::from_utf8_lossy(&promoted.stderr)
+            .contains("It could copy nothing more: the source has another history"),
+        "{promoted:?}"
+    );
+    assert_eq!(west.keys_at(0).await, real);
+    east.is_standby("diverged", 0).await;
+}
