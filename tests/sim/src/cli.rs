@@ -50,6 +50,9 @@ enum What {
         /// Number of seeds to run at the same time
         #[arg(long, default_value_t = 1)]
         jobs: usize,
+        /// Simulate several clusters with an archive, and an operator
+        #[arg(long)]
+        sites: bool,
     },
     /// Run one seed
     Run {
@@ -70,6 +73,9 @@ enum What {
         /// Print the outcome as a line of JSON
         #[arg(long)]
         json: bool,
+        /// Simulate several clusters with an archive, and an operator
+        #[arg(long, conflicts_with_all = ["plan", "busy", "operators", "damage", "node_flags", "standby_flags", "history"])]
+        sites: bool,
     },
     /// Find the fewest faults with which a seed still fails
     Shrink {
@@ -185,7 +191,8 @@ impl Args {
                 from,
                 seconds,
                 jobs,
-            } => simulate(from, seeds, seconds, jobs),
+                sites,
+            } => simulate(from, seeds, (!sites).then_some(seconds), jobs),
             What::Run {
                 choice,
                 plant,
@@ -193,6 +200,7 @@ impl Args {
                 log,
                 history,
                 json,
+                sites,
             } => {
                 if let Some(name) = plant {
                     crate::planted::plant(&name)?;
@@ -206,7 +214,13 @@ impl Args {
                         .with(filter.parse::<Targets>()?)
                         .init();
                 }
-                one(choice.plan()?, verbose, history.as_deref(), json)
+                let outcome = match sites {
+                    true => in_simulation(choice.seed, async |files| {
+                        Box::pin(crate::sites::play(choice.seed, files, verbose)).await
+                    })?,
+                    false => one(choice.plan()?, verbose, history.as_deref())?,
+                };
+                report(&outcome, json)
             }
             What::Shrink { choice, out } => {
                 let plan = shrink(choice.plan()?, &out)?;
@@ -229,12 +243,11 @@ impl Args {
     }
 }
 
-/// Runs a plan in this process. Can only be called once per process.
-fn one(plan: Plan, verbose: bool, history_path: Option<&Path>, json: bool) -> anyhow::Result<ExitCode> {
+/// Runs `play` in simulated time, with a temporary folder. Can only be called once per process.
+fn in_simulation(seed: u64, play: impl AsyncFnOnce(&Path) -> Outcome) -> anyhow::Result<Outcome> {
     // Before the seed, which would give runs at the same time the same name.
     let files = tempfile::tempdir()?;
-    let outside = Outside::new(files.path().to_owned());
-    entropy::seed(plan.seed);
+    entropy::seed(seed);
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         // Only the first one is reported, because it can cause others.
@@ -253,14 +266,26 @@ fn one(plan: Plan, verbose: bool, history_path: Option<&Path>, json: bool) -> an
         .enable_time()
         .start_paused(true)
         .build()?;
-    let has_operators = plan.load.operators > 0;
-    let played = catch_unwind(AssertUnwindSafe(|| {
-        runtime.block_on(async { Box::pin(Run::new(plan, &outside, verbose).play()).await })
-    }));
-    let (mut outcome, history) = played.unwrap_or_else(|_| (Outcome::default(), Vec::new()));
+    let mut outcome =
+        catch_unwind(AssertUnwindSafe(|| runtime.block_on(play(files.path())))).unwrap_or_default();
     if let Some(panic) = PANIC.get() {
         outcome.violations.insert(0, panic.replace('\n', " "));
     }
+    // Dropping the runtime would take longer than ending the process.
+    std::mem::forget(runtime);
+    Ok(outcome)
+}
+
+/// Runs a plan in this process.
+fn one(plan: Plan, verbose: bool, history_path: Option<&Path>) -> anyhow::Result<Outcome> {
+    let has_operators = plan.load.operators > 0;
+    let mut history = Vec::new();
+    let mut outcome = in_simulation(plan.seed, async |files| {
+        let outside = Outside::new(files.to_owned());
+        let (outcome, records) = Box::pin(Run::new(plan, &outside, verbose).play()).await;
+        history = records;
+        outcome
+    })?;
     if !history.is_empty() {
         check(&mut outcome, &history, has_operators);
     }
@@ -270,13 +295,15 @@ fn one(plan: Plan, verbose: bool, history_path: Option<&Path>, json: bool) -> an
             quorate_checkers::history::write(&mut file, record)?;
         }
     }
+    Ok(outcome)
+}
+
+fn report(outcome: &Outcome, json: bool) -> anyhow::Result<ExitCode> {
     if json {
-        println!("{}", serde_json::to_string(&outcome)?);
+        println!("{}", serde_json::to_string(outcome)?);
     } else {
         println!("{outcome:#?}");
     }
-    // Dropping the runtime would take longer than ending the process.
-    std::mem::forget(runtime);
     Ok(if outcome.violations.is_empty() {
         ExitCode::SUCCESS
     } else {
@@ -319,7 +346,8 @@ struct Sum {
     power_cuts: u64,
 }
 
-fn simulate(from: u64, seeds: u64, seconds: u64, jobs: usize) -> anyhow::Result<ExitCode> {
+/// Without `seconds`, it simulates several sites.
+fn simulate(from: u64, seeds: u64, seconds: Option<u64>, jobs: usize) -> anyhow::Result<ExitCode> {
     let began = Instant::now();
     let mut sum = Sum::default();
     let mut under_way = VecDeque::new();
@@ -328,7 +356,11 @@ fn simulate(from: u64, seeds: u64, seconds: u64, jobs: usize) -> anyhow::Result<
         while under_way.len() < jobs.max(1)
             && let Some(seed) = next.next()
         {
-            under_way.push_back((seed, ChildRun::of_seed(seed, seconds)?));
+            let run = seconds.map_or_else(
+                || ChildRun::of_sites(seed),
+                |seconds| ChildRun::of_seed(seed, seconds),
+            );
+            under_way.push_back((seed, run?));
         }
         let Some((seed, process)) = under_way.pop_front() else {
             break;
@@ -347,7 +379,7 @@ fn simulate(from: u64, seeds: u64, seconds: u64, jobs: usize) -> anyhow::Result<
 }
 
 impl Sum {
-    fn add(&mut self, seed: u64, seconds: u64, outcome: &Outcome) {
+    fn add(&mut self, seed: u64, seconds: Option<u64>, outcome: &Outcome) {
         self.runs += 1;
         self.simulated_ms += outcome.simulated_ms;
         self.operations += outcome.operations;
@@ -355,9 +387,8 @@ impl Sum {
         self.faults += outcome.faults;
         self.power_cuts += outcome.power_cuts;
         if let Some(first) = outcome.violations.first() {
-            println!(
-                "seed {seed}: {first}\n  repeat with: {PROGRAM} run {seed} --seconds {seconds} --verbose"
-            );
+            let kind = seconds.map_or("--sites".to_owned(), |seconds| format!("--seconds {seconds}"));
+            println!("seed {seed}: {first}\n  repeat with: {PROGRAM} run {seed} {kind} --verbose");
             self.failed.push(seed);
         }
     }

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -36,6 +36,8 @@ use crate::{
     verdict::Verdict,
 };
 
+/// The time of day at which a run begins, in milliseconds since 1970.
+pub(crate) const START_MS: u64 = 1_700_000_000_000;
 /// Small, so that segments are filled and deleted during a run.
 const SEGMENT_BYTES: u64 = 64 << 10;
 /// How often the store writes applied changes to its engine.
@@ -61,6 +63,8 @@ pub(crate) struct Machine {
     /// Copied at each start, so that remaining tasks of an earlier process cannot change it.
     identity: StoredIdentity,
     disk: Arc<DiskPace>,
+    /// By how much its wall clock is wrong.
+    clock_error_ms: Arc<AtomicI64>,
     boot: u64,
     up: Option<Up>,
     /// The process is shutting down. No other can start until it has ended.
@@ -137,6 +141,7 @@ impl Machine {
             store: SimDir::new(),
             identity: StoredIdentity::default(),
             disk: Arc::new(disk),
+            clock_error_ms: Arc::default(),
             boot: 0,
             up: None,
             is_stopping: Arc::default(),
@@ -223,7 +228,7 @@ impl Machine {
         let (log, store, pace) = (self.log.mount(), self.store.clone(), self.disk.clone());
         let started = Instant::now();
         let drift_ppm = self.cluster.drift_ppm.get(self.host).copied().unwrap_or(0);
-        let trace = self.trace.clone();
+        let (trace, clock_error_ms) = (self.trace.clone(), self.clock_error_ms.clone());
         let (host, promise, verdict) = (self.host, self.promise.clone(), self.verdict.clone());
         Env {
             log: Arc::new(move |_, options| {
@@ -268,7 +273,10 @@ impl Machine {
             }),
             dial: self.net.dial(process),
             free_bytes: Arc::new(|_| Ok(u64::MAX)),
-            unix_time: Arc::new(move || Duration::from_nanos(1_700_000_000_000_000_000 + trace.now_ns())),
+            unix_time: Arc::new(move || {
+                let start_ms = START_MS.saturating_add_signed(clock_error_ms.load(Ordering::Relaxed));
+                Duration::from_millis(start_ms) + Duration::from_nanos(trace.now_ns())
+            }),
             monotonic: Arc::new(move || {
                 let passed_ns = started.elapsed().as_nanos() as i128;
                 let drifted_ns = passed_ns + passed_ns * i128::from(drift_ppm) / 1_000_000;
@@ -353,6 +361,28 @@ impl Machine {
     pub(crate) fn restore_disks(&mut self, disks: Disks) {
         (self.log, self.store, self.identity) = (disks.log, disks.store, disks.identity);
         self.promise = Arc::default();
+    }
+
+    /// Empties the disks while no process runs.
+    pub(crate) fn wipe(&mut self) {
+        self.restore_disks(Disks {
+            log: SimDisk::new(),
+            store: SimDir::new(),
+            identity: StoredIdentity::default(),
+        });
+        self.outside
+            .wipe(self.host)
+            .expect("the temporary folder can be written");
+    }
+
+    /// Replaces the further flags, from the next start on.
+    pub(crate) fn set_flags(&mut self, flags: &str) {
+        flags.clone_into(&mut self.cluster.flags);
+    }
+
+    /// Makes the wall clock wrong; 0 ends this.
+    pub(crate) fn set_clock_error(&self, ms: i64) {
+        self.clock_error_ms.store(ms, Ordering::Relaxed);
     }
 
     /// Flips a bit in some blocks of the store; false if it has none.

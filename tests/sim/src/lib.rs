@@ -14,7 +14,7 @@
 //!
 //! Each run needs its own process, because static variables of other libraries would influence a second run.
 //! A [`plan::Plan`] contains everything that is chosen in advance, [`run::Run`] executes it, and [`shrink`] removes
-//! faults from a plan that fails.
+//! faults from a plan that fails. [`sites`] runs several clusters with an archive, and an operator.
 
 mod aimed;
 mod bridge;
@@ -36,6 +36,7 @@ mod random;
 mod run;
 mod settings;
 mod shrink;
+mod sites;
 mod standby;
 mod tenants;
 mod trace;
@@ -46,3 +47,4 @@ mod wire;
 pub use aimed::AIMED_EVERY;
 pub use cli::Args;
 pub use run::Outcome;
+pub use sites::Drill;

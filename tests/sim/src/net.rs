@@ -172,6 +172,11 @@ impl Net {
         format!("http://10.0.0.{}:2380", host + 1)
     }
 
+    /// The URL of a host for clients.
+    pub(crate) fn client_url(host: Host) -> String {
+        format!("http://10.0.0.{}:2379", host + 1)
+    }
+
     fn host_of(authority: &str) -> Option<Host> {
         let number: usize = authority
             .strip_prefix("10.0.0.")?

@@ -28,6 +28,9 @@ pub(crate) struct Plan {
 /// The settings of the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ClusterSettings {
+    /// The machine of the first founder.
+    #[serde(default)]
+    pub first_host: usize,
     /// Number of founders.
     pub nodes: usize,
     /// `--heartbeat-interval`.
@@ -316,6 +319,7 @@ impl ClusterSettings {
         let election_ms = heartbeat_ms * random.among(3..8);
         let delay_ms_min = random.among(0..4);
         ClusterSettings {
+            first_host: 0,
             nodes,
             heartbeat_ms,
             election_ms,

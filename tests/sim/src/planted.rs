@@ -12,7 +12,10 @@ use crate::process::ChildRun;
 /// # Errors
 /// If there is no mistake with this name.
 pub(crate) fn plant(name: &str) -> anyhow::Result<()> {
-    let known = MISTAKES.iter().find(|mistake| mistake.name == name);
+    let known = MISTAKES
+        .iter()
+        .chain(&quorate_planted::OF_SITES)
+        .find(|mistake| mistake.name == name);
     quorate_planted::plant(*known.with_context(|| format!("there is no mistake {name}"))?);
     Ok(())
 }

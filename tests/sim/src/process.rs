@@ -23,6 +23,14 @@ impl ChildRun {
         ChildRun::start(&[&seed.to_string(), "--seconds", &seconds.to_string()])
     }
 
+    /// Runs a seed of several sites.
+    ///
+    /// # Errors
+    /// If the process cannot be started.
+    pub(crate) fn of_sites(seed: u64) -> anyhow::Result<ChildRun> {
+        ChildRun::start(&[&seed.to_string(), "--sites"])
+    }
+
     /// Runs a seed with a planted mistake.
     ///
     /// # Errors

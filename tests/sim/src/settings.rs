@@ -6,7 +6,7 @@ use anyhow::ensure;
 use clap::Parser;
 use kv_archive::Archive;
 use kv_node::internals::{Settings, Upstream};
-use object_store::memory::InMemory;
+use object_store::{ObjectStore, memory::InMemory};
 
 use crate::{
     bridge,
@@ -24,21 +24,31 @@ struct Line {
     args: kv_node::cli::Args,
 }
 
+/// The object store as a host sees it.
+pub(crate) type Objects = Arc<dyn Fn(Host) -> Arc<dyn ObjectStore> + Send + Sync>;
+
 /// What the nodes of a run store outside their logs and stores.
 #[derive(Clone)]
 pub(crate) struct Outside {
     /// Stands for the object store at every URL.
-    objects: Arc<InMemory>,
+    objects: Objects,
     /// Real files, which no fault affects: the times of auto-compaction, and downloaded backups.
     files: PathBuf,
 }
 
 impl Outside {
     pub(crate) fn new(files: PathBuf) -> Outside {
-        Outside {
-            objects: Arc::default(),
-            files,
-        }
+        let store = Arc::new(InMemory::new());
+        Outside::with_store(files, Arc::new(move |_| store.clone()))
+    }
+
+    pub(crate) fn with_store(files: PathBuf, objects: Objects) -> Outside {
+        Outside { objects, files }
+    }
+
+    /// Removes the real files of a host.
+    pub(crate) fn wipe(&self, host: Host) -> std::io::Result<()> {
+        std::fs::remove_dir_all(self.data_dir(host)?)
     }
 
     fn data_dir(&self, host: Host) -> std::io::Result<PathBuf> {
@@ -46,8 +56,8 @@ impl Outside {
         std::fs::create_dir_all(&dir).map(|()| dir)
     }
 
-    fn simulate(&self, archive: &mut Archive) {
-        kv_archive::internals::replace_store(archive, self.objects.clone());
+    fn simulate(&self, archive: &mut Archive, host: Host) {
+        kv_archive::internals::replace_store(archive, (self.objects)(host));
     }
 }
 
@@ -63,11 +73,12 @@ pub(crate) fn of(
     args.data_dir = Some(outside.data_dir(process.host)?);
     let mut settings = kv_node::internals::settings(args)?;
     settings.log_bytes_max = 256 << 20;
+    settings.copies.entry_bytes_max = RECORD_BYTES_MAX / 2;
     if let Some(archive) = &mut settings.copies.archive {
-        outside.simulate(archive);
+        outside.simulate(archive, process.host);
     }
     match &mut settings.copies.upstream {
-        Some(Upstream::Archive(archive)) => outside.simulate(archive),
+        Some(Upstream::Archive(archive)) => outside.simulate(archive, process.host),
         Some(Upstream::Cluster(client, _)) => bridge::attach(client, net.clone(), process),
         None => {}
     }
@@ -75,9 +86,10 @@ pub(crate) fn of(
 }
 
 fn flags(host: Host, cluster: &ClusterSettings) -> String {
+    let founders = cluster.first_host..cluster.first_host + cluster.nodes;
     let (members, state, own) = match &cluster.standby_flags {
         Some(flags) if host == cluster.standby_host() => (host..host + 1, "new", flags),
-        _ if host < cluster.nodes => (0..cluster.nodes, "new", &cluster.flags),
+        _ if founders.contains(&host) => (founders, "new", &cluster.flags),
         // For a new node an operator lists all members, because the founders may have been removed by then.
         _ => (0..cluster.nodes + JOINERS_MAX, "existing", &cluster.flags),
     };
@@ -93,12 +105,12 @@ fn flags(host: Host, cluster: &ClusterSettings) -> String {
         )
     };
     format!(
-        "--name n{host} --initial-advertise-peer-urls {} --advertise-client-urls http://10.0.0.{}:2379 \
+        "--name n{host} --initial-advertise-peer-urls {} --advertise-client-urls {} \
          {list} --initial-cluster-token simulation --max-learners 2 --quota-backend-bytes {} \
          --heartbeat-interval {} --election-timeout {} --snapshot-count {} --max-request-bytes {} --max-txn-ops 16 \
          --corrupt-check-time 60s --watch-progress-notify-interval 60s {own}",
         Net::peer_url(host),
-        host + 1,
+        Net::client_url(host),
         1 << 30,
         cluster.heartbeat_ms,
         cluster.election_ms,

@@ -1,5 +1,7 @@
 //! Short runs of the simulation, through its command line.
 
+mod sites;
+
 use std::ops::Range;
 use std::process::Command;
 

@@ -1,0 +1,305 @@
+//! An object store that does what those of the providers are documented to do: it fails, throttles, is slow, loses answers, executes
+//! requests late, and reports conflicts that are none.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use futures::{
+    FutureExt, StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+use object_store::{
+    CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    UploadPart, memory::InMemory, path::Path,
+};
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use super::SITES;
+use crate::{random::Random, verdict::Verdict};
+
+/// A slow download arrives in pieces of this size.
+const PIECE_BYTES: usize = 8 << 10;
+
+/// How the store treats the requests of one site.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Condition {
+    pub latency_ms: u64,
+    /// Of each request; 0 for no limit.
+    pub bytes_per_s: u64,
+    /// Requests that go wrong in some way.
+    pub failing_percent: u64,
+    /// Requests that are never answered.
+    pub hanging_percent: u64,
+    /// Whether the next upload of a merged object meets S3's 409.
+    pub conflicts_once: bool,
+}
+
+pub(super) struct Objects {
+    store: Arc<InMemory>,
+    random: Mutex<Random>,
+    pub conditions: Mutex<[Condition; SITES]>,
+    is_encrypted: bool,
+    verdict: Arc<Verdict>,
+}
+
+impl Objects {
+    pub(super) fn new(random: Random, is_encrypted: bool, verdict: Arc<Verdict>) -> Arc<Objects> {
+        Arc::new(Objects {
+            store: Arc::default(),
+            random: Mutex::new(random),
+            conditions: Mutex::default(),
+            is_encrypted,
+            verdict,
+        })
+    }
+
+    /// The store without faults.
+    pub(super) fn direct(&self) -> Arc<dyn ObjectStore> {
+        self.store.clone()
+    }
+
+    /// The store as a site sees it.
+    pub(super) fn link(self: &Arc<Objects>, site: usize) -> Arc<dyn ObjectStore> {
+        Arc::new(Link {
+            objects: self.clone(),
+            site,
+        })
+    }
+
+    /// All paths that contain a text.
+    pub(super) async fn find(&self, text: &str) -> Vec<Path> {
+        let all: Vec<ObjectMeta> = self
+            .store
+            .list(None)
+            .try_collect()
+            .await
+            .expect("it is in memory");
+        all.into_iter()
+            .map(|object| object.location)
+            .filter(|path| path.as_ref().contains(text))
+            .collect()
+    }
+
+    pub(super) async fn remove(&self, path: &Path) {
+        self.store.delete(path).await.expect("it is in memory");
+    }
+}
+
+#[derive(Clone)]
+struct Link {
+    objects: Arc<Objects>,
+    site: usize,
+}
+
+fn failure<T>(what: &'static str) -> Result<T> {
+    Err(Error::Generic {
+        store: "simulated",
+        source: what.into(),
+    })
+}
+
+impl Link {
+    fn condition(&self) -> Condition {
+        self.objects.conditions.lock()[self.site]
+    }
+
+    fn roll(&self, percent: u64) -> bool {
+        percent > 0 && self.objects.random.lock().percent(percent)
+    }
+
+    async fn carry(&self, bytes: usize) {
+        if let Some(ms) = (bytes as u64 * 1000).checked_div(self.condition().bytes_per_s) {
+            sleep(Duration::from_millis(ms)).await;
+        }
+    }
+
+    /// The way of a request to the store.
+    async fn arrive(&self, bytes: usize) -> Result<()> {
+        let condition = self.condition();
+        let latency_ms = 1 + self.objects.random.lock().below(condition.latency_ms + 20);
+        sleep(Duration::from_millis(latency_ms)).await;
+        self.carry(bytes).await;
+        if self.roll(condition.hanging_percent) {
+            std::future::pending::<()>().await;
+        }
+        if self.roll(condition.failing_percent) {
+            failure("503 SlowDown")
+        } else {
+            Ok(())
+        }
+    }
+
+    fn check_encrypted(&self, path: &Path, payload: &PutPayload) {
+        let has = |text: &[u8]| {
+            payload
+                .iter()
+                .any(|bytes| bytes.windows(text.len()).any(|window| window == text))
+        };
+        if self.objects.is_encrypted && (path.extension() == Some("db") || has(b"\"is_encrypted\":false")) {
+            self.objects.verdict.violated(format!("{path} is not encrypted"));
+        }
+    }
+
+    fn conflicts(&self, path: &Path) -> bool {
+        let is_merged = path
+            .filename()
+            .and_then(|name| name.split_once('-'))
+            .is_some_and(|(first, last)| first.len() == last.len() && first != last);
+        is_merged && std::mem::take(&mut self.objects.conditions.lock()[self.site].conflicts_once)
+    }
+}
+
+impl fmt::Display for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the link of site {}", self.site)
+    }
+}
+
+impl fmt::Debug for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+#[async_trait::async_trait]
+impl ObjectStore for Link {
+    async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
+        self.check_encrypted(path, &payload);
+        self.arrive(payload.content_length()).await?;
+        let store = self.objects.store.clone();
+        let mishap = self
+            .roll(self.condition().failing_percent)
+            .then(|| self.objects.random.lock().below(4));
+        if options.mode == PutMode::Create && (self.conflicts(path) || mishap == Some(0)) {
+            return Err(Error::AlreadyExists {
+                path: path.to_string(),
+                source: "409 ConditionalRequestConflict".into(),
+            });
+        }
+        match mishap {
+            Some(1) => store
+                .put_opts(path, payload, options)
+                .await
+                .and_then(|_| failure("the answer was lost")),
+            Some(2) => {
+                let (path, delay) = (
+                    path.clone(),
+                    Duration::from_millis(self.objects.random.lock().below(20_000)),
+                );
+                tokio::spawn(async move {
+                    sleep(delay).await;
+                    // Nobody waits for the answer any more.
+                    let _ = store.put_opts(&path, payload, options).await;
+                });
+                failure("timed out")
+            }
+            // The answer is lost, and the library sends the request again.
+            Some(3) => {
+                store.put_opts(path, payload.clone(), options.clone()).await?;
+                store.put_opts(path, payload, options).await
+            }
+            _ => store.put_opts(path, payload, options).await,
+        }
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        path: &Path,
+        options: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
+        self.check_encrypted(path, &PutPayload::new());
+        self.arrive(0).await?;
+        let upload = self.objects.store.put_multipart_opts(path, options).await?;
+        Ok(Box::new(Upload {
+            link: self.clone(),
+            upload,
+        }))
+    }
+
+    async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
+        self.arrive(0).await?;
+        let found = self.objects.store.get_opts(path, options).await?;
+        let (meta, range, link) = (found.meta.clone(), found.range.clone(), self.clone());
+        let bytes = found.bytes().await?;
+        let pieces = stream::iter((0..bytes.len()).step_by(PIECE_BYTES)).then(move |start| {
+            let (link, piece) = (
+                link.clone(),
+                bytes.slice(start..bytes.len().min(start + PIECE_BYTES)),
+            );
+            async move {
+                link.carry(piece.len()).await;
+                Ok(piece)
+            }
+        });
+        Ok(GetResult {
+            payload: GetResultPayload::Stream(pieces.boxed()),
+            meta,
+            range,
+            attributes: Default::default(),
+            extensions: Default::default(),
+        })
+    }
+
+    fn delete_stream(&self, paths: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+        let link = self.clone();
+        let reaches = move |path| {
+            let link = link.clone();
+            async move { link.arrive(0).await.map(|()| path) }
+        };
+        self.objects.store.delete_stream(paths.and_then(reaches).boxed())
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        let (link, prefix) = (self.clone(), prefix.cloned());
+        let listed = async move {
+            link.arrive(0)
+                .await
+                .map(|()| link.objects.store.list(prefix.as_ref()))
+        };
+        stream::once(listed).try_flatten().boxed()
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        self.arrive(0).await?;
+        self.objects.store.list_with_delimiter(prefix).await
+    }
+
+    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
+        self.arrive(0).await?;
+        self.objects.store.copy_opts(from, to, options).await
+    }
+}
+
+#[derive(Debug)]
+struct Upload {
+    link: Link,
+    upload: Box<dyn MultipartUpload>,
+}
+
+#[async_trait::async_trait]
+impl MultipartUpload for Upload {
+    fn put_part(&mut self, data: PutPayload) -> UploadPart {
+        let (link, bytes) = (self.link.clone(), data.content_length());
+        let stored = self.upload.put_part(data);
+        async move {
+            link.arrive(bytes).await?;
+            stored.await
+        }
+        .boxed()
+    }
+
+    async fn complete(&mut self) -> Result<PutResult> {
+        self.link.arrive(0).await?;
+        let completed = self.upload.complete().await?;
+        if self.link.roll(self.link.condition().failing_percent) {
+            failure("the answer was lost")
+        } else {
+            Ok(completed)
+        }
+    }
+
+    async fn abort(&mut self) -> Result<()> {
+        self.upload.abort().await
+    }
+}

@@ -1,0 +1,190 @@
+//! The machines of one cluster.
+
+use std::{
+    cell::{Cell, RefCell},
+    sync::Arc,
+    time::Duration,
+};
+
+use kv_core::{
+    Command, Outcome,
+    internals::{Role, role},
+};
+use kv_node::Node;
+use kv_proto::copies::Copies;
+use tokio::time::Instant;
+
+use crate::{
+    host::{Ending, Machine},
+    net::{Host, Net, Weather},
+    plan::ClusterSettings,
+    settings::Outside,
+    trace::Trace,
+    verdict::Verdict,
+};
+
+const HOSTS_PER_SITE: usize = 10;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) struct Site {
+    pub number: usize,
+    pub machines: RefCell<Vec<Machine>>,
+    /// Whether the operator wants it to run. A fault starts a node again only then.
+    pub is_on: Cell<bool>,
+    /// Whether what it acknowledges is expected to be lost.
+    pub is_outcast: Cell<bool>,
+    /// Counts how often its data were replaced.
+    pub generation: Cell<u64>,
+    pub power_cuts: Cell<u64>,
+}
+
+impl Site {
+    pub(super) fn new(
+        number: usize,
+        nodes: usize,
+        weather: &Weather,
+        (net, trace, verdict): (&Arc<Net>, &Arc<Trace>, &Arc<Verdict>),
+        outside: &Outside,
+        seed: u64,
+    ) -> Site {
+        let cluster = ClusterSettings {
+            first_host: number * HOSTS_PER_SITE,
+            nodes,
+            heartbeat_ms: 400,
+            election_ms: 1200,
+            snapshot_count: 100,
+            sync_ms_max: 3,
+            drift_ppm: Vec::new(),
+            weather: weather.clone(),
+            flags: String::new(),
+            standby_flags: None,
+        };
+        let machine = |at| {
+            Machine::new(
+                cluster.first_host + at,
+                net.clone(),
+                trace.clone(),
+                verdict.clone(),
+                cluster.clone(),
+                outside.clone(),
+                seed,
+            )
+        };
+        Site {
+            number,
+            machines: RefCell::new((0..nodes).map(machine).collect()),
+            is_on: Cell::new(false),
+            is_outcast: Cell::new(false),
+            generation: Cell::new(0),
+            power_cuts: Cell::new(0),
+        }
+    }
+
+    pub(super) fn of_host(host: Host) -> usize {
+        host / HOSTS_PER_SITE
+    }
+
+    pub(super) fn hosts(&self) -> Vec<Host> {
+        self.machines
+            .borrow()
+            .iter()
+            .map(|machine| machine.host)
+            .collect()
+    }
+
+    /// For `--standby-of`.
+    pub(super) fn client_urls(&self) -> String {
+        let urls: Vec<String> = self.hosts().into_iter().map(Net::client_url).collect();
+        urls.join(",")
+    }
+
+    /// They apply from the next start of each node.
+    pub(super) fn set_flags(&self, flags: &str) {
+        self.machines
+            .borrow_mut()
+            .iter_mut()
+            .for_each(|machine| machine.set_flags(flags));
+    }
+
+    pub(super) fn start(&self) {
+        self.is_on.set(true);
+        self.machines.borrow_mut().iter_mut().for_each(Machine::start);
+    }
+
+    pub(super) fn kill(&self) {
+        self.is_on.set(false);
+        self.machines
+            .borrow_mut()
+            .iter_mut()
+            .for_each(|machine| machine.crash(Ending::Process));
+    }
+
+    /// Stops all nodes at once, as an operator does.
+    pub(super) async fn stop(&self) {
+        self.is_on.set(false);
+        let stopping: Vec<_> = self
+            .machines
+            .borrow_mut()
+            .iter_mut()
+            .filter_map(Machine::stop)
+            .collect();
+        futures::future::join_all(stopping).await;
+    }
+
+    /// Kills all nodes, and empties their disks.
+    pub(super) fn wipe(&self) {
+        self.kill();
+        self.generation.set(self.generation.get() + 1);
+        self.machines.borrow_mut().iter_mut().for_each(Machine::wipe);
+    }
+
+    pub(super) fn leader(&self) -> Option<Node> {
+        let machines = self.machines.borrow();
+        let leaders = machines
+            .iter()
+            .filter_map(Machine::node)
+            .filter(|node| node.leader() == Some(node.identity().member_id));
+        leaders.max_by_key(Node::term)
+    }
+
+    /// The leader, once it has applied everything that was acknowledged.
+    pub(super) async fn current(&self) -> Option<Node> {
+        let node = self.leader()?;
+        node.read_barrier(Instant::now() + REQUEST_TIMEOUT)
+            .await
+            .ok()
+            .map(|()| node)
+    }
+
+    pub(super) async fn role(&self) -> Option<Role> {
+        Some(self.current().await?.store().with_state(role))
+    }
+
+    /// What its status says.
+    pub(super) fn status(&self) -> Copies {
+        self.leader().map(|node| node.copies()).unwrap_or_default()
+    }
+
+    /// The outcome of a command, if it was executed without an error.
+    pub(super) async fn ask(&self, command: Command) -> Option<Outcome> {
+        let outcome = self
+            .leader()?
+            .propose(command, Instant::now() + REQUEST_TIMEOUT)
+            .await
+            .ok()?;
+        outcome.result.is_ok().then_some(outcome)
+    }
+
+    /// Whether its APIs would pass on a write. A fenced cluster is left to reject that itself.
+    pub(super) fn takes_writes(&self) -> bool {
+        let is_open = |node: Node| {
+            let is_unused = node.store().with_state(kv_core::State::is_unused);
+            !is_unused
+                || node
+                    .checks()
+                    .iter()
+                    .all(|check| check.name != "standby" || check.failure.is_none())
+        };
+        self.leader().is_some_and(is_open)
+    }
+}

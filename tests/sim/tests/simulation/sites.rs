@@ -1,0 +1,80 @@
+//! Short runs of the simulation of several sites, and the planted mistakes that it must find.
+
+use quorate_planted::OF_SITES;
+use quorate_sim::{Drill, Outcome};
+
+/// Maximum number of seeds to try for a mistake.
+const SEEDS_MAX: u64 = 12;
+
+fn run(drill: Drill, round: u64, more: &[&str]) -> Outcome {
+    let first = Drill::ALL
+        .iter()
+        .position(|other| *other == drill)
+        .expect("all are listed") as u64;
+    let seed = (first + round * Drill::ALL.len() as u64).to_string();
+    let output = crate::simulation()
+        .args(["run", &seed, "--sites", "--json"])
+        .args(more)
+        .output()
+        .expect("the simulation starts");
+    serde_json::from_slice(&output.stdout).expect("it prints the outcome")
+}
+
+#[test]
+fn every_drill_holds() {
+    for drill in Drill::ALL {
+        let outcome = run(drill, 0, &[]);
+        assert!(
+            outcome.violations.is_empty() && outcome.acknowledged > 0,
+            "{drill:?}: {outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn the_same_seed_gives_the_same_trace() {
+    let [first, second] = [(); 2].map(|()| run(Drill::Restore, 1, &[]));
+    assert_eq!(
+        (first.trace, first.notes, first.acknowledged),
+        (second.trace, second.notes, second.acknowledged)
+    );
+}
+
+/// Makes a test for each mistake, from its name, the drill that finds it, and a part of the violation.
+macro_rules! found {
+    ($($mistake:ident $drill:ident $by:literal;)*) => {
+        $(
+            #[test]
+            fn $mistake() {
+                let name = stringify!($mistake).replace('_', "-");
+                let mut violations = (0..SEEDS_MAX).flat_map(|round| run(Drill::$drill, round, &["--plant", &name]).violations);
+                assert!(violations.any(|violation| violation.contains($by)), "{name} is not found");
+            }
+        )*
+
+        #[test]
+        fn none_is_left_out() {
+            assert_eq!([$(stringify!($mistake).replace('_', "-")),*], OF_SITES.map(|mistake| mistake.name));
+        }
+    };
+}
+
+found! {
+    conflict_counts_as_stored LostObjects "a conflict has cost segments";
+    missing_objects_unnoticed LostObjects "the archive cannot be restored";
+    deadline_for_whole_upload SlowUpload "a backup arrives over a slow link";
+    stop_without_last_upload Restore "is lost";
+    compacted_counts_as_same_history EmptyDisks "is lost";
+    practice_restore_takes_over PracticeRestore "takes the cluster for practice";
+    leader_without_key_uploads MissingFlags "is not encrypted";
+    missing_archive_flag_unnoticed MissingFlags "warns";
+    stale_fence_obeyed Rescue "was promoted, but is";
+    force_gives_up_on_slow_download DisasterOverSlowLink "is lost";
+    failing_step_counts_as_progress DisasterWithoutKey "the promotion ends";
+    large_revision_stops_standby LargeDeletion "the standby catches up";
+    seeding_gives_up_old_state DisasterWhileSeeding "cannot be promoted";
+    left_behind_unnoticed Restore "left behind";
+    clock_steps_ignored ClockStep "gives revision";
+    fenced_primary_copies_from_successor BusySwitchover "";
+    promotion_misses_new_timeline DisasterAfterSwitchover "is lost";
+}
