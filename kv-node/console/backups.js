@@ -1,6 +1,7 @@
-// Takes a backup and saves it on this computer.
+// Shows the archive and the standby. Takes a backup and saves it on this computer.
 
 import { decodeBytes, reason, Refused, stream } from "./api.js";
+import { archiveCard, standbyCard } from "./archive.js";
 import { bytes, command, h, number, put, say, setBusy } from "./dom.js";
 
 /** Larger backups do not fit into the memory of a page. */
@@ -13,10 +14,14 @@ export function open(root, app) {
   const state = h("p", { role: "status" });
   const size = h("span", {});
   const button = h("button", { type: "button", onclick: save }, "Save a backup");
+  const archive = archiveCard();
+  const standby = standbyCard();
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Backups"), h("p", { class: "soft" }, "A backup contains all keys, leases and users at one revision. Nodes keep serving while it is taken.")),
-    h("section", { class: "card" }, h("h2", {}, "Take one now"), h("p", {}, "The file is saved on this computer. ", size), h("div", { class: "action" }, button, command("quorate snapshot save backup.db")), state),
-    h("section", { class: "card" }, h("h2", {}, "Restore"), h("p", {}, "Restoring creates a new cluster and does not change the old one. Copy the same file to each machine of the new cluster, and run there:"), command("quorate snapshot restore backup.db --data-dir DIR"), h("p", {}, "Then start a node on each of them. For three machines with the addresses A, B and C, this is the command on A:"), command(START)),
+    archive.element,
+    standby.element,
+    h("section", { class: "card" }, h("h2", {}, "Take a backup now"), h("p", {}, "The file is saved on this computer. ", size), h("div", { class: "action" }, button, command("quorate snapshot save backup.db")), state),
+    h("section", { class: "card" }, h("h2", {}, "Restore a backup"), h("p", {}, "Restoring creates a new cluster and does not change the old one. Copy the same file to each machine of the new cluster, and run there:"), command("quorate snapshot restore backup.db --data-dir DIR"), h("p", {}, "Then start a node on each of them. For three machines with the addresses A, B and C, this is the command on A:"), command(START)),
   );
 
   async function save() {
@@ -50,6 +55,10 @@ export function open(root, app) {
 
   return {
     update({ report }) {
+      archive.update(report.archive, Date.now());
+      standby.update(report.standby);
+      // Only a leader knows whether there are any.
+      archive.element.hidden = standby.element.hidden = report.leader === null;
       const node = report.members.find((member) => member.id === report.leader)?.node;
       say(size, node ? `About ${bytes(node.db_used_bytes)}.` : "");
     },

@@ -113,6 +113,7 @@ const lag = (ms) => (ms < 1000 ? "up to date" : `${span(ms)} behind`);
 
 function aboutArchive(archive) {
   if (!archive) return "";
+  if (archive.is_refused) return "Archive: nothing is uploaded";
   if (archive.revision === null) return "Archive: has nothing from this leader yet";
   return archive.backup_unix_ms === null ? "Archive: waits for a full backup" : `Archive: ${lag(archive.lag_ms)}, at revision ${archive.revision}`;
 }
@@ -123,7 +124,7 @@ function aboutStandby(standby) {
     seeding: "Standby: copies a full backup",
     following: `Standby, which rejects writes: ${lag(standby.lag_ms)}, at revision ${standby.revision}`,
     promoting: "Standby: takes over",
-    primary: "Primary: becomes the standby again if the other cluster takes over",
+    primary: standby.of && "Primary: becomes the standby again if the other cluster takes over",
   };
   // The other states are listed as problems.
   return words[standby.state] ?? "";
