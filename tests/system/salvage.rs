@@ -204,6 +204,22 @@ async fn a_log_with_all_entries_suffices_wherever_it_is() {
 }
 
 #[tokio::test]
+async fn the_log_of_another_member_is_refused() {
+    let rig = Rig::new();
+    for dir in ["other", "data"] {
+        let mut node = rig.start(dir, "").await;
+        rig.run(&format!("put {dir} 1"));
+        node.terminate(WITHIN).await;
+    }
+    rig.refuses(
+        "salvage data --wal-dir other/wal --to new.db",
+        "belongs to member",
+    );
+    fs::create_dir(rig.path("empty")).unwrap();
+    assert_eq!(rig.salvage("data --wal-dir empty", 3)["keys"], 1);
+}
+
+#[tokio::test]
 async fn lost_users_do_not_open_the_cluster() {
     let rig = Rig::new();
     let mut node = rig.with_short_log(&ENABLE_AUTH).await;

@@ -24,6 +24,12 @@ pub enum Error {
     Write(PathBuf, #[source] io::Error),
     #[error("cannot read the log")]
     Log(#[source] kv_wal::OpenError),
+    #[error(
+        "{} has the log of member {owner:x}, but the data directory belongs to member {member:x}: specify that member's log \
+         with --wal-dir, or an empty directory to do without a log",
+        dir.display()
+    )]
+    ForeignLog { dir: PathBuf, owner: u64, member: u64 },
     #[error("cannot read the store, or write temporary files")]
     Store(#[from] SalvageError),
     #[error("no key can be salvaged: use another member's directory, or a backup\n{}", .0.join("\n"))]

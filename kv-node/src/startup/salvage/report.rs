@@ -122,7 +122,7 @@ impl<'a> Report<'a> {
                 "lost (not in the backup): {}{}",
                 count(self.lost.len(), "key"),
                 if self.unnamed_keys {
-                    ", and possibly others that cannot be named"
+                    " by name, and an unknown number whose names are lost as well"
                 } else {
                     ""
                 }

@@ -91,8 +91,16 @@ impl Site {
             return Ok(None);
         };
         progress.say(format_args!("Reading {}", dir.display()));
-        let node_id = self.identity.as_ref().map_or(0, |identity| identity.node_id);
-        match salvage_of(dir, log_id(dir).unwrap_or(node_id)) {
+        let member = self.identity.as_ref().map(|identity| identity.node_id);
+        let owner = log_id(dir).or(member).unwrap_or(0);
+        if let Some(member) = member.filter(|member| *member != owner) {
+            return Err(Error::ForeignLog {
+                dir: dir.clone(),
+                owner,
+                member,
+            });
+        }
+        match salvage_of(dir, owner) {
             Err(OpenError::Missing) => Ok(None),
             read => read.map(Some).map_err(Error::Log),
         }
