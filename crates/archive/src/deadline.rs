@@ -22,10 +22,12 @@ pub(crate) async fn after_sending<T>(
 ) -> Result<T, ArchiveError> {
     let allowed = SILENCE_MAX + Duration::from_secs(bytes as u64 / UPLOAD_BYTES_PER_S_MIN);
     planted!("deadline-for-whole-upload" => let allowed = SILENCE_MAX);
-    tokio::time::timeout(allowed, answer).await.map_err(|_| {
-        ArchiveError::Store(format!(
-            "the object store has not answered within {} s",
-            allowed.as_secs()
-        ))
-    })
+    tokio::select! {
+        biased;
+        answer = answer => Ok(answer),
+        // Created only if there is anything to wait for, so that a store in memory needs no runtime.
+        () = async { tokio::time::sleep(allowed).await } => {
+            Err(ArchiveError::Store(format!("the object store has not answered within {} s", allowed.as_secs())))
+        }
+    }
 }
