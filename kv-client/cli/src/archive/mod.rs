@@ -83,8 +83,9 @@ pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
     // Damage before a later full backup only costs earlier points.
     let whole_from = timeline.whole_from();
     let is_healed = !*all && timeline.is_healed();
-    if !is_healed && let Some(damage) = timeline.problems.pop() {
-        return Err(damage.into());
+    if !is_healed && !timeline.problems.is_empty() {
+        // Objects that are missing come last, and may have been healed.
+        return Err(timeline.problems.swap_remove(0).into());
     }
     for damage in &timeline.problems {
         errln!(
