@@ -1166,9 +1166,10 @@ components:
         hides_busiest: {type: boolean, description: "Whether `busiest` is empty because the caller lacks the role root."}
         archive: {$ref: "#/components/schemas/ArchiveState"}
         standby: {$ref: "#/components/schemas/StandbyState"}
+        history: {type: string, description: "The ID of the cluster's history, which it gets when it first has an archive or a standby."}
 
     ArchiveState:
-      description: How far the archive is. Only if the leader has `--archive`.
+      description: How far the archive is. Only if the cluster has one.
       type: object
       required: [url, timeline, revision, lag_ms, backup_unix_ms, gap, error]
       properties:
@@ -1185,6 +1186,39 @@ components:
           items: {type: integer, format: int64}
           description: The first and the last of the revisions that were compacted before this leader could upload them.
         error: {type: [string, "null"], description: "Why the last attempt to upload or to tidy up has failed."}
+        is_refused: {type: boolean, description: "Whether the leader uploads nothing until its flags or the URL are changed."}
+        loss: {type: [string, "null"], description: "The object that has gone from the archive, until a new full backup has healed that."}
+        timelines: {type: array, items: {$ref: "#/components/schemas/ArchiveTimeline"}, description: "As of the last minute."}
+
+    ArchiveTimeline:
+      description: What an archive has of one cluster.
+      type: object
+      required: [number, history, bytes, is_default, is_replaced, rivals, ranges]
+      properties:
+        number: {type: integer}
+        history: {type: [string, "null"], description: "The ID of its history."}
+        bytes: {type: integer, format: int64, description: "The size of its objects."}
+        is_default: {type: boolean, description: "Whether a restore takes it without `--timeline`."}
+        is_replaced: {type: boolean, description: "Whether its cluster was replaced by force."}
+        rivals: {type: array, items: {type: integer}, description: "Timelines of other histories that went on beside it."}
+        ranges: {type: array, items: {$ref: "#/components/schemas/ArchiveRange"}}
+
+    ArchiveRange:
+      description: A stretch of a timeline in which every revision can be restored. It begins with a full backup.
+      type: object
+      required: [first, last, backups]
+      properties:
+        first: {$ref: "#/components/schemas/ArchivePoint"}
+        last: {$ref: "#/components/schemas/ArchivePoint"}
+        backups: {type: integer, description: "The number of its full backups."}
+
+    ArchivePoint:
+      description: A point that can be restored.
+      type: object
+      required: [revision, unix_ms]
+      properties:
+        revision: {type: integer, format: int64}
+        unix_ms: {type: integer, format: int64}
 
     StandbyState:
       description: The part of the cluster in a pair of primary and standby. Only if the leader has `--standby-of`, or another cluster has taken over.
@@ -1199,6 +1233,14 @@ components:
         lag_ms: {type: integer, format: int64, description: "For how long it may have been lacking something."}
         error: {type: [string, "null"], description: "Why the last attempt to follow has failed."}
         promotion_error: {type: [string, "null"], description: "Why the last promotion under this leader was given up."}
+        forced_because: {type: [string, "null"], description: "Why the last promotion under this leader went ahead without the last writes of the primary."}
+        download:
+          type: [object, "null"]
+          description: The full backup that the standby is fetching.
+          required: [bytes, total_bytes]
+          properties:
+            bytes: {type: integer, format: int64, description: "What has arrived."}
+            total_bytes: {type: [integer, "null"], format: int64}
 
     Finding:
       description: Something that needs attention.
