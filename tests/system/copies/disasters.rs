@@ -69,7 +69,7 @@ async fn a_clean_stop_completes_the_archive_and_empty_disks_keep_off_it() {
     east.stop().await;
     world.restores(&url, last);
 
-    east.destroy();
+    east.cluster.wipe(0);
     east.start("").await;
     let passed = east.write("heartbeat/", 60).await;
     east.run(&format!("compact {passed}"));
@@ -260,4 +260,37 @@ async fn a_standby_keeps_its_data_from_a_primary_with_empty_disks() {
     );
     assert_eq!(west.keys_at(0).await, real);
     east.is_standby("diverged", 0).await;
+}
+
+/// The short form of `scripts/chaos/failover`.
+#[test]
+fn a_switchover_and_a_forced_promotion_under_load_lose_nothing_that_was_copied() {
+    let need = quorate_needs::Need {
+        what: "Python",
+        cure: "install the Debian package python3",
+    };
+    let has_python = need.is_met(std::process::Command::new("python3").arg("-V").output().is_ok());
+    let Some(minio) = super::minio().filter(|_| has_python) else {
+        return;
+    };
+    let out = tempfile::tempdir().unwrap();
+    let output = std::process::Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos/failover"))
+        .env("QUORATE_BINARY", env!("CARGO_BIN_EXE_quorate"))
+        .env("MINIO", minio)
+        .args([
+            "--nodes",
+            "1",
+            "--drills",
+            "switchover,force",
+            "--rounds",
+            "2",
+            "--seed",
+            "1",
+            "--out",
+        ])
+        .arg(out.path())
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains("PASSED"), "{said}");
 }

@@ -12,6 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use kv_archive::{Archive, ArchiveError, Digest, Head, Point, Shipped, Shipper, Timeline};
 use kv_core::{AuthMetadata, Command, Compact, MetadataEntry, SharedMetadata};
+use object_store::ObjectStoreExt;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use self::{flaky::Flaky, source::Source};
@@ -219,4 +220,43 @@ async fn every_revision_is_restored_exactly_after_failed_repeated_and_late_uploa
     for seed in REGRESSIONS.into_iter().chain(0..seeds) {
         simulate(seed).await;
     }
+}
+
+#[tokio::test]
+async fn the_retention_trusts_neither_a_fast_clock_nor_an_unread_backup() {
+    const HOUR: Duration = Duration::from_secs(3600);
+    let (mut world, mut rng) = (World::new(0), StdRng::seed_from_u64(0));
+    let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    let mut leader = Shipper::new(world.archive.clone());
+    for age in [3 * HOUR, 2 * HOUR, Duration::ZERO] {
+        world.source.now_ms = now_ms - age.as_millis() as u64;
+        (0..10).for_each(|_| world.source.write(&mut rng));
+        while leader.step(&world.source).await.unwrap() != Shipped::All {}
+        world.back_up(leader.head().unwrap()).await.unwrap();
+    }
+    let head = leader.head().unwrap();
+    let backups = async || world.archive.timeline(1).await.unwrap().backups;
+    let all = backups().await;
+
+    let next_year = now_ms + 9000 * HOUR.as_millis() as u64;
+    world.archive.expire(head, next_year, 4 * HOUR).await.unwrap();
+    assert_eq!(backups().await, all);
+
+    let second = format!("archive/{}", all[1].name).into();
+    let intact = world.objects.get(&second).await.unwrap().bytes().await.unwrap();
+    world
+        .objects
+        .put(&second, vec![0; intact.len()].into())
+        .await
+        .unwrap();
+    let refused = world.archive.expire(head, now_ms, HOUR).await;
+    assert!(
+        matches!(refused, Err(ArchiveError::Damaged { .. })),
+        "{refused:?}"
+    );
+    assert_eq!(backups().await, all);
+
+    world.objects.put(&second, intact.into()).await.unwrap();
+    world.archive.expire(head, now_ms, HOUR).await.unwrap();
+    assert_eq!(backups().await, all[1..]);
 }
