@@ -6,10 +6,60 @@
 
 use kv_core::internals::{Epoch, Lineage};
 
-use crate::Timeline;
+use crate::{Archive, ArchiveError, Successor, Timeline};
+
+impl Archive {
+    /// All timelines that have anything. The one that a restore takes by default is the last: of the history that began last, that of the
+    /// latest primary.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Store`].
+    pub async fn timelines(&self) -> Result<Vec<Timeline>, ArchiveError> {
+        let mut timelines = Vec::new();
+        for number in self.timeline_numbers().await? {
+            timelines.push(self.timeline(number).await?);
+        }
+        timelines.retain(|timeline| timeline.cluster_id().is_some() || !timeline.problems.is_empty());
+        rank(&mut timelines);
+        Ok(timelines)
+    }
+
+    /// Makes a cluster at this revision the successor of all timelines of earlier eras.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Store`].
+    pub async fn replace_earlier(&self, cluster_id: u64, revision: i64) -> Result<(), ArchiveError> {
+        self.replace_ancestors(cluster_id, None, Epoch::of(revision))
+            .await
+    }
+
+    /// Like [`Archive::replace_earlier`], but only for the histories that a forced promotion was meant to replace.
+    #[doc(hidden)]
+    pub async fn replace_ancestors(
+        &self,
+        cluster_id: u64,
+        lineage: Option<&Lineage>,
+        epoch: Epoch,
+    ) -> Result<(), ArchiveError> {
+        let is_restored = |own: &Lineage| {
+            !own.may_be_renamed() && !own.ancestors.first().is_some_and(|fork| fork.is_forced)
+        };
+        if epoch == Epoch::FIRST || lineage.is_some_and(is_restored) {
+            return Ok(());
+        }
+        for timeline in self.timelines().await? {
+            if timeline.replaced_by.is_none() && is_replaced(&timeline, lineage, epoch) {
+                let revision = epoch.first_revision();
+                self.set_successor(timeline.number, Some(Successor::Forced { cluster_id, revision }))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+}
 
 /// Sorts timelines so that the default for a restore is the last, and notes their rivals.
-pub(crate) fn rank(timelines: &mut [Timeline]) {
+fn rank(timelines: &mut [Timeline]) {
     let firsts: Vec<(u32, u32)> = timelines
         .iter()
         .map(|timeline| (timeline.number, first_of(timelines, timeline)))
@@ -106,7 +156,7 @@ fn are_rivals(one: (&Timeline, u32), other: (&Timeline, u32)) -> bool {
 }
 
 /// Whether a cluster in an epoch has replaced that of a timeline by force.
-pub(crate) fn is_replaced(timeline: &Timeline, by: Option<&Lineage>, epoch: Epoch) -> bool {
+fn is_replaced(timeline: &Timeline, by: Option<&Lineage>, epoch: Epoch) -> bool {
     let is_earlier = timeline
         .head
         .as_ref()

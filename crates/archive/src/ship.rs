@@ -6,7 +6,7 @@ use kv_core::{
 };
 
 use crate::{
-    Archive, ArchiveError, Header, Segment, Timeline,
+    Archive, ArchiveError, Head, Header, Segment, Timeline,
     log::{cover, name_of},
     segment::{Writer, seal},
     spool::blocking,
@@ -38,17 +38,6 @@ pub trait Cluster: Sync {
     fn may_stop_encrypting(&self) -> bool {
         true
     }
-}
-
-/// The newest segment of a timeline.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Head {
-    /// The timeline.
-    pub timeline: u32,
-    /// Its header.
-    pub header: Header,
-    pub(crate) hash: String,
 }
 
 /// What a step has done.

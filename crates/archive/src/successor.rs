@@ -1,12 +1,9 @@
 //! Fencing through the archive: how a standby that only knows the archive tells the cluster behind it to stop accepting writes.
 
-use kv_core::{
-    Source,
-    internals::{Epoch, Lineage, Tenure},
-};
+use kv_core::{Source, internals::Tenure};
 use serde::{Deserialize, Serialize};
 
-use crate::{Archive, ArchiveError, choice::is_replaced};
+use crate::{Archive, ArchiveError};
 
 /// A cluster that takes over from that of a timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,39 +133,6 @@ impl Archive {
             Some(fence) => self.put(&name_of(timeline), fence.to_json().into()).await,
             None => self.delete(vec![name_of(timeline)]).await,
         }
-    }
-
-    /// Makes a cluster at this revision the successor of all timelines of earlier eras.
-    ///
-    /// # Errors
-    /// [`ArchiveError::Store`].
-    pub async fn replace_earlier(&self, cluster_id: u64, revision: i64) -> Result<(), ArchiveError> {
-        self.replace_ancestors(cluster_id, None, Epoch::of(revision))
-            .await
-    }
-
-    /// Like [`Archive::replace_earlier`], but only for the histories that a forced promotion was meant to replace.
-    #[doc(hidden)]
-    pub async fn replace_ancestors(
-        &self,
-        cluster_id: u64,
-        lineage: Option<&Lineage>,
-        epoch: Epoch,
-    ) -> Result<(), ArchiveError> {
-        let is_restored = |own: &Lineage| {
-            !own.may_be_renamed() && !own.ancestors.first().is_some_and(|fork| fork.is_forced)
-        };
-        if epoch == Epoch::FIRST || lineage.is_some_and(is_restored) {
-            return Ok(());
-        }
-        for timeline in self.timelines().await? {
-            if timeline.replaced_by.is_none() && is_replaced(&timeline, lineage, epoch) {
-                let revision = epoch.first_revision();
-                self.set_successor(timeline.number, Some(Successor::Forced { cluster_id, revision }))
-                    .await?;
-            }
-        }
-        Ok(())
     }
 }
 

@@ -175,21 +175,6 @@ impl Archive {
         Ok(timeline)
     }
 
-    /// All timelines that have anything. The one that a restore takes by default is the last: of the history that began last, that of the
-    /// latest primary.
-    ///
-    /// # Errors
-    /// [`ArchiveError::Store`].
-    pub async fn timelines(&self) -> Result<Vec<Timeline>, ArchiveError> {
-        let mut timelines = Vec::new();
-        for number in self.timeline_numbers().await? {
-            timelines.push(self.timeline(number).await?);
-        }
-        timelines.retain(|timeline| timeline.cluster_id().is_some() || !timeline.problems.is_empty());
-        crate::choice::rank(&mut timelines);
-        Ok(timelines)
-    }
-
     /// What can be restored from a timeline, as far as the names of its objects and a few headers tell.
     ///
     /// # Errors
