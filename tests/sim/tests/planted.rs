@@ -82,10 +82,10 @@ found! {
     unknown_reported_as_failed 45 "transactions are strictly serializable";
     watch_skips_at_sync 0 "watches are reliable";
     watch_hides_compaction 141 "watches are reliable";
-    lease_ended_by_stale_list 44 "leases never end early";
+    lease_ended_by_stale_list 91 "leases never end early";
     lease_clock_counts_twice 0 "leases never end early";
     lease_renewed_without_quorum 40 "leases never end early";
-    lease_renewed_while_expiring 103 "leases never end early";
+    lease_renewed_while_expiring 143 "leases never end early";
     lock_not_waited_for 0 "locks have one owner at a time";
     range_torn 12 "transactions are strictly serializable";
     txn_compares_early 1 "transactions are strictly serializable";
