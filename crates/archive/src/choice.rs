@@ -4,9 +4,15 @@
 //! cluster was not stopped. The archive cannot know which. No clock decides whether a cluster went on. While it is the primary, it notes the
 //! newest timeline that it has seen, in its own.
 
-use kv_core::internals::{Epoch, Lineage};
+use kv_core::{
+    Source,
+    internals::{Epoch, Lineage},
+};
 
 use crate::{Archive, ArchiveError, Successor, Timeline};
+
+/// Stands for the beginning of a history that is only an earlier name of another, see [`is_handed_back`]. It is before all timelines.
+const HANDED_BACK: u32 = 0;
 
 impl Archive {
     /// All timelines that have anything. The one that a restore takes by default is the last: of the history that began last, that of the
@@ -74,6 +80,7 @@ fn rank(timelines: &mut [Timeline]) {
         let one = &timelines[at];
         let rivals = timelines
             .iter()
+            .filter(|other| first(one) != HANDED_BACK && first(other) != HANDED_BACK)
             .filter(|other| are_rivals((one, first(one)), (other, first(other))));
         timelines[at].rivals = rivals.map(|rival| rival.number).collect();
     }
@@ -128,9 +135,29 @@ fn by_time(timeline: &Timeline) -> (bool, u64) {
 
 /// The number of the first timeline of the same history.
 fn first_of(timelines: &[Timeline], timeline: &Timeline) -> u32 {
+    if timelines.iter().any(|other| is_handed_back(timeline, other)) {
+        return HANDED_BACK;
+    }
     let id = |timeline: &Timeline| timeline.lineage().map(|lineage| lineage.id);
     let same = timelines.iter().filter(|other| id(other) == id(timeline));
     same.map(|other| other.number).min().unwrap_or(timeline.number)
+}
+
+/// Whether a timeline ends as a standby of the cluster of another, which knows their history by another ID. Each of them makes one up if
+/// the other runs 0.1.2 while it is the primary.
+fn is_handed_back(timeline: &Timeline, to: &Timeline) -> bool {
+    let Some((own, theirs)) = timeline.head.as_ref().zip(to.head.as_ref()) else {
+        return false;
+    };
+    let is_renamed = |(own, theirs): (&Lineage, &Lineage)| {
+        own.id != theirs.id
+            && own.may_be_renamed()
+            && (theirs.may_be_renamed() || theirs.ancestors.is_empty())
+    };
+    let follows = |source: Source| source.cluster_id == theirs.cluster_id && !source.has_diverged();
+    own.lineage().zip(theirs.lineage()).is_some_and(is_renamed)
+        && own.source.is_some_and(follows)
+        && own.to.revision <= theirs.to.revision
 }
 
 /// Each comes with the first timeline of its history.
@@ -165,4 +192,57 @@ fn is_replaced(timeline: &Timeline, by: Option<&Lineage>, epoch: Epoch) -> bool 
         && by
             .zip(timeline.lineage())
             .is_none_or(|(by, own)| by.replaces(own))
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_core::Position;
+
+    use super::*;
+    use crate::{Header, segment::Writer};
+
+    /// The timeline of the cluster with the same number, which has made up an ID for its history.
+    fn renamed(number: u32, revision: i64, source: Option<Source>) -> Timeline {
+        let lineage = Lineage::founded(number.into(), 5).forked_from(None, 5, false);
+        let to = Position { revision, index: 1 };
+        let head = Header {
+            cluster_id: number.into(),
+            sequence: 0,
+            span: 0,
+            previous: String::new(),
+            from: to,
+            to,
+            to_ms: None,
+            unix_ms: 0,
+            source,
+            is_encrypted: false,
+            writer: Some(Writer {
+                incarnation: 1,
+                lineage,
+            }),
+            newest_seen: 2,
+            clock: Default::default(),
+        };
+        Timeline {
+            number,
+            backups: Vec::new(),
+            head: Some(head),
+            replaced_by: None,
+            problems: Vec::new(),
+            objects: Vec::new(),
+            rivals: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_failback_during_an_upgrade_leaves_one_history() {
+        let default = |source| {
+            let mut timelines = [renamed(1, 9, None), renamed(2, 8, source)];
+            rank(&mut timelines);
+            (timelines[1].number, timelines[1].rivals.clone())
+        };
+        assert_eq!(default(Some(Source::succeeded(1))), (1, vec![]));
+        assert_eq!(default(Some(Source::succeeded(3))), (2, vec![1]));
+        assert_eq!(default(None), (2, vec![1]));
+    }
 }
