@@ -1,7 +1,7 @@
 //! Uploads the changes of a cluster, one segment at a time.
 
 use kv_core::{
-    Changes, Position,
+    Changes, Position, State,
     internals::{Epoch, Evidence, stamps},
 };
 
@@ -53,9 +53,10 @@ pub enum Shipped {
     Gap(i64),
     /// The cluster is a standby without a timeline. It begins one when it is promoted.
     Nothing,
-    /// The cluster lacks what it has uploaded itself, so all its disks are older copies. It needs a new history.
+    /// The cluster lacks what it has uploaded itself, so all its disks are older copies. It needs a new history, which shares at
+    /// least this revision with the old one.
     #[doc(hidden)]
-    RolledBack,
+    RolledBack(i64),
 }
 
 /// Uploads for one leader. After an error, the next step tries again.
@@ -120,7 +121,9 @@ impl Shipper {
             Some(head) => self.continue_after(&head, cluster).await,
             None => match self.attach(cluster).await? {
                 Succession::Continues => Ok(Shipped::Some),
-                Succession::RolledBack if now(cluster).await?.source.is_none() => Ok(Shipped::RolledBack),
+                Succession::RolledBack if now(cluster).await?.source.is_none() => {
+                    self.last_shared(cluster).await.map(Shipped::RolledBack)
+                }
                 Succession::RolledBack | Succession::Other => self.begin(cluster).await,
             },
         }
@@ -192,7 +195,10 @@ impl Shipper {
             }
             match succession(cluster, &header).await? {
                 Succession::Other => {}
-                Succession::RolledBack => return Ok(Succession::RolledBack),
+                Succession::RolledBack => {
+                    self.namesake = Some(timeline);
+                    return Ok(Succession::RolledBack);
+                }
                 Succession::Continues => {
                     self.check_encryption(cluster, header.is_encrypted)?;
                     self.head = Some(Head {
@@ -205,6 +211,32 @@ impl Shipper {
             }
         }
         Ok(Succession::Other)
+    }
+
+    /// The last revision that a cluster provably shares with the timeline that it has fallen behind. It may have written others since.
+    async fn last_shared(&self, cluster: &impl Cluster) -> Result<i64, ArchiveError> {
+        let timeline = self.namesake.expect("it has been compared with one");
+        let objects = cover(self.archive.log_objects(timeline, 0).await?).0;
+        let mut shared = State::FIRST_REVISION;
+        let mut left = &objects[..];
+        while !left.is_empty() {
+            let (earlier, rest) = left.split_at(left.len() / 2);
+            let header = match self.archive.newest(timeline, &rest[..1]).await {
+                Err(ArchiveError::Damaged { .. }) => None,
+                segment => segment?.map(|segment| segment.header),
+            };
+            let Some(header) = header else { break };
+            let evidence = compare(cluster, &header).await?;
+            if evidence == Evidence::Confirms {
+                shared = header.to.revision;
+            }
+            left = if evidence == Evidence::Contradicts {
+                earlier
+            } else {
+                &rest[1..]
+            };
+        }
+        Ok(shared)
     }
 
     fn check_encryption(&self, cluster: &impl Cluster, is_encrypted: bool) -> Result<(), ArchiveError> {
@@ -350,19 +382,23 @@ enum Succession {
     Other,
 }
 
+/// Whether a cluster has had the point at which a segment ends.
+async fn compare(cluster: &impl Cluster, header: &Header) -> Result<Evidence, ArchiveError> {
+    let end = now(cluster).await?.to;
+    if header.to.revision > end.revision || header.to.index > end.index {
+        return Ok(Evidence::Contradicts);
+    }
+    let own_ms = cluster
+        .changes(header.to)
+        .await?
+        .and_then(|changes| changes.from_ms);
+    Ok(Evidence::of_times(own_ms, header.to_ms))
+}
+
 async fn succession(cluster: &impl Cluster, header: &Header) -> Result<Succession, ArchiveError> {
     cluster.catch_up().await?;
+    let evidence = compare(cluster, header).await?;
     let end = now(cluster).await?.to;
-    let evidence = match header.to.revision > end.revision || header.to.index > end.index {
-        true => Evidence::Contradicts,
-        false => Evidence::of_times(
-            cluster
-                .changes(header.to)
-                .await?
-                .and_then(|changes| changes.from_ms),
-            header.to_ms,
-        ),
-    };
     let is_same_epoch = Epoch::of(end.revision) <= Epoch::of(header.to.revision);
     let identity = |writer: &Writer| (writer.incarnation, writer.lineage.id);
     planted!("compacted-counts-as-same-history" if evidence == Evidence::Lacking && is_same_epoch => return Ok(Succession::Continues));

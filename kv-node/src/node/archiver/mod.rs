@@ -189,14 +189,13 @@ impl Archiver<'_> {
         let not_applied = |error: super::charter::NotApplied| ArchiveError::Cluster(error.to_string());
         node.found_history().await.map_err(not_applied)?;
         let shipped = shipper.step(&Source::leading(node, self.options)).await?;
-        if shipped == Shipped::RolledBack {
-            tracing::warn!(
-                "this cluster lacks changes that it has archived, so its disks are older copies: it begins a new history"
-            );
-            let revision = node.store().revision();
+        if let Shipped::RolledBack(shared) = shipped {
+            self.announce(format!(
+                "This cluster lacks changes that it has archived, so its disks are older copies. It begins a new history after revision {shared}"
+            ));
             let amendment = node.charter().amended(None, |charter| {
-                let history = Lineage::founded(rand::random(), revision);
-                charter.history = Some(history.forked_from(charter.history.as_ref(), revision, false));
+                let history = Lineage::founded(rand::random(), node.store().revision());
+                charter.history = Some(history.forked_from(charter.history.as_ref(), shared, false));
             });
             node.apply_in_term(self.term, &LogCommand::Amend(amendment))
                 .await
