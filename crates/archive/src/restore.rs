@@ -324,10 +324,17 @@ impl Restored {
             .map_err(|error| archive.damaged("", format!("has an invalid segment: {error}")))?;
         self.records.extend(&changes.records)?;
         self.authors.extend(&changes.authors)?;
-        let last_ms = changes.authors.last().map(|last| last.unix_ms);
+        let last_ms = changes
+            .authors
+            .last()
+            .map(|last| self.times.settle((last.revision, last.unix_ms)));
         // A standby uploads a revision when it gets it, and the primary may have had later ones by then.
         let is_complete = !is_beyond && segment.header.source.is_none();
-        let complete_ms = is_complete.then(|| segment.header.unix_ms.min(unix_ms));
+        let complete_ms = is_complete.then(|| {
+            self.times
+                .settle((changes.to.revision, segment.header.unix_ms))
+                .min(unix_ms)
+        });
         self.reached = Reached {
             revision: self.reached.revision.max(changes.to.revision),
             unix_ms: self.reached.unix_ms.max(complete_ms.or(last_ms).unwrap_or(0)),
