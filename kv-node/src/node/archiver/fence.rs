@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_archive::{Head, Successor, internals::Fence};
+use kv_archive::{ArchiveError, Head, Successor, internals::Fence};
 use kv_core::internals::{Epoch, Lineage};
 use tokio::time::sleep;
 
@@ -11,6 +11,7 @@ use crate::node::copies::POLL_INTERVAL;
 
 /// Time between two looks for a successor.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
+const SECOND_READ_AFTER: Duration = Duration::from_secs(5);
 
 /// Whether a fence is meant for the cluster as it is now. `head` is the end of the timeline that it writes.
 fn applies(fence: Fence, history: Option<&Lineage>, head: Option<&Head>, revision: i64) -> bool {
@@ -43,6 +44,19 @@ impl Archiver<'_> {
         }
     }
 
+    /// A request can hang for longer than a successor waits. The first one goes on beside the second, because the store may only be slow.
+    async fn read_fence(&self, timeline: u32) -> Result<Option<Fence>, ArchiveError> {
+        let second = async {
+            sleep(SECOND_READ_AFTER).await;
+            self.archive.fence(timeline).await
+        };
+        tokio::select! {
+            biased;
+            read = self.archive.fence(timeline) => read,
+            read = second => read,
+        }
+    }
+
     /// `replaced` is the timeline and the epoch in which it has last told earlier timelines that they are replaced.
     async fn look(
         &self,
@@ -50,7 +64,7 @@ impl Archiver<'_> {
         replaced: &mut Option<(u32, Epoch)>,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let node = self.node;
-        let fence = self.archive.fence(timeline).await?;
+        let fence = self.read_fence(timeline).await?;
         let charter = node.charter();
         let (revision, source) = node
             .store()
