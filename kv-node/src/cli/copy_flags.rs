@@ -95,6 +95,13 @@ impl CopyFlags {
         let stops_encrypting = matches!(&self.encrypt_to[..], [only] if is_none(only));
         let keys = self.encrypt_to.iter().filter(|_| !stops_encrypting);
         let recipients = Recipients::parse(keys.map(String::as_str)).map_err(of("--encrypt-to"))?;
+        // This is what remains of "$ONE,$OTHER" if neither is set.
+        if recipients.is_empty() && self.encrypt_to.len() > 1 {
+            return Err(ConfigError::Invalid(
+                "--encrypt-to",
+                "the list has commas, but no key".to_owned(),
+            ));
+        }
         let stops_archiving = self.archive.as_ref().is_some_and(is_none);
         let url = self
             .archive
