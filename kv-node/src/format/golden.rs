@@ -389,6 +389,7 @@ fn charters_and_large_copies() {
         has_followed: true,
         fallback: Some(80),
         is_forcing: true,
+        disputed: None,
     };
     golden.json("Charter", &charter);
     let charter = Bytes::from_static(br#"{"serial":1}"#);

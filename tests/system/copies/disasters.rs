@@ -15,12 +15,33 @@ impl Site<'_> {
     /// Kills the nodes, and starts them with other flags for the archive.
     async fn restart_with(&mut self, flags: &str) {
         self.kill();
+        self.start_with(flags).await;
+    }
+
+    async fn start_with(&mut self, flags: &str) {
         for node in &mut self.cluster.nodes {
             node.program()
                 .arguments
                 .retain(|flag| !flag.starts_with("--archive=") && !flag.starts_with("--encrypt-to="));
         }
         self.start(flags).await;
+    }
+
+    /// Copies the disk of a single node, and starts it again.
+    async fn copy_disk(&mut self, to: &str) {
+        self.stop().await;
+        let mut copy = std::process::Command::new("cp");
+        copy.arg("-a").arg(&self.cluster.members[0].data_dir).arg(to);
+        assert!(copy.status().unwrap().success());
+        self.start("").await;
+    }
+
+    /// Stops a single node, and puts such a copy back.
+    async fn put_disk_back(&mut self, from: &str) {
+        self.stop().await;
+        let dir = &self.cluster.members[0].data_dir;
+        std::fs::remove_dir_all(dir).unwrap();
+        std::fs::rename(from, dir).unwrap();
     }
 
     async fn warns(&self, words: &str) {
@@ -80,6 +101,65 @@ async fn a_clean_stop_completes_the_archive_and_empty_disks_keep_off_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_standby_keeps_its_data_when_the_primary_goes_on_from_an_older_disk() {
+    // Whether the standby sees the primary before the compaction, and the keys that the primary writes until then.
+    for (has_seen_it, keys) in [(true, "xxxx"), (false, "xyz"), (false, "xxx"), (false, "xyzzz")] {
+        let world = World::without_s3();
+        let (mut east, mut west) = (world.site("east", 1), world.site("west", 1));
+        east.start("").await;
+        west.start(&format!("--standby-of={}", east.endpoints())).await;
+        west.is_standby("following", east.write("shared/", 1).await).await;
+        east.copy_disk(&world.path("copy")).await;
+        let last = east.write("lost/", 2).await;
+        west.is_standby("following", last).await;
+        let kept = west.keys_at(last).await;
+        west.kill();
+        east.put_disk_back(&world.path("copy")).await;
+        east.start("").await;
+        for key in keys.chars() {
+            east.run(&format!("put {key} 1"));
+        }
+        if has_seen_it {
+            west.start("").await;
+            west.warns("another history").await;
+            west.kill();
+        }
+        east.run(&format!("compact {}", 2 + keys.len()));
+        west.start("").await;
+        west.warns("another history").await;
+        west.reports("the same revision", |copies| {
+            copies
+                .standby
+                .as_ref()
+                .is_some_and(|standby| standby.revision == last)
+        })
+        .await;
+        assert_eq!(west.keys_at(last).await, kept, "{keys}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_disk_leaves_the_archived_history_where_the_copy_was_made() {
+    let world = World::without_s3();
+    let (url, mut east) = (world.url("archive"), world.site("east", 1));
+    east.start(&format!("--archive={url}")).await;
+    east.has_archived(east.write("shared/", 1).await).await;
+    east.copy_disk(&world.path("copy")).await;
+    east.has_archived(east.write("lost/", 3).await).await;
+    east.put_disk_back(&world.path("copy")).await;
+    east.start_with("").await;
+    let last = east.write("new/", 6).await;
+    east.restart_with(&format!("--archive={url}")).await;
+    east.has_archived(last).await;
+    let list = world.run(&format!("archive list {url}"));
+    assert!(list.contains("from revision 2 of timeline 1"), "{list}");
+    world.fails(
+        &east.line(&format!("revert lost/ --prefix --to 4 --from {url} --yes")),
+        &["left after revision 2"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_for_practice_is_read_only_if_it_is_named() {
     let world = World::without_s3();
     let (url, mut east, mut practice) = (
@@ -131,6 +211,10 @@ async fn a_leader_without_the_flags_refuses_until_they_are_turned_off() {
     let world = World::without_s3();
     let (url, mut east) = (world.url("archive"), world.site("east", 1));
     let (_, key) = world.keys("key");
+    world.fails(
+        &format!("node --data-dir {} --encrypt-to ,", world.path("unused")),
+        &["no key"],
+    );
     east.start(&format!("--archive={url} --encrypt-to={key}")).await;
     east.has_archived(east.write("secret/", 1).await).await;
     let has_plain_backup = || {

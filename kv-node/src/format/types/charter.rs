@@ -34,6 +34,10 @@ pub(crate) struct Charter {
     /// Whether a standby has left its source's history for a forced promotion, and can only finish that.
     #[serde(skip_serializing_if = "is_false")]
     pub is_forcing: bool,
+    /// The ID of a history in which the source of this standby has other writes than it has, because its disks were put back. A compaction
+    /// erases the proof of that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disputed: Option<u64>,
 }
 
 fn is_false(value: &bool) -> bool {

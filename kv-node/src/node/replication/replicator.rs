@@ -116,7 +116,12 @@ impl<'a> Replicator<'a> {
                 ) {
                     cursor.held = Some(changes);
                 } else {
-                    self.check(&changes, wanted, theirs, revision)?;
+                    let evidence = self.evidence(&changes, revision)?;
+                    if evidence == Evidence::Lacking && self.needs_comparison(&changes, wanted, revision) {
+                        return self.seed(wanted, &cursor).await.map(|()| Heard::default());
+                    }
+                    self.weigh(evidence, theirs).await?;
+                    self.check(&changes, wanted, theirs, evidence)?;
                     self.join(role, theirs).await?;
                     self.apply(*changes).await?;
                     self.source_history = cursor.history.clone();
@@ -145,18 +150,56 @@ impl<'a> Replicator<'a> {
         self.leader.change(StandbyChange::redirect(source)).await
     }
 
+    /// Compares the times that this cluster and the source have for a revision.
+    fn evidence(&self, changes: &Changes, revision: i64) -> Result<Evidence, ReplicationError> {
+        let own = self.leader.node.store().authors(revision..=revision, 1)?;
+        // A source that is behind gives the time of its own last revision.
+        let their_ms = changes.from_ms.filter(|_| changes.from.revision == revision);
+        Ok(Evidence::of_times(own.first().map(|own| own.unix_ms), their_ms))
+    }
+
+    /// Whether the source has compacted this cluster's last revision, so that only a full backup can show whether it had the same one.
+    fn needs_comparison(&self, changes: &Changes, wanted: Wanted<'_>, revision: i64) -> bool {
+        matches!(self.upstream, Upstream::Cluster(..))
+            && wanted.history.is_some()
+            && changes.compacted > revision
+    }
+
+    /// Whether a source with this history is known to have other writes in it than this cluster.
+    fn is_disputed(&self, theirs: Option<&Lineage>) -> bool {
+        theirs.is_some_and(|theirs| self.leader.node.charter().disputed == Some(theirs.id))
+    }
+
+    /// Remembers that a source contradicts this cluster under the same ID, and fails until the source proves the opposite.
+    async fn weigh(&self, evidence: Evidence, theirs: Option<&Lineage>) -> Result<(), ReplicationError> {
+        let Leader { node, term, .. } = self.leader;
+        let seen = node.charter();
+        let shared = theirs
+            .zip(seen.history.as_ref())
+            .and_then(|(theirs, own)| (theirs.id == own.id).then_some(own.id));
+        let disputed = match evidence {
+            Evidence::Contradicts => shared.or(seen.disputed),
+            Evidence::Confirms => None,
+            Evidence::Lacking => seen.disputed,
+        };
+        if disputed != seen.disputed {
+            let amendment = seen.amended(None, |charter| charter.disputed = disputed);
+            node.apply_in_term(term, &LogCommand::Amend(amendment)).await?;
+        }
+        match self.is_disputed(theirs) {
+            true => Err(ReplicationError::OtherHistory),
+            false => Ok(()),
+        }
+    }
+
     /// Fails unless the changes continue the history of this cluster.
     fn check(
         &self,
         changes: &Changes,
         wanted: Wanted<'_>,
         theirs: Option<&Lineage>,
-        revision: i64,
+        evidence: Evidence,
     ) -> Result<(), ReplicationError> {
-        let own = self.leader.node.store().authors(revision..=revision, 1)?;
-        // A source that is behind gives the time of its own last revision.
-        let their_ms = changes.from_ms.filter(|_| changes.from.revision == revision);
-        let evidence = Evidence::of_times(own.first().map(|own| own.unix_ms), their_ms);
         // Changes that follow on each other are some evidence themselves.
         let is_unnamed = evidence == Evidence::Lacking && wanted.history.zip(theirs).is_none();
         if changes.cluster_id != wanted.cluster_id
@@ -164,7 +207,7 @@ impl<'a> Replicator<'a> {
         {
             return Err(ReplicationError::OtherHistory);
         }
-        if changes.from.revision != revision {
+        if changes.from.revision != self.leader.node.store().revision() {
             return Err(ReplicationError::SourceBehind(changes.newest));
         }
         match follows(changes, self.own_id()) && self.is_unused() {
@@ -224,7 +267,7 @@ impl<'a> Replicator<'a> {
         let is_other = matches!(self.upstream, Upstream::Cluster(..))
             && wanted.history.zip(cursor.history.as_ref()).is_some_and(is_other);
         planted!("compacted-counts-as-same-history" => let is_other = false);
-        if is_other {
+        if is_other || self.is_disputed(cursor.history.as_ref()) {
             return Err(ReplicationError::OtherHistory);
         }
         while Instant::now() < self.seed_after
@@ -260,14 +303,14 @@ impl<'a> Replicator<'a> {
             Role::Seeding { until, .. } => until,
             _ => own,
         };
+        let evidence = block_in_place(|| seed::evidence(node, database, &summary))?;
         // A source in a later epoch was promoted by force, and may lack writes that this cluster has.
         let is_same = Epoch::of(summary.revision) <= Epoch::of(until)
-            && is_same_history(
-                wanted.history,
-                history.as_ref(),
-                block_in_place(|| seed::evidence(node, database))?,
-            );
+            && is_same_history(wanted.history, history.as_ref(), evidence);
         planted!("compacted-counts-as-same-history" => let is_same = true);
+        if evidence == Evidence::Contradicts {
+            self.weigh(evidence, history.as_ref()).await?;
+        }
         if own > State::FIRST_REVISION && !is_same {
             return Err(ReplicationError::OtherHistory);
         }

@@ -21,8 +21,6 @@ use kv_core::{
 use super::{copy::Leader, error::ReplicationError, upstream::Transfer};
 use crate::{node::Node, runtime::blocking::block_in_place};
 
-/// So many writes that a backup and the standby both have are compared.
-const COMPARED_MAX: usize = 64;
 /// Keys visited at a time, while the state is locked.
 const KEYS_PER_SLICE: usize = 1024;
 /// Records that are read at a time, between which other tasks run.
@@ -37,32 +35,58 @@ pub(super) fn secret_of(state: &State) -> Secret {
         .unwrap_or_else(|| Secret(rand::random()))
 }
 
-/// Compares writes that the standby has with those of a backup at the same revisions.
-pub(super) fn evidence(node: &Node, backup: &Database<File>) -> Result<Evidence, ReplicationError> {
-    let (store, mut compared) = (node.store(), 0);
+/// Compares the standby with what a backup still has of the same revisions. The copy skips those, so each must be right.
+pub(super) fn evidence(
+    node: &Node,
+    backup: &Database<File>,
+    summary: &Summary,
+) -> Result<Evidence, ReplicationError> {
+    let store = node.store();
     let own = store.revision();
+    if summary.revision < own {
+        return Ok(Evidence::Lacking);
+    }
+    // The keys whose latest record so far is not what the standby has.
+    let mut differing = HashSet::new();
+    let mut has_match = false;
     for record in backup.records() {
         let (at, record) = record?;
-        if at.main > own || compared == COMPARED_MAX {
+        if at.main > own {
             break;
         }
-        let Record::Put(theirs) = record else { continue };
-        if store.with_state(|state| state.last_write(&theirs.key)) == Some(at.main) {
-            let key = kv_core::Range {
-                key: theirs.key.clone(),
-                ..kv_core::Range::default()
-            };
-            if store.range(&key)?.result.kvs != [theirs] {
-                return Ok(Evidence::Contradicts);
-            }
-            compared += 1;
+        let key = digest(record.key());
+        let is_same = has_last(node, at, &record)?;
+        has_match |= is_same && matches!(record, Record::Put(_));
+        if is_same {
+            differing.remove(&key);
+        } else {
+            differing.insert(key);
         }
     }
-    Ok(if compared > 0 {
-        Evidence::Confirms
-    } else {
-        Evidence::Lacking
+    let has_lost_deletions = own + 1 < summary.compacted;
+    let differs = !differing.is_empty()
+        || (!has_lost_deletions && !unknown_keys(node, backup, summary.compacted.max(own))?.is_empty());
+    Ok(match (differs, has_match) {
+        (true, _) => Evidence::Contradicts,
+        (false, true) => Evidence::Confirms,
+        (false, false) => Evidence::Lacking,
     })
+}
+
+/// Whether a record is the last that the standby has of its key.
+fn has_last(node: &Node, at: Revision, record: &Record) -> Result<bool, ReplicationError> {
+    let store = node.store();
+    let Record::Put(theirs) = record else {
+        return Ok(store.with_state(|state| state.created(record.key())).is_none());
+    };
+    let key = kv_core::Range {
+        key: theirs.key.clone(),
+        ..kv_core::Range::default()
+    };
+    Ok(
+        store.with_state(|state| state.last_write(&theirs.key)) == Some(at.main)
+            && store.range(&key)?.result.kvs.first() == Some(theirs),
+    )
 }
 
 /// Makes the cluster a seeding standby. Returns whether it keeps its last complete state.
@@ -112,7 +136,10 @@ pub(super) async fn copy(
             }))
             .await?;
     }
-    let stale = block_in_place(|| stale_keys(node, backup, compacted, own))?;
+    let stale = match own + 1 < compacted {
+        true => block_in_place(|| unknown_keys(node, backup, compacted))?,
+        false => Vec::new(),
+    };
     let records = backup
         .records()
         .filter(|record| !matches!(record, Ok((at, _)) if at.main <= own));
@@ -168,34 +195,30 @@ fn authors_through(
     next.filter(|one| one.revision > known).collect()
 }
 
-/// The keys of the standby that the source has deleted before its compacted revision.
-fn stale_keys(
-    node: &Node,
-    backup: &Database<File>,
-    compacted: i64,
-    own: i64,
-) -> Result<Vec<Bytes>, BackupError> {
-    if own + 1 >= compacted || node.store().keys() == 0 {
+fn digest(key: &[u8]) -> [u8; 16] {
+    *blake3::hash(key)
+        .as_bytes()
+        .first_chunk()
+        .expect("a hash has 32 bytes")
+}
+
+/// The keys of the standby of which a backup has no record up to a revision.
+fn unknown_keys(node: &Node, backup: &Database<File>, through: i64) -> Result<Vec<Bytes>, BackupError> {
+    if node.store().keys() == 0 {
         return Ok(Vec::new());
     }
-    let short = |key: &[u8]| {
-        *blake3::hash(key)
-            .as_bytes()
-            .first_chunk::<16>()
-            .expect("a hash has 32 bytes")
-    };
     let mut known = HashSet::new();
     for record in backup
         .records()
-        .take_while(|record| !matches!(record, Ok((at, _)) if at.main > compacted))
+        .take_while(|record| !matches!(record, Ok((at, _)) if at.main > through))
     {
-        known.insert(short(record?.1.key()));
+        known.insert(digest(record?.1.key()));
     }
     let (mut stale, mut next) = (Vec::new(), Some(Bytes::new()));
     while let Some(from) = next {
         next = node.store().with_state(|state| {
             state.visit_sizes(&from, KEYS_PER_SLICE, |key, _| {
-                stale.extend((!known.contains(&short(key))).then(|| Bytes::copy_from_slice(key)));
+                stale.extend((!known.contains(&digest(key))).then(|| Bytes::copy_from_slice(key)));
             })
         });
     }
