@@ -422,6 +422,8 @@ impl World {
     async fn practice_restore(&self) -> Checked {
         let spare = &self.sites[SPARE];
         let peace = self.peace.write().await;
+        // A standby that has not chosen its source yet could take the restored cluster.
+        self.catch_up(self.standby()).await?;
         self.check_archive().await?;
         let restored = self
             .read_archive(None, Point::Newest)

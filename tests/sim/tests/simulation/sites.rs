@@ -75,6 +75,6 @@ found! {
     seeding_gives_up_old_state DisasterWhileSeeding "cannot be promoted";
     left_behind_unnoticed Restore "left behind";
     clock_steps_ignored ClockStep "gives revision";
-    fenced_primary_copies_from_successor BusySwitchover "";
+    fenced_primary_copies_from_successor BusySwitchover "a promotion fails without any fault";
     promotion_misses_new_timeline DisasterAfterSwitchover "is lost";
 }
