@@ -207,7 +207,7 @@ async fn a_log_with_all_entries_suffices_wherever_it_is() {
 async fn the_log_of_another_member_is_refused() {
     let rig = Rig::new();
     for dir in ["other", "data"] {
-        let mut node = rig.start(dir, "").await;
+        let mut node = rig.start(dir, &format!("--initial-cluster-token {dir}")).await;
         rig.run(&format!("put {dir} 1"));
         node.terminate(WITHIN).await;
     }
