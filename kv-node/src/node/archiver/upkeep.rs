@@ -24,7 +24,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// … and between two rounds of retention.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 /// Each part of an upload has a deadline of its own, which ends a backup that has stalled.
-const UNREAD_MAX: Duration = Duration::from_secs(3600);
+const UPLOAD_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 impl Archiver<'_> {
     pub(super) fn upkeep_interval(&self) -> Duration {
@@ -98,7 +98,7 @@ impl Archiver<'_> {
     async fn upload_backup(&self, head: &Head) -> Result<u64, ArchiveError> {
         let node = self.node;
         let was_seeding = node.is_seeding();
-        let (position, pieces) = backup::stream_at(node.store().clone(), UNREAD_MAX).await;
+        let (position, pieces) = backup::stream_at(node.store().clone(), UPLOAD_PAUSE_MAX).await;
         let unix_ms = node.unix_ms();
         let is_of_timeline = |at: &Position| Epoch::of(at.revision) == Epoch::of(head.header.to.revision);
         let position = position.filter(|at| is_of_timeline(at) && !was_seeding && !node.is_seeding());
