@@ -206,15 +206,24 @@ async fn a_restore_for_practice_is_read_only_if_it_is_named() {
     world.restores(&url, 7);
 }
 
+#[test]
+fn a_list_of_unset_keys_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let output = node
+        .args(["node", "--encrypt-to", ","])
+        .current_dir(&dir)
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains("no key"), "{said}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_the_flags_refuses_until_they_are_turned_off() {
     let world = World::without_s3();
     let (url, mut east) = (world.url("archive"), world.site("east", 1));
     let (_, key) = world.keys("key");
-    world.fails(
-        &format!("node --data-dir {} --encrypt-to ,", world.path("unused")),
-        &["no key"],
-    );
     east.start(&format!("--archive={url} --encrypt-to={key}")).await;
     east.has_archived(east.write("secret/", 1).await).await;
     let has_plain_backup = || {
