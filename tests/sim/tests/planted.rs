@@ -70,7 +70,7 @@ macro_rules! found {
 found! {
     ack_before_sync 5 "that its log had reported as durable";
     vote_not_synced 234 "has lost a vote that its log had reported as durable";
-    truncate_forgotten 89 "the log is damaged";
+    truncate_forgotten 116 "the log is damaged";
     purge_beyond_durable 199 "does not respond";
     applied_point_lags 0 "the states at entry";
     membership_before_snapshot 32 "the states at entry";
