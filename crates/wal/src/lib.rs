@@ -8,7 +8,7 @@
 //! - Acknowledged requests survive a crash of the process or a power cut. The recovered log is exactly the
 //!   result of the first requests, up to some point.
 //! - Damage to acknowledged records is detected, never served. `recovery` describes the one exception: the last
-//!   batch before a crash, if the record that proves it durable is missing or damaged too.
+//!   batches before a crash, if nothing is left that proves them durable.
 //! - A full disk loses nothing: the writer waits for space.
 //! - After a failed sync, no request is acknowledged any more.
 //!
@@ -65,6 +65,7 @@ pub mod sim;
 mod state;
 mod types;
 mod wal;
+mod watermark;
 mod writer;
 
 pub use disk::{Disk, DiskFile};
@@ -82,6 +83,7 @@ pub mod internals {
     pub use crate::newest::NotingNewest;
     pub use crate::salvage::mend::{Loss, Rewrite};
     pub use crate::salvage::{Salvaged, log_id, salvage, salvage_of};
+    pub use crate::wal::open_with_watermark;
 
     /// Errors of real files, for the status of a node.
     pub mod incidents {

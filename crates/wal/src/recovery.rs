@@ -12,9 +12,9 @@
 //!   that the sync of this batch returned. It is overwritten with zeros before anything is appended, so that it
 //!   cannot reappear.
 //!
-//! So only one kind of damage to records goes unnoticed: damage to the last batch, if its durability mark is
-//! damaged too or did not reach the disk (a power cut within moments of the batch). It is removed like a torn
-//! write and reported as [`Torn`]. Deletion of a segment is noticed, that of the newest with the help of
+//! Damage to the last batches can take these proofs with it, so a log that ends before its `watermark` is damaged
+//! too. That leaves one kind of damage unnoticed: the loss of batches that no mark and no watermark covers any more.
+//! They are removed like a torn write, and reported as [`Torn`] unless they have become zeros. Deletion of a segment is noticed, that of the newest with the help of
 //! `newest`. Damaged entries are never served: every record is verified again when it is read.
 //!
 //! The same rules hold for a recycled segment, whose old records fail their checksums. Parts of a torn write may
@@ -42,6 +42,7 @@ use crate::options::{MAX_SEGMENT_BYTES, Options, Recovery, Torn};
 use crate::replay::Replay;
 use crate::scan::Scanner;
 use crate::segment::{Segment, Spares, remove_segment, remove_spare};
+use crate::watermark::{self, Watermark};
 
 /// How much is rewritten or overwritten with zeros at once.
 const REPAIR_BLOCK_BYTES: u32 = 1 << 20;
@@ -75,14 +76,16 @@ pub(crate) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, O
     let mut recovered = match numbers.first() {
         None if !options.create => return Err(OpenError::Missing),
         None => {
-            if let Some((_, note)) = noted(&names) {
+            let watermark = names.iter().find(|name| *name == watermark::FILE);
+            for note in noted(&names).map(|(_, note)| note).into_iter().chain(watermark) {
                 let removed = disk.remove(note);
                 removed.map_err(OpenError::io("removing what is left of an earlier log"))?;
             }
             create(disk, options)?
         }
         Some(_) => {
-            let recovered = read(disk, options, &numbers)?;
+            let watermark = Watermark::read(disk, &names, options.log_id);
+            let recovered = read(disk, options, &numbers, watermark)?;
             // The process may have ended before the name of the last segment was durable.
             disk.sync_dir().map_err(OpenError::io("syncing the directory"))?;
             recovered
@@ -155,7 +158,12 @@ fn create(disk: &dyn Disk, options: &Options) -> Result<Recovered, OpenError> {
 }
 
 /// Reads the segments with these numbers, which are consecutive.
-fn read(disk: &dyn Disk, options: &Options, numbers: &[u32]) -> Result<Recovered, OpenError> {
+fn read(
+    disk: &dyn Disk,
+    options: &Options,
+    numbers: &[u32],
+    watermark: Option<Watermark>,
+) -> Result<Recovered, OpenError> {
     let mut opened = Vec::with_capacity(numbers.len());
     for number in numbers {
         opened.push(open_segment(disk, options, *number)?);
@@ -182,6 +190,13 @@ fn read(disk: &dyn Disk, options: &Options, numbers: &[u32]) -> Result<Recovered
     }
     let (last, header) = &opened[opened.len() - 1];
     let tail = tail.unwrap_or_default();
+    if watermark.is_some_and(|watermark| watermark.is_after(header.segment, tail.end)) {
+        return Err(OpenError::damaged(
+            header.segment,
+            tail.end.into(),
+            watermark::LOST_END,
+        ));
+    }
     let mut report = Recovery {
         segments: segments.len(),
         records: replay.records(),

@@ -26,12 +26,12 @@ impl SharedLog {
     fn run(&self) {
         let _alarm = Alarm(self);
         loop {
-            let (driven, removal_due) = {
+            let (driven, upkeep_due) = {
                 let mut writer = self.writer.lock();
-                (writer.step(&self.state, false), writer.removal_due())
+                (writer.step(&self.state, false), writer.upkeep_due())
             };
             let mut state = self.state.lock();
-            match (driven, removal_due) {
+            match (driven, upkeep_due) {
                 (Driven::Worked, _) => {}
                 (Driven::Idle, Some(due)) => {
                     while !state.has_work()

@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle, ThreadId};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
@@ -20,6 +21,7 @@ use crate::recovery::recover;
 use crate::shared::{SharedLog, spawn};
 use crate::state::State;
 use crate::types::{Done, Entry, Position, Record};
+use crate::watermark::Keeper;
 use crate::writer::{Driven, Writer};
 
 /// The log of a node. Clones share it; dropping the last one closes it.
@@ -49,12 +51,33 @@ struct Inner {
     thread_id: Option<ThreadId>,
 }
 
+/// Like [`Wal::open`], for a log that notes how far it is durable: before a vote is acknowledged, and otherwise within `interval`.
+///
+/// # Errors
+/// See [`Wal::open`].
+pub fn open_with_watermark(
+    disk: Arc<dyn Disk>,
+    options: Options,
+    interval: Duration,
+) -> Result<(Wal, Recovery), OpenError> {
+    let keeper = Keeper::new(options.log_id, interval);
+    Wal::open_with(disk, options, Some(keeper))
+}
+
 impl Wal {
     /// Opens the log on `disk`, or creates an empty one if there is none.
     ///
     /// # Errors
     /// See [`OpenError`]. A damaged log is not changed.
     pub fn open(disk: Arc<dyn Disk>, options: Options) -> Result<(Wal, Recovery), OpenError> {
+        Wal::open_with(disk, options, None)
+    }
+
+    fn open_with(
+        disk: Arc<dyn Disk>,
+        options: Options,
+        watermark: Option<Keeper>,
+    ) -> Result<(Wal, Recovery), OpenError> {
         options.check()?;
         let recovered = recover(disk.as_ref(), &options)?;
         let mut state = State::new(recovered.index, TailCache::new(options.cache_bytes));
@@ -66,6 +89,7 @@ impl Wal {
         }
         state.counters.segments = recovered.segments.len();
         let mut writer = Writer::new(disk, &options, recovered.segments, recovered.end, recovered.state);
+        writer.watermark = watermark;
         writer.mark().map_err(OpenError::io("writing the first mark"))?;
         let shared = Arc::new(SharedLog {
             state: Mutex::new(state),

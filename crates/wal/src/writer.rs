@@ -23,6 +23,7 @@ use crate::recovery::End;
 use crate::segment::{Segment, Spares};
 use crate::state::{Batch, State};
 use crate::types::{Location, Position, Record};
+use crate::watermark::Keeper;
 
 /// Size of a write. A batch may need several writes before its sync.
 const WRITE_BYTES: usize = 4 << 20;
@@ -75,6 +76,7 @@ pub(crate) struct Writer {
     syncs: u64,
     last_sync: Duration,
     stall_warned_at: Option<Instant>,
+    pub(crate) watermark: Option<Keeper>,
 }
 
 /// Progress of a batch.
@@ -121,6 +123,7 @@ impl Writer {
             syncs: 0,
             last_sync: Duration::ZERO,
             stall_warned_at: None,
+            watermark: None,
         }
     }
 
@@ -134,6 +137,7 @@ impl Writer {
             return self.abandon(shared);
         }
         let Some(mut progress) = self.batch.take().or_else(|| self.take(shared, all)) else {
+            self.write_watermark_if_due();
             return match self.remove_purged(shared) {
                 Ok(()) => Driven::Idle,
                 Err(error) => self.fail(shared, &error),
@@ -369,6 +373,7 @@ impl Writer {
             state.counters.appended_entries += progress.placed.len() as u64;
             self.publish(&mut state.counters);
         }
+        self.advance_watermark(&progress.batch.records);
         for done in progress.batch.dones {
             done(Ok(()));
         }

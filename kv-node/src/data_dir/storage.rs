@@ -7,10 +7,13 @@
 //! A store that ran out of space is reopened in the same process. After any other disk error the process exits, because
 //! the contents of the disk are then unknown.
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use kv_store::Store;
-use kv_wal::{RealDisk, SyncObserver, Wal, internals::NotingNewest};
+use kv_wal::{
+    Disk, RealDisk, SyncObserver, Wal,
+    internals::{NotingNewest, open_with_watermark},
+};
 
 use super::identity::Identity;
 use crate::format::{self, FormatError, protocol::Formats};
@@ -30,6 +33,9 @@ pub(crate) const CACHES_BYTES: u64 = 64 << 20;
 
 /// Size of a segment of the log. Space is taken and freed in whole segments, and a start reads the last one to its end.
 const SEGMENT_BYTES: u64 = 16 << 20;
+
+/// How long the log's watermark may lag behind. Writing it after each batch would cost every lone write a system call on each member.
+const WATERMARK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The sizes of a node's caches in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -118,8 +124,19 @@ pub(crate) fn open_log_in(
     dir: &Path,
     options: kv_wal::Options,
 ) -> Result<(Wal, kv_wal::Recovery), StorageError> {
-    let disk = RealDisk::new(dir).map_err(StorageError::LogDisk)?;
-    Ok(Wal::open(Arc::new(NotingNewest(disk)), options)?)
+    open_log_on(RealDisk::new(dir).map_err(StorageError::LogDisk)?, options)
+}
+
+/// Opens a log that notices the loss of its end.
+///
+/// # Errors
+/// See [`kv_wal::OpenError`].
+pub(crate) fn open_log_on(
+    disk: impl Disk,
+    options: kv_wal::Options,
+) -> Result<(Wal, kv_wal::Recovery), StorageError> {
+    let disk = Arc::new(NotingNewest(disk));
+    Ok(open_with_watermark(disk, options, WATERMARK_INTERVAL)?)
 }
 
 /// Opens the log of a node.

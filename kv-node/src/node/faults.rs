@@ -21,7 +21,7 @@ use futures::{FutureExt, StreamExt, stream};
 use http::Uri;
 use http_body::Frame;
 use http_body_util::{BodyStream, StreamBody};
-use kv_wal::{Disk, DiskFile, RealDisk, Wal};
+use kv_wal::{Disk, DiskFile, RealDisk};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tonic::{ConnectError, body::Body, transport::Endpoint};
@@ -30,7 +30,7 @@ use tower::{ServiceExt, util::BoxCloneSyncService};
 use super::env::Env;
 use crate::{
     consensus::peer::network::{CarryError, Dial, Transport},
-    data_dir::storage::StorageError,
+    data_dir::storage::{StorageError, open_log_on},
 };
 
 /// The path on the peer port.
@@ -66,7 +66,7 @@ impl Faults {
                         disk: RealDisk::new(dir).map_err(StorageError::LogDisk)?,
                         delay_ms: delay_ms.clone(),
                     };
-                    Ok(Wal::open(Arc::new(disk), options)?)
+                    open_log_on(disk, options)
                 })
             },
             faults: Some(self.clone()),

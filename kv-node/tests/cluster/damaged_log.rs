@@ -116,8 +116,9 @@ async fn a_single_node_with_an_older_log_continues_from_its_store() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_copy_is_left_for_salvage() {
-    let faults: [fn(&Machine); 3] = [
+    let faults: [fn(&Machine); 4] = [
         |machine| fs::remove_file(segment(machine, 3)).unwrap(),
+        |machine| overwrite(&segment(machine, 3), 8192, &[0; 24 << 10]),
         |machine| {
             flip(&segment(machine, 2), 5000);
             fs::remove_dir_all(machine.dir.join("store")).unwrap();

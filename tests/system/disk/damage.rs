@@ -65,10 +65,14 @@ pub(super) async fn cases(bench: &mut Bench, when: When) -> Verdict<Vec<Damage>>
         .collect();
     let mut singles = Vec::new();
     for (kind, is_directory) in &kinds {
-        // After a kill, a log that has lost its end looks like one that never had it.
-        let is_undetectable = when != When::Stopped && !kind.starts_with("store");
+        // After a kill, a single node's log has the only copy of the last writes, and `damaged_keys` cannot name those.
+        let is_swept = match when {
+            When::Stopped => true,
+            When::Killed => !is_single || kind.starts_with("store"),
+            When::Running => kind.starts_with("store"),
+        };
         let leaves_nothing = is_single && "store/generation-N".starts_with(kind);
-        if !is_undetectable && !leaves_nothing {
+        if is_swept && !leaves_nothing {
             singles.extend(
                 harms(kind, *is_directory, when)
                     .into_iter()

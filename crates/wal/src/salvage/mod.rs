@@ -23,6 +23,7 @@ use crate::newest::noted;
 use crate::real::RealDisk;
 use crate::scan::ScannedRecord;
 use crate::types::{Entry, Location, Position};
+use crate::watermark::Watermark;
 use survey::{Survey, Tail};
 
 /// What can be read of a log. The entries stay on disk.
@@ -101,6 +102,9 @@ impl Salvaged {
                 survey.note(number + 1, 0, "the segment is missing");
                 survey.tail = Tail::Lost;
             }
+        }
+        if let Some(watermark) = Watermark::read(disk, &names, log_id) {
+            survey.check_end(watermark);
         }
         Ok(Salvaged::of(survey, segments))
     }

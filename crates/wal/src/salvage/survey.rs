@@ -16,6 +16,7 @@ use crate::format::{
 use crate::names::file_name;
 use crate::options::MAX_SEGMENT_BYTES;
 use crate::scan::ScannedRecord;
+use crate::watermark::{LOST_END, Watermark};
 
 /// What follows the last intact record of a segment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -90,6 +91,16 @@ impl Survey {
             self.tail = Tail::Torn;
         }
         Ok(())
+    }
+
+    /// After the last segment: notices an end that looks clean or torn, but was durable.
+    pub(super) fn check_end(&mut self, watermark: Watermark) {
+        if let Some((segment, end)) = self.reached
+            && watermark.is_after(segment, end)
+        {
+            self.note(segment, end, LOST_END);
+            self.tail = Tail::Lost;
+        }
     }
 
     /// The contents of a segment, with zeros for the pages that cannot be read, and the end of the last of those.

@@ -1,5 +1,5 @@
 //! Work that the writer does after a batch: recycles purged segments, allocates and clears space ahead, and
-//! writes the mark that proves the batch durable.
+//! writes the mark and the watermark that prove the batch durable.
 
 use std::time::Instant;
 
@@ -10,6 +10,8 @@ use crate::error::WriteError;
 use crate::format::{HEADER_BLOCK_BYTES, Kind, Placement, encode, encoded_bytes, segment_seed};
 use crate::recovery::is_oldest_purged;
 use crate::state::State;
+use crate::types::Record;
+use crate::watermark::{Keeper, Watermark};
 
 /// How much of a segment is cleared at once. The next sync has to wait for this write, so it must be small.
 const CLEAR_BYTES: u32 = 256 << 10;
@@ -20,6 +22,7 @@ impl Writer {
         self.remove_purged(shared)?;
         self.allocate_ahead(shared)?;
         self.clear_ahead();
+        self.write_watermark_if_due();
         if shared.lock().has_work() {
             return Ok(());
         }
@@ -49,8 +52,37 @@ impl Writer {
         Ok(())
     }
 
+    /// When there is something to do without a request.
+    pub(crate) fn upkeep_due(&self) -> Option<Instant> {
+        let watermark = self.watermark.as_ref().and_then(Keeper::due);
+        self.removal_due().into_iter().chain(watermark).min()
+    }
+
+    /// These records have become durable. A forgotten vote harms other members too, so it is covered before it is acknowledged.
+    pub(super) fn advance_watermark(&mut self, records: &[Record]) {
+        let watermark = Watermark {
+            segment: self.active().number,
+            offset: self.end.durable,
+        };
+        let Some(keeper) = self.watermark.as_mut().filter(|_| !records.is_empty()) else {
+            return;
+        };
+        keeper.advance(watermark);
+        if records.iter().any(|record| matches!(record, Record::Vote(_))) {
+            keeper.write(self.disk.as_ref());
+        }
+    }
+
+    pub(super) fn write_watermark_if_due(&mut self) {
+        if let Some(keeper) = &mut self.watermark
+            && keeper.due().is_some_and(|at| at <= Instant::now())
+        {
+            keeper.write(self.disk.as_ref());
+        }
+    }
+
     /// When the next purged segment can be removed, if there is one.
-    pub(crate) fn removal_due(&self) -> Option<Instant> {
+    fn removal_due(&self) -> Option<Instant> {
         let due = || {
             self.removed_at
                 .map_or_else(Instant::now, |at| at + self.removal_pause)
@@ -135,6 +167,9 @@ impl Writer {
     /// Writes a last durability mark and syncs it, when the log is closed. Also deletes the recycled spares, which
     /// an earlier release would leave in place.
     pub(crate) fn seal(&mut self) -> std::io::Result<()> {
+        if let Some(keeper) = &mut self.watermark {
+            keeper.write(self.disk.as_ref());
+        }
         self.mark()?;
         self.sync().map_err(|error| match error {
             WriteError::Full(error) | WriteError::Fatal(error) => error,

@@ -8,3 +8,4 @@ mod model;
 mod real_disk;
 mod recycling;
 mod support;
+mod watermark;

@@ -24,7 +24,7 @@ fn contents(disk: &SimDisk) -> Model {
     Model::of(&open(disk).expect("it opens")).expect("it can be read")
 }
 
-fn overwrite(disk: &SimDisk, name: &str, offset: u64, bytes: &[u8]) {
+pub(crate) fn overwrite(disk: &SimDisk, name: &str, offset: u64, bytes: &[u8]) {
     let file = disk.open(name).expect("a segment");
     file.write_all_at(bytes, offset).expect("written");
     file.sync_data().expect("synced");

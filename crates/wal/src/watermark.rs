@@ -1,0 +1,106 @@
+//! Notes in a file of its own how far the log is durable, so that the loss of its end is noticed: zeros in place of the last
+//! records look as if those had never been written.
+//!
+//! The watermark is written only after the records that it covers are durable, and may lag behind them, as it does after a power
+//! cut or an earlier release. So it needs no sync, a damaged one counts as none, and an error is no reason to stop the log.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, BufMut};
+
+use crate::disk::{Disk, DiskFile};
+
+pub(crate) const FILE: &str = "watermark";
+/// What is wrong with a log that ends before its watermark.
+pub(crate) const LOST_END: &str = "the log ends here, but later records were durable";
+/// The ID of the log, the segment, the offset, and a checksum of those.
+const BYTES: usize = 20;
+
+/// The end of a batch that was durable.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Watermark {
+    pub(crate) segment: u32,
+    pub(crate) offset: u32,
+}
+
+impl Watermark {
+    /// The watermark of a log whose directory has these names, if it has an intact one.
+    pub(crate) fn read(disk: &dyn Disk, names: &[String], log_id: u64) -> Option<Watermark> {
+        names.iter().find(|name| *name == FILE)?;
+        let bytes = disk.open(FILE).ok()?.read_vec_at(BYTES, 0).ok()?;
+        let mut fields = &bytes[size_of::<u64>()..];
+        let watermark = Watermark {
+            segment: fields.get_u32_le(),
+            offset: fields.get_u32_le(),
+        };
+        (watermark.encode(log_id) == bytes).then_some(watermark)
+    }
+
+    /// Whether a log that ends at this place has lost durable records.
+    pub(crate) fn is_after(self, segment: u32, offset: u32) -> bool {
+        (self.segment, self.offset) > (segment, offset)
+    }
+
+    fn encode(self, log_id: u64) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(BYTES);
+        bytes.put_u64_le(log_id);
+        bytes.put_u32_le(self.segment);
+        bytes.put_u32_le(self.offset);
+        bytes.put_u32_le(crc32c::crc32c(&bytes));
+        bytes
+    }
+}
+
+/// Keeps the watermark up to date, with at most one write in an interval except for votes.
+pub(crate) struct Keeper {
+    log_id: u64,
+    interval: Duration,
+    file: Option<Arc<dyn DiskFile>>,
+    unwritten: Option<Watermark>,
+    /// The earliest time for the next write.
+    next: Instant,
+}
+
+impl Keeper {
+    pub(crate) fn new(log_id: u64, interval: Duration) -> Keeper {
+        Keeper {
+            log_id,
+            interval,
+            file: None,
+            unwritten: None,
+            next: Instant::now(),
+        }
+    }
+
+    /// A batch has become durable.
+    pub(crate) fn advance(&mut self, watermark: Watermark) {
+        self.unwritten = Some(watermark);
+    }
+
+    /// When the file is to be written, if it is out of date.
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.unwritten.map(|_| self.next)
+    }
+
+    /// Brings the file up to date. A real disk reports its errors itself, see `incidents`.
+    pub(crate) fn write(&mut self, disk: &dyn Disk) {
+        let Some(watermark) = self.unwritten.take() else {
+            return;
+        };
+        self.next = Instant::now() + self.interval;
+        let bytes = watermark.encode(self.log_id);
+        if let Err(error) = self.file(disk).and_then(|file| file.write_all_at(&bytes, 0)) {
+            tracing::debug!(%error, "cannot note how far the log is durable");
+        }
+    }
+
+    fn file(&mut self, disk: &dyn Disk) -> io::Result<&Arc<dyn DiskFile>> {
+        let file = match self.file.take().map_or_else(|| disk.open(FILE), Ok) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(FILE),
+            opened => opened,
+        };
+        Ok(self.file.insert(file?))
+    }
+}
