@@ -59,6 +59,10 @@ impl From<object_store::Error> for ArchiveError {
         }
         // The library repeats its causes, except for the last one, such as a refused connection.
         let last = all.rsplit(": ").next().filter(|last| !own.contains(last));
-        ArchiveError::Store(last.map_or(own.clone(), |last| format!("{own}: {last}")))
+        let text = last.map_or(own.clone(), |last| format!("{own}: {last}"));
+        if all.contains("UnknownIssuer") {
+            return ArchiveError::Store(format!("{text}; name its CA in AWS_CA_BUNDLE or SSL_CERT_FILE"));
+        }
+        ArchiveError::Store(text)
     }
 }

@@ -17,6 +17,8 @@ use url::Url;
 use crate::ArchiveError;
 
 const CA_BUNDLE_BYTES_MAX: usize = 4 << 20;
+/// How a certificate begins in DER.
+const DER_SEQUENCE: [u8; 2] = [0x30, 0x82];
 
 pub(crate) fn not_a_url() -> ArchiveError {
     ArchiveError::Url(
@@ -116,8 +118,18 @@ fn with_ca_bundle(client: ClientOptions) -> Result<ClientOptions, ArchiveError> 
     let Some(file) = variable("AWS_CA_BUNDLE") else {
         return Ok(client);
     };
+    with_certificates(client, kv_input::clean(&file))
+}
+
+fn with_certificates(client: ClientOptions, file: &str) -> Result<ClientOptions, ArchiveError> {
     let invalid = |why: &dyn std::fmt::Display| ArchiveError::Url(format!("AWS_CA_BUNDLE: {file}: {why}"));
-    let pem = kv_input::read_text(&file, CA_BUNDLE_BYTES_MAX).map_err(|error| invalid(&error))?;
+    let bytes = kv_input::read(file, CA_BUNDLE_BYTES_MAX).map_err(|error| invalid(&error))?;
+    if bytes.starts_with(&DER_SEQUENCE) {
+        return Err(invalid(
+            &"expected PEM, but this is DER: convert it with `openssl x509 -inform der`",
+        ));
+    }
+    let pem = kv_input::decode(&bytes).map_err(|error| invalid(&error))?;
     match Certificate::from_pem_bundle(pem.as_ref()) {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates
             .into_iter()
@@ -193,6 +205,14 @@ mod tests {
         found
             .map(|mut found| found.pop().map(|(_, value)| value))
             .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_bundle_in_der_is_refused_by_name() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, [0x30, 0x82, 0x01, 0xff]).unwrap();
+        let error = with_certificates(ClientOptions::new(), file.path().to_str().unwrap()).unwrap_err();
+        assert!(error.to_string().contains("this is DER"), "{error}");
     }
 
     #[test]
