@@ -5,7 +5,7 @@
 //! A read of a single key runs on the worker thread, also if its value has to come from the disk: handing it over would
 //! wake a thread for every read. Scans and transactions go through [`block_in_place`].
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kv_core::{Caller, Command, Range, RangeResult, Response, Txn};
@@ -29,13 +29,16 @@ use crate::{
     consensus::read_index::ReadBarrierError,
     format::types::ProposeError,
     node::Node,
-    runtime::blocking::{block_in_place, spawn_blocking},
+    runtime::{
+        blocking::{block_in_place, spawn_blocking},
+        shared::Shared,
+    },
     telemetry::operations::Operations,
 };
 
 /// The node as seen by the services. Clones share it.
 #[derive(Clone)]
-pub(super) struct Api(Arc<ApiInner>);
+pub(super) struct Api(Shared<ApiInner>);
 
 struct ApiInner {
     node: Node,
@@ -93,7 +96,7 @@ impl Api {
     pub(super) fn new(node: Node) -> Api {
         let identity = node.identity();
         let metrics = Metrics::new(&node);
-        Api(Arc::new(ApiInner {
+        Api(Shared::new(ApiInner {
             admission: Admission::new(memory::for_reads(), metrics.waiting_for_memory.clone()),
             metrics,
             cluster_id: identity.cluster_id,

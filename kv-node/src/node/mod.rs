@@ -10,10 +10,7 @@
 //! | `charter`, `copies` | what these two share: the identity of the history, their flags, the stream of changes |
 //! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{sync::OnceLock, time::Duration};
 
 use kv_archive::internals::Parent;
 use kv_core::{Alarm, AlarmKind, AuthError, Caller, Command, Outcome, Source};
@@ -52,6 +49,7 @@ use crate::{
     },
     data_dir::{last_error::LastError, quota::Space},
     format::types::AppliedCharter,
+    runtime::shared::Shared,
     security::auth::Authenticator,
     telemetry::{audit::Audit, instruments::Instruments},
     watch::Hub,
@@ -83,7 +81,7 @@ pub struct Limits {
 /// A running node. Clones share it.
 #[derive(Clone)]
 pub struct Node {
-    pub(crate) inner: Arc<NodeInner>,
+    pub(crate) inner: Shared<NodeInner>,
 }
 
 /// The state that the clones of a [`Node`] share.

@@ -7,5 +7,6 @@ mod planted;
 
 pub(crate) mod batch;
 pub(crate) mod blocking;
+pub(crate) mod shared;
 pub(crate) mod urls;
 pub(crate) mod wall_clock;

@@ -31,7 +31,7 @@ use crate::{
     },
     data_dir::{quota::Space, storage::StorageError},
     node::{Ids, Node, NodeInner},
-    runtime::wall_clock::UnixClock,
+    runtime::{shared::Shared, wall_clock::UnixClock},
     security::auth::Authenticator,
     telemetry::instruments::Instruments,
     watch::Hub,
@@ -126,7 +126,7 @@ impl Running {
             self.settings.autopilot,
         );
         Ok(Node {
-            inner: Arc::new(NodeInner {
+            inner: Shared::new(NodeInner {
                 ids,
                 limits: self.settings.limits.clone(),
                 lease_ttl_s_min: self.settings.lease_ttl_s_min(),

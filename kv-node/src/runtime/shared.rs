@@ -1,0 +1,29 @@
+//! A shared value whose type the compiler need not search for `Send` and `Sync`.
+
+use std::{borrow::Borrow, ops::Deref, sync::Arc};
+
+/// Like an `Arc`, for the large structs that most futures hold.
+///
+/// To prove that a future is `Send`, the compiler visits every type inside it, and begins anew for each method of a gRPC service.
+/// Here it stops at the trait object. The price is an indirect call for each access.
+pub(crate) struct Shared<T: 'static>(Arc<dyn Borrow<T> + Send + Sync>);
+
+impl<T: Send + Sync> Shared<T> {
+    pub(crate) fn new(value: T) -> Shared<T> {
+        Shared(Arc::new(value))
+    }
+}
+
+impl<T> Clone for Shared<T> {
+    fn clone(&self) -> Shared<T> {
+        Shared(self.0.clone())
+    }
+}
+
+impl<T> Deref for Shared<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        (*self.0).borrow()
+    }
+}
