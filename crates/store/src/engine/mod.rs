@@ -11,6 +11,7 @@ mod guard;
 mod interface;
 mod mem;
 mod sled_engine;
+mod sled_waker;
 mod value_log;
 
 use interface::is_empty;

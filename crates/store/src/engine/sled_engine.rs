@@ -21,6 +21,7 @@ use super::{
     Batch, Engine, EngineError, KeyRange, Scan, Size,
     guard::{Guard, caught},
     is_empty,
+    sled_waker::Waker,
 };
 
 /// Bytes that can wait in sled's write buffers. Once there are more, the next batch first flushes them to the
@@ -75,6 +76,7 @@ pub struct SledEngine {
     db: Option<sled::Db>,
     /// The tree that contains everything.
     tree: Option<sled::Tree>,
+    waker: Option<Waker>,
     dir: PathBuf,
     guard: Guard,
     reserve_bytes: u64,
@@ -112,6 +114,7 @@ impl SledEngine {
             File::open(path)?.sync_all()?;
         }
         Ok(Self {
+            waker: Some(Waker::start(&db)?),
             db: Some(db),
             tree: Some(tree),
             dir: dir.to_owned(),
@@ -349,7 +352,8 @@ impl Drop for SledEngine {
             drop((tree, db));
             Ok(())
         });
-        if let Err(panic) = closed {
+        let stopped = self.waker.take().map_or(Ok(()), Waker::stop);
+        if let Err(panic) = closed.and(stopped) {
             incidents::warn(&self.dir, format!("cannot close an index: {panic}"));
         }
         if self.remove_when_dropped.load(Ordering::Relaxed)
