@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kv_proto::etcdserverpb::PutRequest;
+use regex::Regex;
 
 use super::Verdict;
 use super::image::Image;
@@ -127,12 +128,38 @@ async fn fill(rig: &mut Rig, base: Base) -> Verdict {
     if let Some(wrong) = rig.wrong_answer().await? {
         return Err(wrong);
     }
+    if base == Base::Behind {
+        purge_logs(rig).await?;
+    }
     // A stop would save the index of keys.
     if matches!(base, Base::Killed | Base::Large) {
         rig.kill(&rig.all());
     }
     rig.stop().await;
     Ok(())
+}
+
+/// A leader puts off a purge while it tries to send those entries, so the first writes do not always make the last member need a snapshot.
+async fn purge_logs(rig: &mut Rig) -> Verdict {
+    let opened = Regex::new(r"log opened .*entries=(\d+)").unwrap();
+    let are_short = async |rig: &mut Rig| {
+        rig.stop().await;
+        rig.start(&[0, 1]);
+        rig.ready().await?;
+        let is_short = |at: usize| {
+            let log = rig.cluster.nodes[at].log();
+            opened.captures_iter(&log).last().unwrap()[1]
+                .parse::<usize>()
+                .unwrap()
+                < 30
+        };
+        if is_short(0) && is_short(1) {
+            return Ok(());
+        }
+        rig.write(10).await?;
+        Err(text("a log is still long"))
+    };
+    rig.until("purged logs", are_short).await
 }
 
 async fn write_text(rig: &mut Rig) -> Verdict {
