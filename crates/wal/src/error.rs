@@ -28,8 +28,9 @@ pub enum OpenError {
     /// Durable records are damaged or missing.
     #[error(
         "the log is damaged: segment {segment}, byte {offset}: {reason}; the log of this node cannot be \
-         trusted: remove the member from the cluster and let it join again with an empty data directory. If it is \
-         the last member, save what can be read: `quorate salvage DATA_DIR --to FILE`"
+         trusted: remove the member from the cluster and let it join again with an empty data directory (\"Replacing a \
+         disk\" in the manual). That needs a quorum of the others: start them first, or run `quorate recover` with those that \
+         are intact. If none is, save what can be read: `quorate salvage DATA_DIR --to FILE`"
     )]
     Damaged {
         /// File name of the segment.

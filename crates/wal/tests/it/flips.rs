@@ -160,7 +160,9 @@ fn damage_says_where_it_is_and_what_to_do() {
         format!(
             "the log is damaged: segment {name}, byte 4096: the checksum of a record is wrong; the log of this \
              node cannot be trusted: remove the member from the cluster and let it join again with an empty \
-             data directory. If it is the last member, save what can be read: `quorate salvage DATA_DIR --to FILE`"
+             data directory (\"Replacing a disk\" in the manual). That needs a quorum of the others: start them first, or \
+             run `quorate recover` with those that are intact. If none is, save what can be read: \
+             `quorate salvage DATA_DIR --to FILE`"
         )
     );
 }

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use kv_process::words::with_causes;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
@@ -31,7 +32,7 @@ pub(crate) async fn remember_members(raft: Raft, network: Network, local: Arc<Mu
             let local = local.clone();
             let saved = spawn_blocking(move || local.lock().update(|identity| identity.members = members));
             if let Ok(Err(error)) = saved.await {
-                tracing::warn!(%error, "cannot save the member list");
+                tracing::warn!(error = with_causes(&error), "cannot save the member list");
             }
         }
         if metrics.changed().await.is_err() {
