@@ -386,6 +386,7 @@ fn charters_and_large_copies() {
         history: Some(Lineage::founded(5, 90).forked_from(Some(&parent), 80, true)),
         archive: Some("s3://bucket/path".to_owned()),
         is_encrypted: true,
+        has_stopped_encrypting: false,
         has_followed: true,
         fallback: Some(80),
         is_forcing: true,

@@ -25,6 +25,9 @@ pub(crate) struct Charter {
     /// Whether the archive and scheduled backups are encrypted.
     #[serde(skip_serializing_if = "is_false")]
     pub is_encrypted: bool,
+    /// Whether an operator has turned that off, so that plain objects may follow encrypted ones.
+    #[serde(skip_serializing_if = "is_false")]
+    pub has_stopped_encrypting: bool,
     /// Whether it has followed a source by itself, unlike the target of `migrate`.
     #[serde(skip_serializing_if = "is_false")]
     pub has_followed: bool,

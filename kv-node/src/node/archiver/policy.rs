@@ -26,8 +26,12 @@ fn apply(options: &CopyOptions, charter: &mut Charter) {
     if options.archive.is_some() || options.stops_archiving {
         charter.archive = options.archive.as_ref().map(ToString::to_string);
     }
-    if !options.recipients.is_empty() || options.stops_encrypting {
-        charter.is_encrypted = !options.recipients.is_empty();
+    if !options.recipients.is_empty() {
+        charter.is_encrypted = true;
+        charter.has_stopped_encrypting = false;
+    } else if options.stops_encrypting && charter.is_encrypted {
+        charter.is_encrypted = false;
+        charter.has_stopped_encrypting = true;
     }
 }
 
@@ -136,5 +140,8 @@ mod tests {
                 is_refused.then_some("file:///archive")
             );
         }
+        assert!(charter.has_stopped_encrypting, "a later archive may be plain");
+        apply(&complete, &mut charter);
+        assert!(!charter.has_stopped_encrypting);
     }
 }

@@ -74,7 +74,7 @@ impl Cluster for Source<'_> {
 
     fn may_stop_encrypting(&self) -> bool {
         planted!("leader-without-key-uploads" => return true);
-        self.options.stops_encrypting
+        self.options.stops_encrypting || self.node.charter().has_stopped_encrypting
     }
 }
 
