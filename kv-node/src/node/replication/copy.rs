@@ -7,7 +7,10 @@ use kv_core::{
 
 use super::error::ReplicationError;
 use crate::{
-    node::{Node, charter::own},
+    node::{
+        Node,
+        charter::{NotApplied, own},
+    },
     runtime::blocking::block_in_place,
 };
 
@@ -91,6 +94,9 @@ impl Leader<'_> {
             planted!("large-revision-stops-standby" if is_large => return Err(ReplicationError::Unreadable));
             if is_large {
                 self.copy_large(part, authors, last <= compacted).await?;
+            } else if self.is_beyond_any_entry(part) {
+                // A member that does not respond may be the only reason, so the caller tries again.
+                return Err(NotApplied::NotUpgraded.into());
             } else {
                 let part = Copied {
                     records: part.to_vec(),
@@ -101,6 +107,11 @@ impl Leader<'_> {
             }
         }
         self.change(StandbyChange::Copy(copied)).await
+    }
+
+    /// Whether keys and values alone exceed the limit of the log, of which `entry_bytes_max` is half.
+    fn is_beyond_any_entry(self, records: &Records) -> bool {
+        bytes_of(records) - RECORD_OVERHEAD_BYTES * records.len() > 2 * self.entry_bytes_max
     }
 
     async fn copy_large(
