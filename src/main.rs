@@ -42,6 +42,7 @@ fn main() -> ExitCode {
     };
     let outcome = kv_process::run(threads, execute(invocation));
     quorate_trace::shutdown();
+    logging::flush();
     outcome
         .context("cannot start the runtime")
         .flatten()
@@ -154,10 +155,11 @@ fn start_log(
     adapt: impl FnOnce(String) -> String,
     flags: &LogArgs,
     mut warnings: Vec<String>,
-) -> Result<(), Usage> {
+) -> anyhow::Result<()> {
     let mut warn = |warning| warnings.push(format!("--log-level: {warning}"));
     let filter = adapt(log_level::normalize(level, LevelFilter::INFO, &mut warn));
-    logging::start(filter.parse().context("--log-level").map_err(Usage)?, flags);
+    let filter = filter.parse().context("--log-level").map_err(Usage)?;
+    logging::start(filter, flags).context("cannot start the log")?;
     if !warnings.is_empty() {
         // In one line, because the log limits how often a warning repeats.
         tracing::warn!("{}", warnings.join(". "));

@@ -3,22 +3,39 @@
 mod file;
 mod json;
 mod limit;
+mod queue;
 
 use std::{
     io::{self, IsTerminal, Write},
     path::Path,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use kv_node::cli::LogArgs;
 use kv_process::plain::LogFields;
-use tracing::Level;
-use tracing_subscriber::{Layer, filter::Targets, fmt, layer::SubscriberExt, util::SubscriberInitExt};
+use tracing::{Level, Metadata};
+use tracing_subscriber::{
+    Layer,
+    filter::Targets,
+    fmt::{self, MakeWriter},
+    layer::SubscriberExt,
+    util::SubscriberInitExt,
+};
 
 use file::{LogFile, Rotation};
+use queue::Queue;
+
+/// How long a thread waits for the output, which must never cost a leader.
+const PATIENCE: Duration = Duration::from_millis(10);
+/// The same for an error, which may be the last line of the process.
+const ERROR_PATIENCE: Duration = Duration::from_millis(200);
+/// The same at the end of the process.
+const LAST_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Set once the log has started.
-static LOG: OnceLock<Arc<Log>> = OnceLock::new();
+static LOG: OnceLock<Log> = OnceLock::new();
+static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
 
 struct Log {
     is_json: bool,
@@ -28,11 +45,14 @@ struct Log {
 }
 
 /// Starts the log. A flag that cannot be followed causes a warning, and the default applies.
-pub(crate) fn start(filter: Targets, flags: &LogArgs) {
+pub(crate) fn start(filter: Targets, flags: &LogArgs) -> io::Result<()> {
     let mut warnings = Vec::new();
-    let log = LOG.get_or_init(|| Arc::new(Log::open(flags, &mut warnings)));
+    let log = LOG.get_or_init(|| Log::open(flags, &mut warnings));
+    let report = |lines| tracing::warn!(lines, "lines were dropped from this log: its output was too slow");
+    let queue = Queue::start(|line| log.write(line), report)?;
+    let queue = Lines(QUEUE.get_or_init(|| queue), PATIENCE);
     // A failed write would be reported to standard error, with a panic if that fails, too.
-    let lines = fmt::layer().with_writer(log.clone()).log_internal_errors(false);
+    let lines = fmt::layer().with_writer(queue).log_internal_errors(false);
     let lines = match log.is_json {
         true => lines.event_format(json::Json).boxed(),
         false => lines.fmt_fields(LogFields).with_ansi(log.is_terminal()).boxed(),
@@ -46,6 +66,14 @@ pub(crate) fn start(filter: Targets, flags: &LogArgs) {
     for warning in warnings {
         tracing::warn!("{warning}");
     }
+    Ok(())
+}
+
+/// Waits for the last lines, unless the output hangs.
+pub(crate) fn flush() {
+    if let Some(queue) = QUEUE.get() {
+        queue.flush(LAST_PATIENCE);
+    }
 }
 
 /// Logs why the server ends, unless the log is just text on standard error. Returns whether standard error now has the reason.
@@ -55,6 +83,7 @@ pub(crate) fn log_failure(reason: &str) -> bool {
         return false;
     };
     tracing::error!("{reason}");
+    flush();
     log.to_stderr && tracing::enabled!(Level::ERROR)
 }
 
@@ -109,11 +138,9 @@ impl Log {
             && (!self.to_stderr || io::stderr().is_terminal())
             && (!self.to_stdout || io::stdout().is_terminal())
     }
-}
 
-impl Write for &Log {
     /// Writes a line. An output that fails, for example because the disk is full, loses it.
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+    fn write(&self, line: &[u8]) {
         if self.to_stderr {
             let _ = io::stderr().write_all(line);
         }
@@ -123,6 +150,28 @@ impl Write for &Log {
         for file in &self.files {
             let _ = file.append(line);
         }
+    }
+}
+
+/// Adds lines to the queue, and waits for each at most so long.
+struct Lines(&'static Queue, Duration);
+
+impl MakeWriter<'_> for Lines {
+    type Writer = Lines;
+
+    fn make_writer(&self) -> Lines {
+        Lines(self.0, self.1)
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Lines {
+        let is_error = *event.level() == Level::ERROR;
+        Lines(self.0, if is_error { ERROR_PATIENCE } else { self.1 })
+    }
+}
+
+impl Write for Lines {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.push(line, self.1);
         Ok(line.len())
     }
 
