@@ -64,6 +64,7 @@ mod shared;
 pub mod sim;
 mod state;
 mod types;
+mod waiting;
 mod wal;
 mod watermark;
 mod writer;
@@ -83,6 +84,7 @@ pub mod internals {
     pub use crate::newest::NotingNewest;
     pub use crate::salvage::mend::{Loss, Rewrite};
     pub use crate::salvage::{Salvaged, log_id, salvage, salvage_of};
+    pub use crate::waiting::{Wait, wait_through};
     pub use crate::wal::open_with_watermark;
 
     /// Errors of real files, for the status of a node.

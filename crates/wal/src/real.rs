@@ -16,6 +16,7 @@ use rustix::io::Errno;
 use crate::disk::{Disk, DiskFile};
 use crate::format::PAGE_BYTES;
 use crate::incidents::noted;
+use crate::waiting::{read_cached, waiting};
 
 /// How much of a removed file is freed at once, and the pause after it. With the mount option `discard`, the
 /// disk is notified of every free block and does nothing else meanwhile: for 50 to 100 ms after a segment of 64
@@ -199,18 +200,12 @@ impl DiskFile for RealFile {
         noted(&self.path, "read", self.file.read_exact_at(buffer, offset))
     }
 
-    /// Does not zero the buffer first.
+    /// Values and entries are read with this, also on threads that serve requests.
     fn read_vec_at(&self, bytes: usize, offset: u64) -> io::Result<Vec<u8>> {
-        let mut buffer = Vec::with_capacity(bytes);
-        while buffer.len() < bytes {
-            let at = offset + buffer.len() as u64;
-            match rustix::io::pread(&self.file, rustix::buffer::spare_capacity(&mut buffer), at) {
-                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-                Ok(_) | Err(Errno::INTR) => {}
-                Err(error) => return noted(&self.path, "read", Err(error.into())),
-            }
+        let mut buffer = vec![0; bytes];
+        if !read_cached(&self.file, &mut buffer, offset) {
+            waiting(|| self.read_exact_at(&mut buffer, offset))?;
         }
-        buffer.truncate(bytes);
         Ok(buffer)
     }
 

@@ -2,8 +2,8 @@
 //!
 //! They are apart from `session`, because probes and metrics use them without a caller.
 //!
-//! A read of a single key runs on the worker thread, also if its value has to come from the disk: handing it over would
-//! wake a thread for every read. Scans and transactions go through [`block_in_place`].
+//! A read of a single key runs on the worker thread, which hands its other tasks over only if the kernel has not cached the
+//! value. Scans and transactions go through [`block_in_place`].
 
 use std::time::Duration;
 

@@ -35,6 +35,15 @@ pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
+/// Like [`block_in_place`], on any thread of the process.
+pub(crate) fn block_anywhere(work: &mut dyn FnMut()) {
+    if Handle::try_current().is_ok() {
+        block_in_place(work);
+    } else {
+        work();
+    }
+}
+
 /// Runs `work` that may take long on a thread without other tasks. On a runtime with one thread, the other tasks
 /// wait, as in [`block_in_place`]: a simulation runs everything on that thread, in a reproducible order.
 ///
