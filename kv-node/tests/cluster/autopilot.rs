@@ -240,6 +240,16 @@ async fn a_member_that_lost_its_data_replaces_itself() {
     lost.stop().await;
     std::fs::remove_dir_all(&cluster.machines[2].dir).unwrap();
     nodes.push(cluster.start(2).await);
+    let readyz = format!("http://{}/readyz", cluster.machines[2].client);
+    let deadline = Instant::now() + DEADLINE;
+    while !reqwest::get(&readyz).await.unwrap().status().is_success() {
+        assert!(Instant::now() < deadline, "it does not become ready");
+        tokio::time::sleep(common::POLL).await;
+    }
+    assert!(
+        !nodes[2].node.status().is_learner,
+        "the next member could be stopped"
+    );
     until_members(&nodes, &["n0", "n1", "n2"], 3).await;
     let id = nodes[2].node.identity().member_id;
     assert_ne!(id, lost_id);

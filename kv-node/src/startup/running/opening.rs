@@ -1,6 +1,6 @@
 //! Decides when a node that was started begins to serve clients: as in etcd, once the list of members has its client URLs
-//! and it has caught up. One that was added as a voter also waits for its vote: operators take a healthy member as the sign that they may
-//! stop the next one.
+//! and it has caught up. One that was added as a voter, or has lost the disk of a voter, also waits for its vote: operators take a healthy
+//! member as the sign that they may stop the next one.
 
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -41,6 +41,15 @@ fn is_full_member(raft: &Raft, client_urls: &[String]) -> bool {
         .iter()
         .all(|voters| voters.contains(id));
     membership.get_node(id).is_some_and(|own| {
-        own.is_started() && own.client_urls == client_urls && (votes || own.role != MemberRole::Voter)
+        let is_former_self = |voter| {
+            let other = membership.get_node(&voter);
+            other.is_some_and(|other| other.shares_url(&own.peer_urls))
+        };
+        let awaits_vote = match own.role {
+            MemberRole::Voter => true,
+            MemberRole::Joined => membership.voter_ids().any(is_former_self),
+            MemberRole::Learner => false,
+        };
+        own.is_started() && own.client_urls == client_urls && (votes || !awaits_vote)
     })
 }
