@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `service` | handles gRPC calls from peers |
 //! | `network`, `connection` | send gRPC calls to peers |
+//! | `names` | finds their addresses |
 //! | `flow` | the order of requests and responses on which openraft relies |
 //! | `repeats` | holds back responses that confirm nothing new |
 //!
@@ -11,6 +12,7 @@
 
 pub(crate) mod connection;
 mod flow;
+mod names;
 pub(crate) mod network;
 mod repeats;
 pub(crate) mod service;

@@ -7,19 +7,24 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
     io,
+    net::IpAddr,
     sync::Arc,
     time::Duration,
 };
 
 use ::metrics::Counter;
-use http::HeaderMap;
+use futures::{FutureExt, TryFutureExt, future::join_all};
+use http::{HeaderMap, Uri};
 use http_body_util::BodyExt;
-use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
+use hyper_util::{
+    client::legacy::connect::{HttpConnector, dns::Name},
+    rt::TokioIo,
+};
 use kv_proto::{body::ends_with_its_last_frame, peer::peer_client::PeerClient, was_refused};
-use kv_tls::{Alpn, ClientTls, Connector, Corked};
+use kv_tls::{Alpn, ClientTls, Connector, Corked, Stream};
 use openraft::RaftNetworkFactory;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::{net::TcpStream, sync::watch, time::Instant};
 use tonic::{
     Request, Status,
     body::Body,
@@ -27,9 +32,9 @@ use tonic::{
     service::{Interceptor, interceptor::InterceptedService},
     transport::{Channel, Endpoint},
 };
-use tower::{BoxError, ServiceExt, util::BoxCloneSyncService};
+use tower::{BoxError, ServiceExt, service_fn, util::BoxCloneSyncService};
 
-use super::connection::Connection;
+use super::{connection::Connection, names};
 use crate::{
     consensus::raft::{log_store::Extent, promises::Promises, snapshot_transfer::transfers::Transfers},
     format::{
@@ -52,6 +57,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection is closed if a probe is not answered within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Interval at which the names of all members are looked up.
+const NAMES_INTERVAL: Duration = Duration::from_secs(10);
 /// Flow-control windows. A stream must hold the entries sent during one round trip.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
@@ -72,17 +79,41 @@ pub type Dial = Arc<dyn Fn(Endpoint, Connector) -> Transport + Send + Sync>;
 
 /// Connects over TCP, with TLS if the URL is an `https` URL.
 pub fn dial(endpoint: Endpoint, connector: Connector) -> Transport {
-    if endpoint.uri().scheme_str() == Some("https") {
-        return over_http2(endpoint.connect_with_connector_lazy(connector.map_response(corked)));
-    }
-    // Unlike `connector`, it shares the timeout among the addresses of a host, and does not count the time to look them up.
-    let mut plain = HttpConnector::new();
+    let resolver = service_fn(|name: Name| {
+        let found = names::SYSTEM.clone().resolve(name.as_str().to_owned());
+        found.map_ok(Vec::into_iter).boxed()
+    });
+    // It shares the timeout among the addresses of a host, and does not count the time to look them up.
+    let mut plain = HttpConnector::new_with_resolver(resolver);
     plain.enforce_http(false);
     plain.set_nodelay(endpoint.get_tcp_nodelay());
+    if endpoint.uri().scheme_str() == Some("https") {
+        let secure = service_fn(move |url| {
+            with_tls(plain.clone().oneshot(Uri::clone(&url)), url, connector.clone()).boxed()
+        });
+        return over_http2(endpoint.connect_with_connector_lazy(secure.map_response(corked)));
+    }
     plain.set_connect_timeout(endpoint.get_connect_timeout());
     // `never_taken` looks for this error.
     let plain = plain.map_err(|error| tonic::ConnectError(error.into()));
     over_http2(Channel::new(plain.map_response(corked), endpoint))
+}
+
+async fn with_tls(
+    plain: impl Future<Output = Result<TokioIo<TcpStream>, impl Into<BoxError>>>,
+    url: Uri,
+    connector: Connector,
+) -> Result<TokioIo<Stream>, BoxError> {
+    let unconfigured = || format!("{url}: no certificates are configured for https");
+    let tls = connector.tls.ok_or_else(unconfigured)?;
+    let stream = plain.await.map_err(Into::into)?.into_inner();
+    let name = connector.server_name.as_deref().unwrap_or(host_of(&url));
+    let stream = tls.connect(stream, name, connector.alpn).await?;
+    Ok(TokioIo::new(Stream::Tls(Box::new(stream))))
+}
+
+fn host_of(url: &Uri) -> &str {
+    url.host().unwrap_or_default().trim_matches(['[', ']'])
 }
 
 fn corked<S>(stream: TokioIo<S>) -> TokioIo<Corked<S>> {
@@ -253,6 +284,37 @@ impl Network {
                 .is_some_and(|member| member.addresses() == found.listed)
         });
         (known.members, known.voters) = (members, voters);
+    }
+
+    /// Looks up the names of the other members now and then. Followers need each other's addresses only once the leader is gone, and the
+    /// name server may be gone with it.
+    pub(crate) async fn remember_addresses(self) {
+        let mut hosts_before = BTreeSet::new();
+        let mut due = Instant::now();
+        loop {
+            let hosts = self.host_names();
+            if hosts != hosts_before || due <= Instant::now() {
+                due = Instant::now() + NAMES_INTERVAL;
+                // Whoever connects reports the errors.
+                join_all(
+                    hosts
+                        .iter()
+                        .map(|host| names::SYSTEM.clone().resolve(host.clone())),
+                )
+                .await;
+                hosts_before = hosts;
+            }
+            tokio::time::sleep(NAMES_INTERVAL / 10).await;
+        }
+    }
+
+    fn host_names(&self) -> BTreeSet<String> {
+        let known = self.known.lock();
+        let others = known.members.iter().filter(|(id, _)| **id != self.node_id);
+        let urls = others.filter_map(|(id, member)| known.found(*id, member).peer_urls.first()?.parse().ok());
+        urls.map(|url: Uri| host_of(&url).to_owned())
+            .filter(|host| host.parse::<IpAddr>().is_err())
+            .collect()
     }
 
     /// Records that a member responds at these addresses, even if the membership lists others.
