@@ -9,7 +9,7 @@ use http::{Response, StatusCode};
 use crate::backend::Kind;
 use crate::body::ProxyBody;
 use crate::grpc_status::{UNKNOWN_OUTCOME, add_status};
-use crate::headers::{accepts_html, is_grpc};
+use crate::headers::{EVENT_STREAM, accepts_html, is_grpc};
 
 /// etcd's message for an overloaded server.
 const TOO_MANY: &str = "etcdserver: too many requests";
@@ -215,12 +215,7 @@ pub(crate) fn answer(trouble: Trouble, kind: Kind, style: Style) -> Response<Pro
             add_status(response.headers_mut(), row.grpc, row.text);
             return response;
         }
-        Style::Json => {
-            let body = serde_json::json!({
-                "error": row.text, "message": row.text, "code": row.grpc as i32, "outcome": row.outcome,
-            });
-            own(row.http, "application/json", body.to_string())
-        }
+        Style::Json => own(row.http, "application/json", json(&row)),
         Style::Html => own(row.http, "text/html; charset=utf-8", page(&row)),
     };
     if row.http == StatusCode::SERVICE_UNAVAILABLE {
@@ -229,6 +224,25 @@ pub(crate) fn answer(trouble: Trouble, kind: Kind, style: Style) -> Response<Pro
             .insert(RETRY_AFTER, HeaderValue::from_static("1"));
     }
     response
+}
+
+/// Like [`answer`], for a browser's `EventSource` that watches keys. It gives up for good at any status other than 200, so it gets the
+/// error as a comment, as from a node.
+#[must_use]
+pub(crate) fn answer_event_source(trouble: Trouble) -> Response<ProxyBody> {
+    let row = trouble.row(Kind::Node);
+    if !row.http.is_server_error() {
+        return answer(trouble, Kind::Node, Style::Json);
+    }
+    let comment = format!("retry: 1000\n: {}\n\n", json(&row));
+    own(StatusCode::OK, EVENT_STREAM, comment)
+}
+
+fn json(row: &Row) -> String {
+    let fields = serde_json::json!({
+        "error": row.text, "message": row.text, "code": row.grpc as i32, "outcome": row.outcome,
+    });
+    fields.to_string()
 }
 
 /// A response from the balancer itself. It must not be cached and contains no scripts.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use kv_client::Circuit;
 use parking_lot::Mutex;
+use tokio::sync::{Notify, futures::OwnedNotified};
 
 use crate::health::{FailureKind, Health, State, Thresholds};
 use crate::history::History;
@@ -107,6 +108,8 @@ pub(crate) struct Backend {
     troubled: AtomicBool,
     /// Whether its last check timed out.
     is_silent: AtomicBool,
+    /// Notified at each check that times out while it is down.
+    frozen: Arc<Notify>,
     name: Mutex<Option<String>>,
     member_id: AtomicU64,
     cluster_id: AtomicU64,
@@ -134,6 +137,7 @@ impl Backend {
             usable_at_ms: AtomicU64::new(NEVER),
             troubled: AtomicBool::new(false),
             is_silent: AtomicBool::new(false),
+            frozen: Arc::default(),
             name: Mutex::new(None),
             member_id: AtomicU64::new(0),
             cluster_id: AtomicU64::new(0),
@@ -199,6 +203,11 @@ impl Backend {
     /// Records whether its last check timed out.
     pub(crate) fn set_silent(&self, is_silent: bool) {
         self.is_silent.store(is_silent, Relaxed);
+    }
+
+    /// Resolves once it is down and does not answer checks at all.
+    pub(crate) fn frozen(&self) -> OwnedNotified {
+        Arc::clone(&self.frozen).notified_owned()
     }
 
     /// Its name for people: that of the instance, or of the member.
@@ -278,6 +287,9 @@ impl Backend {
         let (good, text) = (check.good, check.text.clone());
         *self.last_check.lock() = Some(check);
         let changed = self.judge(|health, now| health.checked(good, now));
+        if self.is_silent.load(Relaxed) && self.state().0 == State::Down {
+            self.frozen.notify_waiters();
+        }
         if changed {
             let state = self.state().0.as_str();
             tracing::info!(backend = %self.addr, kind = self.kind.as_str(), state, check = text, "state changed");

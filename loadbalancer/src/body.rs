@@ -11,6 +11,7 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
+use tokio::sync::futures::OwnedNotified;
 
 use crate::backend::{Kind, Lease};
 use crate::grpc_status::broken_stream_trailers;
@@ -96,6 +97,8 @@ pub(crate) struct BackendBody {
     left: Option<u64>,
     ended: bool,
     lines: Option<Lines>,
+    /// For a watch over HTTP/1.1, which has no pings that would show that its node hangs.
+    frozen: Option<Pin<Box<OwnedNotified>>>,
 }
 
 impl BackendBody {
@@ -120,7 +123,13 @@ impl BackendBody {
             left,
             ended: false,
             lines: (is_gateway && left.is_none()).then(Lines::default),
+            frozen: None,
         }
+    }
+
+    /// Makes the body fail if the backend freezes, so that the client can continue elsewhere.
+    pub(crate) fn end_if_frozen(&mut self) {
+        self.frozen = Some(Box::pin(self.lease().backend().frozen()));
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Polled {
@@ -148,6 +157,11 @@ impl BackendBody {
     }
 
     fn poll_source(&mut self, cx: &mut Context<'_>) -> Polled {
+        if let Some(frozen) = &mut self.frozen
+            && frozen.as_mut().poll(cx).is_ready()
+        {
+            return Poll::Ready(Some(Err("the node has stopped answering".into())));
+        }
         match &mut self.source {
             Source::Http1(body, _) => Pin::new(body).poll_frame(cx).map_err(|error| {
                 self.blame(&error);

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use h2::Reason;
+use http::header::CONTENT_TYPE;
 use http::request::Parts;
-use http::{Method, Response, StatusCode, Version};
+use http::{HeaderMap, Method, Response, StatusCode, Version};
 use hyper::body::Incoming;
 
 use crate::access_log::Served;
@@ -95,8 +96,13 @@ pub(crate) async fn deliver(
                 replay.commit();
                 let is_gateway =
                     backend.kind == Kind::Node && !attempt.is_grpc && parts.uri.path().starts_with("/v3");
+                let is_watch = backend.kind == Kind::Node && is_http_watch(parts, response.headers());
                 let body = |source| Box::new(BackendBody::new(source, replay, (lease, share), is_gateway));
-                return Ok(response.map(body).map(ProxyBody::Backend));
+                let mut response = response.map(body);
+                if is_watch {
+                    response.body_mut().end_if_frozen();
+                }
+                return Ok(response.map(ProxyBody::Backend));
             }
             Err(failure @ Failure::TooLarge) => {
                 let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
@@ -120,6 +126,15 @@ pub(crate) async fn deliver(
         failed_on = Some(backend);
     }
     Err(trouble)
+}
+
+/// Whether a node's response is a stream of events, as server-sent events or through the JSON gateway.
+fn is_http_watch(request: &Parts, response: &HeaderMap) -> bool {
+    let path = request.uri.path();
+    (path.starts_with("/v3") && (path.ends_with("/watch") || path.ends_with("/observe")))
+        || response
+            .get(CONTENT_TYPE)
+            .is_some_and(|kind| kind == headers::EVENT_STREAM)
 }
 
 /// Records a failed attempt in the backend's health.

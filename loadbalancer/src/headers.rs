@@ -106,6 +106,16 @@ pub(crate) fn accepts_html(headers: &HeaderMap) -> bool {
         .any(|value| value.to_str().is_ok_and(|v| v.contains("text/html")))
 }
 
+/// The media type of server-sent events.
+pub(crate) const EVENT_STREAM: &str = "text/event-stream";
+
+/// Whether a request accepts nothing but server-sent events, like that of a browser's `EventSource`.
+#[must_use]
+pub(crate) fn is_event_source(parts: &Parts) -> bool {
+    let accepted = parts.headers.get(http::header::ACCEPT);
+    parts.method == http::Method::GET && accepted.is_some_and(|accepted| accepted == EVENT_STREAM)
+}
+
 /// The elements of a comma-separated list.
 pub(crate) fn tokens<'a>(
     headers: &'a HeaderMap,

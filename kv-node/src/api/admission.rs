@@ -19,7 +19,7 @@ use tokio::{
 use tower::ServiceExt;
 
 use super::{
-    ClientPort, gateway,
+    ClientPort, event_source, gateway,
     starting::{self, Client, Obstacle},
 };
 use crate::node::Node;
@@ -128,7 +128,15 @@ impl Admission {
     /// The service.
     pub(crate) fn router(&self) -> Router {
         let admission = self.clone();
-        Router::new().fallback(move |request| admission.clone().answer(request))
+        Router::new().fallback(async move |request: Request| {
+            let is_event_source =
+                event_source::is_asking(&request) && request.uri().path().starts_with("/v1/");
+            let response = admission.clone().answer(request).await;
+            if is_event_source {
+                return event_source::invite_back(response);
+            }
+            response
+        })
     }
 
     async fn answer(self, request: Request) -> Response {

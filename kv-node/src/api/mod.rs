@@ -37,6 +37,7 @@ mod cluster;
 mod console;
 pub(crate) mod errors;
 pub(crate) mod etcd;
+mod event_source;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod gateway;

@@ -188,6 +188,10 @@ async fn a_node_that_is_catching_up_turns_clients_away_but_tells_its_state() {
         (&"catching_up".into(), &"not executed".into())
     );
     assert_eq!(three.nodes[0].get("a").await, None);
+    let watch = http.get(three.url(2, "/v1/kv/a?watch"));
+    let watch = watch.header("accept", "text/event-stream").send().await.unwrap();
+    assert_eq!(watch.status(), StatusCode::OK, "EventSource would give up");
+    assert!(watch.text().await.unwrap().contains("catching_up"));
 
     let status = http.post(three.url(2, "/v3/maintenance/status")).send().await;
     assert_eq!(status.unwrap().status(), StatusCode::OK);

@@ -12,7 +12,7 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 
 use crate::access_log::{AccessLog, Begun, Logged};
-use crate::answer::{Style, Trouble, answer};
+use crate::answer::{Style, Trouble, answer, answer_event_source};
 use crate::backend::Kind;
 use crate::body::ProxyBody;
 use crate::cache::{Asked, Cache, Recorded, Slot};
@@ -187,7 +187,11 @@ impl Proxy {
                     slot.failed(trouble);
                 }
                 pool.totals.count(trouble, is_read_only(parts));
-                answer(trouble, self.kind, style).map(Recorded::not)
+                if self.kind == Kind::Node && headers::is_event_source(parts) {
+                    answer_event_source(trouble).map(Recorded::not)
+                } else {
+                    answer(trouble, self.kind, style).map(Recorded::not)
+                }
             }
         };
         if let Some(served) = served.filter(|_| self.log.is_some()) {

@@ -266,6 +266,43 @@ async fn endless_responses_are_streamed() {
     assert!(response.frame().await.is_none(), "the end is passed on too");
 }
 
+#[tokio::test]
+async fn a_watch_ends_when_its_node_freezes_and_its_browser_is_invited_back() {
+    let node = TestBackend::start(|request| async move {
+        if request.uri().path() != "/v1/kv/a" {
+            return grpc_ok("");
+        }
+        let body = StreamBody::new(futures::stream::pending()).boxed_unsync();
+        let response = Response::builder().header("content-type", "text/event-stream");
+        response.body(body).unwrap()
+    })
+    .await;
+    let mut config = config();
+    config.check.timeout = std::time::Duration::from_millis(500);
+    let rig = Rig::start(config).await;
+    rig.names.set("nodes", [node.addr]);
+    rig.until_usable(Kind::Node, 1).await;
+    let watch = || {
+        let mut request = get("/v1/kv/a?watch");
+        let headers = request.headers_mut();
+        headers.insert("accept", "text/event-stream".parse().unwrap());
+        request
+    };
+    let stream = TcpStream::connect(rig.addr(Kind::Node)).await.unwrap();
+    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
+    let (mut send, connection) = handshake.await.unwrap();
+    tokio::spawn(connection);
+    let mut events = send.send_request(watch()).await.unwrap();
+    node.ready.store(SILENT, std::sync::atomic::Ordering::SeqCst);
+    let end = tokio::time::timeout(PATIENCE, events.frame()).await;
+    assert!(end.expect("the watch ends").unwrap().is_err());
+
+    node.kill();
+    let (head, event) = rig.http1(Kind::Node, watch()).await;
+    assert_eq!(head.status(), 200);
+    assert!(event.starts_with("retry: 1000\n: {"), "{event}");
+}
+
 /// With the headers of Chromium, which sends `Sec-Fetch-Dest` only to localhost and over HTTPS.
 #[tokio::test]
 async fn a_reloaded_page_alternates_whatever_it_loads() {

@@ -59,6 +59,9 @@ pub(crate) fn framed(message: &impl prost::Message) -> Bytes {
     out.freeze()
 }
 
+/// In place of a status: no response.
+pub(crate) const SILENT: u16 = 0;
+
 /// A server behind the balancer. Requests for /readyz are answered with `ready` and not counted.
 pub(crate) struct TestBackend {
     pub(crate) addr: SocketAddr,
@@ -83,7 +86,10 @@ impl TestBackend {
         let (ready, requests) = (Arc::clone(&backend.ready), Arc::clone(&backend.requests));
         let handler: Handler = Arc::new(move |request| {
             if request.uri().path() == "/readyz" {
-                let status = StatusCode::from_u16(ready.load(SeqCst)).unwrap();
+                let status = match ready.load(SeqCst) {
+                    SILENT => return Box::pin(std::future::pending()),
+                    status => StatusCode::from_u16(status).unwrap(),
+                };
                 return Box::pin(async move {
                     Response::builder()
                         .status(status)

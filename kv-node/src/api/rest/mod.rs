@@ -28,7 +28,7 @@ use axum::{
 use bytes::Bytes;
 use http::{Method, Request};
 
-use super::{calls::Api, errors::ApiError, problem::Problem};
+use super::{calls::Api, errors::ApiError, event_source, problem::Problem};
 
 /// The part of the path before the key.
 const PREFIX: &str = "/v1/kv/";
@@ -47,8 +47,12 @@ pub(super) fn router() -> Router<Api> {
 }
 
 async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
+    let is_event_source = event_source::is_asking(&request);
     let response = route(&api, request).await.unwrap_or_else(Problem::into_response);
     api.metrics().rest(response.status());
+    if is_event_source {
+        return event_source::invite_back(response);
+    }
     response
 }
 

@@ -1,0 +1,36 @@
+//! Keeps a browser's `EventSource` trying during an outage. It reconnects after the end of a stream, but gives up for good at any
+//! status other than 200.
+
+use axum::{body::Body, extract::Request, response::Response};
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http::{HeaderValue, Method, StatusCode, header};
+
+const MEDIA_TYPE: &str = "text/event-stream";
+
+/// Whether a request accepts nothing but server-sent events, like that of an `EventSource`.
+pub(super) fn is_asking(request: &Request) -> bool {
+    let accepted = request.headers().get(header::ACCEPT);
+    request.method() == Method::GET && accepted.is_some_and(|accepted| accepted == MEDIA_TYPE)
+}
+
+/// Turns an error that will pass into a stream without events. The error's line of JSON becomes a comment.
+pub(super) fn invite_back(response: Response) -> Response {
+    let will_pass = [
+        StatusCode::TOO_MANY_REQUESTS,
+        StatusCode::SERVICE_UNAVAILABLE,
+        StatusCode::GATEWAY_TIMEOUT,
+    ];
+    if !will_pass.contains(&response.status()) {
+        return response;
+    }
+    let text = |text| stream::iter([Ok(Bytes::from_static(text))]);
+    let comment = text(b"retry: 1000\n: ")
+        .chain(response.into_body().into_data_stream())
+        .chain(text(b"\n\n"));
+    let mut response = Response::new(Body::from_stream(comment));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
