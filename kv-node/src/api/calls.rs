@@ -190,6 +190,19 @@ impl Api {
         })
     }
 
+    /// Like [`Api::cut_off`], and also once this node no longer stores what its leader commits. It can still renew leases then.
+    pub(super) fn misses_changes(&self) -> BoxFuture<'static, ApiError> {
+        let cut_off = self.cut_off();
+        let mut left_behind = self.0.node.inner.left_behind.subscribe();
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                why = cut_off => why,
+                _ = left_behind.wait_for(|is_behind| *is_behind) => ReadBarrierError::NoLeader.into(),
+            }
+        })
+    }
+
     /// Limits for commands and transactions.
     pub(super) fn core_limits(&self) -> &kv_core::Limits {
         &self.0.core_limits

@@ -101,6 +101,8 @@ pub(crate) struct NodeInner {
     pub(crate) serves: watch::Sender<bool>,
     /// Whether there has been no leader for some time.
     pub(crate) leaderless: watch::Sender<bool>,
+    /// Whether the others commit entries that this node does not store.
+    pub(crate) left_behind: watch::Sender<bool>,
     pub(crate) proposer: Proposer,
     pub(crate) read_index: ReadIndex,
     pub(crate) clock: ClusterClock,

@@ -267,3 +267,39 @@ async fn a_voter_that_lacks_one_entry_for_good_does_not_count_and_is_replaced() 
     .await;
     three.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_whose_disk_hangs_renews_leases_and_ends_its_watches() {
+    let three = Three::start().await;
+    let http = reqwest::Client::new();
+    let grant = http.post(three.url(2, "/v3/lease/grant"));
+    let granted = grant.body(r#"{"ID": 7, "TTL": 600}"#).send().await.unwrap();
+    assert_eq!(granted.status(), StatusCode::OK);
+    let watch = || {
+        let request = http.get(three.url(2, "/v1/kv/a?watch"));
+        request.header("accept", "text/event-stream").send()
+    };
+    let events = watch().await.unwrap();
+
+    three.disk.refuse_writes(true);
+    // A follower applies committed entries from memory, until too many requests of the leader are unanswered.
+    let write = async {
+        loop {
+            three.nodes[0].put("other", "1").await;
+            tokio::time::sleep(common::POLL).await;
+        }
+    };
+    tokio::select! {
+        ended = tokio::time::timeout(DEADLINE, events.text()) => ended.expect("the watch ends").unwrap(),
+        never = write => never,
+    };
+    assert_eq!(three.nodes[2].node.renew_lease(7).await, Ok(600));
+
+    let refused = watch().await.unwrap();
+    assert_eq!(refused.status(), StatusCode::OK);
+    let event = refused.text().await.unwrap();
+    let data = event.strip_prefix("retry: 1000\n: ");
+    let error: Value = serde_json::from_str(data.expect(&event)).unwrap();
+    assert_eq!(error["outcome"], "not executed");
+    three.stop().await;
+}

@@ -37,6 +37,10 @@ pub(super) struct Answer {
     pub(super) values: Vec<Option<u64>>,
     /// What the leader had applied.
     pub(super) applied_index: u64,
+    /// Whether all leases were renewed, on a primary. Nothing that the asking node has yet to apply can change that answer, so it needs
+    /// no working disk to pass it on. Releases before 0.1.3 do not say so.
+    #[serde(default)]
+    pub(super) is_final: bool,
 }
 
 impl Answer {
@@ -45,6 +49,7 @@ impl Answer {
         Answer {
             values: vec![None; ids.len()],
             applied_index: 0,
+            is_final: false,
         }
     }
 }
@@ -111,7 +116,9 @@ impl Keeper {
         if question == Question::Renew {
             telemetry::leases::renewed(values.iter().flatten().filter(|ttl_s| **ttl_s > 0).count());
         }
+        let are_renewed = question == Question::Renew && values.iter().all(|ttl_s| *ttl_s > Some(0));
         Ok(Answer {
+            is_final: are_renewed && self.store.with_state(|state| state.source().is_none()),
             values,
             applied_index: self.read_index.applied_index(),
         })

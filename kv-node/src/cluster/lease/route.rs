@@ -105,7 +105,7 @@ impl Route {
     }
 
     /// Returns the values of the leader's [`Answer`], once this node has applied as much as the leader had: a client that
-    /// learns here that its lease is gone must not find its keys here.
+    /// learns here that its lease is gone must not find its keys here. A final answer does not wait.
     ///
     /// Only after [`ReadBarrierError::TimedOut`] may leases have been renewed.
     pub(super) async fn ask(
@@ -142,6 +142,9 @@ impl Route {
                 error
             }
         })?;
+        if answer.is_final {
+            return Ok(answer.values);
+        }
         let applied = self
             .keeper
             .read_index

@@ -185,7 +185,8 @@ impl Sender {
             .map_err(unreadable);
         if let Ok(request) = &request {
             let term = request.vote.leader_id.term;
-            self.heard.note(term);
+            self.heard
+                .note(term, request.leader_commit.map_or(0, |id| id.index));
             if self.term.replace(term) != Some(term) {
                 // It has voted for itself. Its entries are no promise: it sends them before it has stored them.
                 self.promises

@@ -40,6 +40,8 @@ struct ContactState {
     signs: Signs,
     /// The latest term whose leader transferred its leadership.
     transferred: u64,
+    /// The highest index that a leader has called committed.
+    committed: u64,
 }
 
 /// Signs of life from leaders.
@@ -61,13 +63,15 @@ impl LeaderContact {
             last: Instant::now(),
             signs: Signs::default(),
             transferred: 0,
+            committed: 0,
         };
         LeaderContact(Arc::new(Mutex::new(hearing)))
     }
 
-    /// Records a sign of life from the leader of a term.
-    pub(crate) fn note(&self, term: u64) {
+    /// Records a sign of life from the leader of a term, and the index that it calls committed.
+    pub(crate) fn note(&self, term: u64, committed: u64) {
         let mut hearing = self.0.lock();
+        hearing.committed = hearing.committed.max(committed);
         if term >= hearing.signs.term {
             hearing.last = Instant::now();
             hearing.signs = Signs {
@@ -106,6 +110,11 @@ impl LeaderContact {
     /// The time since the last sign of life.
     pub(crate) fn ago(&self) -> Duration {
         self.0.lock().last.elapsed()
+    }
+
+    /// The highest index that a leader has called committed.
+    pub(crate) fn committed(&self) -> u64 {
+        self.0.lock().committed
     }
 
     /// The signs of life so far.

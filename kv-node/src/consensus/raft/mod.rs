@@ -10,6 +10,7 @@ pub(crate) mod fuzz;
 pub(crate) mod guards;
 pub(crate) mod handover;
 pub(crate) mod heartbeats;
+pub(crate) mod lag;
 pub(crate) mod leader;
 pub(crate) mod leader_changes;
 pub(crate) mod log_store;

@@ -140,6 +140,7 @@ impl Running {
                 watch_progress_interval: self.settings.watch_progress_interval,
                 serves: watch::Sender::new(false),
                 leaderless: watch::Sender::new(false),
+                left_behind: watch::Sender::new(false),
                 proposer,
                 read_index,
                 clock,

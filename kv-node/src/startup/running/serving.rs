@@ -19,7 +19,7 @@ use crate::{
         raft::{
             Raft, closing, elections, handover,
             heartbeats::Answerer,
-            leader_changes,
+            lag, leader_changes,
             snapshot_transfer::{receive::Arrivals, writes::Writes},
         },
     },
@@ -220,6 +220,15 @@ impl Running {
                 inner.raft.clone(),
                 inner.leadership.clone(),
                 inner.leaderless.clone(),
+                election,
+            ),
+        );
+        self.background(
+            node,
+            lag::notice(
+                inner.raft.clone(),
+                inner.heard.clone(),
+                inner.left_behind.clone(),
                 election,
             ),
         );

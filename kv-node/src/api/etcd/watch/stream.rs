@@ -124,7 +124,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             reports: None,
             stop: Box::pin(session.node().stopping().cancelled_owned()),
             cut_off: if needs_leader {
-                session.cut_off()
+                session.misses_changes()
             } else {
                 Box::pin(pending())
             },
