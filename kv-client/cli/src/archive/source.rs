@@ -36,7 +36,7 @@ impl From<ArchiveError> for Failure {
             ),
             ArchiveError::Key(_) => (
                 Exit::Other,
-                "name the file that age-keygen has written, in QUORATE_IDENTITY",
+                "name the file that age-keygen has written, in QUORATE_IDENTITY, or with --identity if the command has that flag",
             ),
             ArchiveError::NoPoint(_) | ArchiveError::Damaged { .. } => {
                 (Exit::Other, "`archive list URL` shows what can be restored")
