@@ -1,6 +1,6 @@
 //! Wakes threads that wait for a write of sled that has failed.
 //!
-//! sled 0.34 writes on threads of its own. On one path, a failed write records its error but notifies nobody, so a flush that is
+//! sled 0.34 writes on threads of its own. On one path, a failed write records its error without waking the waiters, so a flush that is
 //! already waiting never returns, and the node neither works nor exits. Any later wait for durability finds the error, and wakes all others.
 
 use std::{

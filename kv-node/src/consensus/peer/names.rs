@@ -1,6 +1,6 @@
 //! Looks up the host names of peers, and keeps their last addresses, so that an election does not depend on a name server.
 //!
-//! An address that is out of date does no harm: calls name their cluster and their target, and any other node rejects them.
+//! An address that is out of date does no harm to Raft: its calls name their cluster and their target, and any other node rejects them.
 
 use std::{
     collections::BTreeMap,

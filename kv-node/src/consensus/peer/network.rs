@@ -295,7 +295,7 @@ impl Network {
             let hosts = self.host_names();
             if hosts != hosts_before || due <= Instant::now() {
                 due = Instant::now() + NAMES_INTERVAL;
-                // Whoever connects reports the errors.
+                // Errors are reported when a connection needs the name.
                 join_all(
                     hosts
                         .iter()
