@@ -146,14 +146,15 @@ fn refuse_other_backup(
     ours: Option<String>,
 ) -> Result<(), BootstrapError> {
     // The cluster's ID contains the hash of the backup. Members that have joined since have none.
-    let other = answers
+    let others = answers
         .values()
-        .find(|(_, hello)| hello.restored != ours && hello.seen.cluster_id != Some(ids.cluster_id));
-    let Some((url, hello)) = other else {
+        .filter(|(_, hello)| hello.restored != ours && hello.seen.cluster_id != Some(ids.cluster_id));
+    let Some((url, hello)) = others.clone().next() else {
         return Ok(());
     };
-    if hello.seen.cluster_id.is_some() {
-        // The cluster runs already, so this node may be a member that has lost its data, and the backup with them.
+    // If the cluster runs already, this node may be a member that has lost its data, and the backup with them. Only a majority is
+    // certain to know that it has started.
+    for (_, hello) in others.filter(|(_, hello)| hello.seen.cluster_id.is_some()) {
         let name = &ids.members[&ids.node_id].name;
         let former = hello.members.iter().find(|(_, member)| member.name == *name);
         refuse_former(
