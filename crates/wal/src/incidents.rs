@@ -20,7 +20,8 @@ pub fn warn(path: &Path, what: String) {
     note(path, what);
 }
 
-fn note(path: &Path, what: String) {
+/// Notes an error that the caller passes on. Whoever gets it may only try again.
+pub fn note(path: &Path, what: String) {
     let mut incidents = INCIDENTS.lock();
     if incidents.len() == KEPT_MAX {
         incidents.pop_front();
@@ -29,12 +30,20 @@ fn note(path: &Path, what: String) {
 }
 
 /// Notes the error of an operation, unless a sound disk gives it too. A full disk has its own report.
-pub(crate) fn noted<T>(path: &Path, verb: &str, result: io::Result<T>) -> io::Result<T> {
+///
+/// # Errors
+/// That of `result`.
+pub fn noted<T>(path: &Path, verb: &str, result: io::Result<T>) -> io::Result<T> {
     use ErrorKind::{AlreadyExists, NotFound, QuotaExceeded, StorageFull, UnexpectedEof};
     result.inspect_err(|error| match error.kind() {
         NotFound | AlreadyExists | UnexpectedEof | StorageFull | QuotaExceeded => {}
         _ => note(path, format!("cannot {verb} it: {error}")),
     })
+}
+
+/// Like [`Path::exists`], which takes any error for "no".
+pub fn exists(path: &Path) -> bool {
+    noted(path, "examine", path.try_exists()).unwrap_or(false)
 }
 
 /// Takes the incidents below a directory, and describes the latest.

@@ -89,6 +89,6 @@ pub mod internals {
 
     /// Errors of real files, for the status of a node.
     pub mod incidents {
-        pub use crate::incidents::{take, warn};
+        pub use crate::incidents::{exists, note, noted, take, warn};
     }
 }

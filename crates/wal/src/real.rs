@@ -43,11 +43,16 @@ impl RealDisk {
     /// If it cannot be created or synced.
     pub fn new(path: impl AsRef<Path>) -> io::Result<RealDisk> {
         let directory = path.as_ref().to_path_buf();
-        if !directory.is_dir() {
-            fs::create_dir_all(&directory)?;
+        if !noted(&directory, "examine", directory.metadata()).is_ok_and(|found| found.is_dir()) {
+            noted(&directory, "create", fs::create_dir_all(&directory))?;
             // The new directory must survive a power cut, or acknowledged entries are lost with it.
             let parent = directory.parent().filter(|p| !p.as_os_str().is_empty());
-            File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
+            let parent = parent.unwrap_or(Path::new("."));
+            noted(
+                parent,
+                "sync",
+                File::open(parent).and_then(|parent| parent.sync_all()),
+            )?;
         }
         Ok(RealDisk {
             directory,

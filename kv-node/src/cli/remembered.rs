@@ -81,7 +81,7 @@ pub(super) fn member_in(dir: &Path) -> Option<Identity> {
 pub(super) fn founder_in(dir: &Path) -> Result<Option<Founder>, ConfigError> {
     let unreadable = |error| ConfigError::Restored(Founder::file(dir), error);
     let founder = Founder::load(dir).map_err(unreadable)?;
-    match dir.join(RESTORE_FILE).exists() {
+    match kv_wal::internals::incidents::exists(&dir.join(RESTORE_FILE)) {
         true => Ok(founder),
         // The restore was interrupted. The node must not start without the data.
         false if founder.is_some() && !DataDir::is_used(dir) => {

@@ -265,7 +265,7 @@ impl DataDir {
 
     /// Whether a directory contains the data of an etcd.
     pub(crate) fn is_of_etcd(path: &Path) -> bool {
-        path.join(ETCD).exists()
+        incidents::exists(&path.join(ETCD))
     }
 
     /// Whether a directory contains the identity of a node.

@@ -33,7 +33,7 @@ pub(crate) struct LastError {
 impl LastError {
     pub(crate) fn load(data_dir: &Path) -> LastError {
         let path = data_dir.join(FILE);
-        let noted = fs::read(&path)
+        let noted = incidents::noted(&path, "read", fs::read(&path))
             .ok()
             .and_then(|json| serde_json::from_slice(&json).ok());
         LastError {

@@ -16,6 +16,7 @@ use std::{
 };
 
 use kv_process::private;
+use kv_wal::internals::incidents::{exists, noted};
 
 /// The log in a data directory, or the link to it.
 pub(crate) const LOG: &str = "wal";
@@ -126,7 +127,10 @@ fn claim(data_dir: &Path) -> Result<(), LogDirError> {
 
 /// Whether two paths lead to one directory, also through different mounts.
 fn is_same_dir(one: &Path, other: &Path) -> bool {
-    let id = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    let id = |path: &Path| {
+        let found = noted(path, "examine", path.metadata()).ok()?;
+        Some((found.dev(), found.ino()))
+    };
     id(one).is_some_and(|one| Some(one) == id(other))
 }
 
@@ -138,9 +142,13 @@ fn is_same_dir(one: &Path, other: &Path) -> bool {
 pub(crate) fn lock(data_dir: &Path) -> Result<Option<File>, LogDirError> {
     let own = data_dir.join(LOG);
     match own.canonicalize() {
-        Ok(target) if own.is_symlink() => lock_dir(&target).map(Some),
+        Ok(target) if is_link(&own) => lock_dir(&target).map(Some),
         _ => Ok(None),
     }
+}
+
+fn is_link(path: &Path) -> bool {
+    noted(path, "examine", path.symlink_metadata()).is_ok_and(|found| found.is_symlink())
 }
 
 fn lock_dir(dir: &Path) -> Result<File, LogDirError> {
@@ -197,7 +205,7 @@ fn contains_log(dir: &Path) -> Result<bool, LogDirError> {
 /// A power cut must not take the directory away, or acknowledged entries are lost with it.
 pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
     let dir = &path::absolute(dir)?;
-    let new = dir.ancestors().take_while(|dir| !dir.exists()).count();
+    let new = dir.ancestors().take_while(|dir| !exists(dir)).count();
     private::create_dir(dir)?;
     let mut parents = dir.ancestors().skip(1).take(new);
     parents.try_for_each(|parent| match File::open(parent) {

@@ -19,6 +19,7 @@ use std::{
 use kv_core::{AlarmKind, internals::memory_bytes};
 use kv_store::{Store, StoreFault};
 use kv_wal::Wal;
+use kv_wal::internals::incidents::{exists, noted};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -278,7 +279,7 @@ fn is_near_quota(used_bytes: u64, quota_bytes: u64, was_near: bool) -> bool {
 /// # Errors
 /// When `statvfs` fails.
 pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
-    let stat = rustix::fs::statvfs(dir)?;
+    let stat = noted(dir, "examine", rustix::fs::statvfs(dir).map_err(Into::into))?;
     Ok(stat.f_bavail * stat.f_frsize)
 }
 
@@ -290,10 +291,11 @@ pub(crate) fn free_bytes_of_node(data_dir: &Path) -> std::io::Result<u64> {
     let held = reserve::held_bytes(data_dir);
     let of_store = free_bytes(data_dir)? + held;
     let log = data_dir.join(LOG);
-    if !log.exists() {
+    if !exists(&log) {
         return Ok(of_store);
     }
-    let shares_disk = log.metadata()?.dev() == data_dir.metadata()?.dev();
+    let device = |dir: &Path| noted(dir, "examine", dir.metadata()).map(|found| found.dev());
+    let shares_disk = device(&log)? == device(data_dir)?;
     let of_log = free_bytes(&log)? + if shares_disk { held } else { 0 };
     Ok(of_store.min(of_log))
 }

@@ -6,6 +6,7 @@
 use std::{fs, io, path::Path};
 
 use kv_process::private;
+use kv_wal::internals::incidents::noted;
 use rustix::fs::{FallocateFlags, fallocate};
 
 /// Earlier releases accept every name that begins with `store`.
@@ -58,14 +59,14 @@ impl Step {
     }
 
     pub(super) fn run(self, data_dir: &Path) -> io::Result<()> {
-        let path = data_dir.join(FILE);
+        let path = &data_dir.join(FILE);
         match self {
             Step::Take => {
-                let file = private::create(&path)?;
+                let file = noted(path, "create", private::create(path))?;
                 let allocated = fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES);
                 allocated.or_else(|error| fs::remove_file(path).and(Err(error.into())))
             }
-            Step::Release => match fs::remove_file(path) {
+            Step::Release => match noted(path, "remove", fs::remove_file(path)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 removed => removed,
             },
@@ -75,7 +76,8 @@ impl Step {
 
 /// The size of the reserve; 0 if there is none.
 pub(super) fn held_bytes(data_dir: &Path) -> u64 {
-    fs::metadata(data_dir.join(FILE)).map_or(0, |file| file.len())
+    let path = data_dir.join(FILE);
+    noted(&path, "examine", path.metadata()).map_or(0, |file| file.len())
 }
 
 #[cfg(test)]

@@ -52,6 +52,8 @@ async fn a_single_node_loses_nothing_to_failed_operations() {
         (Phase::Start, Fault::Kill, "write", SLED_SNAPSHOT),
         (Phase::Start, Fault::Full, "write", SLED_SNAPSHOT),
         (Phase::Start, Fault::Io, "stat", VALUES),
+        (Phase::Start, Fault::Io, "read", "identity.copy"),
+        (Phase::Flush, Fault::Io, "stat", "store.reserve"),
         (Phase::Flush, Fault::Full, "write", VALUES),
         (Phase::Flush, Fault::Io, "sync", MANIFEST),
         (Phase::Compact, Fault::Kill, "remove", VALUES),

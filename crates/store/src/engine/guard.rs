@@ -9,10 +9,12 @@ use std::{
     any::Any,
     io,
     panic::{AssertUnwindSafe, catch_unwind},
+    path::Path,
     sync::OnceLock,
 };
 
 use kv_process::panics::contain;
+use kv_wal::internals::incidents;
 
 use super::EngineError;
 
@@ -114,13 +116,23 @@ impl From<io::Error> for EngineError {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
                 EngineError::Corrupt(error.to_string())
             }
-            // If the lock is held, sled returns an error of kind `Other` with this text.
-            _ if error.to_string().starts_with("could not acquire lock") => {
-                EngineError::Locked(error.to_string())
-            }
+            _ if is_lock_held(&error.to_string()) => EngineError::Locked(error.to_string()),
             _ => EngineError::Io(error.to_string()),
         }
     }
+}
+
+/// sled reports every failure to lock its file with the kind `Other`, and the cause only as text.
+fn is_lock_held(error: &str) -> bool {
+    error.starts_with("could not acquire lock") && error.contains("WouldBlock")
+}
+
+/// Notes an error of the disk for the node's status. Callers often get over it with another copy, or at a later attempt.
+pub(crate) fn noted<T>(dir: &Path, result: Result<T, EngineError>) -> Result<T, EngineError> {
+    if let Err(error @ EngineError::Io(_)) = &result {
+        incidents::note(dir, error.to_string());
+    }
+    result
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use rustix::fs::statvfs;
 
 use super::{
     Batch, Engine, EngineError, KeyRange, Scan, Size,
-    guard::{Guard, caught},
+    guard::{Guard, caught, noted},
     is_empty,
     sled_waker::Waker,
 };
@@ -94,6 +94,10 @@ impl SledEngine {
     /// [`EngineError::Corrupt`] if sled rejects the files or panics on them, [`EngineError::Locked`] and
     /// [`EngineError::NotWritable`].
     pub fn open(dir: &Path, options: &SledOptions) -> Result<Self, EngineError> {
+        noted(dir, Self::open_files(dir, options))
+    }
+
+    fn open_files(dir: &Path, options: &SledOptions) -> Result<Self, EngineError> {
         remove_unfinished_snapshots(dir)?;
         let deadline = Instant::now() + CLOSING_WAIT_MAX;
         let db = loop {
@@ -114,7 +118,7 @@ impl SledEngine {
             File::open(path)?.sync_all()?;
         }
         Ok(Self {
-            waker: Some(Waker::start(&db)?),
+            waker: Some(Waker::start(&db, dir)?),
             db: Some(db),
             tree: Some(tree),
             dir: dir.to_owned(),
@@ -162,7 +166,7 @@ impl SledEngine {
         if let Err(EngineError::SpaceRanOut(_)) = result {
             self.check_space(0)?;
         }
-        result
+        noted(&self.dir, result)
     }
 
     /// Syncs large pages (above 128 KiB, a quarter of a segment). They are separate files, which sled never
@@ -232,7 +236,7 @@ fn free_replaced_pages(writes: usize) {
 
 /// Returns an error if less than `needed_bytes` are free.
 pub(super) fn check_space(dir: &Path, needed_bytes: u64) -> Result<(), EngineError> {
-    let fs = statvfs(dir).map_err(io::Error::from)?;
+    let fs = incidents::noted(dir, "examine", statvfs(dir).map_err(io::Error::from))?;
     let free_bytes = fs.f_bavail.saturating_mul(fs.f_frsize);
     if free_bytes < needed_bytes {
         return Err(EngineError::NoSpace {
@@ -332,11 +336,12 @@ impl Engine for SledEngine {
             File::open(self.dir.join("db"))?.sync_all()?;
             Ok(())
         });
-        self.guard.stop_writes_on_error(synced)
+        self.guard.stop_writes_on_error(noted(&self.dir, synced))
     }
 
     fn size(&self) -> Result<Size, EngineError> {
-        let bytes = lengths(&self.dir)? + lengths(&self.dir.join(BLOBS))?;
+        let measured = |dir: &Path| incidents::noted(dir, "list", lengths(dir));
+        let bytes = measured(&self.dir)? + measured(&self.dir.join(BLOBS))?;
         Ok(Size {
             disk_bytes: bytes,
             used_bytes: bytes,

@@ -5,12 +5,13 @@
 
 use std::{
     io,
+    path::Path,
     sync::mpsc::{self, RecvTimeoutError},
     thread::{self, JoinHandle},
     time::Duration,
 };
 
-use super::guard::{Panicked, caught};
+use super::guard::{Panicked, caught, noted};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -22,14 +23,23 @@ pub(super) struct Waker {
 }
 
 impl Waker {
-    pub(super) fn start(db: &sled::Db) -> io::Result<Waker> {
+    pub(super) fn start(db: &sled::Db, dir: &Path) -> io::Result<Waker> {
         let (stop, stopped) = mpsc::channel();
         let context = db.context.clone();
+        let mut unreported = Some(dir.to_owned());
         let watch = move || {
-            while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if context.global_error().is_err() {
+            loop {
+                let is_stopped = stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout);
+                if let Err(error) = context.global_error() {
                     // Unlike a flush, this takes no lock that the waiting threads could hold. It returns the same error.
                     let _ = context.pagecache.log.make_stable(i64::MAX);
+                    // In an index that is idle or about to be removed, no call meets the error.
+                    if let Some(dir) = unreported.take() {
+                        let _ = noted(&dir, Err::<(), _>(error.into()));
+                    }
+                }
+                if is_stopped {
+                    break;
                 }
             }
             // This is the last handle, and sled panics if closing fails.
@@ -45,5 +55,46 @@ impl Waker {
     pub(super) fn stop(self) -> Result<(), Panicked> {
         drop(self.stop);
         self.thread.join().expect("its panics are caught")
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::os::{fd::AsRawFd, unix::fs::symlink};
+
+    use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+
+    use super::*;
+
+    #[test]
+    fn a_waiting_flush_learns_that_a_write_in_the_background_has_failed() {
+        let dir = tempfile::tempdir().expect("a directory");
+        // Unlike a file on disk, it can be made to refuse writes while it is open.
+        let file = memfd_create("db", MemfdFlags::ALLOW_SEALING).expect("a file in memory");
+        symlink(
+            format!("/proc/self/fd/{}", file.as_raw_fd()),
+            dir.path().join("db"),
+        )
+        .expect("a link");
+        let config = sled::Config::new().path(dir.path()).flush_every_ms(None);
+        let db = config.open().expect("opens");
+        db.flush().expect("flushes");
+        let waker = Waker::start(&db, dir.path()).expect("a thread");
+
+        // The flush cannot write the buffer while a part of it is reserved, so it leaves that to the end of the reservation.
+        let log = &db.context.pagecache.log;
+        let reservation = log.reserve(sled::LogKind::Replace, 7, &7_u64, &sled::pin());
+        let reservation = reservation.expect("there is room");
+        fcntl_add_seals(&file, SealFlags::WRITE).expect("seals");
+        let (done, flushed) = mpsc::channel();
+        let flushing = db.clone();
+        thread::spawn(move || done.send(flushing.flush()));
+        assert_eq!(flushed.recv_timeout(INTERVAL / 4), Err(RecvTimeoutError::Timeout));
+        drop(reservation);
+
+        let flushed = flushed.recv_timeout(60 * INTERVAL).expect("the flush returns");
+        assert!(matches!(flushed, Err(sled::Error::Io(_))), "{flushed:?}");
+        drop(db);
+        waker.stop().expect("closes");
     }
 }

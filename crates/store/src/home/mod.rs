@@ -28,7 +28,7 @@ use std::{
     time::Instant,
 };
 
-use kv_wal::internals::incidents;
+use kv_wal::internals::incidents::{self, noted};
 use parking_lot::Mutex;
 
 use crate::{
@@ -189,7 +189,7 @@ impl Home {
         };
         let current = home.current.lock();
         if !home.format.is_current() {
-            write(&home.dir, FORMAT, *current)?;
+            noted(&home.dir, "write CURRENT in", write(&home.dir, FORMAT, *current))?;
             home.format.upgrade();
         }
         Ok(())
@@ -200,7 +200,10 @@ impl Home {
         match self {
             Home::Memory => false,
             Home::Simulated(dir) => dir.is_distrusted(),
-            Home::Disk(home) => home.dir.join(VERIFY).try_exists().unwrap_or(true),
+            Home::Disk(home) => {
+                let marker = home.dir.join(VERIFY);
+                noted(&marker, "examine", marker.try_exists()).unwrap_or(true)
+            }
         }
     }
 
@@ -270,7 +273,7 @@ impl Home {
             dir: Some(dir.clone()),
             abandoned: true.into(),
         };
-        fs::create_dir(&dir)?;
+        noted(&dir, "create", fs::create_dir(&dir))?;
         Ok((Arc::new(home.open_engine(number, &|_| Ok(()))?.0), generation))
     }
 
@@ -324,7 +327,8 @@ impl Home {
 
 impl DiskHome {
     fn write(&self, current: Current) -> io::Result<()> {
-        write(&self.dir, self.format.version(), current)
+        let written = write(&self.dir, self.format.version(), current);
+        noted(&self.dir, "write CURRENT in", written)
     }
 
     fn generation_dir(&self, number: u64) -> PathBuf {
@@ -333,7 +337,11 @@ impl DiskHome {
 
     fn open_engine<T>(&self, number: u64, verify: Verify<'_, T>) -> Result<(ValueLog, T), EngineError> {
         let opened = ValueLog::open_verified(&self.generation_dir(number), &self.sled, SCHEMA, verify)?;
-        File::open(&self.dir)?.sync_all()?;
+        noted(
+            &self.dir,
+            "sync",
+            File::open(&self.dir).and_then(|dir| dir.sync_all()),
+        )?;
         Ok(opened)
     }
 }
@@ -390,8 +398,8 @@ pub(crate) fn set_aside(dir: &Path) -> io::Result<PathBuf> {
 /// The existing generations and their numbers, the oldest first.
 fn generations(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
+    let entries = fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    for entry in noted(dir, "list", entries)? {
         let name = entry.file_name();
         let number = name
             .to_str()

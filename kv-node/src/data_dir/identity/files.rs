@@ -11,7 +11,7 @@ use std::{
 
 use kv_backup::RESTORE_FILE;
 use kv_process::private;
-use kv_wal::internals::incidents;
+use kv_wal::internals::incidents::{self, exists};
 use serde::{Deserialize, de::Error as _};
 
 use super::{
@@ -37,7 +37,7 @@ fn read(dir: &Path, name: &str) -> Result<Option<Found>, DirError> {
         format: u32,
     }
     let path = dir.join(name);
-    let text = match fs::read(&path) {
+    let text = match incidents::noted(&path, "read", fs::read(&path)) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(DirError::Io { path, source }),
@@ -69,11 +69,11 @@ pub(super) fn owner_of_log(dir: &Path) -> Option<u64> {
 
 /// Without data, a copy is what was left when the directory was emptied.
 fn has_data(dir: &Path) -> bool {
-    dir.join("store").exists() || dir.join(RESTORE_FILE).exists() || owner_of_log(dir).is_some()
+    exists(&dir.join("store")) || exists(&dir.join(RESTORE_FILE)) || owner_of_log(dir).is_some()
 }
 
 pub(super) fn exist(dir: &Path) -> bool {
-    dir.join(FILE).exists() || (dir.join(COPY).exists() && has_data(dir))
+    exists(&dir.join(FILE)) || (exists(&dir.join(COPY)) && has_data(dir))
 }
 
 /// The current identity. Changes nothing.

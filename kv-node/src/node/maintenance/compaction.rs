@@ -11,6 +11,7 @@ use std::{
 
 use kv_core::{Command, Compact};
 use kv_process::private;
+use kv_wal::internals::incidents::noted;
 use tokio::time::Instant;
 
 use super::retention::Retention;
@@ -127,7 +128,7 @@ pub(crate) async fn run(node: Node, retention: Retention, dir: PathBuf, unix_tim
 /// The recorded revisions; none if there is no file, or if it cannot be read.
 async fn load(file: &Path) -> RecordedRevisions {
     let path = file.to_owned();
-    let read = spawn_blocking(move || match std::fs::read(path) {
+    let read = spawn_blocking(move || match noted(&path, "read", std::fs::read(&path)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(RecordedRevisions::new()),
         content => Ok::<_, std::io::Error>(serde_json::from_slice(&content?)?),
     });

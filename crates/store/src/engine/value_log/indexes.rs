@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use kv_wal::internals::incidents::noted;
 use parking_lot::Mutex;
 
 use crate::engine::{Engine, EngineError, SledEngine, SledOptions, sled_engine::check_space};
@@ -76,8 +77,8 @@ impl SledIndexes {
 
     fn present(&self) -> io::Result<Vec<(u64, PathBuf)>> {
         let mut found = Vec::new();
-        for entry in fs::read_dir(&self.dir)? {
-            let entry = entry?;
+        let entries = fs::read_dir(&self.dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        for entry in noted(&self.dir, "list", entries)? {
             let name = entry.file_name();
             if let Some(number) = name
                 .to_str()
@@ -93,7 +94,7 @@ impl SledIndexes {
     /// The last index that is marked as complete.
     fn live(&self) -> io::Result<Option<(u64, PathBuf)>> {
         for (number, dir) in self.present()?.into_iter().rev() {
-            if dir.join(COMPLETE).try_exists()? {
+            if noted(&dir, "examine", dir.join(COMPLETE).try_exists())? {
                 return Ok(Some((number, dir)));
             }
         }
@@ -106,12 +107,12 @@ impl SledIndexes {
         let last = self.present()?.last().map_or(0, |(number, _)| *number);
         known.give_up_next();
         let dir = self.dir.join(format!("{PREFIX}{}", last + 1));
-        fs::create_dir(&dir)?;
-        let opened = fill(&dir)
+        noted(&dir, "create", fs::create_dir(&dir))?;
+        let opened = noted(&dir, "fill", fill(&dir))
             .map_err(EngineError::from)
             .and_then(|()| SledEngine::open(&dir, &self.options));
         // If this fails too, `remove_unused` does it later.
-        let next = Arc::new(opened.inspect_err(|_| drop(fs::remove_dir_all(&dir)))?);
+        let next = Arc::new(opened.inspect_err(|_| drop(remove(&dir)))?);
         known.next = Some((next.clone(), dir));
         Ok(next)
     }
@@ -135,6 +136,10 @@ impl Drop for Known {
     fn drop(&mut self) {
         self.give_up_next();
     }
+}
+
+fn remove(dir: &Path) -> io::Result<()> {
+    noted(dir, "remove", fs::remove_dir_all(dir))
 }
 
 /// Copies sled's files durably.
@@ -162,14 +167,14 @@ impl Indexes for SledIndexes {
         // sled writes when it opens.
         check_space(&dir, OPEN_BYTES)?;
         let marker = dir.join(OPENING);
-        let opened = match File::create_new(&marker) {
+        let opened = match noted(&marker, "create", File::create_new(&marker)) {
             Ok(_) => SledEngine::open(&dir, &self.options),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(EngineError::Stopped(
                 "the last start ended while sled opened its files".into(),
             )),
             Err(error) => return Err(error.into()),
         };
-        fs::remove_file(marker)?;
+        noted(&marker, "remove", fs::remove_file(&marker))?;
         let live = Arc::new(opened?);
         self.known.lock().live = Some((live.clone(), dir));
         Ok(Some(live))
@@ -183,7 +188,7 @@ impl Indexes for SledIndexes {
         };
         // One is what a rebuild leaves. Further ones are from starts that were killed, and must not fill the disk.
         for (_, dir) in present.iter().filter(|(number, _)| *number > live).skip(1) {
-            fs::remove_dir_all(dir)?;
+            remove(dir)?;
         }
         self.make(|dir| copy(&original, dir)).map(Some)
     }
@@ -200,7 +205,7 @@ impl Indexes for SledIndexes {
         ];
         for (_, dir) in self.present()? {
             if !used.contains(&Some(&dir)) {
-                fs::remove_dir_all(dir)?;
+                remove(&dir)?;
             }
         }
         Ok(())
@@ -215,7 +220,7 @@ impl Indexes for SledIndexes {
         let Some((next, dir)) = known.next.take() else {
             return Err(EngineError::Stopped("there is no index to switch to".into()));
         };
-        self.complete(&dir)?;
+        noted(&dir, "complete", self.complete(&dir))?;
         if let Some((old, dir)) = known.live.replace((next, dir)) {
             known.retired = Some(dir);
             old.remove_when_dropped();
