@@ -115,6 +115,7 @@ impl From<Config> for Settings {
             memory_budget: CACHES_BYTES,
             measures_calls: false,
             injects_faults: false,
+            names: crate::consensus::peer::names::SYSTEM.clone(),
             to_remember: None,
         }
     }

@@ -105,6 +105,7 @@ pub mod internals {
             membership::report::{MemberHealth, Report, Role},
         },
         consensus::{
+            peer::names::Names,
             peer::network::{CarryError, Dial, Network, Transport, dial, never_taken, over_http2},
             raft::log_store::LogStore,
         },

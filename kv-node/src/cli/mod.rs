@@ -498,6 +498,7 @@ impl Args {
             memory_budget: self.memory_budget,
             measures_calls: self.metrics == "extensive",
             injects_faults: self.demo,
+            names: crate::consensus::peer::names::SYSTEM.clone(),
             to_remember: Some(own),
         })
     }

@@ -1,10 +1,11 @@
 //! Everything that flags say about a node.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use crate::{
     api::Browsers,
     cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
+    consensus::peer::names::Names,
     data_dir::last_start::LastStart,
     format::protocol::Formats,
     node::{
@@ -89,6 +90,8 @@ pub struct Settings {
     pub measures_calls: bool,
     /// Whether `quorate demo` may inject faults.
     pub injects_faults: bool,
+    /// The resolver that [`Env::dial`] uses for the names of peers.
+    pub names: Arc<Names>,
     /// What the data directory is to remember of the flags.
     pub(crate) to_remember: Option<LastStart>,
 }

@@ -8,11 +8,11 @@ use crate::run::Outcome;
 const ACKNOWLEDGED_MIN: u64 = 20;
 
 /// Adds the violations that the checkers find to those found during the run. An undecided verdict counts as a
-/// violation. The writes of operators are not in the history, because `operators` checks them.
-pub(crate) fn check(outcome: &mut Outcome, history: &[Record], has_operators: bool) {
+/// violation. With `has_strangers`, the history lacks the writes of operators or observers, which have checks of their own.
+pub(crate) fn check(outcome: &mut Outcome, history: &[Record], has_strangers: bool) {
     let settings = Settings {
         operations_min: ACKNOWLEDGED_MIN,
-        strangers: has_operators,
+        strangers: has_strangers,
         ..Settings::default()
     };
     let report = quorate_checkers::check(history, &settings);

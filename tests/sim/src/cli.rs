@@ -53,6 +53,9 @@ enum What {
         /// Simulate several clusters with an archive, and an operator
         #[arg(long)]
         sites: bool,
+        /// Check that a sound majority serves while faults last
+        #[arg(long, conflicts_with = "sites")]
+        outage: bool,
     },
     /// Run one seed
     Run {
@@ -74,7 +77,7 @@ enum What {
         #[arg(long)]
         json: bool,
         /// Simulate several clusters with an archive, and an operator
-        #[arg(long, conflicts_with_all = ["plan", "busy", "operators", "damage", "node_flags", "standby_flags", "history"])]
+        #[arg(long, conflicts_with_all = ["plan", "busy", "operators", "damage", "outage", "node_flags", "standby_flags", "history"])]
         sites: bool,
     },
     /// Find the fewest faults with which a seed still fails
@@ -134,6 +137,9 @@ struct Choice {
     /// Also flip bits in the stores, which the nodes must repair
     #[arg(long, conflicts_with_all = ["plan", "busy", "operators"])]
     damage: bool,
+    /// Check that a sound majority serves while faults last
+    #[arg(long, conflicts_with_all = ["plan", "busy", "operators", "damage"])]
+    outage: bool,
     /// Further flags of every node, such as "--archive s3://bucket/a". The nodes are 10.0.0.1, 10.0.0.2 and so on
     #[arg(
         long,
@@ -156,6 +162,7 @@ impl Choice {
     fn plan(&self) -> anyhow::Result<Plan> {
         let mut plan = match &self.plan {
             Some(path) => return Ok(serde_json::from_slice(&fs::read(path)?)?),
+            None if self.outage => Plan::of_outage(self.seed),
             None if self.busy => Plan::busy(self.seed, self.seconds),
             None if self.operators => Plan::of(self.seed, self.seconds).with_operators(),
             None if self.damage => Plan::of(self.seed, self.seconds).with_damage(),
@@ -192,7 +199,15 @@ impl Args {
                 seconds,
                 jobs,
                 sites,
-            } => simulate(from, seeds, (!sites).then_some(seconds), jobs),
+                outage,
+            } => {
+                let kind = match (sites, outage) {
+                    (true, _) => "--sites".to_owned(),
+                    (_, true) => "--outage".to_owned(),
+                    _ => format!("--seconds={seconds}"),
+                };
+                simulate(from, seeds, &kind, jobs)
+            }
             What::Run {
                 choice,
                 plant,
@@ -278,7 +293,7 @@ fn in_simulation(seed: u64, play: impl AsyncFnOnce(&Path) -> Outcome) -> anyhow:
 
 /// Runs a plan in this process.
 fn one(plan: Plan, verbose: bool, history_path: Option<&Path>) -> anyhow::Result<Outcome> {
-    let has_operators = plan.load.operators > 0;
+    let has_strangers = plan.has_strangers();
     let mut history = Vec::new();
     let mut outcome = in_simulation(plan.seed, async |files| {
         let outside = Outside::new(files.to_owned());
@@ -287,7 +302,7 @@ fn one(plan: Plan, verbose: bool, history_path: Option<&Path>) -> anyhow::Result
         outcome
     })?;
     if !history.is_empty() {
-        check(&mut outcome, &history, has_operators);
+        check(&mut outcome, &history, has_strangers);
     }
     if let Some(path) = history_path {
         let mut file = BufWriter::new(File::create(path)?);
@@ -346,8 +361,8 @@ struct Sum {
     power_cuts: u64,
 }
 
-/// Without `seconds`, it simulates several sites.
-fn simulate(from: u64, seeds: u64, seconds: Option<u64>, jobs: usize) -> anyhow::Result<ExitCode> {
+/// `kind` is a flag of `run`.
+fn simulate(from: u64, seeds: u64, kind: &str, jobs: usize) -> anyhow::Result<ExitCode> {
     let began = Instant::now();
     let mut sum = Sum::default();
     let mut under_way = VecDeque::new();
@@ -356,16 +371,12 @@ fn simulate(from: u64, seeds: u64, seconds: Option<u64>, jobs: usize) -> anyhow:
         while under_way.len() < jobs.max(1)
             && let Some(seed) = next.next()
         {
-            let run = seconds.map_or_else(
-                || ChildRun::of_sites(seed),
-                |seconds| ChildRun::of_seed(seed, seconds),
-            );
-            under_way.push_back((seed, run?));
+            under_way.push_back((seed, ChildRun::of_kind(seed, kind)?));
         }
         let Some((seed, process)) = under_way.pop_front() else {
             break;
         };
-        sum.add(seed, seconds, &process.outcome()?);
+        sum.add(seed, kind, &process.outcome()?);
         if sum.runs.is_multiple_of(1000) {
             println!("{}", sum.line(began.elapsed()));
         }
@@ -379,7 +390,7 @@ fn simulate(from: u64, seeds: u64, seconds: Option<u64>, jobs: usize) -> anyhow:
 }
 
 impl Sum {
-    fn add(&mut self, seed: u64, seconds: Option<u64>, outcome: &Outcome) {
+    fn add(&mut self, seed: u64, kind: &str, outcome: &Outcome) {
         self.runs += 1;
         self.simulated_ms += outcome.simulated_ms;
         self.operations += outcome.operations;
@@ -387,7 +398,6 @@ impl Sum {
         self.faults += outcome.faults;
         self.power_cuts += outcome.power_cuts;
         if let Some(first) = outcome.violations.first() {
-            let kind = seconds.map_or("--sites".to_owned(), |seconds| format!("--seconds {seconds}"));
             println!("seed {seed}: {first}\n  repeat with: {PROGRAM} run {seed} {kind} --verbose");
             self.failed.push(seed);
         }

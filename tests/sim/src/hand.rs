@@ -118,7 +118,7 @@ impl Hand {
     }
 
     /// The node that leads the latest term.
-    async fn leader(&self) -> Option<(Host, Node)> {
+    pub(crate) async fn leader(&self) -> Option<(Host, Node)> {
         let cluster = self.cluster.lock().await;
         let nodes = cluster
             .iter()

@@ -10,7 +10,7 @@ use std::{
 
 use kv_node::{
     Env, Node, RunError, Running,
-    internals::{DataDir, StoredIdentity, without_ports},
+    internals::{DataDir, Names, StoredIdentity, without_ports},
 };
 use kv_process::words::with_causes;
 use kv_store::{Store, sim::SimDir};
@@ -31,7 +31,7 @@ use crate::{
     plan::ClusterSettings,
     promise::Promise,
     random::Random,
-    settings::{self, Outside, RECORD_BYTES_MAX},
+    settings::{self, Outside},
     trace::Trace,
     verdict::Verdict,
 };
@@ -39,7 +39,7 @@ use crate::{
 /// The time of day at which a run begins, in milliseconds since 1970.
 pub(crate) const START_MS: u64 = 1_700_000_000_000;
 /// Small, so that segments are filled and deleted during a run.
-const SEGMENT_BYTES: u64 = 64 << 10;
+const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 /// How often the store writes applied changes to its engine.
 const STORE_PACE: Duration = Duration::from_millis(20);
 /// Pause before the log retries after its disk was full.
@@ -87,6 +87,8 @@ struct DiskPace {
     /// The number of faults that currently freeze the disk.
     frozen: AtomicU64,
     thawed: Notify,
+    /// Whether the store's thread waits for its disk.
+    is_store_stalled: AtomicBool,
 }
 
 /// The running process.
@@ -128,6 +130,7 @@ impl Machine {
             sync_ms_max: AtomicU64::new(cluster.sync_ms_max),
             frozen: AtomicU64::new(0),
             thawed: Notify::new(),
+            is_store_stalled: AtomicBool::new(false),
         };
         Machine {
             host,
@@ -176,6 +179,7 @@ impl Machine {
             }
         };
         let store_format = settings.formats.store;
+        let names = settings.names.clone();
         let running = match without_ports(settings, DataDir::in_memory(self.identity.clone())) {
             Ok(running) => running,
             Err(error) => return self.refused(&error),
@@ -186,7 +190,7 @@ impl Machine {
         };
         self.net.attach(process, ports);
         let (killed, node, wal) = (CancellationToken::new(), Arc::default(), Arc::default());
-        let env = self.env(process, store_format, killed.clone(), Arc::clone(&wal));
+        let env = self.env(process, store_format, names, killed.clone(), Arc::clone(&wal));
         let (stop, stopped) = oneshot::channel();
         let life = Life {
             running,
@@ -195,6 +199,7 @@ impl Machine {
             stopped,
             verdict: self.verdict.clone(),
             net: self.net.clone(),
+            disk: self.disk.clone(),
             process,
         };
         self.up = Some(Up {
@@ -222,6 +227,7 @@ impl Machine {
         &self,
         process: Process,
         store_format: u32,
+        names: Arc<Names>,
         killed: CancellationToken,
         opened: Arc<Mutex<Option<Wal>>>,
     ) -> Env {
@@ -230,13 +236,14 @@ impl Machine {
         let drift_ppm = self.cluster.drift_ppm.get(self.host).copied().unwrap_or(0);
         let (trace, clock_error_ms) = (self.trace.clone(), self.clock_error_ms.clone());
         let (host, promise, verdict) = (self.host, self.promise.clone(), self.verdict.clone());
+        let max_record_bytes = self.cluster.record_bytes_max();
         Env {
             log: Arc::new(move |_, options| {
                 let requested = Arc::new(Notify::new());
                 let asked = requested.clone();
                 let options = kv_wal::Options {
-                    segment_bytes: SEGMENT_BYTES,
-                    max_record_bytes: RECORD_BYTES_MAX,
+                    segment_bytes: SEGMENT_BYTES_MIN.max(2 * max_record_bytes as u64),
+                    max_record_bytes,
                     cache_bytes: 8 << 10,
                     full_retry: Duration::ZERO,
                     drive: Drive::Caller,
@@ -271,7 +278,7 @@ impl Machine {
                     store_format,
                 )?)
             }),
-            dial: self.net.dial(process),
+            dial: self.net.dial(process, names),
             free_bytes: Arc::new(|_| Ok(u64::MAX)),
             unix_time: Arc::new(move || {
                 let start_ms = START_MS.saturating_add_signed(clock_error_ms.load(Ordering::Relaxed));
@@ -404,7 +411,12 @@ impl Machine {
         self.disk.sync_ms_max.store(sync_ms_max, Ordering::Relaxed);
     }
 
-    /// Blocks all syncs until [`Machine::thaw_disk`].
+    /// Keeps the store from writing, or lets it again.
+    pub(crate) fn stall_store(&self, is_stalled: bool) {
+        self.disk.is_store_stalled.store(is_stalled, Ordering::Relaxed);
+    }
+
+    /// Blocks all syncs of the log until [`Machine::thaw_disk`].
     pub(crate) fn freeze_disk(&self) {
         self.disk.frozen.fetch_add(1, Ordering::Relaxed);
     }
@@ -463,6 +475,7 @@ struct Life {
     stopped: oneshot::Receiver<How>,
     verdict: Arc<Verdict>,
     net: Arc<Net>,
+    disk: Arc<DiskPace>,
     process: Process,
 }
 
@@ -475,6 +488,7 @@ impl Life {
             mut stopped,
             verdict,
             net,
+            disk,
             process,
         } = self;
         let host = process.host;
@@ -498,7 +512,7 @@ impl Life {
         let how = tokio::select! {
             biased;
             how = &mut stopped => how,
-            () = bring_into_engine(node.store().clone()) => Ok(How::Abruptly),
+            () = bring_into_engine(node.store().clone(), &disk) => Ok(How::Abruptly),
             why = node.failed() => {
                 verdict.node_failed(host, &why);
                 // The program shuts down in this case as well.
@@ -517,9 +531,12 @@ impl Life {
 }
 
 /// Does the work of the store's thread.
-async fn bring_into_engine(store: Store) {
+async fn bring_into_engine(store: Store, disk: &DiskPace) {
     loop {
         sleep(STORE_PACE).await;
+        if disk.is_store_stalled.load(Ordering::Relaxed) {
+            continue;
+        }
         // If the store fails, the next apply reports it.
         while let Ok(true) = store.drive() {}
     }

@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
+    net::SocketAddr,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -18,7 +19,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use kv_node::{
     ClientPort, PeerPort,
-    internals::{CarryError, Dial, Port, Transport},
+    internals::{CarryError, Dial, Names, Port, Transport},
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -29,9 +30,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::{ConnectError, Status, body::Body};
 use tower::{Service, service_fn, util::BoxCloneSyncService};
 
-use crate::{random::Random, trace::Trace};
+use crate::{
+    flaws::{Flaw, Flaws, Link, Lookups},
+    random::Random,
+    trace::Trace,
+};
 
-/// The timeout for connecting, as on the real network.
+/// The timeout for connecting, unless the caller has its own.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A connection without a sign of life breaks after this time, as with the probes on the real network.
 const KEEPALIVE: Duration = Duration::from_secs(2);
@@ -39,6 +44,10 @@ const KEEPALIVE: Duration = Duration::from_secs(2);
 const RETRANSMISSION: Duration = Duration::from_millis(200);
 /// The minimum delay of a message.
 const DELAY_MIN: Duration = Duration::from_micros(50);
+/// What a connection sends at once on a thin link, before the others have their turns.
+const TURN_BYTES: usize = 4 << 10;
+/// The time that a slow lookup takes.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of frames of a stream in transit.
 const WINDOW_FRAMES: usize = 64;
 
@@ -103,6 +112,7 @@ struct NetState {
     /// How many faults that isolated a host have ended.
     freed: BTreeMap<Host, u64>,
     connections: Vec<Weak<Connection>>,
+    flaws: Flaws,
 }
 
 /// An open connection.
@@ -110,6 +120,20 @@ struct Connection {
     from: Process,
     to: Process,
     broken: CancellationToken,
+    /// The direction in which it is stuck behind a message that the link drops.
+    clogged: Mutex<Option<Link>>,
+}
+
+impl Connection {
+    fn opened(&self) -> Link {
+        (self.from.host, self.to.host)
+    }
+
+    /// Whether a flaw lets nothing of it pass in a direction.
+    fn is_blocked(&self, flaws: &Flaws, link: Link) -> bool {
+        flaws.is_closed(self.opened())
+            || (*self.clogged.lock() == Some(link) && flaws.drops(link, usize::MAX))
+    }
 }
 
 impl NetState {
@@ -132,7 +156,7 @@ impl NetState {
                 .is_some_and(|(boot, _)| *boot == process.boot)
     }
 
-    fn delay(&mut self) -> Duration {
+    fn delay(&mut self, link: Link) -> Duration {
         let Weather {
             delay_ms_min,
             delay_ms_max,
@@ -144,7 +168,7 @@ impl NetState {
             delay += wait;
             wait *= 2;
         }
-        delay
+        delay + self.flaws.delay(link)
     }
 }
 
@@ -162,6 +186,7 @@ impl Net {
                 still: BTreeMap::new(),
                 freed: BTreeMap::new(),
                 connections: Vec::new(),
+                flaws: Flaws::default(),
             }),
             changed: Notify::new(),
         })
@@ -170,6 +195,29 @@ impl Net {
     /// The peer URL of a node.
     pub(crate) fn peer_url(host: Host) -> String {
         format!("http://10.0.0.{}:2380", host + 1)
+    }
+
+    /// The same with a name, which has to be looked up.
+    pub(crate) fn named_peer_url(host: Host) -> String {
+        format!("http://n{host}.test:2380")
+    }
+
+    /// A resolver for one process.
+    pub(crate) fn names(self: &Arc<Net>) -> Arc<Names> {
+        let net = self.clone();
+        Names::new(move |name| net.clone().look_up(name).boxed())
+    }
+
+    async fn look_up(self: Arc<Net>, name: String) -> io::Result<Vec<SocketAddr>> {
+        let lookups = self.state.lock().flaws.lookups;
+        match lookups {
+            Lookups::Sound => sleep(DELAY_MIN).await,
+            Lookups::Slow => sleep(LOOKUP_TIMEOUT).await,
+            Lookups::Failing => return Err(io::Error::other("the name server has failed")),
+        }
+        let host: Option<u8> = name.trim_matches(|c: char| !c.is_ascii_digit()).parse().ok();
+        let host = host.ok_or_else(|| io::Error::other("there is no such name"))?;
+        Ok(vec![SocketAddr::from(([10, 0, 0, host + 1], 0))])
     }
 
     /// The URL of a host for clients.
@@ -285,6 +333,46 @@ impl Net {
         self.break_silent();
     }
 
+    /// Gives a link a flaw, until [`Net::mend`].
+    pub(crate) fn impair(self: &Arc<Net>, link: Link, flaw: Flaw) {
+        self.state.lock().flaws.links.insert(link, flaw);
+        self.break_blocked(link);
+    }
+
+    /// Changes how name servers answer, until [`Net::mend`].
+    pub(crate) fn set_lookups(&self, lookups: Lookups) {
+        self.state.lock().flaws.lookups = lookups;
+    }
+
+    /// Ends all flaws.
+    pub(crate) fn mend(&self) {
+        self.state.lock().flaws = Flaws::default();
+        self.changed.notify_waiters();
+    }
+
+    fn break_blocked(self: &Arc<Net>, link: Link) {
+        self.break_later(KEEPALIVE, move |net, connection| {
+            connection.is_blocked(&net.state.lock().flaws, link)
+        });
+    }
+
+    /// Waits until the flaws of a link have let a message of a connection pass.
+    async fn transmit(self: &Arc<Net>, connection: &Connection, link: Link, bytes: usize) {
+        let is_dropped = self.state.lock().flaws.drops(link, bytes);
+        if is_dropped {
+            *connection.clogged.lock() = Some(link);
+            self.break_blocked(link);
+        }
+        while connection.is_blocked(&self.state.lock().flaws, link) {
+            self.changed.notified().await;
+        }
+        for done in (0..bytes).step_by(TURN_BYTES) {
+            let sent = self.state.lock().flaws.queue(link, TURN_BYTES.min(bytes - done));
+            let Some(sent) = sent else { return };
+            sleep_until(sent).await;
+        }
+    }
+
     fn connections(&self) -> Vec<Arc<Connection>> {
         let mut state = self.state.lock();
         state
@@ -335,17 +423,21 @@ impl Net {
 
     /// Waits for as long as a message takes.
     async fn travel(&self, from: Host, to: Host) {
-        let delay = self.state.lock().delay();
+        let delay = self.state.lock().delay((from, to));
         sleep(delay).await;
         self.passable(from, to).await;
     }
 
-    async fn connect(&self, from: Process, to: Host) -> Result<Arc<Connection>, String> {
+    async fn connect(&self, from: Process, route: &Route) -> Result<Arc<Connection>, String> {
+        let to = route.host().await?;
         let there_and_back = async {
+            while self.state.lock().flaws.is_closed((from.host, to)) {
+                self.changed.notified().await;
+            }
             self.travel(from.host, to).await;
             self.travel(to, from.host).await;
         };
-        if timeout(CONNECT_TIMEOUT, there_and_back).await.is_err() {
+        if timeout(route.connect_timeout, there_and_back).await.is_err() {
             return Err("connect: timed out".to_owned());
         }
         let mut state = self.state.lock();
@@ -361,6 +453,7 @@ impl Net {
             from,
             to: Process { host: to, boot },
             broken: CancellationToken::new(),
+            clogged: Mutex::default(),
         });
         state.connections.push(Arc::downgrade(&connection));
         Ok(connection)
@@ -375,6 +468,7 @@ impl Net {
     ) -> Result<Response<Body>, Status> {
         let (here, there) = (connection.from.host, connection.to.host);
         self.travel(here, there).await;
+        self.transmit(&connection, (here, there), 0).await;
         let ports = {
             let state = self.state.lock();
             let both = state.is_up(connection.from) && state.is_up(connection.to);
@@ -409,6 +503,7 @@ impl Net {
             Err(_) => return Err(lost()),
         };
         self.travel(there, here).await;
+        self.transmit(&connection, (there, here), 0).await;
         self.trace
             .note(&[there as u64, here as u64, u64::from(response.status().as_u16())]);
         Ok(response.map(|body| self.carried(connection, (there, here), Body::new(body))))
@@ -433,40 +528,43 @@ impl Net {
     }
 
     /// The function with which `process` opens connections.
-    pub(crate) fn dial(self: &Arc<Net>, process: Process) -> Dial {
+    pub(crate) fn dial(self: &Arc<Net>, process: Process, names: Arc<Names>) -> Dial {
         let net = self.clone();
         Arc::new(move |endpoint, _| {
-            let authority = endpoint
-                .uri()
-                .authority()
-                .map_or("", |authority| authority.as_str());
-            let to = Net::host_of(authority).unwrap_or(CLIENTS);
-            net.transport(process, to, To::Peers)
+            let route = Route {
+                address: endpoint.uri().host().unwrap_or_default().to_owned(),
+                names: Some(names.clone()),
+                connect_timeout: endpoint.get_connect_timeout().unwrap_or(CONNECT_TIMEOUT),
+            };
+            net.transport(process, route, To::Peers)
         })
     }
 
     /// Connects a client to a node.
     pub(crate) fn client(self: &Arc<Net>, client: Host, node: Host) -> Transport {
-        self.transport(
-            Process {
-                host: client,
-                boot: 0,
-            },
-            node,
-            To::Clients,
-        )
+        let process = Process {
+            host: client,
+            boot: 0,
+        };
+        self.client_in(process, &format!("10.0.0.{}", node + 1))
     }
 
     /// Connects a client inside a node's process to the node at an address.
     pub(crate) fn client_in(self: &Arc<Net>, process: Process, address: &str) -> Transport {
-        self.transport(process, Net::host_of(address).unwrap_or(CLIENTS), To::Clients)
+        let route = Route {
+            address: address.to_owned(),
+            names: None,
+            connect_timeout: CONNECT_TIMEOUT,
+        };
+        self.transport(process, route, To::Clients)
     }
 
-    fn transport(self: &Arc<Net>, from: Process, host: Host, to: To) -> Transport {
+    fn transport(self: &Arc<Net>, from: Process, route: Route, to: To) -> Transport {
+        let route = Arc::new(route);
         let net = self.clone();
         let open: Arc<Mutex<Option<Arc<Connection>>>> = Arc::default();
         BoxCloneSyncService::new(service_fn(move |request: Request<Body>| {
-            let (net, open) = (net.clone(), open.clone());
+            let (net, open, route) = (net.clone(), open.clone(), route.clone());
             async move {
                 let known = open
                     .lock()
@@ -475,7 +573,7 @@ impl Net {
                 let connection = match known {
                     Some(connection) => connection,
                     None => {
-                        let connected = net.connect(from, host).await;
+                        let connected = net.connect(from, &route).await;
                         let refused = |why| CarryError(ConnectError(io::Error::other(why).into()).into());
                         let connection = connected.map_err(refused)?;
                         *open.lock() = Some(connection.clone());
@@ -490,6 +588,27 @@ impl Net {
                 }
             }
         }))
+    }
+}
+
+/// How a connection is opened.
+struct Route {
+    /// An IP address or a name.
+    address: String,
+    names: Option<Arc<Names>>,
+    connect_timeout: Duration,
+}
+
+impl Route {
+    async fn host(&self) -> Result<Host, String> {
+        let host = match &self.names {
+            Some(names) if self.address.ends_with(".test") => {
+                let found = names.clone().resolve(self.address.clone()).await;
+                Net::host_of(&found.map_err(|error| error.to_string())?[0].to_string())
+            }
+            _ => Net::host_of(&self.address),
+        };
+        Ok(host.unwrap_or(CLIENTS))
     }
 }
 
@@ -534,7 +653,7 @@ impl Carrier {
             true => Duration::ZERO,
             // The end of a body arrives together with its last frame.
             false if !matches!(&frame, Ok(frame) if frame.is_data()) => Duration::ZERO,
-            false => self.net.state.lock().delay(),
+            false => self.net.state.lock().delay(self.link),
         };
         self.last = self.last.max(Instant::now() + delay);
         self.on_its_way.push_back((self.last, frame));
@@ -543,10 +662,17 @@ impl Carrier {
     async fn deliver(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
         let (from, to) = self.link;
         let broken = self.connection.broken.clone();
+        let frame = self.on_its_way.front().and_then(|(_, frame)| frame.as_ref().ok());
+        let bytes = frame.and_then(Frame::data_ref).map_or(0, Bytes::len);
+        let (net, connection) = (self.net.clone(), self.connection.clone());
+        let passed = async {
+            net.transmit(&connection, (from, to), bytes).await;
+            net.passable(from, to).await;
+        };
         tokio::select! {
             biased;
             () = broken.cancelled() => return self.give_up(),
-            () = self.net.passable(from, to) => {}
+            () = passed => {}
         }
         let is_up = {
             let state = self.net.state.lock();

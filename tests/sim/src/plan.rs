@@ -5,7 +5,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{net::Weather, random::Random};
+use crate::{
+    net::{Net, Weather},
+    outage::Outage,
+    random::Random,
+};
 
 /// Everything that is chosen before a run begins.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -23,6 +27,9 @@ pub(crate) struct Plan {
     /// Whether the plan contains no fault that justifies replacing a leader.
     #[serde(default)]
     pub keeps_leader: bool,
+    /// Faults that last, and during which a majority must serve.
+    #[serde(default)]
+    pub outage: Option<Outage>,
 }
 
 /// The settings of the cluster.
@@ -51,6 +58,12 @@ pub(crate) struct ClusterSettings {
     /// The flags of a second cluster with one node, which must end with the data of the first.
     #[serde(default)]
     pub standby_flags: Option<String>,
+    /// Whether the peer URLs have host names.
+    #[serde(default)]
+    pub has_names: bool,
+    /// Whether the nodes accept values of 1 MB.
+    #[serde(default)]
+    pub has_large_values: bool,
 }
 
 /// The load.
@@ -221,6 +234,48 @@ impl Plan {
         self
     }
 
+    /// The same cluster with the default timeouts, and an outage instead of the faults.
+    pub(crate) fn of_outage(seed: u64) -> Plan {
+        let mut random = Random::of(seed, "outage");
+        let mut plan = Plan::random(seed, Outage::RUN_S);
+        plan.cluster.nodes = *random.pick(&[3, 5]);
+        let outage = Outage::draw(&mut random, plan.cluster.nodes);
+        plan.cluster = ClusterSettings {
+            heartbeat_ms: 100,
+            election_ms: 1000,
+            // Catching up from a snapshot has no time limit.
+            snapshot_count: 1000,
+            sync_ms_max: random.among(1..10),
+            weather: Weather {
+                delay_ms_min: 0,
+                delay_ms_max: random.among(1..5),
+                lost_percent: 0,
+            },
+            has_names: true,
+            has_large_values: outage.has_thin_link(),
+            ..plan.cluster
+        };
+        // The observers write keys that a watcher of all keys would not expect.
+        plan.load = Load {
+            clients: 3,
+            watchers: 0,
+            pause_ms_max: 300,
+            compaction_ms_max: 0,
+            ..plan.load
+        };
+        Plan {
+            faults: Vec::new(),
+            keeps_leader: outage.is_shared(),
+            outage: Some(outage),
+            ..plan
+        }
+    }
+
+    /// Whether keys are written that the history does not mention.
+    pub(crate) fn has_strangers(&self) -> bool {
+        self.load.operators > 0 || self.outage.is_some()
+    }
+
     /// Shortens the run so that it ends soon after the last fault.
     pub(crate) fn end_after_the_last(&mut self) {
         let end_ms = |scheduled: &Scheduled| scheduled.at_ms + scheduled.fault.duration().as_millis() as u64;
@@ -251,6 +306,7 @@ impl Plan {
             load,
             faults,
             keeps_leader: false,
+            outage: None,
         }
     }
 
@@ -312,6 +368,18 @@ impl ClusterSettings {
         self.nodes + JOINERS_MAX
     }
 
+    pub(crate) fn peer_url(&self, host: usize) -> String {
+        match self.has_names {
+            true => Net::named_peer_url(host),
+            false => Net::peer_url(host),
+        }
+    }
+
+    /// The largest record of a log.
+    pub(crate) fn record_bytes_max(&self) -> usize {
+        if self.has_large_values { 2 << 20 } else { 24 << 10 }
+    }
+
     fn draw(random: &mut Random) -> ClusterSettings {
         let nodes = *random.pick(&[3, 3, 3, 5]);
         // Slower clusters do the same work in more simulated time.
@@ -335,6 +403,8 @@ impl ClusterSettings {
             },
             flags: String::new(),
             standby_flags: None,
+            has_names: false,
+            has_large_values: false,
         }
     }
 }

@@ -23,12 +23,12 @@ impl ChildRun {
         ChildRun::start(&[&seed.to_string(), "--seconds", &seconds.to_string()])
     }
 
-    /// Runs a seed of several sites.
+    /// Runs a seed with a flag, such as `--sites`.
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub(crate) fn of_sites(seed: u64) -> anyhow::Result<ChildRun> {
-        ChildRun::start(&[&seed.to_string(), "--sites"])
+    pub(crate) fn of_kind(seed: u64, flag: &str) -> anyhow::Result<ChildRun> {
+        ChildRun::start(&[&seed.to_string(), flag])
     }
 
     /// Runs a seed with a planted mistake.

@@ -18,6 +18,7 @@ use crate::{
     invariants::Invariants,
     net::{Host, Net},
     operators::{self, Requests},
+    outage::Outage,
     plan::{Fault, JOINERS_MAX, Plan},
     random::Random,
     settings::Outside,
@@ -214,6 +215,10 @@ impl Run {
                 run.strike(fault).await;
             });
         }
+        if let Some(outage) = self.plan.outage.clone() {
+            let election = Duration::from_millis(self.plan.cluster.election_ms);
+            faults.spawn(outage.play(self.hand(), election));
+        }
         sleep_until(begin + Duration::from_secs(self.plan.duration_s)).await;
         // Faults that have begun last for their full duration.
         while faults.join_next().await.is_some() {}
@@ -342,7 +347,7 @@ impl Run {
             simulated_ms: self.trace.now_ns() / 1_000_000,
             operations: history.len() as u64,
             acknowledged,
-            faults: self.plan.faults.len() as u64,
+            faults: (self.plan.faults.len() + self.plan.outage.as_ref().map_or(0, Outage::faults)) as u64,
             power_cuts: power_cuts.sum(),
             violations: self.verdict.all(),
         }

@@ -14,9 +14,6 @@ use crate::{
     plan::{ClusterSettings, JOINERS_MAX},
 };
 
-/// The largest record of a simulated log.
-pub(crate) const RECORD_BYTES_MAX: usize = 24 << 10;
-
 #[derive(Parser)]
 #[command(no_binary_name = true, args_override_self = true)]
 struct Line {
@@ -73,7 +70,8 @@ pub(crate) fn of(
     args.data_dir = Some(outside.data_dir(process.host)?);
     let mut settings = kv_node::internals::settings(args)?;
     settings.log_bytes_max = 256 << 20;
-    settings.copies.entry_bytes_max = RECORD_BYTES_MAX / 2;
+    settings.copies.entry_bytes_max = cluster.record_bytes_max() / 2;
+    settings.names = net.names();
     if let Some(archive) = &mut settings.copies.archive {
         outside.simulate(archive, process.host);
     }
@@ -91,10 +89,14 @@ fn flags(host: Host, cluster: &ClusterSettings) -> String {
         Some(flags) if host == cluster.standby_host() => (host..host + 1, "new", flags),
         _ if founders.contains(&host) => (founders, "new", &cluster.flags),
         // For a new node an operator lists all members, because the founders may have been removed by then.
-        _ => (0..cluster.nodes + JOINERS_MAX, "existing", &cluster.flags),
+        _ => (
+            founders.start..founders.end + JOINERS_MAX,
+            "existing",
+            &cluster.flags,
+        ),
     };
     let members: Vec<_> = members
-        .map(|member| format!("n{member}={}", Net::peer_url(member)))
+        .map(|member| format!("n{member}={}", cluster.peer_url(member)))
         .collect();
     let list = if own.contains("--join") {
         String::new()
@@ -109,12 +111,12 @@ fn flags(host: Host, cluster: &ClusterSettings) -> String {
          {list} --initial-cluster-token simulation --max-learners 2 --quota-backend-bytes {} \
          --heartbeat-interval {} --election-timeout {} --snapshot-count {} --max-request-bytes {} --max-txn-ops 16 \
          --corrupt-check-time 60s --watch-progress-notify-interval 60s {own}",
-        Net::peer_url(host),
+        cluster.peer_url(host),
         Net::client_url(host),
         1 << 30,
         cluster.heartbeat_ms,
         cluster.election_ms,
         cluster.snapshot_count,
-        RECORD_BYTES_MAX / 2,
+        cluster.record_bytes_max() / 2,
     )
 }

@@ -12,7 +12,7 @@
 
 pub(crate) mod connection;
 mod flow;
-mod names;
+pub(crate) mod names;
 pub(crate) mod network;
 mod repeats;
 pub(crate) mod service;

@@ -25,13 +25,13 @@ type Found = Result<Vec<SocketAddr>, Arc<io::Error>>;
 type LookUp = dyn Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync;
 
 /// The names of all nodes in this process, which asks the same name servers for each.
-pub(super) static SYSTEM: LazyLock<Arc<Names>> = LazyLock::new(|| {
+pub(crate) static SYSTEM: LazyLock<Arc<Names>> = LazyLock::new(|| {
     let look_up = |host: String| async move { Ok(tokio::net::lookup_host((host, 0)).await?.collect()) };
     Names::new(move |host| look_up(host).boxed())
 });
 
 /// A resolver with a memory.
-pub(super) struct Names {
+pub struct Names {
     look_up: Box<LookUp>,
     known: Mutex<Known>,
 }
@@ -53,7 +53,8 @@ struct Name {
 }
 
 impl Names {
-    fn new(
+    /// A resolver that asks `look_up`, and knows no name yet.
+    pub fn new(
         look_up: impl Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync + 'static,
     ) -> Arc<Names> {
         Arc::new(Names {
@@ -63,7 +64,10 @@ impl Names {
     }
 
     /// The addresses of a host, with port 0: its current ones or, if the lookup fails or is slow, its last ones.
-    pub(super) async fn resolve(self: Arc<Self>, host: String) -> io::Result<Vec<SocketAddr>> {
+    ///
+    /// # Errors
+    /// If the lookup fails, and none has succeeded before.
+    pub async fn resolve(self: Arc<Self>, host: String) -> io::Result<Vec<SocketAddr>> {
         let (lookup, last) = self.begin(host);
         let Some(last) = last else {
             return lookup.await.map_err(|error| io::Error::new(error.kind(), error));

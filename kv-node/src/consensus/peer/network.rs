@@ -34,7 +34,10 @@ use tonic::{
 };
 use tower::{BoxError, ServiceExt, service_fn, util::BoxCloneSyncService};
 
-use super::{connection::Connection, names};
+use super::{
+    connection::Connection,
+    names::{self, Names},
+};
 use crate::{
     consensus::raft::{log_store::Extent, promises::Promises, snapshot_transfer::transfers::Transfers},
     format::{
@@ -288,7 +291,7 @@ impl Network {
 
     /// Looks up the names of the other members now and then. Followers need each other's addresses only once the leader is gone, and the
     /// name server may be gone with it.
-    pub(crate) async fn remember_addresses(self) {
+    pub(crate) async fn remember_addresses(self, names: Arc<Names>) {
         let mut hosts_before = BTreeSet::new();
         let mut due = Instant::now();
         loop {
@@ -296,12 +299,7 @@ impl Network {
             if hosts != hosts_before || due <= Instant::now() {
                 due = Instant::now() + NAMES_INTERVAL;
                 // Errors are reported when a connection needs the name.
-                join_all(
-                    hosts
-                        .iter()
-                        .map(|host| names::SYSTEM.clone().resolve(host.clone())),
-                )
-                .await;
+                join_all(hosts.iter().map(|host| names.clone().resolve(host.clone()))).await;
                 hosts_before = hosts;
             }
             tokio::time::sleep(NAMES_INTERVAL / 10).await;

@@ -206,7 +206,10 @@ impl Running {
                 network.clone(),
             ),
         );
-        self.background(node, network.clone().remember_addresses());
+        self.background(
+            node,
+            network.clone().remember_addresses(self.settings.names.clone()),
+        );
         self.background(node, inner.releases.clone().follow());
         self.background(node, format::upgrade(node.clone()));
         let expiry = Expiry {

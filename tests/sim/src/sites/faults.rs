@@ -1,12 +1,26 @@
 //! Faults that come and go by themselves, whatever the operator is doing.
 
+use std::time::Duration;
+
+use kv_node::{Change, Node};
+use tokio::time::Instant;
+
 use super::{SITES, World, objects::Condition, site::Site};
 use crate::{
     host::Ending,
-    net::{Host, Weather},
+    net::{Host, Net, Weather},
 };
 
 const HOUR_MS: i64 = 3_600_000;
+/// For a handover, or a change of the membership.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The ID of the member on a host, as far as a node knows.
+fn id_of(node: &Node, host: Host) -> Option<u64> {
+    let mut members = node.members().into_iter();
+    let member = members.find(|member| member.peer_urls.contains(&Net::peer_url(host)));
+    member.map(|member| member.id)
+}
 
 impl World {
     /// One fault after the other.
@@ -16,8 +30,8 @@ impl World {
             let _no_peace = self.peace.read().await;
             self.faults.set(self.faults.get() + 1);
             let site = &self.sites[self.among(0..5) as usize % SITES];
-            let at = self.among(0..site.hosts().len() as u64) as usize;
-            match self.among(0..12) {
+            let at = self.among(0..site.founders() as u64) as usize;
+            match self.among(0..20) {
                 0 => self.end_process(site, at, Ending::Process).await,
                 1 => {
                     site.power_cuts.set(site.power_cuts.get() + 1);
@@ -36,6 +50,12 @@ impl World {
                 5 => self.slow_disk(site, at).await,
                 6 => self.wrong_clock(site, at).await,
                 7 => self.lose_object().await,
+                8 => self.freeze(site, at).await,
+                9 => self.restart_node(site, at).await,
+                10 => self.net.reset(site.hosts()[at]),
+                11 => self.cut_one_way(site.hosts()[at]).await,
+                12 => self.hand_over(site).await,
+                13..=15 => self.change_members(site).await,
                 _ => self.trouble_store(site).await,
             }
         }
@@ -60,9 +80,101 @@ impl World {
             .filter(|(from, to)| from != to);
         let links: Vec<_> = pairs.flat_map(|(from, to)| [(from, to), (to, from)]).collect();
         self.trace.say(format_args!("{one:?} is cut off from {other:?}"));
-        self.net.cut(&links);
+        self.cut_links(&links).await;
+    }
+
+    async fn cut_one_way(&self, host: Host) {
+        let is_deaf = self.percent(50);
+        let others = self
+            .sites
+            .iter()
+            .flat_map(Site::hosts)
+            .filter(|other| *other != host);
+        let link = |other| if is_deaf { (other, host) } else { (host, other) };
+        let links: Vec<_> = others.map(link).collect();
+        self.trace.say(format_args!("these links are cut: {links:?}"));
+        self.cut_links(&links).await;
+    }
+
+    async fn cut_links(&self, links: &[(Host, Host)]) {
+        self.net.cut(links);
         self.last().await;
-        self.net.heal(&links);
+        self.net.heal(links);
+    }
+
+    async fn freeze(&self, site: &Site, at: usize) {
+        let host = site.hosts()[at];
+        self.trace.say(format_args!("node {host} is frozen"));
+        self.net.freeze(host);
+        site.machines.borrow()[at].freeze_disk();
+        self.last().await;
+        site.machines.borrow()[at].thaw_disk();
+        self.net.thaw(host);
+    }
+
+    async fn restart_node(&self, site: &Site, at: usize) {
+        let stopping = site.machines.borrow_mut()[at].stop();
+        let Some(stopping) = stopping else { return };
+        // A panic in the task is detected elsewhere.
+        let _ = stopping.await;
+        self.last().await;
+        if site.is_on.get() {
+            site.machines.borrow_mut()[at].start();
+        }
+    }
+
+    async fn hand_over(&self, site: &Site) {
+        let Some(leader) = site.leader() else { return };
+        let to = self.random.borrow_mut().pick(&leader.members()).id;
+        if to != leader.identity().member_id {
+            self.trace
+                .say(format_args!("{to:x} is to lead site {}", site.number));
+            leader.transfer_leader(to, Instant::now() + CHANGE_TIMEOUT).await;
+        }
+    }
+
+    /// A node joins, becomes a voter and gets the leadership, or the one that did so is removed.
+    async fn change_members(&self, site: &Site) {
+        let Some(leader) = site.current().await else {
+            return;
+        };
+        let Some(&host) = site.hosts().get(site.founders()) else {
+            if site.is_on.get() {
+                site.add_node();
+                self.last().await;
+            }
+            return self.promote_added_node(site).await;
+        };
+        if let Some(id) = id_of(&leader, host) {
+            self.verdict.may_be_removed(host);
+            let changed = leader
+                .change_members(Change::Remove { id }, Instant::now() + CHANGE_TIMEOUT)
+                .await;
+            self.trace.say(format_args!(
+                "removal of node {host}: {:?}",
+                changed.as_ref().err()
+            ));
+            if changed.is_ok() && site.hosts().contains(&host) {
+                site.drop_added_node();
+            }
+        }
+    }
+
+    async fn promote_added_node(&self, site: &Site) {
+        let host = site.hosts().get(site.founders()).copied();
+        let Some((leader, host)) = site.leader().zip(host) else {
+            return;
+        };
+        let Some(id) = id_of(&leader, host) else { return };
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let changed = leader.change_members(Change::Promote { id }, deadline).await;
+        self.trace.say(format_args!(
+            "promotion of node {host}: {:?}",
+            changed.as_ref().err()
+        ));
+        if changed.is_ok() && self.percent(70) {
+            leader.transfer_leader(id, deadline).await;
+        }
     }
 
     async fn storm(&self) {

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::{
     host::{Ending, Machine},
     net::{Host, Net, Weather},
-    plan::ClusterSettings,
+    plan::{ClusterSettings, JOINERS_MAX},
     settings::Outside,
     trace::Trace,
     verdict::Verdict,
@@ -28,7 +28,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Site {
     pub number: usize,
+    /// The founders, and then the one that has joined, if any.
     pub machines: RefCell<Vec<Machine>>,
+    founders: usize,
+    /// Machines that may join. Each does so at most once.
+    reserve: RefCell<Vec<Machine>>,
     /// Whether the operator wants it to run. A fault starts a node again only then.
     pub is_on: Cell<bool>,
     /// Whether what it acknowledges is expected to be lost.
@@ -58,6 +62,8 @@ impl Site {
             weather: weather.clone(),
             flags: String::new(),
             standby_flags: None,
+            has_names: false,
+            has_large_values: false,
         };
         let machine = |at| {
             Machine::new(
@@ -73,6 +79,8 @@ impl Site {
         Site {
             number,
             machines: RefCell::new((0..nodes).map(machine).collect()),
+            founders: nodes,
+            reserve: RefCell::new((nodes..nodes + JOINERS_MAX).map(machine).collect()),
             is_on: Cell::new(false),
             is_outcast: Cell::new(false),
             generation: Cell::new(0),
@@ -92,6 +100,25 @@ impl Site {
             .collect()
     }
 
+    pub(super) fn founders(&self) -> usize {
+        self.founders
+    }
+
+    /// Starts a node that is no founder.
+    pub(super) fn add_node(&self) {
+        if let Some(mut machine) = self.reserve.borrow_mut().pop() {
+            machine.start();
+            self.machines.borrow_mut().push(machine);
+        }
+    }
+
+    /// Kills that node, and forgets its machine.
+    pub(super) fn drop_added_node(&self) {
+        for mut machine in self.machines.borrow_mut().drain(self.founders..) {
+            machine.crash(Ending::Process);
+        }
+    }
+
     /// For `--standby-of`.
     pub(super) fn client_urls(&self) -> String {
         let urls: Vec<String> = self.hosts().into_iter().map(Net::client_url).collect();
@@ -100,10 +127,12 @@ impl Site {
 
     /// They apply from the next start of each node.
     pub(super) fn set_flags(&self, flags: &str) {
-        self.machines
-            .borrow_mut()
-            .iter_mut()
-            .for_each(|machine| machine.set_flags(flags));
+        for machines in [&self.machines, &self.reserve] {
+            machines
+                .borrow_mut()
+                .iter_mut()
+                .for_each(|machine| machine.set_flags(flags));
+        }
     }
 
     pub(super) fn start(&self) {
@@ -134,6 +163,7 @@ impl Site {
     /// Kills all nodes, and empties their disks.
     pub(super) fn wipe(&self) {
         self.kill();
+        self.drop_added_node();
         self.generation.set(self.generation.get() + 1);
         self.machines.borrow_mut().iter_mut().for_each(Machine::wipe);
     }

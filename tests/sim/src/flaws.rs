@@ -1,0 +1,74 @@
+//! Links that work in part, and name servers that do not.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// From one host to another.
+pub(crate) type Link = (usize, usize);
+
+/// The largest message that passes a link with [`Flaw::DropsLarge`].
+const MTU_BYTES: usize = 1400;
+
+/// What is wrong with a link, in one direction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Flaw {
+    /// A large message never arrives, and so nothing after it on the same connection.
+    DropsLarge,
+    /// A firewall drops the connections that are opened in this direction.
+    Closed,
+    /// Each message takes longer.
+    Far { ms: u64 },
+    /// All connections share this rate.
+    Thin { bytes_per_s: u64 },
+}
+
+/// How name servers answer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Lookups {
+    #[default]
+    Sound,
+    /// After the usual timeout of a resolver.
+    Slow,
+    Failing,
+}
+
+/// The present flaws of a network.
+#[derive(Default)]
+pub(crate) struct Flaws {
+    pub links: BTreeMap<Link, Flaw>,
+    pub lookups: Lookups,
+    /// When each thin link has sent what it was given.
+    busy_until: BTreeMap<Link, Instant>,
+}
+
+impl Flaws {
+    pub(crate) fn is_closed(&self, opened: Link) -> bool {
+        self.links.get(&opened) == Some(&Flaw::Closed)
+    }
+
+    pub(crate) fn drops(&self, link: Link, bytes: usize) -> bool {
+        bytes > MTU_BYTES && self.links.get(&link) == Some(&Flaw::DropsLarge)
+    }
+
+    pub(crate) fn delay(&self, link: Link) -> Duration {
+        match self.links.get(&link) {
+            Some(Flaw::Far { ms }) => Duration::from_millis(*ms),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Queues bytes on a link. Returns when they will have been sent, if the link is thin.
+    pub(crate) fn queue(&mut self, link: Link, bytes: usize) -> Option<Instant> {
+        let Flaw::Thin { bytes_per_s } = self.links.get(&link)? else {
+            return None;
+        };
+        let now = Instant::now();
+        let sent = self.busy_until.entry(link).or_insert(now);
+        *sent = now.max(*sent) + Duration::from_micros(bytes as u64 * 1_000_000 / bytes_per_s);
+        Some(*sent)
+    }
+}

@@ -1,0 +1,246 @@
+//! Liveness while faults last. A seed picks a majority of the voters that has sound disks and links, and puts faults everywhere else.
+//! They all begin at once, and stay until [`promise`] has judged what the [`observers`] saw at each member.
+
+mod observers;
+mod promise;
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use self::observers::Observers;
+use crate::{
+    flaws::{Flaw, Link, Lookups},
+    hand::Hand,
+    host::Ending,
+    net::Host,
+    random::Random,
+};
+
+/// The observers work for this long before the faults begin.
+const CALM: Duration = Duration::from_secs(2);
+const LASTS: Duration = Duration::from_secs(12);
+
+/// The faults of a run. Members are numbered from the one that leads when they begin.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Outage {
+    nodes: usize,
+    /// The sound majority. Empty if all members share the fault, which then must not cause an election.
+    sound: Vec<usize>,
+    faults: Vec<Partial>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Partial {
+    Flawed(Link, Flaw),
+    Cut(Link),
+    Killed(usize),
+    PoweredOff(usize),
+    Frozen(usize),
+    LogStalls(usize),
+    StoreStalls(usize),
+    Lookups(Lookups),
+}
+
+impl Outage {
+    /// The duration of a run, in seconds.
+    pub(crate) const RUN_S: u64 = CALM.as_secs() + LASTS.as_secs();
+
+    pub(crate) fn draw(random: &mut Random, nodes: usize) -> Outage {
+        if random.percent(10) {
+            return Outage::shared(random, nodes);
+        }
+        // Faults of the leader matter most.
+        let mut others: Vec<usize> = (1..nodes).collect();
+        let mut faulty = Vec::from_iter(random.percent(80).then_some(0));
+        while faulty.len() < nodes / 2 {
+            faulty.push(others.swap_remove(random.below(others.len() as u64) as usize));
+        }
+        let mut faults = Vec::new();
+        for node in &faulty {
+            faults.extend(faults_of(random, *node, nodes));
+        }
+        if random.percent(25) {
+            faults.push(Partial::Lookups(*random.pick(&[Lookups::Slow, Lookups::Failing])));
+        }
+        Outage {
+            nodes,
+            sound: (0..nodes).filter(|node| !faulty.contains(node)).collect(),
+            faults,
+        }
+    }
+
+    fn shared(random: &mut Random, nodes: usize) -> Outage {
+        let flawed = |flaw| {
+            let links = (0..nodes).flat_map(|node| links_from(node, nodes));
+            links.map(|link| Partial::Flawed(link, flaw)).collect()
+        };
+        let faults = match random.below(5) {
+            0 | 1 => flawed(Flaw::Far {
+                ms: random.among(100..320),
+            }),
+            2 => flawed(Flaw::Thin {
+                bytes_per_s: random.among(500_000..3_000_000),
+            }),
+            3 => flawed(Flaw::DropsLarge),
+            _ => (0..nodes).map(Partial::LogStalls).collect(),
+        };
+        Outage {
+            nodes,
+            sound: Vec::new(),
+            faults,
+        }
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.sound.is_empty()
+    }
+
+    pub(crate) fn has_thin_link(&self) -> bool {
+        let is_thin = |fault: &Partial| matches!(fault, Partial::Flawed(_, Flaw::Thin { .. }));
+        self.faults.iter().any(is_thin)
+    }
+
+    pub(crate) fn faults(&self) -> usize {
+        self.faults.len()
+    }
+
+    /// Causes the faults, judges what the members do, and ends the faults.
+    pub(crate) async fn play(self, hand: Hand, election: Duration) {
+        let observers = Observers::start(&hand.net, self.nodes, self.has_thin_link()).await;
+        let observers = match observers {
+            Ok(observers) => observers,
+            Err(status) => return hand.verdict.violated(format!("without any fault: {status}")),
+        };
+        sleep(CALM).await;
+        let leader = hand.leader().await.map_or(0, |(host, _)| host);
+        let host = |node: usize| (leader + node) % self.nodes;
+        hand.trace
+            .say(format_args!("counting from node {leader}: {self:?}"));
+        let began = Instant::now();
+        for fault in &self.faults {
+            fault.begin(&hand, &host).await;
+        }
+        sleep(LASTS).await;
+        let seen = observers.finish().await;
+        for node in 0..self.nodes {
+            if let Err(what) = self.judge(node, &seen[host(node)], began, election) {
+                hand.verdict.violated(format!("node {} {what}", host(node)));
+            }
+        }
+        hand.trace.say(format_args!("the outage ends"));
+        hand.net.mend();
+        for fault in &self.faults {
+            fault.end(&hand, &host).await;
+        }
+    }
+
+    fn judge(
+        &self,
+        node: usize,
+        seen: &promise::Seen,
+        began: Instant,
+        election: Duration,
+    ) -> Result<(), String> {
+        let during = began..began + LASTS;
+        let is_down = [Partial::Killed, Partial::PoweredOff, Partial::Frozen]
+            .iter()
+            .any(|fault| self.faults.contains(&fault(node)));
+        match self.faults.first() {
+            _ if is_down => Ok(()),
+            Some(Partial::Flawed(_, Flaw::Far { ms })) if self.is_shared() => {
+                // The first read takes up to five round trips.
+                seen.serves(during, (3 * election).max(Duration::from_millis(11 * ms)))
+            }
+            _ if self.is_shared() => Ok(()),
+            _ if self.sound.contains(&node) => seen.serves(during, 3 * election),
+            _ => seen.serves_or_refuses(during, election),
+        }
+    }
+}
+
+fn links_from(node: usize, nodes: usize) -> impl Iterator<Item = Link> {
+    (0..nodes).filter(move |to| *to != node).map(move |to| (node, to))
+}
+
+/// The faults of a member outside the majority.
+fn faults_of(random: &mut Random, node: usize, nodes: usize) -> Vec<Partial> {
+    let outgoing: Vec<Link> = links_from(node, nodes).collect();
+    let incoming: Vec<Link> = outgoing.iter().map(|(from, to)| (*to, *from)).collect();
+    let both = [&outgoing[..], &incoming[..]].concat();
+    match random.below(10) {
+        0 => vec![Partial::LogStalls(node)],
+        1 | 2 => {
+            let whole = [
+                Partial::Killed,
+                Partial::PoweredOff,
+                Partial::Frozen,
+                Partial::StoreStalls,
+            ];
+            vec![random.pick(&whole)(node)]
+        }
+        3..=6 => {
+            let links = random.pick(&[outgoing, incoming, both]).clone();
+            links.into_iter().map(link_fault(random)).collect()
+        }
+        7 => {
+            let (from, to) = *random.pick(&outgoing);
+            [(from, to), (to, from)].map(link_fault(random)).to_vec()
+        }
+        _ => {
+            let draw = |link| random.percent(40).then(|| link_fault(random)(link));
+            both.into_iter().filter_map(draw).collect()
+        }
+    }
+}
+
+fn link_fault(random: &mut Random) -> impl Fn(Link) -> Partial + use<> {
+    let flaw = match random.below(5) {
+        0 => Some(Flaw::DropsLarge),
+        1 => Some(Flaw::Closed),
+        2 => Some(Flaw::Far {
+            ms: random.among(100..1500),
+        }),
+        3 => Some(Flaw::Thin {
+            bytes_per_s: random.among(50_000..500_000),
+        }),
+        _ => None,
+    };
+    move |link| flaw.map_or(Partial::Cut(link), |flaw| Partial::Flawed(link, flaw))
+}
+
+impl Partial {
+    async fn begin(self, hand: &Hand, host: &impl Fn(usize) -> Host) {
+        let mut cluster = hand.cluster.lock().await;
+        match self {
+            Partial::Flawed((from, to), flaw) => hand.net.impair((host(from), host(to)), flaw),
+            Partial::Cut((from, to)) => hand.net.cut(&[(host(from), host(to))]),
+            Partial::Killed(node) => cluster[host(node)].crash(Ending::Process),
+            Partial::PoweredOff(node) => cluster[host(node)].crash(Ending::Power(hand.seed)),
+            Partial::Frozen(node) => {
+                hand.net.freeze(host(node));
+                cluster[host(node)].freeze_disk();
+            }
+            Partial::LogStalls(node) => cluster[host(node)].freeze_disk(),
+            Partial::StoreStalls(node) => cluster[host(node)].stall_store(true),
+            Partial::Lookups(lookups) => hand.net.set_lookups(lookups),
+        }
+    }
+
+    async fn end(self, hand: &Hand, host: &impl Fn(usize) -> Host) {
+        let mut cluster = hand.cluster.lock().await;
+        match self {
+            Partial::Flawed(..) | Partial::Lookups(_) => {}
+            Partial::Cut((from, to)) => hand.net.heal(&[(host(from), host(to))]),
+            Partial::Killed(node) | Partial::PoweredOff(node) => cluster[host(node)].start(),
+            Partial::Frozen(node) => {
+                cluster[host(node)].thaw_disk();
+                hand.net.thaw(host(node));
+            }
+            Partial::LogStalls(node) => cluster[host(node)].thaw_disk(),
+            Partial::StoreStalls(node) => cluster[host(node)].stall_store(false),
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! What a member owes its clients during an outage.
+
+use std::{ops::Range, time::Duration};
+
+use tokio::time::Instant;
+
+/// The time between two requests of a kind.
+pub(super) const PERIOD: Duration = Duration::from_millis(200);
+
+/// One request.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sample {
+    pub sent: Instant,
+    /// When the response arrived, and whether it was a success.
+    pub answer: Option<(Instant, bool)>,
+}
+
+/// What the clients of one member have seen.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Seen {
+    pub writes: Vec<Sample>,
+    pub reads: Vec<Sample>,
+    pub has_lost_lease: bool,
+    pub last_event: Option<Instant>,
+    pub has_watch_ended: bool,
+    /// At the end of the outage.
+    pub is_ready: bool,
+}
+
+impl Seen {
+    /// For a member of the sound majority: no pause is longer than `pause_max`.
+    pub(super) fn serves(&self, during: Range<Instant>, pause_max: Duration) -> Result<(), String> {
+        for (kind, samples) in [("write", &self.writes), ("read", &self.reads)] {
+            let pause = longest_pause(samples, &during);
+            // The next request may only be sent a period after the member has begun to serve.
+            if pause > pause_max + PERIOD {
+                return Err(format!("serves no {kind} for {} ms", pause.as_millis()));
+            }
+        }
+        if self.has_lost_lease {
+            return Err("has lost a lease that was being renewed".to_owned());
+        }
+        self.has_no_silent_watch(during.end - pause_max)
+    }
+
+    /// For any other member, once it has had time to notice its fault.
+    pub(super) fn serves_or_refuses(&self, during: Range<Instant>, election: Duration) -> Result<(), String> {
+        let settled = during.start + 6 * election..during.end;
+        self.has_no_silent_watch(settled.start)?;
+        let samples = || self.writes.iter().chain(&self.reads);
+        if samples().filter_map(success).any(|at| settled.contains(&at)) {
+            return Ok(());
+        }
+        let at_once = election / 2;
+        let waits = |sample: &Sample| {
+            let answered = sample.answer.map_or(during.end, |(at, _)| at);
+            settled.contains(&sample.sent) && answered > sample.sent + at_once
+        };
+        match samples().filter(|sample| waits(sample)).count() {
+            0 if self.is_ready => Err("serves nothing, but is ready".to_owned()),
+            0 => Ok(()),
+            waiting => Err(format!("serves nothing, but lets {waiting} requests wait")),
+        }
+    }
+
+    fn has_no_silent_watch(&self, since: Instant) -> Result<(), String> {
+        match self.has_watch_ended || self.last_event >= Some(since) {
+            true => Ok(()),
+            false => Err("has a silent watch".to_owned()),
+        }
+    }
+}
+
+fn success(sample: &Sample) -> Option<Instant> {
+    sample.answer.and_then(|(at, is_ok)| is_ok.then_some(at))
+}
+
+/// The longest time without a successful response.
+fn longest_pause(samples: &[Sample], during: &Range<Instant>) -> Duration {
+    let successes = samples.iter().filter_map(success);
+    let mut times: Vec<Instant> = successes.filter(|at| during.contains(at)).collect();
+    times.extend([during.start, during.end]);
+    times.sort();
+    let pauses = times.windows(2).map(|two| two[1] - two[0]);
+    pauses.max().unwrap_or_default()
+}
