@@ -16,6 +16,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: cargo run --release --locked -p quorate-sim -- simulate --from $((RUN * 10000)) --seeds 1000 --seconds 60 --jobs 4
       - run: cargo run --release --locked -p quorate-sim -- simulate --sites --from $((RUN * 10000)) --seeds 2000 --jobs 4
+      - run: cargo run --release --locked -p quorate-sim -- simulate --outage --from $((RUN * 10000)) --seeds 1000 --jobs 4
 
   etcd:
     runs-on: ubuntu-24.04

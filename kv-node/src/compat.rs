@@ -6,6 +6,7 @@ use std::{path::PathBuf, time::Duration};
 use crate::{
     api::Browsers,
     cli::{Args, ConfigError, settings::Settings, unsupported_wal_dir},
+    cluster::succession::DEFAULT_PRIORITY,
     cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
     data_dir::{identity::DataDir, storage::CACHES_BYTES},
     format::protocol::Formats,
@@ -107,6 +108,7 @@ impl From<Config> for Settings {
             limits: config.limits,
             auth: config.auth,
             browsers: config.browsers,
+            leader_priority: DEFAULT_PRIORITY,
             wal_dir: None,
             audit: None,
             copies: CopyOptions::default(),
@@ -169,6 +171,7 @@ impl Args {
         let given = [
             self.audit.options().map(|_| "--audit-log"),
             self.copies.first_given(),
+            (self.leader_priority != DEFAULT_PRIORITY).then_some("--leader-priority"),
             self.compatibility.release().map(|_| "--compatible-with"),
         ];
         match given.into_iter().flatten().next() {

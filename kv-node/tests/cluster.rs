@@ -21,6 +21,7 @@ mod progress;
 mod recover;
 mod releases;
 mod rolled_back;
+mod succession;
 mod upkeep;
 
 use std::{collections::BTreeMap, path::Path, time::Duration};

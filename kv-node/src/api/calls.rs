@@ -193,13 +193,25 @@ impl Api {
     /// Like [`Api::cut_off`], and also once this node no longer stores what its leader commits. It can still renew leases then.
     pub(super) fn misses_changes(&self) -> BoxFuture<'static, ApiError> {
         let cut_off = self.cut_off();
-        let mut left_behind = self.0.node.inner.left_behind.subscribe();
+        let left_behind = self.left_behind();
         Box::pin(async move {
             tokio::select! {
                 biased;
                 why = cut_off => why,
-                _ = left_behind.wait_for(|is_behind| *is_behind) => ReadBarrierError::NoLeader.into(),
+                _ = left_behind => ReadBarrierError::NoLeader.into(),
             }
+        })
+    }
+
+    /// Resolves once this node no longer stores what its leader commits. After this error, etcd's client resumes its watches elsewhere.
+    pub(super) fn left_behind(&self) -> BoxFuture<'static, ApiError> {
+        let mut left_behind = self.0.node.inner.leadership.isolation().left_behind.subscribe();
+        // The sender lives as long as the node.
+        let node = self.0.node.clone();
+        Box::pin(async move {
+            let _ = left_behind.wait_for(|is_behind| *is_behind).await;
+            drop(node);
+            ApiError::CatchingUp
         })
     }
 

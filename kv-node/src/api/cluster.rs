@@ -7,6 +7,7 @@
 //! | `GET /v1/cluster/revisions` | how old revisions are, as far as this node knows since its start, see [`kv_proto::cluster::Age`] |
 //! | `GET /v1/cluster/usage` | who loads the store, see [`kv_proto::usage::Usage`]; requires the role root |
 //! | `POST /v1/cluster/leader/{id}` | makes a member the leader, through any member; requires the role root |
+//! | `POST /v1/cluster/priority/{id}/{priority}` | changes a member's `--leader-priority` until its next start, through any member; requires the role root |
 //! | `POST /v1/cluster/trace` | writes a new key below `quorate/trace/`, deletes it again, and returns when the write reached each stage on each member |
 
 use std::{convert::Infallible, time::Duration};
@@ -26,6 +27,7 @@ use futures::{StreamExt, stream};
 use http::{HeaderValue, Request, StatusCode, header};
 use kv_core::{Command, DeleteRange, Put, Request as Asked};
 use tokio::{task::JoinHandle, time::Instant};
+use tonic::Code;
 
 use super::{
     calls::Api,
@@ -52,6 +54,7 @@ const EVENT_WITHIN: Duration = Duration::from_secs(1);
 const TRACE_PREFIX: &str = "quorate/trace/";
 /// The action in the audit log, as for gRPC.
 const MOVE_LEADER: &str = "MoveLeader";
+const SET_PRIORITY: &str = "SetLeaderPriority";
 
 /// What the routes need.
 #[derive(Clone)]
@@ -69,6 +72,7 @@ pub(super) fn router(api: Api, overview: Overview) -> Router {
         .route("/v1/cluster/usage", get(usage))
         .route("/v1/cluster/trace", post(trace))
         .route("/v1/cluster/leader/{id}", post(lead))
+        .route("/v1/cluster/priority/{id}/{priority}", post(set_priority))
         .with_state(Cluster { api, overview })
 }
 
@@ -113,6 +117,50 @@ async fn lead(
         )
         .into_response(),
     }
+}
+
+async fn set_priority(
+    State(cluster): State<Cluster>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    request: Request<Body>,
+) -> Response {
+    let session = cluster.api.session_of(request.headers(), request.extensions());
+    if let Err(refused) = session.allow_admin(SET_PRIORITY).await {
+        return Problem::from(refused).into_response();
+    }
+    let (id, priority) = path.map(|Path(path)| path).unwrap_or_default();
+    let Some(member) = kv_process::numbers::id(&id) else {
+        return Problem::bad_request("bad_id", "expected a member ID in hexadecimal").into_response();
+    };
+    let Ok(priority) = priority.trim().parse() else {
+        return Problem::bad_request("bad_priority", "expected a priority from 0 to 255").into_response();
+    };
+    session.account().log(SET_PRIORITY, None, |line| {
+        line.outcome = "allowed";
+        line.detail = Some(format!("member {member:x}, priority {priority}"));
+    });
+    let changed = session
+        .node()
+        .inner
+        .succession
+        .set_priority(member, priority)
+        .await;
+    let problem = match changed.map_err(|status| status.code()) {
+        Ok(()) => return StatusCode::NO_CONTENT.into_response(),
+        Err(Code::NotFound) => Problem::new(
+            StatusCode::NOT_FOUND,
+            "no_such_member",
+            "there is no member with this ID",
+        ),
+        Err(Code::Unimplemented) => Problem::new(
+            StatusCode::CONFLICT,
+            "no_priorities",
+            "the member runs a release without priorities: upgrade it first",
+        ),
+        // The member may have received it.
+        Err(_) => ApiError::from(ProposeError::TimedOut).into(),
+    };
+    problem.into_response()
 }
 
 async fn report(State(cluster): State<Cluster>, request: Request<Body>) -> Response {

@@ -32,9 +32,6 @@ use super::{
 };
 use crate::cluster::status::Check;
 
-/// How long a readiness probe waits for the quorum. Shorter than the usual timeout of probes.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
-
 /// The paths that the response to an unknown path lists.
 const PATHS: [&str; 19] = [
     "/console",
@@ -204,7 +201,9 @@ async fn ready(api: &Api) -> Vec<Check> {
     });
     checks.push(serializable_read(api).await);
     // Without a leader, the response is certain. If it were delayed, a probe with a short timeout would not learn the reason.
-    let timeout = node.leader().map_or(Duration::ZERO, |_| PROBE_TIMEOUT);
+    let timeout = node
+        .leader()
+        .map_or(Duration::ZERO, |_| node.inner.read_index.patience());
     let deadline = api.deadline().min(Instant::now() + timeout);
     let failure = match node.read_barrier(deadline).await {
         Err(error) => Some(error.to_string()),

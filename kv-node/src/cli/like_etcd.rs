@@ -12,7 +12,7 @@ use clap::{Arg, ArgAction, Command};
 use kv_process::settings;
 
 /// Flags that etcd does not have. A configuration file does not replace them, and `--join` can be repeated.
-const OWN: [&str; 28] = [
+const OWN: [&str; 29] = [
     "archive",
     "archive-retention",
     "audit-log",
@@ -26,6 +26,7 @@ const OWN: [&str; 28] = [
     "demo",
     "encrypt-to",
     "join",
+    "leader-priority",
     "leave-on-terminate",
     "max-voters",
     "memory-budget",

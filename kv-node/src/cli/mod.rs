@@ -32,6 +32,7 @@ use tracing::level_filters::LevelFilter;
 
 use crate::{
     api::Browsers,
+    cluster::succession::DEFAULT_PRIORITY,
     cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
     data_dir::{
         last_start::{Advertised, DEFAULT_LISTEN_PEER, LastStart},
@@ -290,6 +291,9 @@ pub struct Args {
     /// How long a leader may be unreachable before another is elected; one whose process has died is replaced much sooner
     #[arg(long, env = "QUORATE_ELECTION_TIMEOUT", value_name = "MS", default_value = "1000", value_parser = clap::value_parser!(u64).range(20..=50_000))]
     pub election_timeout: u64,
+    /// The healthy voter with the highest priority, from 0 to 255, gets the leadership; one with 0 leads only until another can
+    #[arg(long, env = "QUORATE_LEADER_PRIORITY", value_name = "N", default_value_t = DEFAULT_PRIORITY)]
+    pub(crate) leader_priority: u8,
     /// Number of log entries after which the log is purged, unless its size requires that earlier
     #[arg(long, env = "QUORATE_SNAPSHOT_COUNT", value_name = "N", default_value = "500000", value_parser = clap::value_parser!(u64).range(1..))]
     pub snapshot_count: u64,
@@ -481,6 +485,7 @@ impl Args {
             },
             heartbeat_interval_ms: self.heartbeat_interval,
             election_timeout_ms: self.election_timeout,
+            leader_priority: self.leader_priority,
             snapshot_count: self.snapshot_count.max(SNAPSHOT_COUNT_MIN),
             log_bytes_max: LOG_BYTES_MAX,
             watch_progress_interval: self.watch_progress_notify_interval,
@@ -940,6 +945,8 @@ mod tests {
             ),
             ("--wal-dir w", "kv_node::run"),
             ("--compatible-with 0.1.2", "kv_node::run"),
+            ("--leader-priority 0", "kv_node::run"),
+            ("--leader-priority 256", "--leader-priority"),
             ("--proxy=on", "there is no v2 API"),
             ("--pre-vote=maybe", "--pre-vote"),
         ] {

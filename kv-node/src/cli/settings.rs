@@ -62,6 +62,8 @@ pub struct Settings {
     pub heartbeat_interval_ms: u64,
     /// How long a leader may be silent before another is elected. One that has died is replaced sooner.
     pub election_timeout_ms: u64,
+    /// The healthy voter with the highest priority leads.
+    pub leader_priority: u8,
     /// Number of log entries between two snapshots.
     pub snapshot_count: u64,
     /// Limit of the log on disk, even if it has few entries. The log of a small store is purged long before.

@@ -1,4 +1,4 @@
-//! What is decided over time, mostly by the leader: who is a member, and which leases have expired.
+//! What is decided over time, mostly by the leader: who is a member, who leads, and which leases have expired.
 //!
 //! May import `consensus` and the layers below it.
 //!
@@ -7,6 +7,7 @@
 //! | `bootstrap` | founding or finding a cluster |
 //! | `membership` | joining, leaving, and autopilot |
 //! | `lease` | renewals and expiry |
+//! | `succession` | who should lead |
 //! | `control` | the calls between nodes that do not belong to Raft |
 //! | `releases`, `versions` | the version of the protocol that all members speak |
 //! | `status` | members and their state, as clients and probes see them |
@@ -18,4 +19,5 @@ pub(crate) mod lending;
 pub(crate) mod membership;
 pub(crate) mod releases;
 pub(crate) mod status;
+pub(crate) mod succession;
 mod versions;

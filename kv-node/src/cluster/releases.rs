@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use openraft::{alias::WatchReceiverOf, async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics};
+use openraft::metrics::RaftServerMetrics;
 use parking_lot::Mutex;
 
 use super::{control::ControlClient, versions::Versions};
 use crate::{
     consensus::raft::Raft,
+    consensus::raft::roles::Roles,
     format::{
         protocol::Feature,
         types::{Member, TypeConfig},
@@ -22,7 +23,7 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct Releases {
     cluster_id: u64,
     protocol: u32,
-    metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    metrics: Roles,
     client: ControlClient,
     versions: Arc<Mutex<Versions>>,
 }
@@ -33,7 +34,7 @@ impl Releases {
         Releases {
             cluster_id,
             protocol,
-            metrics: raft.server_metrics(),
+            metrics: Roles::of(raft),
             client,
             versions: Arc::new(Mutex::new(Versions::new(protocol))),
         }

@@ -12,7 +12,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -26,7 +26,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    peer::network::Network,
+    peer::{deadlines::Deadlines, network::Network},
     raft::{
         Raft,
         closing::unless_closed,
@@ -37,9 +37,6 @@ use crate::{runtime::batch::gather, telemetry::metrics};
 
 /// Maximum number of reads waiting on one node. Further ones get `etcdserver: too many requests`.
 const PENDING_MAX: usize = 16384;
-/// Timeout for one confirmation, after which it is retried; at least the election timeout. A follower needs up to five
-/// round trips, if a round and a heartbeat are in progress.
-const ROUND_TIMEOUT: Duration = Duration::from_millis(1000);
 /// The metrics count a read as slow if it waits longer than this for its index, as in etcd.
 const SLOW_AFTER: Duration = Duration::from_millis(500);
 /// Pause before looking for the leader again, unless it changes earlier.
@@ -74,6 +71,8 @@ pub(crate) struct ReadIndex {
     is_current: Arc<AtomicBool>,
     /// Cancelled once this node knows that it will receive no more entries.
     removed: CancellationToken,
+    /// How long the last confirmation took, in milliseconds.
+    took_ms: Arc<AtomicU64>,
 }
 
 impl ReadIndex {
@@ -85,7 +84,9 @@ impl ReadIndex {
         applied: watch::Receiver<Option<u64>>,
     ) -> ReadIndex {
         let (queue, waiting) = mpsc::channel(PENDING_MAX);
+        let took_ms = Arc::<AtomicU64>::default();
         let rounds = Rounds {
+            took_ms: took_ms.clone(),
             leadership: leadership.clone(),
             raft,
             network,
@@ -97,6 +98,7 @@ impl ReadIndex {
             applied,
             is_current: Arc::default(),
             removed: CancellationToken::new(),
+            took_ms,
         }
     }
 
@@ -106,7 +108,10 @@ impl ReadIndex {
     /// See [`ReadBarrierError`].
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
         let asked = Instant::now();
-        let index = self.confirmed(self.enqueue()?, deadline).await;
+        let index = match self.leadership.is_isolated() {
+            true => Err(ReadBarrierError::NoLeader),
+            false => self.confirmed(self.enqueue()?, deadline).await,
+        };
         if index.is_err() || asked.elapsed() > SLOW_AFTER {
             metrics::late_read_index(index.is_err());
         }
@@ -115,6 +120,18 @@ impl ReadIndex {
         self.applied(index, deadline).await?;
         self.is_current.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Begins a round that nobody waits for. An isolated node serves no reads, and would otherwise not learn that its leader answers again.
+    pub(crate) fn ping(&self) {
+        // If the queue is full, there will be a round anyway.
+        let _ = self.enqueue();
+    }
+
+    /// How long a probe should wait for a barrier: longer if round trips are long.
+    pub(crate) fn patience(&self) -> Duration {
+        let took = Duration::from_millis(self.took_ms.load(Ordering::Relaxed));
+        deadlines(&self.leadership).probe().max(3 * took)
     }
 
     /// The result of a read's round. Without a leader, the read waits no longer than a write. The round before its own would otherwise
@@ -155,11 +172,14 @@ impl ReadIndex {
     /// Waits until barriers take no longer than a round, or at least succeed within `timeout` and become no faster.
     /// Returns `false` if Raft has stopped.
     pub(crate) async fn catch_up(&self, timeout: Duration) -> bool {
-        let round = round_timeout(&self.leadership);
+        let round = deadlines(&self.leadership).unit();
         let mut before = Duration::MAX;
         loop {
             let asked = Instant::now();
-            match self.barrier(asked + timeout.max(round)).await {
+            match self
+                .barrier(asked + timeout.max(deadlines(&self.leadership).round()))
+                .await
+            {
                 // What was written meanwhile may take nearly as long again.
                 Ok(()) if round < asked.elapsed() && asked.elapsed() < before => before = asked.elapsed(),
                 Ok(()) => return true,
@@ -209,7 +229,7 @@ impl ReadIndex {
         while leadership.current() == Leader::Here {
             tokio::select! {
                 index = &mut index => return index.map_err(|_| ReadBarrierError::Stopped)?,
-                _ = leadership.changed(Instant::now() + ROUND_TIMEOUT) => {}
+                _ = leadership.changed(Instant::now() + self.leadership.election()) => {}
             }
         }
         Err(ReadBarrierError::NoLeader)
@@ -225,8 +245,8 @@ impl ReadIndex {
     }
 }
 
-fn round_timeout(leadership: &Leadership) -> Duration {
-    ROUND_TIMEOUT.max(leadership.election())
+fn deadlines(leadership: &Leadership) -> Deadlines {
+    Deadlines::of(leadership.election())
 }
 
 async fn confirm(raft: &Raft) -> Result<u64, ReadBarrierError> {
@@ -246,6 +266,7 @@ struct Rounds {
     raft: Raft,
     leadership: Leadership,
     network: Network,
+    took_ms: Arc<AtomicU64>,
 }
 
 impl Rounds {
@@ -263,10 +284,15 @@ impl Rounds {
 
     /// A confirmed index from the leader.
     async fn round(&mut self) -> Result<u64, ReadBarrierError> {
-        let (rounds, timeout) = (&*self, round_timeout(&self.leadership));
+        let (rounds, timeout) = (&*self, deadlines(&self.leadership).round());
         let attempt = |leader| async move {
+            let began = Instant::now();
             match tokio::time::timeout(timeout, rounds.attempt(leader)).await {
-                Ok(Ok(index)) => Some(Ok(index)),
+                Ok(Ok(index)) => {
+                    let took_ms = began.elapsed().as_millis() as u64;
+                    rounds.took_ms.store(took_ms, Ordering::Relaxed);
+                    Some(Ok(index))
+                }
                 Ok(Err(ReadBarrierError::Stopped)) => Some(Err(ReadBarrierError::Stopped)),
                 Ok(Err(_)) | Err(_) => None,
             }
@@ -284,13 +310,14 @@ impl Rounds {
             Leader::There(id, member) => {
                 let client = self.network.forwarding(id, &member);
                 let mut client = client.map_err(|_| ReadBarrierError::NoLeader)?;
+                let pending = self.leadership.isolation().call();
                 let answer = tokio::select! {
                     answer = client.read_index(ReadIndexRequest {}) => answer,
                     () = self.leadership.replaced(id, Duration::ZERO) => return Err(ReadBarrierError::NoLeader),
                 };
-                answer
-                    .map(|response| response.into_inner().index)
-                    .map_err(|_| ReadBarrierError::NoLeader)
+                let response = answer.map_err(|_| ReadBarrierError::NoLeader)?;
+                pending.answered();
+                Ok(response.into_inner().index)
             }
             Leader::Unknown => Err(ReadBarrierError::NoLeader),
         }

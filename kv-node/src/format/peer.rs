@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use super::{
     versions,
     vote::{LogIdV1, VoteV1},
 };
-use crate::format::types::{Member, TypeConfig};
+use crate::format::types::{Member, TypeConfig, Vote};
 
 #[derive(Serialize, Deserialize)]
 struct AppendForm<M, C = Bytes> {
@@ -83,33 +83,35 @@ enum AppendRefusedV1 {
     HigherVote(VoteV1),
 }
 
-impl Form<StreamAppendResult<TypeConfig>> for AppendAnswerV1 {
-    fn of(answer: &StreamAppendResult<TypeConfig>) -> Option<AppendAnswerV1> {
+impl Form<AppendResult<TypeConfig>> for AppendAnswerV1 {
+    fn of(answer: &AppendResult<TypeConfig>) -> Option<AppendAnswerV1> {
         Some(match answer {
             Ok(matches) => AppendAnswerV1::Matches(Form::of(matches)?),
-            Err(StreamAppendError::Conflict(id)) => {
-                AppendAnswerV1::Refused(AppendRefusedV1::Conflict(Form::of(id)?))
+            // Without the hint, the leader finds the last common entry by bisection.
+            Err(AppendError::Conflict { log_id, .. }) => {
+                AppendAnswerV1::Refused(AppendRefusedV1::Conflict(Form::of(log_id)?))
             }
-            Err(StreamAppendError::HigherVote(vote)) => {
+            Err(AppendError::HigherVote(vote)) => {
                 AppendAnswerV1::Refused(AppendRefusedV1::HigherVote(Form::of(vote)?))
             }
         })
     }
 
-    fn value(self) -> Result<StreamAppendResult<TypeConfig>, FormatError> {
+    fn value(self) -> Result<AppendResult<TypeConfig>, FormatError> {
         Ok(match self {
             AppendAnswerV1::Matches(matches) => Ok(matches.value()?),
-            AppendAnswerV1::Refused(AppendRefusedV1::Conflict(id)) => {
-                Err(StreamAppendError::Conflict(id.value()?))
-            }
+            AppendAnswerV1::Refused(AppendRefusedV1::Conflict(id)) => Err(AppendError::Conflict {
+                log_id: id.value()?,
+                hint: None,
+            }),
             AppendAnswerV1::Refused(AppendRefusedV1::HigherVote(vote)) => {
-                Err(StreamAppendError::HigherVote(vote.value()?))
+                Err(AppendError::HigherVote(vote.value()?))
             }
         })
     }
 }
 
-versions!(StreamAppendResult<TypeConfig> { 1 => AppendAnswerV1 });
+versions!(AppendResult<TypeConfig> { 1 => AppendAnswerV1 });
 
 #[derive(Serialize, Deserialize)]
 struct VoteRequestV1 {
@@ -123,17 +125,23 @@ impl Form<VoteRequest<TypeConfig>> for VoteRequestV1 {
         Some(VoteRequestV1 {
             vote: Form::of(&request.vote)?,
             last_log_id: Form::of(&request.last_log_id)?,
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         })
     }
 
     fn value(self) -> Result<VoteRequest<TypeConfig>, FormatError> {
+        let vote: Vote = self.vote.value()?;
         Ok(VoteRequest {
-            vote: self.vote.value()?,
+            vote,
             last_log_id: self.last_log_id.value()?,
-            leadership_transfer: self.leadership_transfer,
+            leadership_transfer_from: self.leadership_transfer.then(|| predecessor(&vote)),
         })
     }
+}
+
+/// The leader that has handed over to a candidate. A request does not name it, but it can only be that of the previous term.
+pub(crate) fn predecessor(candidate: &Vote) -> Vote {
+    Vote::new_committed(candidate.leader_id.term.saturating_sub(1), 0)
 }
 
 versions!(VoteRequest<TypeConfig> { 1 => VoteRequestV1 });

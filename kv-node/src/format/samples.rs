@@ -14,7 +14,7 @@ use kv_store::SnapshotHeader;
 use openraft::{
     Membership,
     raft::{
-        AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
@@ -533,9 +533,9 @@ pub(crate) fn appends() -> [AppendEntriesRequest<TypeConfig>; 3] {
 }
 
 /// The responses to them.
-pub(crate) fn append_answers() -> Vec<StreamAppendResult<TypeConfig>> {
-    type Refused = StreamAppendError<TypeConfig>;
-    let refused = every!(Refused { Conflict, HigherVote } [Refused::Conflict(LOG_ID()), Refused::HigherVote(votes()[0])]);
+pub(crate) fn append_answers() -> Vec<AppendResult<TypeConfig>> {
+    type Refused = AppendError<TypeConfig>;
+    let refused = every!(Refused { Conflict, HigherVote } [Refused::Conflict { log_id: LOG_ID(), hint: None }, Refused::HigherVote(votes()[0])]);
     let refused = values(refused).into_iter().map(Err);
     [Ok(None), Ok(Some(LOG_ID()))]
         .into_iter()
@@ -547,7 +547,7 @@ pub(crate) fn append_answers() -> Vec<StreamAppendResult<TypeConfig>> {
 pub(crate) fn vote_requests() -> [VoteRequest<TypeConfig>; 2] {
     let [vote, _] = votes();
     let mut transfer = VoteRequest::new(vote, Some(LOG_ID()));
-    transfer.leadership_transfer = true;
+    transfer.leadership_transfer_from = Some(super::peer::predecessor(&vote));
     [VoteRequest::new(vote, None), transfer]
 }
 

@@ -37,6 +37,7 @@ use crate::{
         membership::{Membership, Refused, rules::Change},
         releases::Releases,
         status::{Applying, Check, MemberInfo, Status, alarm_text},
+        succession::Succession,
     },
     consensus::{
         clock::ClusterClock,
@@ -99,10 +100,7 @@ pub(crate) struct NodeInner {
     pub(crate) watch_progress_interval: Duration,
     /// Whether the node has begun to serve clients.
     pub(crate) serves: watch::Sender<bool>,
-    /// Whether there has been no leader for some time.
-    pub(crate) leaderless: watch::Sender<bool>,
-    /// Whether the others commit entries that this node does not store.
-    pub(crate) left_behind: watch::Sender<bool>,
+    pub(crate) succession: Succession,
     pub(crate) proposer: Proposer,
     pub(crate) read_index: ReadIndex,
     pub(crate) clock: ClusterClock,
@@ -284,7 +282,8 @@ impl Node {
         if is_led {
             // The task that sets this notices a new leader later. Until then, each new stream that requires a leader
             // would end at once.
-            self.inner.leaderless.send_if_modified(std::mem::take);
+            let leaderless = &self.inner.leadership.isolation().leaderless;
+            leaderless.send_if_modified(std::mem::take);
         }
         is_led
     }
@@ -305,12 +304,12 @@ impl Node {
 
     /// Reports whether there has been no leader for longer than an election takes.
     pub(crate) fn leaderless(&self) -> watch::Receiver<bool> {
-        self.inner.leaderless.subscribe()
+        self.inner.leadership.isolation().leaderless.subscribe()
     }
 
     /// Whether there has been no leader for longer than an election takes, and there still is none.
     pub(crate) fn is_leaderless(&self) -> bool {
-        let was_leaderless = *self.inner.leaderless.borrow();
+        let was_leaderless = *self.inner.leadership.isolation().leaderless.borrow();
         was_leaderless && self.leader().is_none()
     }
 

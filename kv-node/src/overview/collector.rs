@@ -26,6 +26,7 @@ use super::{
     recorder::await_quorum,
     releases, usage,
 };
+use crate::consensus::raft::roles::Roles;
 use crate::{cluster::control::ControlError, format::types::Member};
 
 /// Interval of the reports. A change of the leader or the members is reported at once.
@@ -154,7 +155,7 @@ impl Overview {
 
     /// Reports as long as there are subscribers.
     async fn collect(&self) {
-        let mut metrics = self.0.node.inner.raft.server_metrics();
+        let mut metrics = Roles::of(&self.0.node.inner.raft);
         let mut memory = Memory::default();
         let (began, mut counted_since) = (Instant::now(), Instant::now());
         let mut busiest = Vec::new();

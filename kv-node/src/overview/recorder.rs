@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::{
     consensus::raft::leader::Leader,
+    consensus::raft::roles::Roles,
     node::Node,
     telemetry::audit::Line,
     telemetry::instruments::{Kind, outage_since},
@@ -43,7 +44,7 @@ struct Observation {
 /// Records changes until the node stops. `name` is its own.
 pub(crate) async fn record(node: Node, name: String) {
     let timeline = node.instruments().timeline();
-    let mut metrics = node.inner.raft.server_metrics();
+    let mut metrics = Roles::of(&node.inner.raft);
     let mut before = look(&node);
     let mut led_since = None;
     let mut missing_since = None;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kv_proto::cluster::Event;
-use openraft::async_runtime::watch::WatchReceiver;
 
 use super::{EVENTS, Overview, messages::SharedEvents};
+use crate::consensus::raft::roles::Roles;
 
 /// Timeout for the response of a member.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -17,7 +17,7 @@ impl Overview {
     pub(crate) async fn share_events(self) {
         let node = &self.0.node;
         // Before its first report, Raft does not know the members.
-        let _ = node.inner.raft.server_metrics().changed().await;
+        let _ = Roles::of(&node.inner.raft).changed().await;
         loop {
             self.exchange_events().await;
             node.instruments().timeline().has_more_to_share().await;

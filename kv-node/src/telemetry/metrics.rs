@@ -63,6 +63,7 @@ const PEER_SENT: &str = "etcd_network_peer_sent_bytes_total";
 const ACTIVE_PEERS: &str = "etcd_network_active_peers";
 const SLOW_APPLIES: &str = "etcd_server_slow_apply_total";
 const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
+const LEADER_PRIORITY: &str = "quorate_leader_priority";
 const AUTOPILOT_ACTIONS: &str = "quorate_autopilot_actions_total";
 const WAL_SYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 
@@ -108,6 +109,7 @@ pub(crate) fn install() {
 fn describe_process() {
     describe_histogram!(WAL_SYNC, "Duration of syncing the log to disk.");
     describe_counter!(LEADER_CHANGES, "Number of leader changes seen.");
+    describe_gauge!(LEADER_PRIORITY, "The priority of this member for the leadership.");
     describe_counter!(
         AUTOPILOT_ACTIONS,
         "Membership changes made by autopilot while this node was the leader."
@@ -266,6 +268,11 @@ pub(crate) fn wal_sync_observer() -> kv_wal::SyncObserver {
 pub(crate) fn leader_changes() -> Counter {
     install();
     counter!(LEADER_CHANGES)
+}
+
+pub(crate) fn leader_priority(priority: u8) {
+    install();
+    gauge!(LEADER_PRIORITY).set(priority);
 }
 
 /// Counts autopilot's changes of one kind.

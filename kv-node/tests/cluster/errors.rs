@@ -318,13 +318,12 @@ async fn a_lagging_follower_rejects_membership_changes() {
     let (leader, follower) = (cluster.leader, cluster.follower());
     let node = &cluster.nodes[follower].node;
     node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
-    let (from, to) = (cluster.port(leader), cluster.port(follower));
-    cluster
-        .switches
-        .set(move |one, other| match (one, other) == (from, to) {
-            true => Passage::Still,
-            false => Passage::Open,
-        });
+    // Also for the third member, which would otherwise take over.
+    let closed = cluster.port(follower);
+    cluster.switches.set(move |_, to| match to == closed {
+        true => Passage::Still,
+        false => Passage::Open,
+    });
     enable(&cluster.client(leader)).await;
     let mut members = ClusterClient::new(cluster.client(follower).channel());
     let add = MemberAddRequest {

@@ -147,11 +147,6 @@ pub const MISTAKES: [Mistake; 28] = [
         "Quorate before revision 362324a",
     ),
     mistake(
-        "leaving-voter-never-campaigns",
-        "a voter stops campaigning as soon as its removal is in its log",
-        "Quorate at release 0.1.1",
-    ),
-    mistake(
         "given-up-leader-stays-lost",
         "a follower that has lost its leader once votes for others although the leader is back",
         "Quorate at release 0.1.1",
@@ -160,6 +155,11 @@ pub const MISTAKES: [Mistake; 28] = [
         "older-disk-goes-on",
         "a member that returns with an older copy of its disk takes part as before",
         "Quorate at release 0.1.1",
+    ),
+    mistake(
+        "useless-leader-stays",
+        "a leader stays for as long as its heartbeats arrive, whatever else fails",
+        "Quorate at release 0.1.2",
     ),
 ];
 
@@ -252,8 +252,14 @@ pub const OF_SITES: [Mistake; 17] = [
     ),
 ];
 
-/// Mistakes that only have an effect on a busy machine, where they cause elections although no leader has failed.
-pub const ON_A_BUSY_MACHINE: [&str; 1] = ["openraft-times-elections"];
+/// The flag for the kind of run in which a mistake has an effect, if the usual one does not do.
+pub fn flag_for(mistake: &str) -> Option<&'static str> {
+    match mistake {
+        "openraft-times-elections" => Some("--busy"),
+        "useless-leader-stays" => Some("--outage"),
+        _ => None,
+    }
+}
 
 const fn mistake(name: &'static str, what: &'static str, like: &'static str) -> Mistake {
     Mistake { name, what, like }

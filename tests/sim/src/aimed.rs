@@ -36,7 +36,7 @@ fn aim(mut plan: Plan) -> Plan {
     plan
 }
 
-/// Followers lose the leader, one at a time. The others still hear it, so it must stay.
+/// Followers lose the leader, one at a time. The others still hear it, and that is too short for a handover, so it must stay.
 fn outages(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
     plan.keeps_leader = true;
     let election_ms = plan.cluster.election_ms;
@@ -47,7 +47,7 @@ fn outages(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
         if at_ms >= plan.duration_s * 1000 {
             return faults;
         }
-        let for_ms = random.among(50..2 * election_ms);
+        let for_ms = random.among(50..election_ms * 5 / 4);
         let fault = Fault::Outage {
             follower: random.below(plan.cluster.nodes as u64 - 1) as usize,
             both_ways: random.percent(50),

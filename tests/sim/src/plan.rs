@@ -255,10 +255,11 @@ impl Plan {
             has_large_values: outage.has_thin_link(),
             ..plan.cluster
         };
-        // The observers write keys that a watcher of all keys would not expect.
+        // The observers write keys too, so no watcher can have all, and explain what tenants have done without a response.
         plan.load = Load {
             clients: 3,
-            watchers: 0,
+            watchers: 1,
+            tenants: 0,
             pause_ms_max: 300,
             compaction_ms_max: 0,
             ..plan.load

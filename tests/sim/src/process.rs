@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use quorate_planted::ON_A_BUSY_MACHINE;
+use quorate_planted::flag_for;
 
 use crate::run::Outcome;
 
@@ -38,7 +38,7 @@ impl ChildRun {
     pub(crate) fn planted(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<ChildRun> {
         let (seed, seconds) = (seed.to_string(), seconds.to_string());
         let mut args = vec![&*seed, "--seconds", &seconds, "--plant", mistake];
-        args.extend(ON_A_BUSY_MACHINE.contains(&mistake).then_some("--busy"));
+        args.extend(flag_for(mistake));
         ChildRun::start(&args)
     }
 

@@ -264,8 +264,8 @@ impl Run {
         let (mut watchers, seen) = (JoinSet::new(), Seen::default());
         for number in 0..self.plan.load.watchers {
             let keys = match number {
-                0 => Keys::Prefix(String::new()),
-                1 => Keys::Prefix("r/".to_owned()),
+                0 if !self.plan.has_strangers() => Keys::Prefix(String::new()),
+                0 | 1 => Keys::Prefix("r/".to_owned()),
                 _ => Keys::Key("r/0".to_owned()),
             };
             let client = self.client(WATCHERS + number as u32).until(enough);

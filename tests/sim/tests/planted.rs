@@ -6,7 +6,7 @@
 
 use std::process::Command;
 
-use quorate_planted::{MISTAKES, ON_A_BUSY_MACHINE};
+use quorate_planted::{MISTAKES, flag_for};
 use quorate_sim::{AIMED_EVERY, Outcome};
 
 /// Seconds of simulated time with faults.
@@ -16,11 +16,7 @@ const SECONDS: &str = "60";
 const SEEDS_MAX: u64 = 30;
 
 /// Mistakes that need a plan with aimed faults.
-const AIMED: [&str; 3] = [
-    "leaving-voter-never-campaigns",
-    "given-up-leader-stays-lost",
-    "older-disk-goes-on",
-];
+const AIMED: [&str; 2] = ["given-up-leader-stays-lost", "older-disk-goes-on"];
 
 fn finds(mistake: &str, first: u64, by: &str) {
     let step = if AIMED.contains(&mistake) { AIMED_EVERY } else { 1 };
@@ -37,7 +33,7 @@ fn run(seed: u64, mistake: &str) -> Outcome {
     let output = Command::new("nice")
         .args(["-n", "19", env!("CARGO_BIN_EXE_quorate-sim")])
         .args(["run", &seed, "--seconds", SECONDS, "--json", "--plant", mistake])
-        .args(ON_A_BUSY_MACHINE.contains(&mistake).then_some("--busy"))
+        .args(flag_for(mistake))
         .output()
         .expect("the simulation starts");
     serde_json::from_slice(&output.stdout).expect("it prints the outcome")
@@ -70,7 +66,7 @@ macro_rules! found {
 found! {
     ack_before_sync 5 "that its log had reported as durable";
     vote_not_synced 234 "has lost a vote that its log had reported as durable";
-    truncate_forgotten 116 "the log is damaged";
+    truncate_forgotten 117 "the log is damaged";
     purge_beyond_durable 199 "does not respond";
     applied_point_lags 0 "the states at entry";
     membership_before_snapshot 32 "the states at entry";
@@ -79,10 +75,10 @@ found! {
     read_without_quorum 2 "transactions are strictly serializable";
     read_before_applied 1 "transactions are strictly serializable";
     retry_of_unknown 52 "transactions are strictly serializable";
-    unknown_reported_as_failed 45 "transactions are strictly serializable";
+    unknown_reported_as_failed 46 "transactions are strictly serializable";
     watch_skips_at_sync 0 "watches are reliable";
     watch_hides_compaction 141 "watches are reliable";
-    lease_ended_by_stale_list 91 "leases never end early";
+    lease_ended_by_stale_list 108 "leases never end early";
     lease_clock_counts_twice 0 "leases never end early";
     lease_renewed_without_quorum 40 "leases never end early";
     lease_renewed_while_expiring 143 "leases never end early";
@@ -91,7 +87,7 @@ found! {
     txn_compares_early 1 "transactions are strictly serializable";
     write_not_applied_here 14 "reads see all writes acknowledged by the same node";
     openraft_times_elections 0 "although no leader has failed";
-    leaving_voter_never_campaigns 7 "does not respond";
     given_up_leader_stays_lost 6 "although no leader has failed";
-    older_disk_goes_on 88 "has forgotten a vote";
+    older_disk_goes_on 128 "has forgotten a vote";
+    useless_leader_stays 12 "serves no";
 }

@@ -111,6 +111,7 @@ pub(super) const CONSOLE: Requests = &[
     "POST /v1/cluster/trace",
     "GET /v1/cluster/autopilot",
     "POST /v1/cluster/leader/{leader}",
+    "POST /v1/cluster/priority/{leader}/1",
 ];
 const BALANCER: Requests = &[
     "GET /",

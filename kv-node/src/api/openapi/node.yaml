@@ -550,6 +550,40 @@ paths:
         "503": {$ref: "#/components/responses/Unavailable"}
         default: {$ref: "#/components/responses/OtherProblem"}
 
+  /v1/cluster/priority/{id}/{priority}:
+    post:
+      operationId: setLeaderPriority
+      tags: [Cluster]
+      summary: Change a member's priority for the leadership
+      description: It replaces `--leader-priority` until the member starts again.
+      x-access: root
+      parameters:
+        - name: id
+          in: path
+          required: true
+          description: The ID of the member, in hexadecimal.
+          schema: {type: string}
+          example: 8e9e05c52164694d
+        - name: priority
+          in: path
+          required: true
+          description: The healthy voter with the highest priority leads. One with 0 leads only until another can.
+          schema: {type: integer, minimum: 0, maximum: 255}
+          example: 2
+      responses:
+        "204": {description: The member has the priority.}
+        "404":
+          description: "`no_such_member`: there is no member with this ID."
+          content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+        "409":
+          description: "`no_priorities`: the member runs a release without priorities."
+          content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
   /v1/cluster/trace:
     post:
       operationId: traceWrite

@@ -76,6 +76,17 @@ impl Calls {
         self
     }
 
+    /// Adds a call that returns its request, which need not be JSON, if that begins with `prefix`.
+    pub(crate) fn with_echo(mut self, name: &'static str, prefix: Vec<u8>) -> Calls {
+        let handler = move |request: Bytes| {
+            let echo = request.starts_with(&prefix).then_some(request);
+            let echo = echo.ok_or_else(for_another_member);
+            std::future::ready(echo).boxed()
+        };
+        self.handlers.insert(name, Arc::new(handler));
+        self
+    }
+
     /// The routes on the peer port.
     pub(crate) fn router(self) -> Router {
         Router::new()
@@ -96,6 +107,11 @@ impl Calls {
 /// The error for calls that a node only answers once it is up.
 pub(crate) fn starting() -> Status {
     Status::failed_precondition("the node is starting")
+}
+
+/// The error for calls that name another cluster or member, whose address this node may have now.
+pub(crate) fn for_another_member() -> Status {
+    Status::failed_precondition("the call is for another member")
 }
 
 #[tonic::async_trait]

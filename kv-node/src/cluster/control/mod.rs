@@ -33,7 +33,7 @@ use crate::{
     format::types::Ballot,
     runtime::blocking::block_in_place,
 };
-pub(crate) use calls::{Calls, starting};
+pub(crate) use calls::{Calls, for_another_member, starting};
 pub use client::ControlClient;
 pub(crate) use client::ControlError;
 pub(crate) use local::Local;

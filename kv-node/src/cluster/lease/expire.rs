@@ -10,7 +10,9 @@ use kv_core::{Caller, Command, LeaseExpire, LeaseRenew};
 use tokio::time::Instant;
 
 use super::{keeper::Keeper, ledger::Due};
-use crate::{consensus::write::propose::Proposer, format::protocol::Feature};
+use crate::{
+    cluster::succession::Succession, consensus::write::propose::Proposer, format::protocol::Feature,
+};
 
 /// Maximum number of leases that one command expires: all their keys are deleted in one step of the state machine.
 const IDS_MAX: usize = 256;
@@ -34,6 +36,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Expiry {
     pub(crate) keeper: Keeper,
     pub(crate) proposer: Proposer,
+    pub(crate) succession: Succession,
 }
 
 impl Expiry {
@@ -84,6 +87,8 @@ impl Expiry {
         });
         match look.flatten() {
             None => self.restart_all(term).await?,
+            // Their renewals may be stuck on the way here, and the next leader restarts them.
+            Some((Due::Now(_), ..)) if self.succession.may_hand_over() => return Some(RETRY_PAUSE),
             Some((Due::Now(ids), ..)) => self.expire(term, ids).await?,
             Some((_, _, true)) if !keeper.releases.all_have(Feature::RenewalsInMemory) => {
                 self.expire(term, Vec::new()).await?

@@ -21,7 +21,10 @@ use super::keeper::{Answer, Keeper, Question};
 use crate::{
     cluster::control::Calls,
     consensus::{
-        peer::network::{Network, Transport, never_taken},
+        peer::{
+            deadlines::Messages,
+            network::{Network, Transport, never_taken},
+        },
         raft::leader::Leader,
         read_index::ReadBarrierError,
     },
@@ -204,9 +207,11 @@ impl Route {
                 .expect("requests are valid JSON")
                 .into(),
         };
+        let pending = self.keeper.leadership.isolation().call();
         let response = ControlClient::new(self.connection(leader, member)?)
             .call(call)
             .await?;
+        pending.answered();
         match serde_json::from_slice::<Option<Answer>>(&response.get_ref().json) {
             Ok(Some(answer)) if answer.values.len() != request.ids.len() => {
                 Err(Status::internal("the answer is about other leases"))
@@ -220,7 +225,7 @@ impl Route {
         if let Some((_, transport)) = connected.as_ref().filter(|(id, _)| *id == leader) {
             return Ok(transport.clone());
         }
-        let transport = self.network.transport(leader, member)?;
+        let transport = self.network.transport(leader, member, Messages::Small)?;
         *connected = Some((leader, transport.clone()));
         Ok(transport)
     }

@@ -3,11 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use kv_process::words::with_causes;
-use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
 use crate::{
     cluster::control::Local,
+    consensus::raft::roles::Roles,
     consensus::{peer::network::Network, raft::Raft},
     format::types::Member,
     runtime::blocking::spawn_blocking,
@@ -16,7 +16,7 @@ use crate::{
 /// Passes the members' addresses and the set of voters to the network layer, and saves the members on disk, so
 /// that this node knows whom to ask if its store must be rebuilt.
 pub(crate) async fn remember_members(raft: Raft, network: Network, local: Arc<Mutex<Local>>) {
-    let mut metrics = raft.server_metrics();
+    let mut metrics = Roles::of(&raft);
     loop {
         let (members, voters) = {
             let metrics = metrics.borrow_and_update();

@@ -48,6 +48,7 @@ use tokio::{
 
 use super::control::{ChangeAnswer, ControlClient, MemberAnswer, MemberRequest, Members, Speaks};
 use crate::{
+    consensus::raft::roles::Roles,
     consensus::raft::{
         Raft,
         closing::unless_closed,
@@ -273,7 +274,7 @@ impl Membership {
     /// Waits until openraft's metrics include a change. openraft completes the call first, and callers that are
     /// notified must see the change.
     async fn sees(&self, change: &LogId) {
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = Roles::of(&self.raft);
         let is_behind = |metrics: &RaftServerMetrics<TypeConfig>| {
             metrics.membership_config.log_id().as_ref() < Some(change)
         };
@@ -289,7 +290,7 @@ impl Membership {
     /// although it may still be lost, and nodes must not learn that they joined or left before that. Returns
     /// `None` if it takes too long.
     async fn committed(&self) -> Option<()> {
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = Roles::of(&self.raft);
         let is_committed = |metrics: &RaftServerMetrics<TypeConfig>| {
             metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
         };

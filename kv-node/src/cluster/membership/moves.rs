@@ -7,10 +7,11 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
+use openraft::ChangeMembers;
 
 use super::Membership;
 use crate::{
+    consensus::raft::roles::Roles,
     consensus::{peer::network::Network, raft::leader::Leader},
     format::types::Member,
 };
@@ -21,7 +22,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(250);
 impl Membership {
     /// Tells `network` where the members that are moving respond. The leader also completes their moves.
     pub(super) async fn follow_moves(self, network: Network) {
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = Roles::of(&self.raft);
         loop {
             let moving: Vec<(u64, Member)> = {
                 let metrics = metrics.borrow_and_update();

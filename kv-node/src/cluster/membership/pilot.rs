@@ -52,7 +52,7 @@ impl Action {
         }
     }
 
-    /// Converts the action to a single openraft change, which uses a joint configuration if voters change.
+    /// Converts the action to a single openraft change, which uses a joint configuration if several voters change.
     pub(super) fn steps(&self, raft: &Raft) -> ChangeMembers<u64, Member> {
         match self {
             Action::Promote { ids } => ChangeMembers::AddVoterIds(ids.clone()),

@@ -14,8 +14,8 @@ use openraft::{
     errors::{NetworkError, RPCError, Timeout, Unreachable},
     network::{Backoff, NetBackoff, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
-        AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
     },
 };
 use tokio::{sync::watch, time::Instant};
@@ -23,12 +23,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{IntoStreamingRequest, Response, Status, Streaming};
 
 use super::{
+    deadlines::Messages,
     flow::Flow,
     network::{Client, Network},
 };
 use crate::{
     consensus::raft::{
-        guards,
         heartbeats::Lane,
         log_store::Extent,
         promises::{Promise, Promises},
@@ -40,8 +40,6 @@ use crate::{
     },
 };
 
-/// Timeout for opening a stream of AppendEntries.
-const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A stream of AppendEntries ends if its requests are not answered for one to two of these periods.
 const ANSWER_PERIOD: Duration = Duration::from_secs(30);
 
@@ -59,20 +57,23 @@ pub struct Connection {
 impl Connection {
     /// Creates a connection to a member.
     pub(crate) fn new(network: Network, target: u64, member: &Member) -> Connection {
-        Connection {
-            client: network.connect(target, member),
-            network,
-            target,
-            peer_urls: member.peer_urls.clone(),
-            heartbeats: None,
-        }
+        Connection::open(network, target, member, None)
     }
 
     /// Creates a connection to a member that only carries heartbeats.
     pub(crate) fn for_heartbeats(network: Network, target: u64, member: &Member) -> Connection {
+        Connection::open(network, target, member, Some(Lane::default()))
+    }
+
+    fn open(network: Network, target: u64, member: &Member, heartbeats: Option<Lane>) -> Connection {
+        let messages = heartbeats.as_ref().map_or(Messages::Any, |_| Messages::Small);
+        let transport = network.transport(target, member, messages);
         Connection {
-            heartbeats: Some(Lane::default()),
-            ..Connection::new(network, target, member)
+            client: transport.map(|transport| network.client(target, transport)),
+            network,
+            target,
+            peer_urls: member.peer_urls.clone(),
+            heartbeats,
         }
     }
 
@@ -83,9 +84,8 @@ impl Connection {
     #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
     pub(crate) fn client(&mut self) -> Result<Client, RPCError<TypeConfig>> {
         if let Some(member) = self.network.moved(self.target, &self.peer_urls) {
-            self.client = self.network.connect(self.target, &member);
-            self.peer_urls = member.peer_urls;
-            self.heartbeats = self.heartbeats.take().map(|_| Lane::default());
+            let heartbeats = self.heartbeats.as_ref().map(|_| Lane::default());
+            *self = Connection::open(self.network.clone(), self.target, &member, heartbeats);
         }
         self.client.clone().map_err(|status| rpc_error(&status))
     }
@@ -95,7 +95,6 @@ impl Connection {
         &mut self,
         kind: RPCTypes,
         request: &Req,
-        option: &RPCOption,
         send: impl FnOnce(Client, Frame) -> F,
     ) -> Result<Resp, RPCError<TypeConfig>>
     where
@@ -106,7 +105,7 @@ impl Connection {
         let frame = Frame {
             payload: format::encode(request).map_err(|e| network_error(&e))?,
         };
-        let timeout = option.soft_ttl();
+        let timeout = self.network.deadlines().call();
         match tokio::time::timeout(timeout, send(self.client()?, frame)).await {
             Ok(Ok(response)) => format::decode(&response.into_inner().payload).map_err(|e| network_error(&e)),
             Ok(Err(status)) => Err(rpc_error(&status)),
@@ -149,15 +148,16 @@ impl NetBackoff<TypeConfig> for Connection {
 pub(crate) async fn open_append(
     client: &mut Client,
     frames: impl IntoStreamingRequest<Message = Frame>,
+    timeout: Duration,
 ) -> Result<Streaming<Frame>, RPCError<TypeConfig>> {
-    match tokio::time::timeout(STREAM_OPEN_TIMEOUT, client.append(frames)).await {
+    match tokio::time::timeout(timeout, client.append(frames)).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(rpc_error(&status)),
         Err(_) => Err(rpc_error(&Status::unavailable("no answer"))),
     }
 }
 
-pub(crate) type AppendAnswer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(crate) type AppendAnswer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
 pub(crate) fn decode_answer(answer: Result<Frame, Status>) -> AppendAnswer {
@@ -178,7 +178,9 @@ fn hold_to_promise(promises: &Promises, target: u64, term: u64, answer: AppendAn
             let index = Some(confirmed.index);
             promises.note(target, Promise { term, index });
         }
-        Ok(Err(StreamAppendError::Conflict(lacks))) if promises.is_broken(target, term, lacks.index) => {
+        Ok(Err(AppendError::Conflict { log_id: lacks, .. }))
+            if promises.is_broken(target, term, lacks.index) =>
+        {
             let lost = Status::unavailable("the peer has lost entries that it had confirmed");
             return Err(rpc_error(&lost));
         }
@@ -212,7 +214,7 @@ impl Connection {
         let client = self.client()?;
         let lane = self.heartbeats.get_or_insert_default();
         let sent = Instant::now();
-        let answer = lane.send(|| client, frame).await;
+        let answer = lane.send(client, frame, self.network.deadlines().call()).await;
         let answer = hold_to_promise(self.network.promises(), self.target, term, answer);
         self.network
             .beat(self.target, answer.is_ok().then(|| sent.elapsed()));
@@ -227,10 +229,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -257,7 +256,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
             let frames = flow
                 .clone()
                 .requests(requests, self.network.extent().subscribe())
-                .map(|request| format::encode(&guards::own_commit(request)))
+                .map(|request| format::encode(&request))
                 .scan((), |(), frame| {
                     let frame =
                         frame.inspect_err(|error| tracing::error!(%error, "cannot encode AppendEntries"));
@@ -266,13 +265,13 @@ impl NetStreamAppend<TypeConfig> for Connection {
             // HTTP/2 would go on sending requests, and take them away from the next stream. This comes last, because `flow`
             // may wait for a response that nobody reads any more.
             let frames = paced(self.network.clone(), self.target, Box::pin(frames)).take_until(ended);
-            let answers = open_append(&mut client, frames).await?;
+            let answers = open_append(&mut client, frames, self.network.deadlines().call()).await?;
             let log = self.network.extent().subscribe();
             #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
             let answers =
                 answers.map(move |answer| hold_to_promise(&promises, target, term, decode_answer(answer)));
             let answers = unless_stuck(answers, flow.clone(), log, over);
-            Ok(Box::pin(flow.responses(Box::pin(answers))) as BoxStream<'s, _>)
+            Ok(Box::pin(answers.inspect(move |_| flow.answered())) as BoxStream<'s, _>)
         })
     }
 }
@@ -332,10 +331,10 @@ impl NetVote<TypeConfig> for Connection {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let send = async |mut client: Client, frame| client.vote(frame).await;
-        let answer: Result<VoteResponse<_>, _> = self.call(RPCTypes::Vote, &request, &option, send).await;
+        let answer: Result<VoteResponse<_>, _> = self.call(RPCTypes::Vote, &request, send).await;
         planted!("vote-request-is-grant" if answer.is_err() => return Ok(granted(&request)));
         if answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
             let promise = Promise::vote(request.vote.leader_id.term);
@@ -347,10 +346,10 @@ impl NetVote<TypeConfig> for Connection {
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let send = async |mut client: Client, frame| client.pre_vote(frame).await;
-        let answer: Result<VoteResponse<_>, _> = self.call(RPCTypes::Vote, &request, &option, send).await;
+        let answer: Result<VoteResponse<_>, _> = self.call(RPCTypes::PreVote, &request, send).await;
         planted!("vote-request-is-grant" if answer.is_err() => return Ok(granted(&request)));
         answer
     }
@@ -360,10 +359,10 @@ impl NetTransferLeader<TypeConfig> for Connection {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let send = async |mut client: Client, frame| client.transfer_leader(frame).await;
-        self.call(RPCTypes::TransferLeader, &request, &option, send).await
+        self.call(RPCTypes::TransferLeader, &request, send).await
     }
 }
 
@@ -386,7 +385,7 @@ where
     let (sender, frames) = tokio::sync::mpsc::channel(64);
     tokio::spawn(async move {
         let frames = tokio_stream::wrappers::ReceiverStream::new(frames);
-        if let Ok(mut answers) = open_append(&mut client, frames).await {
+        if let Ok(mut answers) = open_append(&mut client, frames, ANSWER_PERIOD).await {
             while answers.next().await.is_some() {}
         }
     });

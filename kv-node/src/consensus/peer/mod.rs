@@ -5,12 +5,14 @@
 //! | `service` | handles gRPC calls from peers |
 //! | `network`, `connection` | send gRPC calls to peers |
 //! | `names` | finds their addresses |
-//! | `flow` | the order of requests and responses on which openraft relies |
+//! | `deadlines` | how long they wait |
+//! | `flow` | holds back requests that can wait for the next one |
 //! | `repeats` | holds back responses that confirm nothing new |
 //!
 //! The port also serves rare calls outside Raft, which are in `cluster::control`.
 
 pub(crate) mod connection;
+pub(crate) mod deadlines;
 mod flow;
 pub(crate) mod names;
 pub(crate) mod network;

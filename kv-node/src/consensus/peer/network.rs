@@ -36,6 +36,7 @@ use tower::{BoxError, ServiceExt, service_fn, util::BoxCloneSyncService};
 
 use super::{
     connection::Connection,
+    deadlines::{Deadlines, Messages},
     names::{self, Names},
 };
 use crate::{
@@ -54,12 +55,6 @@ pub(crate) const TARGET_HEADER: &str = "quorate-target-id";
 /// Header with the ID of the node that makes a call, in decimal. For metrics, and to recognize its earlier streams of entries.
 const SOURCE_HEADER: &str = "quorate-source-id";
 
-/// A peer to which no connection can be made within this time is unreachable, unless elections take longer.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Interval between keepalive probes on an open connection.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// A connection is closed if a probe is not answered within this time.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Interval at which the names of all members are looked up.
 const NAMES_INTERVAL: Duration = Duration::from_secs(10);
 /// Flow-control windows. A stream must hold the entries sent during one round trip.
@@ -90,6 +85,9 @@ pub fn dial(endpoint: Endpoint, connector: Connector) -> Transport {
     let mut plain = HttpConnector::new_with_resolver(resolver);
     plain.enforce_http(false);
     plain.set_nodelay(endpoint.get_tcp_nodelay());
+    // Unlike a ping, this tells a link that is slow from one that has failed.
+    #[cfg(target_os = "linux")]
+    plain.set_tcp_user_timeout(endpoint.get_connect_timeout());
     if endpoint.uri().scheme_str() == Some("https") {
         let secure = service_fn(move |url| {
             with_tls(plain.clone().oneshot(Uri::clone(&url)), url, connector.clone()).boxed()
@@ -182,10 +180,10 @@ pub struct Network {
     node_id: u64,
     dial: Dial,
     tls: Option<ClientTls>,
-    connect_timeout: Duration,
+    deadlines: Deadlines,
     known: Arc<Mutex<AddressBook>>,
-    /// Clients for forwarding, by node ID, with the address they were created for.
-    forwarding: Arc<Mutex<BTreeMap<u64, (String, Client)>>>,
+    /// The connections that stay open, by node ID, with the address they were created for.
+    shared: Arc<Mutex<BTreeMap<u64, (String, Transport)>>>,
     transfers: Transfers,
     promises: Promises,
     /// How long the latest heartbeat to each follower took, while this node leads.
@@ -233,9 +231,9 @@ impl Network {
             node_id,
             dial,
             tls,
-            connect_timeout: CONNECT_TIMEOUT,
+            deadlines: Deadlines::of(Duration::ZERO),
             known: Arc::default(),
-            forwarding: Arc::default(),
+            shared: Arc::default(),
             transfers: Transfers::default(),
             promises: Promises::default(),
             round_trips: Arc::default(),
@@ -243,11 +241,14 @@ impl Network {
         }
     }
 
-    /// Waits longer for connections if elections do, as between distant members: a connection with TLS takes two round
-    /// trips.
+    /// Derives the deadlines from the election timeout.
     pub(crate) fn with_election_timeout(mut self, election: Duration) -> Network {
-        self.connect_timeout = CONNECT_TIMEOUT.max(election / 2);
+        self.deadlines = Deadlines::of(election);
         self
+    }
+
+    pub(crate) fn deadlines(&self) -> Deadlines {
+        self.deadlines
     }
 
     /// To learn how far this node's log reaches.
@@ -280,6 +281,7 @@ impl Network {
 
     /// Updates the addresses of the members and the set of voters.
     pub fn know(&self, members: BTreeMap<u64, Member>, voters: BTreeSet<u64>) {
+        self.shared.lock().retain(|id, _| members.contains_key(id));
         let mut known = self.known.lock();
         known.found.retain(|id, found| {
             members
@@ -361,21 +363,29 @@ impl Network {
     /// # Errors
     /// If the member has no usable peer URL.
     pub fn connect(&self, target: u64, member: &Member) -> Result<Client, Status> {
+        Ok(self.client(target, self.transport(target, member, Messages::Any)?))
+    }
+
+    /// A client that sends its calls to `target` through `transport`.
+    pub(super) fn client(&self, target: u64, transport: Transport) -> Client {
         let stamp = Stamp {
             cluster: self.cluster_id.into(),
             source: self.node_id.into(),
             target: target.into(),
         };
-        Ok(
-            PeerClient::with_interceptor(self.transport(target, member)?, stamp)
-                // Each frame in a response is limited, but not their number.
-                .max_decoding_message_size(usize::MAX)
-                .max_encoding_message_size(format::MAX_FRAME_BYTES),
-        )
+        PeerClient::with_interceptor(transport, stamp)
+            // Each frame in a response is limited, but not their number.
+            .max_decoding_message_size(usize::MAX)
+            .max_encoding_message_size(format::MAX_FRAME_BYTES)
     }
 
     /// Like [`Network::connect`], for any service of the peer port.
-    pub(crate) fn transport(&self, target: u64, member: &Member) -> Result<Transport, Status> {
+    pub(crate) fn transport(
+        &self,
+        target: u64,
+        member: &Member,
+        messages: Messages,
+    ) -> Result<Transport, Status> {
         let member = self.known.lock().found(target, member);
         let url = member
             .peer_urls
@@ -383,10 +393,10 @@ impl Network {
             .ok_or_else(|| Status::unavailable("the peer has no address yet"))?;
         let endpoint = Endpoint::from_shared(url.clone())
             .map_err(|error| Status::unavailable(format!("peer URL {url}: {error}")))?
-            .connect_timeout(self.connect_timeout)
+            .connect_timeout(self.deadlines.connect())
             .tcp_nodelay(true)
-            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+            .http2_keep_alive_interval(self.deadlines.ping_interval())
+            .keep_alive_timeout(self.deadlines.ping(messages))
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
@@ -403,15 +413,20 @@ impl Network {
     /// # Errors
     /// See [`Network::connect`].
     pub fn forwarding(&self, target: u64, member: &Member) -> Result<Client, Status> {
+        Ok(self.client(target, self.shared(target, member)?))
+    }
+
+    /// The connection to `target` that stays open.
+    pub(crate) fn shared(&self, target: u64, member: &Member) -> Result<Transport, Status> {
         let member = self.known.lock().found(target, member);
         let url = member.peer_urls.first().cloned().unwrap_or_default();
-        let mut clients = self.forwarding.lock();
-        if let Some((_, client)) = clients.get(&target).filter(|(known, _)| *known == url) {
-            return Ok(client.clone());
+        let mut shared = self.shared.lock();
+        if let Some((_, transport)) = shared.get(&target).filter(|(known, _)| *known == url) {
+            return Ok(transport.clone());
         }
-        let client = self.connect(target, &member)?;
-        clients.insert(target, (url, client.clone()));
-        Ok(client)
+        let transport = self.transport(target, &member, Messages::Any)?;
+        shared.insert(target, (url, transport.clone()));
+        Ok(transport)
     }
 }
 

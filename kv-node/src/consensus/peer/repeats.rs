@@ -11,21 +11,20 @@ use std::{
 };
 
 use futures::{FutureExt, Stream, StreamExt, stream};
-use openraft::raft::StreamAppendResult;
+use openraft::raft::AppendResult;
 use tokio::time::{Instant, sleep};
 
 use crate::format::types::TypeConfig;
 
-/// How long a response waits for another one. If the request has crossed the previous response, the leader ignores that one
-/// (see [`super::flow`]), and learns this much later that the follower has an entry that is already committed.
+/// How long a response waits for another one.
 ///
 /// Longer than the interval of the election timer: tokio wakes its thread for a timer that ends before all others.
 const HOLD_MAX: Duration = Duration::from_millis(50);
 
 /// Passes all responses on, in order. Those that repeat one that has already been sent wait for the next other one, or for [`HOLD_MAX`].
 pub(super) fn held_back<E: Send>(
-    responses: impl Stream<Item = Result<StreamAppendResult<TypeConfig>, E>> + Send,
-) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, E>> + Send {
+    responses: impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send,
+) -> impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send {
     let mut responses = Box::pin(responses.fuse());
     let mut due = Box::pin(sleep(HOLD_MAX));
     let (mut waiting, mut last) = (VecDeque::new(), None);
@@ -63,12 +62,12 @@ pub(super) fn held_back<E: Send>(
 #[cfg(test)]
 mod tests {
     use futures::channel::mpsc;
-    use openraft::raft::StreamAppendError;
+    use openraft::raft::AppendError;
 
     use super::*;
     use crate::format::types::LogId;
 
-    type Response = Result<StreamAppendResult<TypeConfig>, ()>;
+    type Response = Result<AppendResult<TypeConfig>, ()>;
 
     fn confirmed(index: u64) -> Response {
         Ok(Ok(Some(LogId::new_term_index(1, index))))
@@ -82,7 +81,10 @@ mod tests {
     async fn a_repeated_response_waits_for_another_one() {
         let (sender, responses) = mpsc::unbounded();
         let mut responses = held_back(responses);
-        let conflict = Ok(Err(StreamAppendError::Conflict(LogId::new_term_index(1, 9))));
+        let conflict = Ok(Err(AppendError::Conflict {
+            log_id: LogId::new_term_index(1, 9),
+            hint: None,
+        }));
         let steps = [
             (vec![confirmed(1)], 1),
             (vec![confirmed(1)], 0),

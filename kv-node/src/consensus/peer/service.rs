@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt, stream::Fuse};
 use kv_proto::peer::{
     FetchSnapshotRequest, Frame, ProposeRequest, ProposeResponse, ReadIndexRequest, ReadIndexResponse,
     SnapshotProgressRequest, SnapshotProgressResponse,
@@ -119,17 +119,14 @@ impl PeerService {
 
     /// Answers each heartbeat of a stream.
     fn answer_heartbeats(&self, frames: Streaming<Frame>) -> FrameStream {
-        let start = (frames, Sender::new(self), self.heartbeats.clone());
-        let answers = futures::stream::unfold(start, |(mut frames, mut leader, heartbeats)| async move {
-            let answer = match leader.next(&mut frames).await? {
+        let start = (Sender::new(self, frames), self.heartbeats.clone());
+        let answers = futures::stream::unfold(start, |(mut leader, heartbeats)| async move {
+            let answer = match leader.next().await? {
                 Ok(heartbeat) => heartbeats.answer(heartbeat).await,
-                Err(status) => return Some((Err(status), (frames, leader, heartbeats))),
+                Err(status) => return Some((Err(status), (leader, heartbeats))),
             };
             let answer = answer.ok_or_else(|| stopped("Raft has ended"));
-            Some((
-                answer.and_then(|answer| encode(&answer)),
-                (frames, leader, heartbeats),
-            ))
+            Some((answer.and_then(|answer| encode(&answer)), (leader, heartbeats)))
         });
         Box::pin(answers.take_until(self.stop.clone().cancelled_owned()))
     }
@@ -145,38 +142,51 @@ impl PeerService {
     }
 }
 
-/// The leader that sends a stream of AppendEntries. Its requests are signs of life.
+/// A stream of AppendEntries from a leader. Its requests are signs of life.
 struct Sender {
+    frames: Fuse<Streaming<Frame>>,
     heard: LeaderContact,
     promises: Promises,
     /// The term of its last request.
     term: Option<u64>,
 }
 
+impl Drop for Sender {
+    /// When the connection breaks, the responses are dropped, and this stream with them, usually before it has been read again.
+    fn drop(&mut self) {
+        while let Some(Some(frame)) = self.frames.next().now_or_never() {
+            if let Err(status) = frame {
+                return self.note_end(&status);
+            }
+        }
+    }
+}
+
 impl Sender {
-    fn new(service: &PeerService) -> Sender {
+    fn new(service: &PeerService, frames: Streaming<Frame>) -> Sender {
         Sender {
+            frames: frames.fuse(),
             heard: service.heard.clone(),
             promises: service.promises.clone(),
             term: None,
         }
     }
 
+    fn note_end(&self, status: &Status) {
+        // This status means that the stream was closed deliberately. If the sending process dies, the status is another one.
+        if status.code() != Code::Cancelled
+            && let Some(term) = self.term
+        {
+            self.heard.lost(term);
+        }
+    }
+
     /// Returns the next request, or `None` at the end of the stream.
-    async fn next(
-        &mut self,
-        frames: &mut Streaming<Frame>,
-    ) -> Option<Result<AppendEntriesRequest<TypeConfig>, Status>> {
-        let frame = match frames.message().await.transpose()? {
+    async fn next(&mut self) -> Option<Result<AppendEntriesRequest<TypeConfig>, Status>> {
+        let frame = match self.frames.next().await? {
             Ok(frame) => frame,
             Err(status) => {
-                // This status means that the stream was closed deliberately. If the sending process dies, the
-                // status is another one.
-                if status.code() != Code::Cancelled
-                    && let Some(term) = self.term
-                {
-                    self.heard.lost(term);
-                }
+                self.note_end(&status);
                 return Some(Err(status));
             }
         };
@@ -215,7 +225,7 @@ async fn receive_snapshot(
         meta,
         snapshot: SnapshotData::Received(Box::new(prepared)),
     };
-    let answer = guards::install_durably(&raft, vote, snapshot, arrival).await;
+    let answer = raft.install_full_snapshot(vote, snapshot).await;
     encode(&answer.map_err(stopped)?)
 }
 
@@ -274,27 +284,26 @@ impl Peer for PeerService {
         self.call(asked).await?;
         responds.await.map_err(stopped)?;
         let over = self.replace_append(member_of(request.metadata().as_ref()));
-        let (leader, space) = (Sender::new(self), self.space.clone());
+        let (leader, space) = (Sender::new(self, request.into_inner()), self.space.clone());
         // A broken stream or frame ends the input. Earlier requests are still answered, and then the leader
         // receives the error.
         let why = Arc::new(OnceLock::new());
         let broken = why.clone();
-        let requests =
-            futures::stream::unfold((request.into_inner(), leader), move |(mut frames, mut leader)| {
-                let (space, broken) = (space.clone(), broken.clone());
-                async move {
-                    // Not reading slows the leader down until the disk has caught up.
-                    space.log_has_caught_up().await;
-                    match leader.next(&mut frames).await? {
-                        Ok(request) => Some((request, (frames, leader))),
-                        Err(status) => {
-                            tracing::debug!(%status, "append stream ended");
-                            let _ = broken.set(status);
-                            None
-                        }
+        let requests = futures::stream::unfold(leader, move |mut leader| {
+            let (space, broken) = (space.clone(), broken.clone());
+            async move {
+                // Not reading slows the leader down until the disk has caught up.
+                space.log_has_caught_up().await;
+                match leader.next().await? {
+                    Ok(request) => Some((request, leader)),
+                    Err(status) => {
+                        tracing::debug!(%status, "append stream ended");
+                        let _ = broken.set(status);
+                        None
                     }
                 }
-            });
+            }
+        });
         let requests = requests.take_until(over.clone().cancelled_owned());
         let answers = repeats::held_back(self.raft.stream_append(requests)).map(|answer| match answer {
             Ok(result) => encode(&result),
@@ -309,6 +318,7 @@ impl Peer for PeerService {
 
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
+        let request = elections::with_predecessor(&self.raft, request);
         let election = request.vote.leader_id;
         let answer = match elections::rejection(&self.raft, &self.heard, &request) {
             Some(rejection) => rejection,

@@ -10,11 +10,12 @@
 //!   for a second.
 //! - Voters start elections one after another, so that they do not split the vote. A failed election is repeated
 //!   after a growing pause, because votes take time on slow disks.
+//! - A node that should not lead lets the others go first.
 //!
 //! The rest is up to openraft. Each election begins with a pre-vote, which voters reject while they hear from the
 //! leader (see also [`rejection`]).
 //!
-//! Heartbeats are also sent from here, because openraft discards a response that arrives after the next heartbeat.
+//! Heartbeats are also sent from here, because openraft's timer for them would fill its queue while it waits for a full disk.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ use super::{
     Raft,
     leader::{LeaderContact, Signs},
 };
-use crate::format::types::TypeConfig;
+use crate::format::types::{TypeConfig, Vote};
 
 /// Checks per heartbeat interval.
 const LOOKS_PER_HEARTBEAT: u32 = 4;
@@ -50,6 +51,8 @@ struct View {
     turn: u32,
     /// Whether this node is the only voter.
     is_alone: bool,
+    /// How much longer than the others this node waits.
+    reluctance: Duration,
 }
 
 /// What the node has to do.
@@ -107,13 +110,18 @@ impl ElectionTimer {
             self.known = (view.term, view.signs.count);
             (self.quiet, self.gave_up) = (Duration::ZERO, false);
         }
-        if self.quiet >= self.patience(view) {
+        if self.quiet >= self.patience(view) + view.reluctance {
             self.campaigns += 1;
             self.quiet = Duration::ZERO;
             self.pause = self.next_pause(chance);
             return ElectionAction::Campaign;
         }
-        if is_lost(view) && !self.gave_up && self.quiet >= self.until_dead() {
+        let until_given_up = if is_lost(view) {
+            self.until_dead()
+        } else {
+            self.election
+        };
+        if view.is_led && !self.gave_up && self.quiet >= until_given_up {
             self.gave_up = true;
             return ElectionAction::GiveUp;
         }
@@ -154,8 +162,14 @@ fn is_lost(view: &View) -> bool {
     view.is_led && !(view.signs.is_connected && view.signs.term >= view.term)
 }
 
-/// Starts elections for a node, and sends heartbeats while it leads. Returns when Raft has stopped.
-pub(crate) async fn run(raft: Raft, heard: LeaderContact, heartbeat: Duration, election: Duration) {
+/// Starts elections for a node, and sends heartbeats while it leads. Returns when Raft has stopped. `reluctance` says by how
+/// much its campaigns are to be delayed.
+pub(crate) async fn run(
+    raft: Raft,
+    heard: LeaderContact,
+    (heartbeat, election): (Duration, Duration),
+    reluctance: impl Fn() -> Duration,
+) {
     let started = Instant::now();
     let mut timer = ElectionTimer::new(heartbeat, election, Duration::ZERO);
     let mut looks = interval(timer.look_interval());
@@ -171,16 +185,18 @@ pub(crate) async fn run(raft: Raft, heard: LeaderContact, heartbeat: Duration, e
         }
         let (view, vote) = {
             let metrics = metrics.borrow_watched();
-            (view(&metrics, heard.signs()), metrics.vote)
+            (view(&metrics, heard.signs(), reluctance()), metrics.vote)
         };
         let Some(view) = view else { continue };
         let stopped = match timer.decide(started.elapsed(), &view, rand::random()) {
             ElectionAction::Wait => continue,
             ElectionAction::GiveUp => {
-                tracing::info!(
-                    term = view.term,
-                    "lost the connection to the leader; starting an election"
-                );
+                if is_lost(&view) {
+                    tracing::info!(
+                        term = view.term,
+                        "lost the connection to the leader; starting an election"
+                    );
+                }
                 let give_up = TransferLeaderRequest::new(vote, NO_NODE, None);
                 raft.handle_transfer_leader(give_up).await.is_err()
             }
@@ -209,20 +225,30 @@ pub(crate) fn rejection(
 ) -> Option<VoteResponse<TypeConfig>> {
     planted!("given-up-leader-stays-lost" => return None);
     let vote = raft.server_metrics().borrow_watched().vote;
-    let election = Duration::from_millis(raft.config().election_timeout_max);
+    let election = Duration::from_millis(raft.config().election_timeout_min);
     let is_led = vote.committed && heard.is_alive(vote.leader_id.term, election);
     // The last entry is left out: it would only delay the candidate's timer in openraft, which is off.
-    (is_led && !request.leadership_transfer).then(|| VoteResponse::new(vote, None, false))
+    (is_led && request.leadership_transfer_from.is_none()).then(|| VoteResponse::new(vote, None, false))
+}
+
+/// Names the leader that has handed over to a candidate, if this node follows it. See `format::peer::predecessor`.
+pub(crate) fn with_predecessor(raft: &Raft, mut request: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
+    let own = raft.server_metrics().borrow_watched().vote;
+    if let Some(from) = &mut request.leadership_transfer_from
+        && from.leader_id.term == own.leader_id.term
+    {
+        *from = Vote::new_committed(own.leader_id.term, own.leader_id.voted_for);
+    }
+    request
 }
 
 /// Returns `None` if this node must not campaign.
-fn view(metrics: &RaftServerMetrics<TypeConfig>, signs: Signs) -> Option<View> {
+fn view(metrics: &RaftServerMetrics<TypeConfig>, signs: Signs, reluctance: Duration) -> Option<View> {
     let membership = metrics.membership_config.membership();
     // A voter whose removal is not committed may be the only node that has this entry. Its log is then longer than those
     // of the others, so it votes for none of them, and only it can be elected to finish the change.
     let mut committed = metrics.committed_membership_config.membership().voter_ids();
     let was_voter = committed.any(|id| id == metrics.id);
-    planted!("leaving-voter-never-campaigns" => let was_voter = false);
     if metrics.state == ServerState::Learner && !was_voter {
         return None;
     }
@@ -233,17 +259,22 @@ fn view(metrics: &RaftServerMetrics<TypeConfig>, signs: Signs) -> Option<View> {
     let before = voters
         .iter()
         .filter(|id| **id < metrics.id && Some(**id) != leader);
+    let is_alone = voters == [metrics.id];
     Some(View {
         term: metrics.vote.leader_id.term,
         is_led: leader.is_some(),
         signs,
         turn: before.count() as u32,
-        is_alone: voters == [metrics.id],
+        is_alone,
+        reluctance: if is_alone { Duration::ZERO } else { reluctance },
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{collections::BTreeSet, sync::Arc};
+
+    use openraft::{Membership, StoredMembership};
     use proptest::prelude::*;
 
     use super::*;
@@ -264,7 +295,35 @@ mod tests {
             signs,
             turn: 0,
             is_alone: false,
+            reluctance: Duration::ZERO,
         }
+    }
+
+    /// The metrics of node 1, which is no longer a member according to its log.
+    fn leaving(committed: Vec<BTreeSet<u64>>) -> RaftServerMetrics<TypeConfig> {
+        let stored = |voters| {
+            Arc::new(StoredMembership::new(
+                None,
+                Membership::new_with_defaults(voters, []),
+            ))
+        };
+        RaftServerMetrics {
+            id: 1,
+            vote: Vote::new(1, 1),
+            state: ServerState::Learner,
+            current_leader: None,
+            last_leader_contact: None,
+            membership_config: stored(vec![[2].into()]),
+            committed_membership_config: stored(committed),
+        }
+    }
+
+    #[test]
+    fn a_voter_campaigns_until_its_removal_is_committed() {
+        let may_campaign = |committed| view(&leaving(committed), Signs::default(), Duration::ZERO).is_some();
+        assert!(may_campaign(vec![[1, 2].into(), [2].into()]));
+        assert!(may_campaign(vec![[1, 2].into()]));
+        assert!(!may_campaign(vec![[2].into()]));
     }
 
     /// Checks a view that does not change. Returns after how many milliseconds the timer gives up the leader and
@@ -286,8 +345,13 @@ mod tests {
     #[test]
     fn a_lost_connection_counts_at_once_and_silence_for_longer() {
         let silent = follower();
-        assert_eq!(wait_for(&silent), (None, 1100));
-        assert_eq!(wait_for(&View { turn: 1, ..silent }), (None, 1225));
+        assert_eq!(wait_for(&silent), (Some(1000), 1100));
+        assert_eq!(wait_for(&View { turn: 1, ..silent }), (Some(1000), 1225));
+        let reluctant = View {
+            reluctance: ELECTION,
+            ..silent
+        };
+        assert_eq!(wait_for(&reluctant), (Some(1000), 2100));
         let mut lost = silent;
         lost.signs.is_connected = false;
         assert_eq!(wait_for(&lost), (Some(150), 175));
@@ -342,7 +406,7 @@ mod tests {
                 } else {
                     without += 1;
                 }
-                prop_assert_eq!(timer.decide(now, &view, 0.0), ElectionAction::Wait);
+                prop_assert_ne!(timer.decide(now, &view, 0.0), ElectionAction::Campaign);
             }
         }
     }

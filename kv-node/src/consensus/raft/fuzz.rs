@@ -6,8 +6,8 @@ use kv_wal::Position;
 use openraft::{
     EntryPayload, Membership,
     raft::{
-        AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
     },
 };
 
@@ -26,7 +26,7 @@ const FRAMES: [fn(&[u8]) -> bool; 15] = [
     |frame| with(frame, |_: VoteRequest<TypeConfig>| {}),
     |frame| with(frame, |_: TransferLeaderRequest<TypeConfig>| {}),
     |frame| with(frame, |_: (Vote, SnapshotMeta, SnapshotHeader)| {}),
-    |frame| with(frame, |_: StreamAppendResult<TypeConfig>| {}),
+    |frame| with(frame, |_: AppendResult<TypeConfig>| {}),
     |frame| with(frame, |_: VoteResponse<TypeConfig>| {}),
     |frame| with(frame, |_: SnapshotResponse<TypeConfig>| {}),
     |frame| with(frame, |_: Attempt| {}),

@@ -1,54 +1,20 @@
-//! Guards against two faults of openraft 0.10.0-alpha.37 that can lose acknowledged writes. openraft 0.10.2 has neither.
-//! `consensus/peer/flow.rs` guards against a third one.
+//! Guards against a fault of the openraft in releases up to 0.1.2, whose leaders this node may follow during an upgrade.
 
-use openraft::{
-    errors::Fatal,
-    raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse},
-};
+use openraft::raft::AppendEntriesRequest;
 
-use super::{Raft, snapshot_transfer::receive::Arrival, state_machine::Snapshot};
-use crate::format::types::{TypeConfig, Vote};
+use crate::format::types::TypeConfig;
 
 /// Removes the commit index from a request if it comes from a later term than the request's vote.
 ///
-/// openraft checks that it still leads before it reads the commit index (openraft #2245). If the thread is delayed in between until
+/// That version checks that it still leads before it reads the commit index (openraft #2245). If the thread is delayed in between until
 /// the node leads a later term, the follower would commit entries of the old term that have been replaced. Leaders only
-/// announce commits of their own term, so the terms reveal every such request. The sender and the receiver both check,
-/// because the other one may run a release that does not.
+/// announce commits of their own term, so the terms reveal every such request.
 pub(crate) fn own_commit(mut request: AppendEntriesRequest<TypeConfig>) -> AppendEntriesRequest<TypeConfig> {
     let term = request.vote.leader_id.term;
     request
         .leader_commit
         .take_if(|commit| **commit.committed_leader_id() > term);
     request
-}
-
-/// Installs a snapshot, and returns only when everything that the response confirms is durable.
-///
-/// openraft responds at once if it knows that the snapshot's last entry is committed, although that entry may only be on
-/// its way to the disk: in an earlier copy of the snapshot, or in the log. Holding `_arrival` keeps out a second copy.
-/// For the log, an append without entries follows, which openraft answers after the flush.
-///
-/// # Errors
-/// If Raft has stopped.
-pub(crate) async fn install_durably(
-    raft: &Raft,
-    vote: Vote,
-    snapshot: Snapshot,
-    _arrival: Arrival,
-) -> Result<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>> {
-    let flush = AppendEntriesRequest {
-        vote,
-        prev_log_id: snapshot.meta.last_log_id,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    let installed = raft.install_full_snapshot(vote, snapshot).await?;
-    match raft.append_entries(flush).await {
-        Ok(AppendEntriesResponse::HigherVote(higher)) => Ok(SnapshotResponse::new(higher)),
-        Ok(_) => Ok(installed),
-        Err(error) => Err(error.into_fatal().unwrap_or(Fatal::Stopped)),
-    }
 }
 
 #[cfg(test)]
@@ -66,12 +32,12 @@ mod tests {
             clock::ClusterClock,
             peer::network::{Network, dial},
             raft::{
+                Raft,
                 log_store::LogStore,
-                snapshot_transfer::receive::Arrivals,
-                state_machine::{SnapshotData, StateMachine},
+                state_machine::{Snapshot, SnapshotData, StateMachine},
             },
         },
-        format::types::{Entry, LogId, SnapshotMeta},
+        format::types::{Entry, LogId, SnapshotMeta, Vote},
         watch::Hub,
     };
 
@@ -111,6 +77,7 @@ mod tests {
             );
             let config = Arc::new(openraft::Config {
                 enable_tick: false,
+                enable_elect: false,
                 ..openraft::Config::default()
             });
             let raft = Raft::new(2, config, network, LogStore::new(wal.clone()), machine.unwrap());
@@ -159,6 +126,7 @@ mod tests {
         }
     }
 
+    /// Versions of openraft before 0.10.2 respond at once, which can lose an acknowledged write.
     #[tokio::test(start_paused = true)]
     async fn a_needless_snapshot_is_confirmed_only_after_the_log_is_flushed() {
         let (leader, last) = (Vote::new_committed(1, 1), Some(LogId::new_term_index(1, 3)));
@@ -171,11 +139,8 @@ mod tests {
             },
             snapshot: SnapshotData::View(Arc::new(follower.store.snapshot().unwrap())),
         };
-        let arrivals = Arrivals::default();
-        let installed = install_durably(&follower.raft, leader, snapshot, arrivals.enter().unwrap());
-        let mut installed = Box::pin(installed);
+        let mut installed = Box::pin(follower.raft.install_full_snapshot(leader, snapshot));
         assert!(timeout(UNTIL_IDLE, &mut installed).await.is_err());
-        assert!(arrivals.enter().is_err(), "a second copy has to wait");
         follower.flush();
         assert_eq!(installed.await.unwrap().vote, leader);
     }

@@ -1,39 +1,19 @@
-//! Transferring leadership to another voter: on request, when this node stops, and when its disk does not respond.
+//! Transferring leadership to another voter. `cluster::succession` decides when.
 
 use std::time::Duration;
 
-use kv_wal::Wal;
-use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver};
-use tokio::time::Instant;
+use kv_proto::peer::Frame;
+use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
 
 use super::Raft;
+use crate::{
+    consensus::peer::{deadlines::Deadlines, network::Network},
+    format::{self, types::TypeConfig},
+};
 
-/// How long a leader waits for another node to take over.
-const HANDOVER_TIMEOUT: Duration = Duration::from_millis(1000);
-/// A leader transfers its leadership if its log has pending writes but has completed none for this long.
-const STUCK_MAX: Duration = Duration::from_secs(3);
-/// How often a leader checks its log for progress.
-const STUCK_LOOK: Duration = Duration::from_millis(250);
-
-/// Transfers leadership when the log's disk stops responding, so that the cluster can continue without this node.
-pub(crate) async fn leave_stuck_disk(raft: Raft, wal: Wal) {
-    let (mut batches, mut since) = (0, Instant::now());
-    loop {
-        tokio::time::sleep(STUCK_LOOK).await;
-        let log = wal.stats();
-        if log.queued_bytes == 0 || log.batches != batches {
-            (batches, since) = (log.batches, Instant::now());
-        } else if since.elapsed() >= STUCK_MAX {
-            let waited_s = since.elapsed().as_secs();
-            tracing::warn!(waited_s, "the log's disk does not respond");
-            hand_over(&raft).await;
-            since = Instant::now();
-        }
-    }
-}
-
-/// Transfers leadership from this node to the responsive voter whose log is the most complete.
-pub(crate) async fn hand_over(raft: &Raft) {
+/// Transfers leadership from this node to a responsive voter: the one with the highest `rank`, and then the most complete log.
+pub(crate) async fn hand_over(raft: &Raft, rank: impl Fn(u64) -> u8) {
+    let timeout = Deadlines::of(Duration::from_millis(raft.config().election_timeout_min)).handover();
     let target = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -41,15 +21,12 @@ pub(crate) async fn hand_over(raft: &Raft) {
             return;
         }
         let own = metrics.id;
-        // As for membership changes: heartbeats may be further apart than the timeout.
-        let recently =
-            HANDOVER_TIMEOUT.max(Duration::from_millis(raft.config().election_timeout_max) * 3 / 5);
         let answers = |id: &u64| {
             let heard = metrics
                 .heartbeat
                 .as_ref()
                 .and_then(|heard| heard.get(id).cloned().flatten());
-            heard.is_some_and(|heard| heard.elapsed() < recently)
+            heard.is_some_and(|heard| heard.elapsed() < timeout)
         };
         let voters = metrics.membership_config.membership().voter_ids();
         let matched = |id: &u64| {
@@ -58,11 +35,13 @@ pub(crate) async fn hand_over(raft: &Raft) {
                 .as_ref()
                 .and_then(|r| r.get(id).copied().flatten())
         };
-        voters.filter(|id| *id != own && answers(id)).max_by_key(matched)
+        voters
+            .filter(|id| *id != own && answers(id))
+            .max_by_key(|id| (rank(*id), matched(id)))
     };
     let Some(target) = target else { return };
     tracing::info!(to = format!("{target:x}"), "transferring leadership");
-    if !transfer_leader(raft, target, HANDOVER_TIMEOUT).await {
+    if !transfer_leader(raft, target, timeout).await {
         tracing::warn!("the transfer timed out; the other members will elect a leader");
     }
 }
@@ -80,6 +59,25 @@ pub(crate) async fn transfer_leader(raft: &Raft, to: u64, timeout: Duration) -> 
         .metrics(|m| m.current_leader == Some(to), "handover")
         .await;
     handed.is_ok()
+}
+
+/// Like [`transfer_leader`], for a leader whose last entries may never reach `to`. openraft lets a successor campaign only once it has them.
+///
+/// That is safe, like any election: if the successor lacks a committed entry, it loses, and another voter campaigns.
+pub(crate) async fn give_way(raft: &Raft, network: &Network, to: u64) {
+    let deadlines = network.deadlines();
+    let metrics = raft.server_metrics().borrow_watched().clone();
+    let Some(member) = metrics.membership_config.membership().get_node(&to) else {
+        return;
+    };
+    if !is_voter(raft, to) || transfer_leader(raft, to, deadlines.handover() / 10).await {
+        return;
+    }
+    let request = TransferLeaderRequest::<TypeConfig>::new(metrics.vote, to, None);
+    if let (Ok(mut client), Ok(payload)) = (network.forwarding(to, member), format::encode(&request)) {
+        // If it does not arrive, the voters elect a leader by themselves, because this node sends no more heartbeats.
+        let _ = tokio::time::timeout(deadlines.call(), client.transfer_leader(Frame { payload })).await;
+    }
 }
 
 /// Whether a member is a voter, now and after any membership change in progress.

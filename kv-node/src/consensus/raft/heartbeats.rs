@@ -1,16 +1,15 @@
 //! Sends and answers heartbeats without waiting for the disk or for other requests.
 //!
-//! openraft opens a stream for each heartbeat and each confirmation of a read, gives up after one heartbeat
-//! interval, and responds only after the log has flushed all earlier entries, which costs busy machines their leaders.
-//! Here, they share one gRPC stream per peer, which survives late responses, and a follower responds immediately if the
-//! response does not depend on its disk.
+//! openraft opens a stream for each heartbeat and each confirmation of a read, and responds in its main task, which may be waiting
+//! for the disk. Here, they share one gRPC stream per peer, and a follower responds immediately if the response does not depend
+//! on its disk.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
 use kv_proto::peer::Frame;
 use kv_wal::{Position, Wal};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -47,11 +46,11 @@ struct HeartbeatRequest {
 
 impl Lane {
     /// Sends a heartbeat and waits for its response. Cancelling the call does not affect other heartbeats.
-    pub(crate) async fn send(&mut self, client: impl FnOnce() -> Client, frame: Frame) -> AppendAnswer {
+    pub(crate) async fn send(&mut self, client: Client, frame: Frame, timeout: Duration) -> AppendAnswer {
         let open = self.0.take().filter(|lane| !lane.is_closed());
         let lane = self.0.insert(open.unwrap_or_else(|| {
             let (lane, waiting) = mpsc::channel(1);
-            kv_process::spawn(carry(client(), waiting));
+            kv_process::spawn(carry(client, waiting, timeout));
             lane
         }));
         let (answer, answered) = oneshot::channel();
@@ -62,21 +61,22 @@ impl Lane {
             ))
         };
         sent.map_err(behind)?;
-        match answered.await {
-            Ok(answer) => answer,
-            Err(_) => Err(rpc_error(&Status::unavailable("the stream has ended"))),
+        match tokio::time::timeout(timeout, answered).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(_)) => Err(rpc_error(&Status::unavailable("the stream has ended"))),
+            Err(_) => Err(rpc_error(&Status::deadline_exceeded("no answer"))),
         }
     }
 }
 
 /// Sends heartbeats until the stream breaks or the [`Lane`] is dropped.
-async fn carry(mut client: Client, mut heartbeats: mpsc::Receiver<HeartbeatRequest>) {
+async fn carry(mut client: Client, mut heartbeats: mpsc::Receiver<HeartbeatRequest>, timeout: Duration) {
     let (frames, sent) = mpsc::channel(WAITING_MAX);
     let mut request = Request::new(ReceiverStream::new(sent));
     request
         .metadata_mut()
         .insert(HEADER, tonic::metadata::MetadataValue::from_static("1"));
-    let mut answers = match open_append(&mut client, request).await {
+    let mut answers = match open_append(&mut client, request, timeout).await {
         Ok(answers) => answers,
         Err(error) => {
             if let Some(first) = heartbeats.recv().await {
@@ -144,12 +144,12 @@ impl Answerer {
     pub(crate) async fn answer(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> Option<StreamAppendResult<TypeConfig>> {
+    ) -> Option<AppendResult<TypeConfig>> {
         if !self.knows(&request) {
             let answers = self.raft.stream_append(stream::iter([request]));
             let answer = std::pin::pin!(answers).next().await?.ok()?;
             planted!("older-disk-goes-on" => return Some(answer));
-            if let Err(StreamAppendError::Conflict(lost)) = answer {
+            if let Err(AppendError::Conflict { log_id: lost, .. }) = answer {
                 tracing::error!(
                     "the log lacks entry {}, which this member has confirmed",
                     lost.index

@@ -4,7 +4,10 @@
 //! module also checks for signs of life: a follower must have heard from the leader recently, and the leader from
 //! a quorum.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use openraft::{
     Instant as _, RaftMetrics, ServerState, alias::WatchReceiverOf, async_runtime::watch::WatchReceiver,
@@ -13,12 +16,21 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Raft;
-use crate::format::types::{LogId, Member, StoredMembership, TypeConfig};
+use super::{Raft, isolation::Isolation, roles::Roles};
+use crate::{
+    consensus::peer::deadlines::Deadlines,
+    format::types::{LogId, Member, StoredMembership, TypeConfig},
+};
 
 /// A leader that transferred its leadership still works, unlike most leaders that are replaced. So other nodes
 /// wait this many times longer for its last responses.
 const TRANSFER_GRACE: u32 = 10;
+
+/// For how long after a heartbeat that a quorum has answered a leader accepts writes. There is one heartbeat at a time, so this has to cover
+/// two round trips.
+pub(crate) fn lease(election: Duration) -> Duration {
+    election * 3 / 2
+}
 
 /// Where to send a request for the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +54,8 @@ struct ContactState {
     transferred: u64,
     /// The highest index that a leader has called committed.
     committed: u64,
+    /// The term of a leader whose signs of life do not count in elections, and until when.
+    distrusted: Option<(u64, Instant)>,
 }
 
 /// Signs of life from leaders.
@@ -64,6 +78,7 @@ impl LeaderContact {
             signs: Signs::default(),
             transferred: 0,
             committed: 0,
+            distrusted: None,
         };
         LeaderContact(Arc::new(Mutex::new(hearing)))
     }
@@ -73,7 +88,14 @@ impl LeaderContact {
         let mut hearing = self.0.lock();
         hearing.committed = hearing.committed.max(committed);
         if term >= hearing.signs.term {
-            hearing.last = Instant::now();
+            let now = Instant::now();
+            hearing.last = now;
+            if hearing
+                .distrusted
+                .is_some_and(|(of, until)| of == term && now < until)
+            {
+                return;
+            }
             hearing.signs = Signs {
                 term,
                 count: hearing.signs.count + 1,
@@ -88,6 +110,12 @@ impl LeaderContact {
         if term == hearing.signs.term {
             hearing.signs.is_connected = false;
         }
+    }
+
+    /// Treats the leader of a term for a while as if its connection were lost. It is replaced only if a majority does so.
+    pub(crate) fn distrust(&self, term: u64, duration: Duration) {
+        self.0.lock().distrusted = Some((term, Instant::now() + duration));
+        self.lost(term);
     }
 
     /// Records that the leader of a term is transferring its leadership.
@@ -127,13 +155,14 @@ impl LeaderContact {
 #[derive(Clone)]
 pub(crate) struct Leadership {
     node_id: u64,
-    metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    metrics: Roles,
     /// Unlike `metrics`, these change with every entry.
     all_metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     heard: LeaderContact,
     election: Duration,
     /// The last leader other than this node.
     other: Arc<Mutex<Option<OtherLeader>>>,
+    isolation: Arc<Isolation>,
 }
 
 struct OtherLeader {
@@ -148,11 +177,12 @@ impl Leadership {
     pub(crate) fn new(raft: &Raft, heard: LeaderContact, election: Duration) -> Leadership {
         Leadership {
             node_id: *raft.node_id(),
-            metrics: raft.server_metrics(),
+            metrics: Roles::of(raft),
             all_metrics: raft.metrics(),
             heard,
             election,
             other: Arc::default(),
+            isolation: Arc::default(),
         }
     }
 
@@ -163,7 +193,20 @@ impl Leadership {
 
     /// A leader that is silent for longer is considered lost.
     fn patience(&self) -> Duration {
-        self.election * 3 / 2
+        lease(self.election)
+    }
+
+    pub(crate) fn isolation(&self) -> &Isolation {
+        &self.isolation
+    }
+
+    /// Whether this node has been of no use for about three election timeouts, and still is.
+    pub(crate) fn is_isolated(&self) -> bool {
+        let is_left_behind = *self.isolation.left_behind.borrow();
+        let was_leaderless = self.isolation.is_long_leaderless.load(Ordering::Relaxed);
+        is_left_behind
+            || (was_leaderless && !self.is_led())
+            || self.isolation.unanswered_for() > Deadlines::of(self.election).call()
     }
 
     /// The deadline for finding a leader, for a request that arrives now.

@@ -1,41 +1,45 @@
 //! Counts leader changes, and detects when there has been no leader for some time.
 
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::sync::watch;
 
-use super::{Raft, leader::Leadership};
-use crate::telemetry::metrics;
+use super::{
+    Raft,
+    leader::{Leadership, lease},
+    roles::Roles,
+};
+use crate::{consensus::peer::deadlines::Deadlines, telemetry::metrics};
 
 /// Streams that require a leader are ended after this many checks without one. Checks are half an election timeout
 /// apart, and a leader is considered lost after one and a half, so streams end after about three, as in etcd.
 const LEADERLESS_LOOKS: u32 = 3;
 
-/// Sets `leaderless` when there has been no leader for several election timeouts, and clears it when there is one
+/// Sets `Isolation::leaderless` when there has been no leader for several election timeouts, and clears it when there is one
 /// again.
-pub(crate) async fn notice_no_leader(
-    raft: Raft,
-    leadership: Leadership,
-    leaderless: watch::Sender<bool>,
-    election: Duration,
-) {
-    let mut without = 0;
+pub(crate) async fn notice_no_leader(raft: Raft, leadership: Leadership) {
+    let (isolation, election) = (leadership.isolation(), leadership.election());
+    let long = 3 * Deadlines::of(election).unit() - lease(election);
+    let mut without = 0_u32;
     loop {
         tokio::time::sleep(election / 2).await;
         without = match leadership.alive(&raft.metrics().borrow_watched()) {
             Some(_) => 0,
-            None => (without + 1).min(LEADERLESS_LOOKS),
+            None => without.saturating_add(1),
         };
-        let lost = without == LEADERLESS_LOOKS;
-        leaderless.send_if_modified(|leaderless| std::mem::replace(leaderless, lost) != lost);
+        let lost = without >= LEADERLESS_LOOKS;
+        isolation
+            .leaderless
+            .send_if_modified(|leaderless| std::mem::replace(leaderless, lost) != lost);
+        let is_long = election / 2 * without >= long;
+        isolation.is_long_leaderless.store(is_long, Ordering::Relaxed);
     }
 }
 
 /// Counts and logs changes of the leader.
 pub(crate) async fn count_leader_changes(raft: Raft) {
     let changes = metrics::leader_changes();
-    let mut metrics = raft.server_metrics();
+    let mut metrics = Roles::of(&raft);
     let mut last = None;
     loop {
         let leader = metrics.borrow_and_update().current_leader;

@@ -1,7 +1,4 @@
 //! Consensus with openraft: elections, the log, the state machine and snapshots.
-//!
-//! openraft is pinned to an alpha of 0.10, because 0.9 appends one entry per write and has corrupted clusters. [`guards`]
-//! and `peer::flow` guard against three known faults of that alpha.
 
 pub(crate) mod closing;
 pub(crate) mod elections;
@@ -10,11 +7,13 @@ pub(crate) mod fuzz;
 pub(crate) mod guards;
 pub(crate) mod handover;
 pub(crate) mod heartbeats;
+pub(crate) mod isolation;
 pub(crate) mod lag;
 pub(crate) mod leader;
 pub(crate) mod leader_changes;
 pub(crate) mod log_store;
 pub(crate) mod promises;
+pub(crate) mod roles;
 pub(crate) mod snapshot_transfer;
 pub(crate) mod state_machine;
 

@@ -35,8 +35,6 @@ use crate::{
 const BATCH_MAX: usize = 256;
 /// Maximum size of the proposals in one call, in bytes. A larger proposal is sent alone.
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// How long to wait for responses from a leader after another one has been elected.
-const LAST_ANSWERS: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent calls to one leader.
 const CALLS_MAX: usize = 2;
 
@@ -140,6 +138,7 @@ impl Forwarder {
             leadership: self.leadership.clone(),
             read_index: self.read_index.clone(),
             timeout: self.call_timeout,
+            last_answers: self.network.deadlines().last_answers(),
         };
         kv_process::spawn(run_lane(calls, queue));
         lanes.insert(leader, (member.clone(), lane.clone()));
@@ -155,6 +154,7 @@ struct LeaderCaller {
     leadership: Leadership,
     read_index: ReadIndex,
     timeout: Duration,
+    last_answers: Duration,
 }
 
 async fn run_lane(calls: LeaderCaller, mut queue: mpsc::Receiver<ForwardRequest>) {
@@ -223,12 +223,17 @@ impl LeaderCaller {
             return;
         }
         let commands = batch.iter().map(|waiting| waiting.encoded.clone()).collect();
+        let pending = self.leadership.isolation().call();
         let call = self.client.propose(ProposeRequest { commands });
         let answered = tokio::select! {
             response = tokio::time::timeout_at(deadline, call) => response.map_err(|_| ProposeError::TimedOut),
-            () = self.leadership.replaced(self.leader, LAST_ANSWERS) => Err(ProposeError::LeaderLost),
+            () = self.leadership.replaced(self.leader, self.last_answers) => Err(ProposeError::LeaderLost),
         };
         drop(place);
+        match answered {
+            Ok(Ok(_)) => pending.answered(),
+            _ => drop(pending),
+        }
         let why = match answered {
             Ok(Ok(response)) => return self.answer(batch, response.into_inner(), deadline).await,
             Ok(Err(status)) if was_not_executed(&status) => return answer_all(batch, || Attempt::NotLeader),

@@ -136,6 +136,9 @@ impl Proposer {
         command: Option<&Command>,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
+        if self.leadership.is_isolated() {
+            return Err(ProposeError::NoLeader);
+        }
         let _pending = self
             .pending
             .try_acquire()

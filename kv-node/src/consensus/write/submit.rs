@@ -10,7 +10,7 @@ use futures::{Stream, StreamExt};
 use openraft::{
     errors::{ClientWriteError, Fatal},
     impls::ProgressResponder,
-    raft::WriteResult,
+    raft::{WriteOption, WriteResult},
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
@@ -123,7 +123,9 @@ async fn submit(raft: Raft, batch: Vec<SubmitRequest>, permit: OwnedSemaphorePer
         .into_iter()
         .map(|waiting| (waiting.proposal, waiting.answer))
         .unzip();
-    let Some(Ok(results)) = closing::unless_closed(&raft, raft.client_write_many(proposals)).await else {
+    let Some(Ok(results)) =
+        closing::unless_closed(&raft, raft.client_write_many(proposals, WriteOption::default())).await
+    else {
         for answer in answers {
             // The caller may have timed out.
             let _ = answer.send(Err(SubmitError::Stopped));

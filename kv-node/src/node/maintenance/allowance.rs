@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -10,6 +9,7 @@ use tokio::time::Instant;
 use crate::{
     cluster::control::{Calls, ControlClient, ControlError, Local},
     consensus::raft::leader::Leader,
+    consensus::raft::roles::Roles,
     data_dir::{allowance::Allowance, quota::Space},
     format::types::Member,
     node::Node,
@@ -46,7 +46,7 @@ pub(crate) fn start(node: Node, client: ControlClient, local: Arc<Mutex<Local>>)
 }
 
 async fn follow(node: Node, client: ControlClient, local: Arc<Mutex<Local>>, mut saved: Allowance) {
-    let mut metrics = node.inner.raft.server_metrics();
+    let mut metrics = Roles::of(&node.inner.raft);
     loop {
         drop(metrics.borrow_and_update());
         let decided = match node.inner.leadership.current() {

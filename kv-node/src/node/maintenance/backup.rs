@@ -25,7 +25,7 @@ use kv_backup::{
 use kv_core::{Position, Record, Revision};
 use kv_process::panics::as_here;
 use kv_store::{AppliedPoint, Install, SnapshotError, SnapshotView, Store, StoreFault};
-use openraft::{Membership, errors::MembershipError};
+use openraft::{Membership, errors::NodeNotFound};
 use tokio::{
     runtime::Handle,
     sync::{
@@ -178,7 +178,7 @@ pub enum RestoreError {
     #[error("{} has been used before: a backup can only be restored into an empty data directory", .0.display())]
     UsedDir(PathBuf),
     #[error(transparent)]
-    Founders(#[from] MembershipError<u64>),
+    Founders(#[from] NodeNotFound<u64>),
     #[error(transparent)]
     Format(#[from] FormatError),
     #[error(transparent)]

@@ -16,13 +16,14 @@ use crate::{
         lease::{keeper::Keeper, renew::Renewer, route::Route},
         membership::Membership,
         releases::Releases,
+        succession::Succession,
     },
     consensus::{
         clock::ClusterClock,
         peer::network::Network,
         raft::{
             Raft,
-            leader::{LeaderContact, Leadership},
+            leader::{self, LeaderContact, Leadership},
             log_store::{APPEND_ENTRIES_MAX, LogStore},
             state_machine::StateMachine,
         },
@@ -115,6 +116,8 @@ impl Running {
             read_index.clone(),
             releases.clone(),
         );
+        let priority = self.settings.leader_priority;
+        let succession = Succession::new(ids.cluster_id, &raft, &network, priority);
         let leases = Route::new(ids.cluster_id, keeper, network, timeout);
         let renewer = Renewer::start(leases.clone(), proposer.clone());
         let membership = Membership::new(
@@ -139,8 +142,7 @@ impl Running {
                 hub,
                 watch_progress_interval: self.settings.watch_progress_interval,
                 serves: watch::Sender::new(false),
-                leaderless: watch::Sender::new(false),
-                left_behind: watch::Sender::new(false),
+                succession,
                 proposer,
                 read_index,
                 clock,
@@ -172,17 +174,18 @@ impl Running {
 }
 
 fn raft_config(settings: &Settings, cluster_id: u64) -> RaftConfig {
+    let lease_ms = leader::lease(settings.timing().1).as_millis() as u64;
     RaftConfig {
         cluster_name: format!("{cluster_id:x}"),
-        // `raft::elections` holds elections and sends heartbeats. openraft only uses the heartbeat interval as the
-        // timeout for a heartbeat's response, and the longest election timeout as the duration of a leader's lease.
+        // `raft::elections` holds elections and sends heartbeats. openraft only uses the heartbeat interval to
+        // log late responses, and the longest election timeout as the duration of a leader's lease.
         enable_elect: false,
         // Nothing else needs ticks, and they never stop: while Raft waits for a full disk, they would fill its queue of
         // notifications within two hours. Then it could not continue, because only Raft itself empties that queue.
         enable_tick: false,
         heartbeat_interval: (settings.election_timeout_ms / 2).max(settings.heartbeat_interval_ms),
-        election_timeout_min: settings.election_timeout_ms - 1,
-        election_timeout_max: settings.election_timeout_ms,
+        election_timeout_min: settings.election_timeout_ms,
+        election_timeout_max: lease_ms,
         max_payload_entries: APPEND_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(settings.snapshot_count),
         max_in_snapshot_log_to_keep: settings.snapshot_count,
@@ -195,8 +198,8 @@ fn raft_config(settings: &Settings, cluster_id: u64) -> RaftConfig {
         // A leader that lost its quorum pauses its heartbeats at intervals, so that the others can elect a new one
         // (openraft #2080). This is the shortest interval that openraft allows: the leader's lease plus the longest
         // election timeout.
-        quorum_loss_probe_interval: Some(settings.election_timeout_ms * 2),
-        backoff: "100ms".to_owned(),
+        quorum_loss_probe_interval: Some(lease_ms * 2),
+        backoff: Some("100ms".to_owned()),
         ..RaftConfig::default()
     }
 }

@@ -7,6 +7,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use crate::{
     api::{ClientPort, server::switch::Port},
     consensus::raft::Raft,
+    consensus::raft::roles::Roles,
     format::types::MemberRole,
     node::Node,
 };
@@ -14,7 +15,7 @@ use crate::{
 /// Waits for that, and then lets `service` answer all requests to `port`.
 pub(super) async fn open(node: Node, client_urls: Vec<String>, port: Port<ClientPort>, service: ClientPort) {
     let inner = &node.inner;
-    let mut metrics = inner.raft.server_metrics();
+    let mut metrics = Roles::of(&inner.raft);
     loop {
         if !inner.read_index.catch_up(inner.limits.request_timeout).await {
             return;

@@ -13,11 +13,12 @@ use crate::{
         control::{Calls, ControlClient, MemberRequest, Speaks},
         lease::expire::Expiry,
         membership::{Announced, Refused, copies},
+        succession::Monitor,
     },
     consensus::{
         peer::{network::Network, service::PeerService},
         raft::{
-            Raft, closing, elections, handover,
+            Raft, closing, elections,
             heartbeats::Answerer,
             lag, leader_changes,
             snapshot_transfer::{receive::Arrivals, writes::Writes},
@@ -95,6 +96,7 @@ impl Running {
         let calls = corruption::add_to(calls, cluster_id, inner.store.clone());
         let calls = rolled_back::add_to(calls, cluster_id, network.promises());
         let calls = inner.leases.add_to(calls);
+        let calls = inner.succession.add_to(calls);
         let calls = self.lender.add_to(calls);
         let calls = overview.add_to(calls);
         let calls = allowance::add_to(calls, cluster_id, &inner.space);
@@ -149,10 +151,16 @@ impl Running {
             }
             refused.send_replace(Some(why));
         });
-        let (heartbeat, election) = self.settings.timing();
+        let succession = inner.succession.clone();
+        let reluctance = move || succession.reluctance();
         self.background(
             node,
-            elections::run(inner.raft.clone(), inner.heard.clone(), heartbeat, election),
+            elections::run(
+                inner.raft.clone(),
+                inner.heard.clone(),
+                self.settings.timing(),
+                reluctance,
+            ),
         );
         self.background(node, membership.pilot(network.transfers().clone()));
         let dir = self.settings.data_dir.clone();
@@ -215,30 +223,25 @@ impl Running {
         let expiry = Expiry {
             keeper: inner.leases.keeper().clone(),
             proposer: inner.proposer.clone(),
+            succession: inner.succession.clone(),
         };
         self.background(node, expiry.run());
         self.background(
             node,
-            leader_changes::notice_no_leader(
-                inner.raft.clone(),
-                inner.leadership.clone(),
-                inner.leaderless.clone(),
-                election,
-            ),
+            leader_changes::notice_no_leader(inner.raft.clone(), inner.leadership.clone()),
         );
         self.background(
             node,
-            lag::notice(
-                inner.raft.clone(),
-                inner.heard.clone(),
-                inner.left_behind.clone(),
-                election,
-            ),
+            lag::notice(inner.raft.clone(), inner.heard.clone(), inner.leadership.clone()),
         );
-        self.background(
-            node,
-            handover::leave_stuck_disk(inner.raft.clone(), inner.wal.clone()),
-        );
+        let monitor = Monitor {
+            wal: inner.wal.clone(),
+            space: inner.space.clone(),
+            heard: inner.heard.clone(),
+            leadership: inner.leadership.clone(),
+            read_index: inner.read_index.clone(),
+        };
+        self.background(node, inner.succession.clone().run(monitor));
         self.background(
             node,
             contained(overview::record(node.clone(), self.settings.name.clone())),

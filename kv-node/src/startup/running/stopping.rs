@@ -14,7 +14,7 @@ use crate::{
         changes::ChangeError,
         rules::{Change, Refusal},
     },
-    consensus::raft::{closing, handover},
+    consensus::raft::closing,
     data_dir::identity::Identity,
     node::{Node, archiver},
     runtime::blocking::{block_in_place, spawn_blocking},
@@ -70,7 +70,7 @@ impl Running {
             }
         };
         note_lead();
-        handover::hand_over(&node.inner.raft).await;
+        node.inner.succession.leave().await;
         self.stop.cancel();
         self.client_servers.close();
         self.client_servers.wait().await;

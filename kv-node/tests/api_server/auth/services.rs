@@ -30,6 +30,7 @@ async fn what_concerns_the_cluster_is_for_administrators() {
         ("GET", "/v1/cluster", &by_alice[..], 200),
         ("POST", "/v1/cluster/trace", &by_alice, 403),
         ("POST", "/v1/cluster/leader/1", &by_alice, 403),
+        ("POST", "/v1/cluster/priority/1/1", &by_alice, 403),
         ("GET", "/v1/cluster", &[], 401),
         ("GET", "/v1/cluster/events", &[], 401),
         ("GET", "/v1/cluster/revisions", &[], 401),

@@ -155,6 +155,10 @@ impl Outage {
                 seen.serves(during, (3 * election).max(Duration::from_millis(11 * ms)))
             }
             _ if self.is_shared() => Ok(()),
+            // Its connections break, so nobody waits for the election timeout.
+            Some(Partial::Killed(0)) if self.faults.len() == 1 && self.nodes == 3 => {
+                seen.serves(during, election * 3 / 4)
+            }
             _ if self.sound.contains(&node) => seen.serves(during, 3 * election),
             _ => seen.serves_or_refuses(during, election),
         }

@@ -30,7 +30,8 @@ const PREFIX: &str = "p/";
 const VALUE_BYTES: usize = 3000;
 const LARGE_VALUE_BYTES: usize = 1_000_000;
 const LARGE_PERIOD: Duration = Duration::from_secs(3);
-const TTL_S: u64 = 4;
+/// The shortest that there is.
+const TTL_S: u64 = 2;
 /// Above those of other clients.
 const FIRST_LEASE: i64 = 700 << 32;
 
@@ -63,17 +64,12 @@ impl Observers {
             let grant = Request::LeaseGrant { lease, ttl_s: TTL_S };
             call(member.transport.clone(), &grant).await?;
             let key = format!("{PREFIX}{lease}");
-            let read = Request::Read {
-                keys: Keys::Key(key.clone()),
-                serializable: false,
-                revision: None,
-            };
             tasks.spawn(
                 member
                     .clone()
-                    .repeat(put(key, VALUE_BYTES), |seen| &mut seen.writes),
+                    .repeat(put(key.clone(), VALUE_BYTES), |seen| &mut seen.writes),
             );
-            tasks.spawn(member.clone().repeat(read, |seen| &mut seen.reads));
+            tasks.spawn(member.clone().repeat(read(key), |seen| &mut seen.reads));
             tasks.spawn(member.clone().renew(lease));
             tasks.spawn(member.clone().follow(member.watch().await?));
         }
@@ -88,9 +84,12 @@ impl Observers {
         self.tasks.shutdown().await;
         let mut seen = Vec::new();
         for member in &self.members {
-            let is_ready = member.is_ready().await;
+            let is_wrongly_ready = member.is_ready().await
+                && call(member.transport.clone(), &read(PREFIX.to_owned()))
+                    .await
+                    .is_err();
             seen.push(Seen {
-                is_ready,
+                is_wrongly_ready,
                 ..member.seen.lock().clone()
             });
         }
@@ -164,6 +163,14 @@ impl Member {
         response
             .await
             .is_ok_and(|response| response.status().is_success())
+    }
+}
+
+fn read(key: String) -> Request {
+    Request::Read {
+        keys: Keys::Key(key),
+        serializable: false,
+        revision: None,
     }
 }
 

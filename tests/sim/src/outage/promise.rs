@@ -23,15 +23,15 @@ pub(super) struct Seen {
     pub has_lost_lease: bool,
     pub last_event: Option<Instant>,
     pub has_watch_ended: bool,
-    /// At the end of the outage.
-    pub is_ready: bool,
+    /// Whether it was ready at the end of the outage, but then failed a read.
+    pub is_wrongly_ready: bool,
 }
 
 impl Seen {
     /// For a member of the sound majority: no pause is longer than `pause_max`.
     pub(super) fn serves(&self, during: Range<Instant>, pause_max: Duration) -> Result<(), String> {
         for (kind, samples) in [("write", &self.writes), ("read", &self.reads)] {
-            let pause = longest_pause(samples, &during);
+            let pause = longest_pause(samples.iter().filter_map(success), &during);
             // The next request may only be sent a period after the member has begun to serve.
             if pause > pause_max + PERIOD {
                 return Err(format!("serves no {kind} for {} ms", pause.as_millis()));
@@ -43,24 +43,21 @@ impl Seen {
         self.has_no_silent_watch(during.end - pause_max)
     }
 
-    /// For any other member, once it has had time to notice its fault.
+    /// For any other member. It has three election timeouts to notice its fault, which begin again with a new leader.
     pub(super) fn serves_or_refuses(&self, during: Range<Instant>, election: Duration) -> Result<(), String> {
-        let settled = during.start + 6 * election..during.end;
-        self.has_no_silent_watch(settled.start)?;
-        let samples = || self.writes.iter().chain(&self.reads);
-        if samples().filter_map(success).any(|at| settled.contains(&at)) {
-            return Ok(());
-        }
-        let at_once = election / 2;
-        let waits = |sample: &Sample| {
-            let answered = sample.answer.map_or(during.end, |(at, _)| at);
-            settled.contains(&sample.sent) && answered > sample.sent + at_once
+        let noticed = 6 * election + 3 * PERIOD;
+        let useful = |sample: &Sample| {
+            let (at, is_ok) = sample.answer?;
+            (is_ok || at < sample.sent + election / 2).then_some(at)
         };
-        match samples().filter(|sample| waits(sample)).count() {
-            0 if self.is_ready => Err("serves nothing, but is ready".to_owned()),
-            0 => Ok(()),
-            waiting => Err(format!("serves nothing, but lets {waiting} requests wait")),
+        let pause = longest_pause(self.writes.iter().chain(&self.reads).filter_map(useful), &during);
+        if pause > noticed {
+            return Err(format!("lets all requests wait for {} ms", pause.as_millis()));
         }
+        if self.is_wrongly_ready {
+            return Err("is ready, but does not serve".to_owned());
+        }
+        self.has_no_silent_watch(during.end - noticed)
     }
 
     fn has_no_silent_watch(&self, since: Instant) -> Result<(), String> {
@@ -75,10 +72,9 @@ fn success(sample: &Sample) -> Option<Instant> {
     sample.answer.and_then(|(at, is_ok)| is_ok.then_some(at))
 }
 
-/// The longest time without a successful response.
-fn longest_pause(samples: &[Sample], during: &Range<Instant>) -> Duration {
-    let successes = samples.iter().filter_map(success);
-    let mut times: Vec<Instant> = successes.filter(|at| during.contains(at)).collect();
+/// The longest time without a response.
+fn longest_pause(responses: impl Iterator<Item = Instant>, during: &Range<Instant>) -> Duration {
+    let mut times: Vec<Instant> = responses.filter(|at| during.contains(at)).collect();
     times.extend([during.start, during.end]);
     times.sort();
     let pauses = times.windows(2).map(|two| two[1] - two[0]);

@@ -126,6 +126,14 @@ fn a_busy_machine_keeps_its_leader() {
 }
 
 #[test]
+fn a_sound_majority_serves_while_faults_last() {
+    for seed in 0..6 {
+        let outcome = run_with(seed, 0, &["--outage"]);
+        assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
+    }
+}
+
+#[test]
 fn what_once_failed_holds() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/regressions");
     let output = simulation()

@@ -126,7 +126,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             cut_off: if needs_leader {
                 session.misses_changes()
             } else {
-                Box::pin(pending())
+                session.left_behind()
             },
             call: StreamCall::new(&session, Method::Watch),
             session,

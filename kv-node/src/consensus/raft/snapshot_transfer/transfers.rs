@@ -123,6 +123,10 @@ impl Transfers {
         self.0.borrow().running.iter().map(|(view, _)| view.made()).sum()
     }
 
+    pub(crate) fn is_sending(&self) -> bool {
+        !self.0.borrow().running.is_empty()
+    }
+
     /// Whether a receiver has all chunks, and is verifying them.
     pub(crate) fn is_verifying(&self) -> bool {
         let state = self.0.borrow();

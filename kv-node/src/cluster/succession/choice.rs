@@ -1,0 +1,223 @@
+//! Finds the voter that should lead in the result of a survey, without I/O or a clock.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::standing::Standing;
+
+/// With more voters, trying all majorities would take too long. Then all count alike.
+const VOTERS_TRIED_MAX: usize = 11;
+
+/// What one voter has found.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Report {
+    pub standing: Standing,
+    /// How long its probe of each other voter took, if that has succeeded.
+    pub probes: BTreeMap<u64, Duration>,
+}
+
+impl Report {
+    /// Whether its voter does not reach the leader, but does reach enough others within `limit` to elect one of them.
+    pub(super) fn speaks_against(&self, leader: u64, voters: usize, limit: Duration) -> bool {
+        let near = self.probes.values().filter(|took| **took <= limit).count();
+        !self.probes.contains_key(&leader) && 1 + near > voters / 2
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Survey {
+    pub leader: u64,
+    pub voters: Vec<u64>,
+    /// A link of a candidate counts if its probes took no longer. One of the leader may take twice as long, so that two voters with similar
+    /// links do not hand over to each other.
+    pub limit: Duration,
+    /// Those that have arrived.
+    pub reports: BTreeMap<u64, Report>,
+}
+
+impl Survey {
+    /// The voters that would serve most members, if they would serve more than the leader does, among them one in `troubled`.
+    pub(super) fn better_leaders(&self, troubled: &BTreeSet<u64>) -> Vec<u64> {
+        let (owed, now) = (self.owed_service(), self.served_by(self.leader));
+        let score = |served: &BTreeSet<u64>| (served.intersection(&owed).count(), served.len());
+        let helps = |served: &BTreeSet<u64>| {
+            let is_helped = |id: &u64| *id == self.leader || (served.contains(id) && !now.contains(id));
+            score(served) > score(&now) && troubled.iter().any(is_helped)
+        };
+        let better = self.candidates().filter(|(_, served)| helps(served));
+        let scores: Vec<_> = better.map(|(id, served)| (score(&served), id)).collect();
+        let best = scores.iter().map(|(score, _)| *score).max();
+        let best = scores.into_iter().filter(|(score, _)| Some(*score) == best);
+        best.map(|(_, id)| id).collect()
+    }
+
+    /// The voters that would serve every member that the leader does.
+    pub(super) fn equal_leaders(&self) -> Vec<u64> {
+        let now = self.served_by(self.leader);
+        let equal = self.candidates().filter(|(_, served)| served.is_superset(&now));
+        equal.map(|(id, _)| id).collect()
+    }
+
+    /// The other voters that could lead, with those that each would serve.
+    fn candidates(&self) -> impl Iterator<Item = (u64, BTreeSet<u64>)> {
+        let willing = |(id, report): &(&u64, &Report)| **id != self.leader && !report.standing.is_stopping;
+        let candidates = self.reports.iter().filter(willing);
+        let candidates = candidates.map(|(id, _)| (*id, self.served_by(*id)));
+        candidates.filter(|(_, served)| !served.is_empty())
+    }
+
+    /// Empty if the voter cannot commit anything.
+    fn served_by(&self, leader: u64) -> BTreeSet<u64> {
+        let limit = if leader == self.leader {
+            2 * self.limit
+        } else {
+            self.limit
+        };
+        let is_served = |id: &u64| self.has_sound_disks(*id) && self.are_linked(leader, *id, limit);
+        let served: BTreeSet<u64> = self.voters.iter().copied().filter(is_served).collect();
+        match served.contains(&leader) && served.len() > self.voters.len() / 2 {
+            true => served,
+            false => BTreeSet::new(),
+        }
+    }
+
+    /// The voters in any majority whose members have sound disks and reach each other. They come first if not all can be served.
+    fn owed_service(&self) -> BTreeSet<u64> {
+        let count = self.voters.len();
+        if count > VOTERS_TRIED_MAX {
+            return BTreeSet::new();
+        }
+        let members = |bits: u32| {
+            let chosen = (0..count).filter(|at| (bits >> at) & 1 == 1);
+            chosen.map(|at| self.voters[at]).collect::<Vec<_>>()
+        };
+        let is_sound = |group: &Vec<u64>| {
+            let reaches_all = |one| {
+                group
+                    .iter()
+                    .all(|other| self.are_linked(one, *other, 2 * self.limit))
+            };
+            group
+                .iter()
+                .all(|one| self.has_sound_disks(*one) && reaches_all(*one))
+        };
+        let majorities = (0..1_u32 << count).filter(|bits| bits.count_ones() as usize == count / 2 + 1);
+        majorities.map(members).filter(is_sound).flatten().collect()
+    }
+
+    fn has_sound_disks(&self, id: u64) -> bool {
+        self.reports
+            .get(&id)
+            .is_none_or(|report| !report.standing.is_stalled)
+    }
+
+    /// A voter that the leader does not reach cannot report, so only the reports that have arrived decide.
+    fn are_linked(&self, one: u64, other: u64, limit: Duration) -> bool {
+        let reaches = |from, to| {
+            let report = self.reports.get(&from);
+            report.is_none_or(|report| report.probes.get(&to).is_some_and(|took| *took <= limit))
+        };
+        one == other || (reaches(one, other) && reaches(other, one))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_millis(250);
+
+    /// A survey by `leader`, in which a probe takes `ms(from, to)`, or fails after twice the limit.
+    fn survey(voters: u64, leader: u64, ms: impl Fn(u64, u64) -> u64) -> Survey {
+        let report = |from| {
+            let probes = (0..voters).map(|to| (to, Duration::from_millis(ms(from, to))));
+            Report {
+                standing: Standing::with_priority(1),
+                probes: probes.filter(|(_, took)| *took <= 2 * LIMIT).collect(),
+            }
+        };
+        Survey {
+            leader,
+            voters: (0..voters).collect(),
+            limit: LIMIT,
+            reports: (0..voters).map(|id| (id, report(id))).collect(),
+        }
+    }
+
+    fn without(voters: u64, cut: &[(u64, u64)]) -> Survey {
+        survey(
+            voters,
+            0,
+            |from, to| if cut.contains(&(from, to)) { 9999 } else { 1 },
+        )
+    }
+
+    #[test]
+    fn the_voter_that_reaches_most_takes_over_if_that_helps() {
+        for (voters, cut, troubled, expected) in [
+            (3, &[(0, 1)][..], 1, &[2][..]),
+            // The leader accepts no connections.
+            (3, &[(1, 0), (2, 0)], 1, &[1, 2]),
+            // One voter is down.
+            (3, &[(0, 1), (2, 1)], 1, &[]),
+            // No work has failed on the link.
+            (5, &[(0, 1), (0, 4), (1, 4), (2, 4), (3, 4)], 4, &[]),
+            // The leader serves as many, but one of them is in no sound majority.
+            (5, &[(0, 3), (4, 1), (4, 2), (4, 3)], 3, &[1, 2]),
+        ] {
+            let better = without(voters, cut).better_leaders(&[troubled].into());
+            assert_eq!(better, expected, "{cut:?}");
+        }
+    }
+
+    #[test]
+    fn a_stalled_leader_gives_way_unless_the_others_are_stalled_too() {
+        let mut survey = without(3, &[]);
+        for (stalled, expected) in [(0, &[1, 2][..]), (1, &[])] {
+            survey.reports.get_mut(&stalled).unwrap().standing.is_stalled = true;
+            assert_eq!(survey.better_leaders(&[0].into()), expected);
+        }
+    }
+
+    #[test]
+    fn a_follower_distrusts_a_leader_only_if_a_majority_is_nearer() {
+        for (to_leader_ms, to_other_ms, expected) in [(9999, 1, true), (400, 1, false), (9999, 400, false)] {
+            let survey = survey(3, 0, |_, to| [to_leader_ms, 9999, to_other_ms][to as usize]);
+            assert_eq!(survey.reports[&1].speaks_against(0, 3, LIMIT), expected);
+        }
+    }
+
+    #[test]
+    fn a_preferred_voter_must_serve_all_that_the_leader_does() {
+        assert_eq!(without(3, &[]).equal_leaders(), [1, 2]);
+        assert_eq!(without(5, &[(1, 2)]).equal_leaders(), [3, 4]);
+    }
+
+    proptest! {
+        #[test]
+        fn a_fault_that_all_links_share_changes_nothing(ms in 0..1000_u64, voters in 2..8_u64) {
+            let better = survey(voters, 0, |_, _| ms).better_leaders(&(1..voters).collect());
+            prop_assert!(better.is_empty());
+        }
+
+        /// While the links stay the same, the leadership never returns to a voter.
+        #[test]
+        fn handovers_end(ms in prop::collection::vec(prop::sample::select(vec![1, 1, 1, 300, 9999]), 25)) {
+            let mut leaders = vec![0];
+            loop {
+                let leader = leaders[leaders.len() - 1];
+                let survey = survey(5, leader, |from, to| ms[(from * 5 + to) as usize]);
+                let troubled = (0..5).filter(|id| *id != leader).collect();
+                let Some(next) = survey.better_leaders(&troubled).pop() else { break };
+                prop_assert!(!leaders.contains(&next), "{:?}", leaders);
+                leaders.push(next);
+            }
+        }
+    }
+}

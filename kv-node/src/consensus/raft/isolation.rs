@@ -1,0 +1,106 @@
+//! Whether this node is of use to its clients. One that is not turns them away at once, so that they try another.
+
+use std::{sync::atomic::AtomicBool, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::{sync::watch, time::Instant};
+
+/// What stands between this node and the rest of its cluster.
+#[derive(Default)]
+pub(crate) struct Isolation {
+    /// Whether there has been no leader for some time.
+    pub(crate) leaderless: watch::Sender<bool>,
+    /// The same, but for at least as long as with the default timeouts.
+    pub(super) is_long_leaderless: AtomicBool,
+    /// Whether the others commit entries that this node does not get, store or apply.
+    pub(crate) left_behind: watch::Sender<bool>,
+    calls: Mutex<Calls>,
+}
+
+/// The calls of this node to its leader. It may hear the leader although they do not arrive, for example because of a firewall.
+#[derive(Default)]
+struct Calls {
+    /// When those in progress began, the oldest first.
+    pending: Vec<Instant>,
+    /// When the first one after the last response began.
+    unanswered: Option<Instant>,
+}
+
+/// A call in progress.
+pub(crate) struct Call<'a> {
+    calls: &'a Mutex<Calls>,
+    began: Instant,
+}
+
+impl Isolation {
+    /// Notes a call to the leader, until the result is dropped.
+    pub(crate) fn call(&self) -> Call<'_> {
+        let began = Instant::now();
+        let mut calls = self.calls.lock();
+        calls.pending.push(began);
+        calls.unanswered.get_or_insert(began);
+        Call {
+            calls: &self.calls,
+            began,
+        }
+    }
+
+    /// For how long the leader has answered no call, although there was one.
+    pub(crate) fn unanswered_for(&self) -> Duration {
+        let since = self.calls.lock().unanswered;
+        since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// The same, or for how long one call has been waiting while others were answered.
+    pub(crate) fn longest_wait(&self) -> Duration {
+        let oldest = self.calls.lock().pending.first().copied();
+        let waited = oldest.map_or(Duration::ZERO, |began| began.elapsed());
+        waited.max(self.unanswered_for())
+    }
+
+    /// Forgets that calls have failed, because they were for a leader that is gone.
+    pub(crate) fn forget_calls(&self) {
+        self.calls.lock().unanswered = None;
+    }
+}
+
+impl Call<'_> {
+    pub(crate) fn answered(self) {
+        self.calls.lock().unanswered = None;
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        let pending = &mut self.calls.lock().pending;
+        if let Some(at) = pending.iter().position(|began| *began == self.began) {
+            pending.remove(at);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_call_counts_until_another_is_answered_and_a_slow_one_until_it_ends() {
+        let second = Duration::from_secs(1);
+        let isolation = Isolation::default();
+        let waits = || {
+            (
+                isolation.unanswered_for().as_secs(),
+                isolation.longest_wait().as_secs(),
+            )
+        };
+        drop(isolation.call());
+        tokio::time::advance(second).await;
+        let slow = isolation.call();
+        tokio::time::advance(second).await;
+        assert_eq!(waits(), (2, 2));
+        isolation.call().answered();
+        assert_eq!(waits(), (0, 1));
+        slow.answered();
+        assert_eq!(waits(), (0, 0));
+    }
+}
