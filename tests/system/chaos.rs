@@ -1,5 +1,6 @@
 //! Short runs of `quorate chaos` on real processes. The same command with more rounds gives a longer test.
 
+mod outages;
 mod power_cut;
 mod scripts;
 

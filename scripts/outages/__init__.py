@@ -1,0 +1,1 @@
+"""Partial faults on real processes, for scripts/chaos/outages."""

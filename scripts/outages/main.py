@@ -1,0 +1,188 @@
+"""The command line, one trial for each fault and store, and the table."""
+
+import argparse
+import json
+import os
+import shutil
+import subprocess
+import sys
+import time
+import traceback
+from dataclasses import dataclass
+from pathlib import Path
+
+from failover.main import Verdict
+from launcher import binaries
+from launcher.processes import (
+    Failure,
+    Processes,
+    exit_on_signals,
+    output_of,
+    say,
+    temporary_processes,
+)
+
+from .faults import FAULTS, Fault
+from .load import Load
+from .network import Network
+from .result import Result
+from .trio import MEMBERS, Names, Trio
+
+# Has the ID of the process that has entered its own namespaces.
+UNSHARED = "QUORATE_OUTAGES_UNSHARED"
+# The load runs for this long before the fault.
+CALM_SECONDS = 2
+
+
+@dataclass(frozen=True)
+class Bench:
+    """What all trials share."""
+
+    quorate: Path
+    network: Network
+    names: Names
+    seconds: float
+    is_timed: bool
+    out: Path
+
+
+def main(description: str) -> int:
+    args = _parse(description)
+    try:
+        violations = _run(args)
+    except SystemExit:
+        print("UNDECIDED: interrupted.")
+        return Verdict.UNDECIDED
+    except (Failure, OSError) as error:
+        print(f"UNDECIDED: {error}")
+        return Verdict.UNDECIDED
+    except Exception:  # noqa: BLE001 - Python's own exit code would mean that a guarantee was violated.
+        print(f"{traceback.format_exc()}UNDECIDED: the script has failed.")
+        return Verdict.UNDECIDED
+    print(f"FAILED: {'; '.join(violations)}." if violations else "PASSED: all checks succeeded.")
+    return Verdict.FAILED if violations else Verdict.PASSED
+
+
+def _parse(description: str) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--faults", type=_faults, default=list(FAULTS), metavar="A,B", help=f"some of {', '.join(FAULTS)}")
+    parser.add_argument("--etcd", action="store_true", help="run etcd too; its results do not change the verdict")
+    parser.add_argument("--seconds", type=int, default=20, metavar="N", help="how long each fault lasts, 10 to 600 (default: 20)")
+    parser.add_argument("--untimed", action="store_true", help="for a busy machine: any pause passes that ends before the fault does")
+    parser.add_argument("--out", type=Path, metavar="DIR", help="for logs and histories (default: below ./quorate-chaos)")
+    args = parser.parse_args()
+    if not 10 <= args.seconds <= 600:
+        parser.error("--seconds must be from 10 to 600")
+    return args
+
+
+def _faults(text: str) -> list[str]:
+    names = [name.strip() for name in text.split(",")]
+    for name in names:
+        if name not in FAULTS:
+            raise argparse.ArgumentTypeError(f"{name!r} is none of {', '.join(FAULTS)}")
+    return list(dict.fromkeys(names))
+
+
+def _run(args: argparse.Namespace) -> list[str]:
+    """Prints the table, and returns Quorate's violations."""
+    _enter_namespaces(args.etcd)
+    exit_on_signals()
+    out = args.out or Path(f"quorate-chaos/outages-{time.strftime('%Y%m%d-%H%M%S')}")
+    out.mkdir(parents=True, exist_ok=True)
+    if any(out.iterdir()):
+        raise Failure(f"{out} is not empty")
+    etcd = binaries.etcd() if args.etcd else None
+    rows = [["fault", "Quorate", *([f"etcd {binaries.version_of_etcd(etcd)}"] if etcd else [])]]
+    rows.append(["---"] * len(rows[0]))
+    violations = []
+    with temporary_processes("outages") as processes:
+        network = Network(MEMBERS, processes)
+        bench = Bench(binaries.quorate_for_chaos(), network, Names(processes.folder), args.seconds, not args.untimed, out)
+        for name in args.faults:
+            fault = FAULTS[name]
+            result, violation = _trial(bench, name, None)
+            violations += [f"{name}: {violation}"] if violation else []
+            rows.append([fault.title, result])
+            if etcd:
+                rows[-1].append("" if fault.is_only_for_quorate else _trial(bench, name, etcd)[0])
+    print("The longest pause of writes or reads at a member that should serve:\n")
+    print("\n".join(f"| {' | '.join(row)} |" for row in rows))
+    print(f"\nFiles: {out}")
+    return violations
+
+
+def _enter_namespaces(needs_etcd: bool) -> None:
+    if os.environ.get(UNSHARED) == str(os.getpid()):
+        return
+    if os.geteuid() != 0:
+        raise Failure("outages need root, for network namespaces and loop devices")
+    # Building or fetching them needs the machine's network.
+    programs = {"QUORATE_BINARY": binaries.quorate_for_chaos(), **({"ETCD": binaries.etcd()} if needs_etcd else {})}
+    unshare = ["unshare", "--net", "--mount"]
+    # If unshare failed after the exec, its exit code would mean that a guarantee was violated.
+    output_of([*unshare, "true"])
+    variables = {name: str(path) for name, path in programs.items()} | {UNSHARED: str(os.getpid())}
+    os.execvpe("unshare", [*unshare, sys.executable, "-B", *sys.argv], os.environ | variables)
+
+
+def _trial(bench: Bench, name: str, etcd: Path | None) -> tuple[str, str | None]:
+    """Runs a fault on a new cluster, of etcd if that is given. Returns the cell of the table, and a violation."""
+    fault, store = FAULTS[name], "etcd" if etcd else "quorate"
+    folder = bench.out / f"{name}-{store}"
+    folder.mkdir()
+    with temporary_processes("outage") as processes:
+        trio = Trio(processes, [str(etcd)] if etcd else [str(bench.quorate), "node"], bench.network, bench.names)
+        load = Load(trio.nodes)
+        try:
+            fault.prepare(trio)
+            trio.start_all()
+            result, failure = _measure(trio, load, fault, bench.seconds)
+        finally:
+            load.stop()
+            _keep_logs(processes, folder)
+    cell = str(result) if result else "fails"
+    say(f"{name}, {store}: {cell}")
+    if etcd or not result:
+        return cell, failure
+    violation = result.violation(fault.pause_seconds_max if bench.is_timed else None)
+    return cell, failure or violation or _check_history(bench.quorate, load, fault, folder)
+
+
+def _measure(trio: Trio, load: Load, fault: Fault, seconds: float) -> tuple[Result | None, str | None]:
+    """Also returns what went wrong with the members, such as one that has exited."""
+    load.start(fault.writes_large_values, renews_anywhere=not fault.sound)
+    trio.processes.sleep(CALM_SECONDS)
+    leader = trio.nodes.index(trio.leader())
+    members = [(leader + place) % MEMBERS for place in range(MEMBERS)]
+    began, result = time.monotonic(), None
+    try:
+        fault.strike(trio, members)
+        trio.processes.sleep(seconds)
+        result = Result.of(load.seen, [members[place] for place in fault.sound], began, time.monotonic())
+        trio.mend()
+        for node in trio.nodes:
+            if node.process.has_exited():
+                trio.start_node(node)
+        trio.wait_until_ready()
+        load.stop()
+        trio.wait_until("all keys can be read", lambda: load.read_all(leader))
+    except Failure as failure:
+        return result, str(failure).partition("\n")[0]
+    return result, None
+
+
+def _keep_logs(processes: Processes, folder: Path) -> None:
+    for log in processes.folder.glob("*.log"):
+        shutil.copy(log, folder)
+
+
+def _check_history(quorate: Path, load: Load, fault: Fault, folder: Path) -> str | None:
+    """Uses the checkers of `quorate chaos`."""
+    (folder / "settings.json").write_text(json.dumps({"operations_min": 50, "faults": [], "strangers": fault.writes_other_keys}))
+    (folder / "history.jsonl").write_text("".join(f"{json.dumps(record)}\n" for record in load.history))
+    checked = subprocess.run([quorate, "chaos", "--again", folder], capture_output=True, text=True, check=False)
+    (folder / "checks.txt").write_text(checked.stdout + checked.stderr)
+    if checked.returncode not in (Verdict.PASSED, Verdict.FAILED):
+        raise Failure(f"the history cannot be checked, see {folder / 'checks.txt'}")
+    return f"the history is wrong, see {folder / 'checks.txt'}" if checked.returncode else None

@@ -1,0 +1,121 @@
+"""A network namespace for each member, with this process's namespace as their router.
+
+A link with a flaw is routed through this process, which drops, delays or paces its packets. That needs no module of the kernel but `tun`.
+"""
+
+import fcntl
+import heapq
+import os
+import select
+import socket
+import struct
+import threading
+import time
+from dataclasses import dataclass
+from itertools import count
+
+from launcher.processes import Processes, output_of
+
+ROUTER = "10.64.0.1"
+PEER_PORT = 2380
+WIRE = "wire"
+TUNSETIFF = 0x400454CA
+IFF_TUN_WITHOUT_HEADER = 0x1001
+# The queue in front of a thin link. Later packets are dropped.
+QUEUE_SECONDS_MAX = 0.2
+
+
+def address(member: int) -> str:
+    return f"10.64.0.{member + 11}"
+
+
+@dataclass(frozen=True)
+class Flaw:
+    """What happens to the packets from one member to another."""
+
+    bytes_max: int = 1 << 16
+    # The packets to the peer port, but not the responses from it.
+    drops_calls: bool = False
+    delay_seconds: float = 0
+    bytes_per_second: float = float("inf")
+
+    def drops(self, packet: bytes) -> bool:
+        header_bytes = (packet[0] & 0xF) * 4
+        port = int.from_bytes(packet[header_bytes + 2 : header_bytes + 4], "big")
+        return len(packet) > self.bytes_max or (self.drops_calls and port == PEER_PORT)
+
+
+class Link:
+    def __init__(self, flaw: Flaw) -> None:
+        self._flaw = flaw
+        self._busy_until = 0.0
+
+    def arrival(self, packet: bytes, now: float) -> float | None:
+        """None if the packet is dropped."""
+        if self._flaw.drops(packet) or self._busy_until > now + QUEUE_SECONDS_MAX:
+            return None
+        self._busy_until = max(now, self._busy_until) + len(packet) / self._flaw.bytes_per_second
+        return self._busy_until + self._flaw.delay_seconds
+
+
+class Network:
+    """Only for a process with a network namespace of its own."""
+
+    def __init__(self, members: int, processes: Processes) -> None:
+        _ip("link set lo up", f"address add {ROUTER}/32 dev lo")
+        for setting, value in [("ip_forward", "1"), ("conf/all/rp_filter", "0"), ("conf/default/rp_filter", "0")]:
+            with open(f"/proc/sys/net/ipv4/{setting}", "w") as file:
+                file.write(value)
+        self._wire = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
+        fcntl.ioctl(self._wire, TUNSETIFF, struct.pack("16sH22x", WIRE.encode(), IFF_TUN_WITHOUT_HEADER))
+        _ip(f"link set {WIRE} up txqueuelen 10000", f"route add default dev {WIRE} table 100")
+        self._namespaces = [self._add_namespace(member, processes) for member in range(members)]
+        # By the addresses of source and destination, as in a packet.
+        self._links: dict[bytes, Link] = {}
+        self._rules: list[str] = []
+        threading.Thread(target=self._carry, daemon=True).start()
+
+    def enter(self, member: int) -> list[str]:
+        """The start of a command that runs in the namespace of a member."""
+        return ["nsenter", f"--net={self._namespaces[member]}"]
+
+    def impair(self, source: int, destination: int, flaw: Flaw) -> None:
+        self._links[socket.inet_aton(address(source)) + socket.inet_aton(address(destination))] = Link(flaw)
+        self._rules.append(f"iif to{source} to {address(destination)} lookup 100")
+        _ip(f"rule add {self._rules[-1]}")
+
+    def mend(self) -> None:
+        while self._rules:
+            _ip(f"rule delete {self._rules.pop()}")
+
+    @staticmethod
+    def _add_namespace(member: int, processes: Processes) -> str:
+        holder = processes.start(f"namespace-{member}", "unshare", "--net", "sleep", "infinity")
+        namespace = f"/proc/{holder.pid}/ns/net"
+        processes.wait_until("the namespace exists", lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"))
+        _ip(
+            f"link add name to{member} type veth peer name eth0 netns {holder.pid}",
+            f"link set to{member} up",
+            f"route add {address(member)} dev to{member} src {ROUTER}",
+        )
+        inside = [f"address add {address(member)}/32 dev eth0", "link set lo up", "link set eth0 up"]
+        for command in [*inside, f"route add default via {ROUTER} dev eth0 onlink"]:
+            output_of(["nsenter", f"--net={namespace}", "ip", *command.split()])
+        return namespace
+
+    def _carry(self) -> None:
+        under_way: list[tuple[float, int, bytes]] = []
+        for number in count():
+            wait = max(0, under_way[0][0] - time.monotonic()) if under_way else None
+            if select.select([self._wire], [], [], wait)[0]:
+                packet = os.read(self._wire, 1 << 16)
+                link = self._links.get(packet[12:20])
+                if link and (arrival := link.arrival(packet, time.monotonic())):
+                    heapq.heappush(under_way, (arrival, number, packet))
+            while under_way and under_way[0][0] <= time.monotonic():
+                os.write(self._wire, heapq.heappop(under_way)[2])
+
+
+def _ip(*commands: str) -> None:
+    for command in commands:
+        output_of(["ip", *command.split()])

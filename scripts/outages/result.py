@@ -1,0 +1,55 @@
+"""What a fault has cost, from what the clients saw. It calls nothing."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+
+from .load import PERIOD_SECONDS, Seen
+
+# A watch is silent if it is open, and had no event in this time before the end.
+SILENT_SECONDS = 5
+
+
+@dataclass(frozen=True)
+class Result:
+    pause_seconds: float
+    # Whether that pause lasted until the end of the fault.
+    is_endless: bool
+    lost_leases: int
+    # Those of them at members that had to serve.
+    wrongly_lost_leases: int
+    silent_watches: int
+
+    @staticmethod
+    def of(seen: Sequence[Seen], sound: Sequence[int], began: float, ended: float) -> "Result":
+        """Without `sound` members, the pause is that of a client which uses any member."""
+        groups = [[seen[member]] for member in sound] or [list(seen)]
+        writes = [[at for one in group for at in one.writes] for group in groups]
+        reads = [[at for one in group for at in one.reads] for group in groups]
+        pause, end = max(_longest_pause(times, began, ended) for times in writes + reads)
+        return Result(
+            pause_seconds=pause,
+            is_endless=end == ended and pause > SILENT_SECONDS,
+            lost_leases=sum(one.has_lost_lease for one in seen),
+            wrongly_lost_leases=sum(one.has_lost_lease for group in groups for one in group),
+            silent_watches=sum(not one.has_watch_ended and one.last_event < ended - SILENT_SECONDS for one in seen),
+        )
+
+    def violation(self, pause_seconds_max: float | None) -> str | None:
+        """Without a limit, leases may expire too."""
+        if self.is_endless or (pause_seconds_max and self.pause_seconds > pause_seconds_max + PERIOD_SECONDS):
+            return f"clients were not served for {self.pause_seconds:.1f} s"
+        if pause_seconds_max and self.wrongly_lost_leases:
+            return "a lease was lost although it was being renewed"
+        return "a watch was silent" if self.silent_watches else None
+
+    def __str__(self) -> str:
+        parts = ["until the repair" if self.is_endless else f"{self.pause_seconds:.1f} s"]
+        counts = [("lost leases", self.lost_leases), ("silent watches", self.silent_watches)]
+        return "; ".join(parts + [f"{name}: {number}" for name, number in counts if number])
+
+
+def _longest_pause(times: Iterable[float], began: float, ended: float) -> tuple[float, float]:
+    """Its length, and its end."""
+    during = sorted([began, ended, *(at for at in times if began < at < ended)])
+    return max((later - earlier, later) for earlier, later in pairwise(during))

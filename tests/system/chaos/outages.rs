@@ -1,0 +1,40 @@
+//! The short form of `scripts/chaos/outages`.
+
+use std::process::Command;
+
+use quorate_needs::Need;
+
+fn has_namespaces() -> bool {
+    let need = Need {
+        what: "root, network namespaces with a tun device, and Python",
+        cure: "install the Debian packages python3 and iproute2, and run as root, outside of containers",
+    };
+    let probe = Command::new("unshare")
+        .args([
+            "--net",
+            "--mount",
+            "sh",
+            "-c",
+            "ip tuntap add mode tun name probe && python3 -V",
+        ])
+        .output();
+    need.is_met(rustix::process::geteuid().is_root() && probe.is_ok_and(|output| output.status.success()))
+}
+
+#[test]
+fn a_leader_behind_a_faulty_link_gives_way() {
+    if !has_namespaces() {
+        return;
+    }
+    let out = tempfile::tempdir().unwrap();
+    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos/outages"))
+        .env("QUORATE_BINARY", env!("CARGO_BIN_EXE_quorate"))
+        // The simulation checks how long it takes. Here, other tests keep the machine busy.
+        .args(["--faults", "mtu", "--seconds", "15", "--untimed", "--out"])
+        .arg(out.path())
+        .output()
+        .unwrap();
+    print!("{}", String::from_utf8_lossy(&output.stderr));
+    print!("{}", String::from_utf8_lossy(&output.stdout));
+    assert_eq!(output.status.code(), Some(0));
+}
