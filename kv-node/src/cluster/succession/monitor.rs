@@ -54,6 +54,8 @@ struct Condition {
     is_unfit_to_lead: bool,
     /// When the last rest ends, and its length.
     rest: Option<(Instant, Duration)>,
+    /// When it last handed over for a priority, and how often it has done so in a row.
+    yields: Option<(Instant, u32)>,
 }
 
 impl Condition {
@@ -62,6 +64,17 @@ impl Condition {
         let recent = self.rest.filter(|(end, _)| end.elapsed() < longest);
         let length = recent.map_or(unit * REST_ELECTIONS, |(_, length)| longest.min(2 * length));
         self.rest = Some((Instant::now() + length, length));
+    }
+
+    fn recent_yields(&self, unit: Duration) -> u32 {
+        let recent = self
+            .yields
+            .filter(|(last, _)| last.elapsed() < unit * REST_ELECTIONS_MAX);
+        recent.map_or(0, |(_, count)| count)
+    }
+
+    fn note_yield(&mut self, unit: Duration) {
+        self.yields = Some((Instant::now(), self.recent_yields(unit).saturating_add(1)));
     }
 }
 
@@ -179,6 +192,7 @@ impl Succession {
                 to = format!("{to:x}"),
                 "transferring leadership to a member with a higher priority"
             );
+            condition.lock().note_yield(self.0.network.deadlines().unit());
             handover::transfer_leader(&self.0.raft, to, self.0.network.deadlines().handover()).await;
         } else {
             condition.lock().begin_rest(self.0.network.deadlines().unit());
@@ -205,7 +219,8 @@ impl Succession {
             };
             self.look(tenure, own, &standings.lock(), began.elapsed(), overdue)
         };
-        let mut watchdog = Watchdog::new(self.own_id());
+        let yields = condition.lock().recent_yields(self.0.network.deadlines().unit());
+        let mut watchdog = Watchdog::new(self.own_id(), yields);
         let mut surveying = Box::pin(Fuse::terminated());
         loop {
             tokio::select! {

@@ -19,6 +19,8 @@ const DOUBT_PAUSE_LOOKS: u32 = 10 * LOOKS;
 const PAUSE_LOOKS_MAX: u32 = 4 * LOOKS;
 /// For how long a voter has to be fit and caught up before its priority counts.
 const STEADY_LOOKS: u32 = 5 * LOOKS;
+/// How often that time doubles at most, if the leadership keeps coming back.
+const STEADY_DOUBLINGS_MAX: u32 = 6;
 /// The pause after a survey that has spoken against a preferred voter.
 const PRIORITY_PAUSE_LOOKS: u32 = 15 * LOOKS;
 
@@ -98,6 +100,7 @@ fn count(looks: u32, goes_on: bool) -> u32 {
 #[derive(Debug)]
 pub(super) struct Watchdog {
     leader: u64,
+    steady_looks: u32,
     own: Standing,
     tracks: BTreeMap<u64, Track>,
     running: Option<Kind>,
@@ -116,9 +119,12 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    pub(super) fn new(leader: u64) -> Watchdog {
+    /// `yields` is how often this leader has recently handed over for a priority. Each time, the leadership has come back, so the preferred
+    /// voter may be flapping.
+    pub(super) fn new(leader: u64, yields: u32) -> Watchdog {
         Watchdog {
             leader,
+            steady_looks: STEADY_LOOKS << yields.min(STEADY_DOUBLINGS_MAX),
             own: Standing::with_priority(0),
             tracks: BTreeMap::new(),
             running: None,
@@ -229,7 +235,7 @@ impl Watchdog {
         let looks = if self.own.priority == 0 {
             OVERDUE_LOOKS
         } else {
-            STEADY_LOOKS
+            self.steady_looks
         };
         let is_preferred = |track: &Track| track.priority > self.own.priority && track.steady >= looks;
         let preferred = self.tracks.iter().filter(|(_, track)| is_preferred(track));
@@ -251,7 +257,7 @@ mod tests {
     /// voters 1 and 2 at a check. Returns when which survey begins.
     fn surveys(change: impl Fn(u64, &mut Look)) -> String {
         const SURVEY_LOOKS: u64 = 6;
-        let mut watchdog = Watchdog::new(0);
+        let mut watchdog = Watchdog::new(0, 0);
         let (mut begun, mut ends) = (Vec::new(), None);
         for at in 0..200 {
             let voter = Voter {
@@ -325,7 +331,7 @@ mod tests {
 
     #[test]
     fn trouble_that_comes_and_goes_is_never_confirmed_and_delays_expiry_only_at_times() {
-        let mut watchdog = Watchdog::new(0);
+        let mut watchdog = Watchdog::new(0, 0);
         let mut doubts = 0;
         for at in 0..1000 {
             let voter = Voter {
@@ -367,5 +373,25 @@ mod tests {
             preferred(|_, look| look.own.priority = 0),
             "4 Priority, 159 Priority"
         );
+    }
+
+    #[test]
+    fn a_preferred_voter_waits_longer_each_time_that_the_leadership_has_come_back() {
+        let voter = Voter {
+            standing: Some(Standing::with_priority(2)),
+            is_late: false,
+            matched: 7,
+            gets_snapshot: false,
+        };
+        let look = Look {
+            own: Standing::with_priority(1),
+            last_index: 7,
+            voters: [(1, voter)].into(),
+        };
+        let waited = |yields| {
+            let mut watchdog = Watchdog::new(0, yields);
+            (1..10_000).find(|_| watchdog.look(&look) == Some(Kind::Priority))
+        };
+        assert_eq!([0, 1, 2, 6, 40].map(waited), [50, 100, 200, 3200, 3200].map(Some));
     }
 }
