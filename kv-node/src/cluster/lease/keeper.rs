@@ -84,7 +84,7 @@ impl Keeper {
         }
     }
 
-    /// Answers once a quorum has confirmed that this node leads. After an error, nothing was renewed.
+    /// Answers once a quorum has confirmed that this node leads. After an error, no renewal can be relied on.
     pub(super) async fn answer(
         &self,
         question: Question,
@@ -96,12 +96,24 @@ impl Keeper {
             return Ok(Answer::left_to_log(ids));
         }
         planted!("lease-renewed-without-quorum" if question == Question::Renew => return self.look_up(term, question, ids));
+        if question == Question::Renew {
+            self.hold(term, ids);
+        }
         self.read_index.barrier(deadline).await?;
         // A node that was deposed meanwhile passes the barrier as a follower.
         if self.leadership.own_term() != Some(term) {
             return Err(ReadBarrierError::NoLeader);
         }
         self.look_up(term, question, ids)
+    }
+
+    /// Keeps leases from expiring while their renewal waits for the quorum, which over long links can take longer than they have left.
+    fn hold(&self, term: u64, ids: &[i64]) {
+        self.with_ledger(term, |ledger, state, now_ms| {
+            for &id in ids {
+                ledger.renew(state, id, now_ms);
+            }
+        });
     }
 
     fn look_up(&self, term: u64, question: Question, ids: &[i64]) -> Result<Answer, ReadBarrierError> {

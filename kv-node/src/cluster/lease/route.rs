@@ -110,7 +110,7 @@ impl Route {
     /// Returns the values of the leader's [`Answer`], once this node has applied as much as the leader had: a client that
     /// learns here that its lease is gone must not find its keys here. A final answer does not wait.
     ///
-    /// Only after [`ReadBarrierError::TimedOut`] may leases have been renewed.
+    /// Only after [`ReadBarrierError::TimedOut`] may leases have been renewed, unless the leader has no quorum. Then all are restarted anyway.
     pub(super) async fn ask(
         &self,
         question: Question,
