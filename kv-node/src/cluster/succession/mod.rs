@@ -4,6 +4,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `standing` | what each voter tells the leader about itself |
+//! | `inquiry` | how the leader asks for that |
 //! | `watchdog` | notices work that does not get done, and says when to survey the links; pure |
 //! | `survey` | all voters probe each other |
 //! | `choice` | finds a better leader in the result; pure |
@@ -13,6 +14,7 @@
 //! better. So a busy machine causes none, and nor does a fault that all members share.
 
 mod choice;
+mod inquiry;
 mod monitor;
 mod standing;
 mod survey;
@@ -90,7 +92,7 @@ impl Succession {
 
     /// Lets other nodes call this one.
     pub(crate) fn add_to(&self, calls: Calls) -> Calls {
-        let calls = self.answer(calls, standing::CALL, Succession::tell_standing);
+        let calls = self.answer(calls, inquiry::CALL, Succession::tell_standing);
         let calls = self.answer(calls, survey::SURVEY, Succession::report);
         let calls = calls.with_echo(survey::PROBE, self.probe_header(self.own_id()));
         self.answer(calls, SET_PRIORITY, async |own: Succession, priority| {
