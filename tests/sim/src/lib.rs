@@ -14,7 +14,7 @@
 //!
 //! Each run needs its own process, because static variables of other libraries would influence a second run.
 //! A [`plan::Plan`] contains everything that is chosen in advance, [`run::Run`] executes it, and [`shrink`] removes
-//! faults from a plan that fails. [`outage`] checks that a majority serves while faults last. [`sites`] runs several clusters with an archive, and an operator.
+//! faults from a plan that fails. [`liveness`] checks that a majority serves while faults last. [`sites`] runs several clusters with an archive, and an operator.
 
 mod aimed;
 mod bridge;
@@ -27,6 +27,7 @@ mod flaws;
 mod hand;
 mod host;
 mod invariants;
+mod liveness;
 mod net;
 mod operators;
 mod outage;
