@@ -83,7 +83,7 @@ async fn of_autopilot(flags: &str, awaited: &str) -> Entries {
 
 async fn of_archive_and_standby() -> Entries {
     let primary = Node::start(WITH_ARCHIVE).await;
-    let mut entries = observe(&primary, STATUS, &[".archive.url"], false).await;
+    let mut entries = observe(&primary, STATUS, &[".archive.timelines[].ranges[].first"], false).await;
     entries.extend(observe(&primary.standby().await, STATUS, &[".standby.state"], false).await);
     entries
 }
