@@ -12,7 +12,7 @@
 //! The messages are JSON inside gRPC, so that nodes pass on fields that only later releases know. Their headers name no
 //! cluster and no node, because a new node knows neither.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -30,7 +30,7 @@ use crate::{
         membership::{report::Report, rules::Change},
     },
     data_dir::identity::DirError,
-    format::types::Ballot,
+    format::types::{Ballot, Member},
     runtime::blocking::block_in_place,
 };
 pub(crate) use calls::{Calls, for_another_member, starting};
@@ -47,6 +47,9 @@ pub(crate) trait Members: Send + Sync + 'static {
 
     /// Makes a change requested by a client, if this node leads.
     fn change(&self, change: Change) -> BoxFuture<'_, ChangeAnswer>;
+
+    /// The members according to this node's log. Empty until it has received them.
+    fn listed(&self) -> BTreeMap<u64, Member>;
 
     /// Makes this node check whether it is still a member.
     fn look_again(&self);
@@ -78,7 +81,13 @@ impl Control {
 }
 
 async fn hello(control: Control, _: IgnoredAny) -> Result<Hello, Status> {
-    Ok(block_in_place(|| control.local.lock().hello()))
+    let mut hello = block_in_place(|| control.local.lock().hello());
+    // The list on disk is saved a moment after `member add` has returned, and the new node would miss the ID that is reserved for it.
+    let listed = control.members.get().map(|members| members.listed());
+    if let Some(listed) = listed.filter(|listed| !listed.is_empty()) {
+        hello.members = listed;
+    }
+    Ok(hello)
 }
 
 /// Stores the ballot before responding.

@@ -393,6 +393,13 @@ impl Members for Membership {
         Box::pin(membership.change_here(change))
     }
 
+    fn listed(&self) -> BTreeMap<u64, Member> {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let members = metrics.membership_config.membership().nodes();
+        members.map(|(id, member)| (*id, member.clone())).collect()
+    }
+
     fn look_again(&self) {
         self.look_again.notify_one();
     }
