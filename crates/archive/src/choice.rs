@@ -64,6 +64,11 @@ impl Archive {
     }
 }
 
+/// The timeline that takes the place of the default one as soon as it has a full backup.
+pub fn upcoming(timelines: &[Timeline]) -> Option<&Timeline> {
+    timelines.iter().find(|timeline| timeline.is_upcoming)
+}
+
 /// Sorts timelines so that the default for a restore is the last, and notes their rivals.
 fn rank(timelines: &mut [Timeline]) {
     let firsts: Vec<(u32, u32)> = timelines
@@ -94,7 +99,7 @@ fn rank(timelines: &mut [Timeline]) {
             .max()
     };
     let is_history_later = best(true) >= best(false);
-    timelines.sort_by_key(|timeline| {
+    let place = |timeline: &Timeline| {
         let (is_primary, unix_ms) = by_time(timeline);
         let order = match timeline.lineage() {
             // One whose end cannot be read may have had any number of promotions.
@@ -108,13 +113,13 @@ fn rank(timelines: &mut [Timeline]) {
             }
             None => (0, 0, is_primary, unix_ms),
         };
-        (
-            standing(timeline),
-            timeline.lineage().is_some() == is_history_later,
-            order,
-            timeline.number,
-        )
-    });
+        let is_of_later_kind = timeline.lineage().is_some() == is_history_later;
+        (standing(timeline).1, is_of_later_kind, order, timeline.number)
+    };
+    timelines.sort_by_key(|timeline| (standing(timeline), place(timeline)));
+    if let Some(latest) = timelines.iter_mut().max_by_key(|timeline| place(timeline)) {
+        latest.is_upcoming = !standing(latest).0;
+    }
 }
 
 /// Whether it has anything to restore, and has not been replaced by force.
@@ -231,7 +236,22 @@ mod tests {
             problems: Vec::new(),
             objects: Vec::new(),
             rivals: Vec::new(),
+            is_upcoming: false,
         }
+    }
+
+    #[test]
+    fn a_later_timeline_without_a_backup_is_upcoming() {
+        let upcoming_if_damaged = |number: usize| {
+            let mut timelines = [renamed(1, 9, None), renamed(2, 12, None)];
+            // That counts as something to restore.
+            timelines[number - 1]
+                .problems
+                .push(ArchiveError::Store(String::new()));
+            rank(&mut timelines);
+            upcoming(&timelines).map(|timeline| timeline.number)
+        };
+        assert_eq!([1, 2].map(upcoming_if_damaged), [Some(2), None]);
     }
 
     #[test]

@@ -58,6 +58,7 @@ mod ship;
 mod spool;
 mod successor;
 mod timeline;
+mod times;
 mod upkeep;
 
 pub use backup::BackupInfo;
@@ -80,6 +81,7 @@ pub use timeline::{Span, Timeline};
 pub mod internals {
     pub use crate::audit::{Audit, Auditor};
     pub use crate::bucket::replace_store;
+    pub use crate::choice::upcoming;
     pub use crate::parent::Parent;
     pub use crate::segment::Writer;
     pub use crate::ship::NOT_ENCRYPTING;

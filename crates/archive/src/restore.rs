@@ -1,19 +1,17 @@
 //! The state at a point: a full backup, and the changes from there to the point.
 
-use std::{fs::File, io::Write, path::Path, time::SystemTime};
+use std::{fs::File, io::Write, path::Path};
 
 use kv_backup::etcd::{self, Database};
-use kv_core::{
-    Authorship, Changes, Position, Record, Revision, SharedMetadata,
-    internals::{ClockSteps, Lineage, Stamp, settle_times},
-};
-use kv_process::time;
+use kv_core::{Authorship, Position, Record, Revision, SharedMetadata, internals::Lineage};
 
 use crate::{
     Archive, ArchiveError, BackupInfo, Reached, Timeline,
+    choice::upcoming,
     log::UNLINKED,
     parent::Parent,
     spool::{Spool, blocking},
+    times::Times,
 };
 
 /// What to restore.
@@ -43,72 +41,6 @@ impl Point {
     fn follows(self, timeline: &Timeline, backup: &BackupInfo) -> bool {
         let unix_ms = Times::of(timeline).settle((backup.position.revision, backup.unix_ms));
         backup.position.revision <= self.bounds().0 && unix_ms <= self.bounds().1
-    }
-}
-
-/// How the times of a timeline are to be read now.
-struct Times {
-    clock: ClockSteps,
-    now_ms: u64,
-    /// The last revision that was taken, and the first that was left out.
-    neighbours: [Option<Stamp>; 2],
-}
-
-impl Times {
-    fn of(timeline: &Timeline) -> Times {
-        let now_ms = u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis())
-            .unwrap_or(u64::MAX);
-        let mut clock = ClockSteps::default();
-        if let Some(head) = &timeline.head {
-            clock.clone_from(&head.clock);
-            clock.observe_reader(head.to.revision, now_ms);
-        }
-        planted!("clock-steps-ignored" => let clock = ClockSteps::default());
-        Times {
-            clock,
-            now_ms,
-            neighbours: [None; 2],
-        }
-    }
-
-    fn settle(&self, stamp: Stamp) -> u64 {
-        self.clock.settle(stamp, self.now_ms)
-    }
-
-    /// [`Changes::end_at`] by settled times. The authors keep their recorded ones.
-    fn end_at(&mut self, changes: &mut Changes, revision: i64, unix_ms: u64) -> bool {
-        if self.clock.steps.is_empty() {
-            return changes.end_at(revision, unix_ms);
-        }
-        let mut recorded = changes.authors.clone();
-        settle_times(changes, |stamp| self.settle(stamp));
-        let is_beyond = changes.end_at(revision, unix_ms);
-        let later = recorded.split_off(changes.authors.len());
-        let stamp = |one: &Authorship| (one.revision, one.unix_ms);
-        self.neighbours = [
-            recorded.last().map(stamp).or(self.neighbours[0]),
-            later.first().map(stamp),
-        ];
-        changes.authors = recorded;
-        is_beyond
-    }
-
-    /// Fails if the point is a time that may mean another revision than the one that was reached.
-    fn check(&self, point: Point, reached: i64) -> Result<(), ArchiveError> {
-        let Point::Time(unix_ms) = point else {
-            return Ok(());
-        };
-        let Some(step) = self.clock.doubt(unix_ms, self.neighbours, self.now_ms) else {
-            return Ok(());
-        };
-        Err(ArchiveError::NoPoint(format!(
-            "that time is ambiguous: between revisions {} and {}, the cluster's clock went back from {} to {}. The time may mean \
-             revision {reached}, or another one around that step: give a revision instead",
-            step.revision - 1,
-            step.revision,
-            time::local(step.from_ms),
-            time::local(step.to_ms),
-        )))
     }
 }
 
@@ -170,6 +102,83 @@ impl Archive {
                  practice: choose one with --timeline"
             )));
         }
+        let restored = self.restore_in(timeline, point, dir, progress).await?;
+        let restored = restored.ok_or_else(|| self.too_early(timelines))?;
+        let Point::Time(unix_ms) = point else {
+            return Ok(restored);
+        };
+        let Some(end) = end_before(timeline, &restored, unix_ms) else {
+            return Ok(restored);
+        };
+        match successor(timelines, timeline) {
+            Some(next) => Ok(self
+                .restore_before_backups(next, end, unix_ms, dir, progress)
+                .await?
+                .unwrap_or(restored)),
+            None => Ok(restored),
+        }
+    }
+
+    /// For a time after the `end` of a timeline, and before the backups of the `next` one: the state in that one, or `None` if its cluster had
+    /// changed nothing by then. It may have: its first backups may have expired, have come late, or have the time of a fast clock.
+    async fn restore_before_backups(
+        &self,
+        next: &Timeline,
+        end: Reached,
+        unix_ms: u64,
+        dir: &Path,
+        progress: Progress<'_>,
+    ) -> Result<Option<Restored>, ArchiveError> {
+        let unknown = |beginning: String| {
+            ArchiveError::NoPoint(format!(
+                "that time is ambiguous: one timeline ends with {end}, and timeline {} {beginning}. The state in between is not \
+                 in the archive: give a revision instead",
+                next.number
+            ))
+        };
+        let first = next.backups.iter().find(|backup| backup.is_present());
+        let first = first.ok_or_else(|| unknown("has no full backup".to_owned()))?;
+        let begins = || {
+            unknown(format!(
+                "can be restored from revision {} on",
+                first.position.revision
+            ))
+        };
+        let restored = match self
+            .restore_from(next, first, Point::Time(unix_ms), dir, progress)
+            .await
+        {
+            Err(ArchiveError::Damaged { .. }) => return Err(begins()),
+            restored => restored?,
+        };
+        if restored.reached.revision > first.position.revision {
+            let reached = Reached {
+                unix_ms,
+                ..restored.reached
+            };
+            return Ok(Some(Restored { reached, ..restored }));
+        }
+        let has_changed = match blocking(|| restored.last_change_by(unix_ms))? {
+            Some(changed_ms) => changed_ms > end.unix_ms,
+            // A compaction would have taken the evidence.
+            None => {
+                restored.compacted
+                    > next
+                        .lineage()
+                        .map_or(end.revision, |its| its.since.min(end.revision))
+            }
+        };
+        if has_changed { Err(begins()) } else { Ok(None) }
+    }
+
+    /// From the latest full backup of a timeline that is intact. `None` if it has none that early.
+    async fn restore_in(
+        &self,
+        timeline: &Timeline,
+        point: Point,
+        dir: &Path,
+        progress: Progress<'_>,
+    ) -> Result<Option<Restored>, ArchiveError> {
         let mut skipped = Vec::new();
         for backup in timeline
             .backups
@@ -179,18 +188,15 @@ impl Archive {
         {
             match self.restore_from(timeline, backup, point, dir, progress).await {
                 Err(damage @ ArchiveError::Damaged { .. }) => skipped.push(damage),
-                restored => return restored.map(|restored| Restored { skipped, ..restored }),
+                restored => return restored.map(|restored| Some(Restored { skipped, ..restored })),
             }
         }
-        let damage = skipped.first().or(timeline.problems.first());
-        Err(damage.map_or_else(
-            || self.too_early(timelines),
-            |damage| {
-                ArchiveError::NoPoint(format!(
-                    "{damage}, and there is no earlier full backup: no point up to this one can be reached"
-                ))
-            },
-        ))
+        match skipped.first().or(timeline.problems.first()) {
+            Some(damage) => Err(ArchiveError::NoPoint(format!(
+                "{damage}, and there is no earlier full backup: no point up to this one can be reached"
+            ))),
+            None => Ok(None),
+        }
     }
 
     fn too_early(&self, timelines: &[Timeline]) -> ArchiveError {
@@ -252,16 +258,16 @@ impl Archive {
             Point::Revision(_) => obstacle.or(Some("the archive ends before that revision".to_owned())),
             Point::Newest | Point::Time(_) | Point::UpTo(_) => obstacle,
         };
-        match obstacle {
-            Some(why) => Err(ArchiveError::NoPoint(format!(
+        if let Some(why) = obstacle {
+            return Err(ArchiveError::NoPoint(format!(
                 "{why}: the last point that can be reached is {}",
                 restored.reached
-            ))),
-            None => restored
-                .times
-                .check(point, restored.reached.revision)
-                .map(|()| restored),
+            )));
         }
+        if let Point::Time(unix_ms) = point {
+            restored.times.check(unix_ms, restored.reached.revision)?;
+        }
+        Ok(restored)
     }
 
     /// Adds segments up to the point. Returns the gap that is in the way, if there is one.
@@ -291,7 +297,8 @@ impl Archive {
             if std::mem::replace(&mut span, segment.header.span) != span
                 && next.revision > restored.reached.revision
             {
-                let is_needed = point.bounds().1 > restored.reached.unix_ms;
+                let is_needed =
+                    !(restored.backup.unix_ms..=restored.reached.unix_ms).contains(&point.bounds().1);
                 return Ok(is_needed.then(|| {
                     format!("the changes before {next} were compacted before they could be uploaded")
                 }));
@@ -306,7 +313,32 @@ impl Archive {
     }
 }
 
+/// The end of a timeline, if a restore has reached it before its time.
+fn end_before(timeline: &Timeline, restored: &Restored, unix_ms: u64) -> Option<Reached> {
+    let revision = timeline.head.as_ref().map_or(0, |head| head.to.revision);
+    Some(restored.reached).filter(|end| end.revision >= revision && end.unix_ms < unix_ms)
+}
+
+/// The timeline of the cluster that has taken over from that of another one.
+fn successor<'a>(timelines: &'a [Timeline], of: &Timeline) -> Option<&'a Timeline> {
+    let later = timelines.iter().skip_while(|other| other.number != of.number);
+    let mut later = later.skip(1).chain(upcoming(timelines));
+    later.find(|other| !of.rivals.contains(&other.number))
+}
+
 impl Restored {
+    /// The time of the last revision up to a time, among those whose authors the full backup has.
+    fn last_change_by(&self, unix_ms: u64) -> Result<Option<u64>, ArchiveError> {
+        let mut last = None;
+        for group in self.database.authors() {
+            let times = group?
+                .into_iter()
+                .map(|one| self.times.settle((one.revision, one.unix_ms)));
+            last = last.max(times.filter(|time| *time <= unix_ms).max());
+        }
+        Ok(last)
+    }
+
     /// Adds what a segment has between the backup and the point. Returns whether it goes beyond the point.
     fn add(
         &mut self,

@@ -25,6 +25,8 @@ pub struct Timeline {
     pub(crate) objects: Vec<LogObject>,
     /// The timelines of other histories that were written at the same time, see `choice`.
     pub(crate) rivals: Vec<u32>,
+    /// Whether it would be the default for a restore if it had a full backup.
+    pub(crate) is_upcoming: bool,
 }
 
 /// A stretch of a timeline in which every revision can be restored.
@@ -165,6 +167,7 @@ impl Archive {
             problems,
             objects,
             rivals: Vec::new(),
+            is_upcoming: false,
         };
         let hole = timeline
             .backups

@@ -7,6 +7,7 @@
 
 mod flaky;
 mod source;
+mod succession;
 
 use std::{sync::Arc, time::Duration};
 

@@ -26,12 +26,17 @@ pub(crate) struct Source {
     pub(crate) moments: BTreeMap<i64, Moment>,
     /// How much is read at a time.
     bytes_max: usize,
+    cluster_id: u64,
 }
 
 impl Source {
     pub(crate) fn new(bytes_max: usize) -> Source {
+        Source::of_cluster(7, bytes_max)
+    }
+
+    pub(crate) fn of_cluster(cluster_id: u64, bytes_max: usize) -> Source {
         let options = Options {
-            cluster_id: Some(7),
+            cluster_id: Some(cluster_id),
             ..Options::default()
         };
         let mut source = Source {
@@ -39,6 +44,7 @@ impl Source {
             now_ms: 1_000_000,
             moments: BTreeMap::new(),
             bytes_max,
+            cluster_id,
         };
         source.apply(Command::LeaseRevoke(LeaseRevoke { id: 1 }));
         source
@@ -118,11 +124,11 @@ impl Source {
 
 impl Cluster for Source {
     fn id(&self) -> u64 {
-        7
+        self.cluster_id
     }
 
     fn is_descendant(&self) -> bool {
-        false
+        self.cluster_id != 7
     }
 
     async fn catch_up(&self) -> Result<(), ArchiveError> {

@@ -9,7 +9,11 @@ use std::{
     time::Duration,
 };
 
-use kv_archive::{Archive, ArchiveError, LogReader, Successor, Timeline, internals::Fence, scratch_file};
+use kv_archive::{
+    Archive, ArchiveError, LogReader, Successor, Timeline,
+    internals::{Fence, upcoming},
+    scratch_file,
+};
 use kv_backup::etcd::Database;
 use kv_client::Client;
 use kv_core::{
@@ -164,11 +168,10 @@ impl Upstream {
                 .header
                 .map_or(0, |header| header.cluster_id)),
             Upstream::Archive(archive) => {
-                let default = archive
-                    .timelines()
-                    .await?
-                    .pop()
-                    .ok_or(ReplicationError::NoTimeline)?;
+                let timelines = archive.timelines().await?;
+                // A standby that began with the cluster before it would be left behind.
+                let default = upcoming(&timelines).or(timelines.last());
+                let default = default.ok_or(ReplicationError::NoTimeline)?;
                 match default.rivals().first() {
                     Some(rival) => Err(ReplicationError::Rivals(
                         default.number.min(*rival),

@@ -222,8 +222,6 @@ impl World {
             // The newest ones matter most.
             let path = &paths[paths.len() - 1 - self.among(0..paths.len().min(6) as u64) as usize];
             self.trace.say(format_args!("{path} vanishes"));
-            self.has_lost_backup
-                .set(self.has_lost_backup.get() || folder == "/backup/");
             self.objects.remove(path).await;
         }
     }

@@ -76,7 +76,6 @@ struct World {
     peace: RwLock<()>,
     /// Objects vanish only while a primary could notice.
     may_lose_objects: Cell<bool>,
-    has_lost_backup: Cell<bool>,
     may_compact: Cell<bool>,
     /// Whether leases and roles change in quick succession.
     is_busy: Cell<bool>,
@@ -165,7 +164,6 @@ impl World {
             must_stay_writable: Cell::new(true),
             peace: RwLock::new(()),
             may_lose_objects: Cell::new(true),
-            has_lost_backup: Cell::new(false),
             may_compact: Cell::new(true),
             is_busy: Cell::new(false),
             operations: Cell::new(0),

@@ -283,23 +283,10 @@ impl World {
         if standby.is_outcast.get() || !standby.is_on.get() {
             // A new standby follows the timeline that is the default then.
             self.archived().await?;
-            return self.renew_standby(standby).await;
-        }
-        if state != Some(StandbyState::Following) {
+            self.start_standby(standby);
+        } else if state != Some(StandbyState::Following) {
             self.restart(standby, &self.standby_flags(self.primary())).await;
         }
         self.catch_up(standby).await.map(drop)
-    }
-
-    /// If the primary's only backup has just vanished, a new standby begins with an earlier timeline. Its status then says to start over.
-    async fn renew_standby(&self, site: &Site) -> Checked {
-        self.start_standby(site);
-        match self.catch_up(site).await {
-            Err(what) if self.has_lost_backup.get() && what.contains("it was left behind") => {
-                self.start_standby(site);
-                self.catch_up(site).await.map(drop)
-            }
-            result => result.map(drop),
-        }
     }
 }
