@@ -25,6 +25,7 @@ use crate::{
     run::{Outcome, Run},
     settings::Outside,
     shrink::shrink,
+    trace::SimulatedTime,
 };
 
 /// Simulates whole clusters of Quorate
@@ -224,7 +225,7 @@ impl Args {
                     tracing_subscriber::fmt()
                         .with_max_level(LevelFilter::TRACE)
                         .with_writer(std::io::stderr)
-                        .without_time()
+                        .with_timer(SimulatedTime::default())
                         .finish()
                         .with(filter.parse::<Targets>()?)
                         .init();

@@ -1,9 +1,10 @@
 //! A hash of everything that happened in a run. Two runs of a seed must have the same.
 
-use std::fmt;
+use std::{fmt, sync::OnceLock};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tracing_subscriber::fmt::{format::Writer, time::FormatTime};
 
 /// The trace of a run.
 pub(crate) struct Trace {
@@ -56,5 +57,19 @@ impl Trace {
     pub(crate) fn hash(&self) -> (u64, u64) {
         let state = self.state.lock();
         (state.hash, state.notes)
+    }
+}
+
+/// Gives the nodes' logs the simulated seconds since their first line.
+#[derive(Default)]
+pub(crate) struct SimulatedTime(OnceLock<Instant>);
+
+impl FormatTime for SimulatedTime {
+    fn format_time(&self, out: &mut Writer<'_>) -> fmt::Result {
+        write!(
+            out,
+            "{:>10.3}",
+            self.0.get_or_init(Instant::now).elapsed().as_secs_f64()
+        )
     }
 }
