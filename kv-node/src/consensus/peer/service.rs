@@ -319,11 +319,12 @@ impl Peer for PeerService {
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
         let request = elections::with_predecessor(&self.raft, request);
-        let election = request.vote.leader_id;
+        let (election, their_log) = (request.vote.leader_id, request.last_log_id);
         let answer = match elections::rejection(&self.raft, &self.heard, &request) {
             Some(rejection) => rejection,
             None => self.call(self.raft.vote(request)).await?,
         };
+        elections::note_answer(&self.heard, their_log, &answer);
         self.instruments.voted(LastVote {
             term: election.term,
             candidate: election.voted_for,
@@ -334,10 +335,12 @@ impl Peer for PeerService {
 
     async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
+        let their_log = request.last_log_id;
         let answer = match elections::rejection(&self.raft, &self.heard, &request) {
             Some(rejection) => rejection,
             None => self.call(self.raft.pre_vote(request)).await?,
         };
+        elections::note_answer(&self.heard, their_log, &answer);
         Ok(Response::new(encode(&answer)?))
     }
 

@@ -10,6 +10,7 @@
 //!   for a second.
 //! - Voters start elections one after another, so that they do not split the vote. A failed election is repeated
 //!   after a growing pause, because votes take time on slow disks.
+//! - A node that refuses a candidate because of its log does not wait for its turn: it may be the only one that can win.
 //! - A node that should not lead lets the others go first.
 //!
 //! The rest is up to openraft. Each election begins with a pre-vote, which voters reject while they hear from the
@@ -31,7 +32,7 @@ use super::{
     Raft,
     leader::{LeaderContact, Signs},
 };
-use crate::format::types::{TypeConfig, Vote};
+use crate::format::types::{LogId, TypeConfig, Vote};
 
 /// Checks per heartbeat interval.
 const LOOKS_PER_HEARTBEAT: u32 = 4;
@@ -51,6 +52,8 @@ struct View {
     turn: u32,
     /// Whether this node is the only voter.
     is_alone: bool,
+    /// Whether this node waits for votes.
+    is_candidate: bool,
     /// How much longer than the others this node waits.
     reluctance: Duration,
 }
@@ -79,6 +82,20 @@ struct ElectionTimer {
     /// Campaigns since the last sign of life from a leader, and the pause after the latest campaign.
     campaigns: u32,
     pause: Duration,
+    /// [`Signs::outdone`] at the last check.
+    outdone: u64,
+    hurry: Hurry,
+}
+
+/// Whether a node skips its pause, because it has a longer log than a candidate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Hurry {
+    No,
+    /// It campaigns when the timer has been quiet for this long.
+    First(Duration),
+    /// That campaign may only learn the term of the other candidate. Then there is a second one.
+    Tried,
+    Second(Duration),
 }
 
 impl ElectionTimer {
@@ -92,6 +109,8 @@ impl ElectionTimer {
             gave_up: false,
             campaigns: 0,
             pause: Duration::ZERO,
+            outdone: 0,
+            hurry: Hurry::No,
         }
     }
 
@@ -103,6 +122,8 @@ impl ElectionTimer {
     fn decide(&mut self, now: Duration, view: &View, chance: f64) -> ElectionAction {
         let passed = now.saturating_sub(std::mem::replace(&mut self.looked_at, now));
         self.quiet += passed.min(2 * self.look_interval());
+        self.hurry = self.next_hurry(view);
+        self.outdone = view.signs.outdone;
         if view.signs.count != self.known.1 {
             self.campaigns = 0;
         }
@@ -112,6 +133,10 @@ impl ElectionTimer {
         }
         if self.quiet >= self.patience(view) + view.reluctance {
             self.campaigns += 1;
+            self.hurry = match self.hurry {
+                Hurry::First(_) => Hurry::Tried,
+                _ => Hurry::No,
+            };
             self.quiet = Duration::ZERO;
             self.pause = self.next_pause(chance);
             return ElectionAction::Campaign;
@@ -128,13 +153,29 @@ impl ElectionTimer {
         ElectionAction::Wait
     }
 
+    fn next_hurry(&self, view: &View) -> Hurry {
+        let own_turn = self.heartbeat / 2 * (1 + view.turn);
+        let is_led = view.signs.count != self.known.1 || (view.is_led && !self.gave_up);
+        let is_new_term = view.term != self.known.0;
+        let quiet = if is_new_term { Duration::ZERO } else { self.quiet };
+        match self.hurry {
+            _ if is_led || view.is_candidate => Hurry::No,
+            Hurry::No | Hurry::Tried if view.signs.outdone != self.outdone => Hurry::First(quiet + own_turn),
+            Hurry::First(_) | Hurry::Tried if is_new_term => Hurry::Second(own_turn),
+            Hurry::Second(_) if is_new_term => Hurry::No,
+            hurry => hurry,
+        }
+    }
+
     /// How long a leader has to reconnect after its connection was lost.
     fn until_dead(&self) -> Duration {
         self.heartbeat * 3 / 2
     }
 
     fn patience(&self, view: &View) -> Duration {
-        if self.campaigns > 0 {
+        if let Hurry::First(due) | Hurry::Second(due) = self.hurry {
+            due
+        } else if self.campaigns > 0 {
             // Also for the only voter: a new campaign discards the votes of the previous one, and storing a vote may take
             // longer than the time between two checks.
             self.pause
@@ -231,6 +272,13 @@ pub(crate) fn rejection(
     (is_led && request.leadership_transfer_from.is_none()).then(|| VoteResponse::new(vote, None, false))
 }
 
+/// Notes it if this node's answer to a candidate shows that its own log is longer.
+pub(crate) fn note_answer(heard: &LeaderContact, theirs: Option<LogId>, answer: &VoteResponse<TypeConfig>) {
+    if answer.last_log_id > theirs {
+        heard.outdone();
+    }
+}
+
 /// Names the leader that has handed over to a candidate, if this node follows it. See `format::peer::predecessor`.
 pub(crate) fn with_predecessor(raft: &Raft, mut request: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
     let own = raft.server_metrics().borrow_watched().vote;
@@ -266,6 +314,7 @@ fn view(metrics: &RaftServerMetrics<TypeConfig>, signs: Signs, reluctance: Durat
         signs,
         turn: before.count() as u32,
         is_alone,
+        is_candidate: metrics.state == ServerState::Candidate,
         reluctance: if is_alone { Duration::ZERO } else { reluctance },
     })
 }
@@ -288,6 +337,7 @@ mod tests {
             term: 1,
             count: 1,
             is_connected: true,
+            outdone: 0,
         };
         View {
             term: 1,
@@ -295,6 +345,7 @@ mod tests {
             signs,
             turn: 0,
             is_alone: false,
+            is_candidate: false,
             reluctance: Duration::ZERO,
         }
     }
@@ -389,6 +440,34 @@ mod tests {
         }
         let apart: Vec<_> = campaigns.windows(2).map(|two| two[1] - two[0]).collect();
         assert_eq!(apart[..4], [275, 525, 1025, 1025]);
+    }
+
+    #[test]
+    fn a_node_with_a_longer_log_than_a_candidate_skips_its_pause() {
+        // It refuses a candidate after 550 ms, and learns of a new term every 100 ms from 650 ms on.
+        let campaigns = |view: View| {
+            let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
+            let campaigns = (0..40_u32).filter(|look| {
+                let mut view = view;
+                view.signs.outdone = u64::from(*look >= 22);
+                view.term += u64::from(look.saturating_sub(22) / 4);
+                timer.decide(LOOK * *look, &view, 0.0) == ElectionAction::Campaign
+            });
+            campaigns
+                .map(|look| (LOOK * look).as_millis())
+                .collect::<Vec<_>>()
+        };
+        let not_led = View {
+            is_led: false,
+            ..follower()
+        };
+        assert_eq!(campaigns(not_led), [250, 500, 600, 700]);
+        let candidate = View {
+            is_candidate: true,
+            ..not_led
+        };
+        assert_eq!(campaigns(candidate), [250, 500]);
+        assert_eq!(campaigns(follower()), [0; 0]);
     }
 
     proptest! {

@@ -1,9 +1,14 @@
 //! Whether this node is of use to its clients. One that is not turns them away at once, so that they try another.
 
-use std::{sync::atomic::AtomicBool, time::Duration};
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
+
+use crate::consensus::peer::deadlines::Deadlines;
 
 /// What stands between this node and the rest of its cluster.
 #[derive(Default)]
@@ -14,6 +19,8 @@ pub(crate) struct Isolation {
     pub(super) is_long_leaderless: AtomicBool,
     /// Whether the others commit entries that this node does not get, store or apply.
     pub(crate) left_behind: watch::Sender<bool>,
+    /// Whether requests of more than a packet do not reach the leader, although small ones may.
+    pub(crate) loses_requests: AtomicBool,
     calls: Mutex<Calls>,
 }
 
@@ -22,8 +29,9 @@ pub(crate) struct Isolation {
 struct Calls {
     /// When those in progress began, the oldest first.
     pending: Vec<Instant>,
-    /// When the first one after the last response began.
+    /// When the first one after the last response began, to the present leader and to any.
     unanswered: Option<Instant>,
+    unanswered_by_any: Option<Instant>,
 }
 
 /// A call in progress.
@@ -39,6 +47,7 @@ impl Isolation {
         let mut calls = self.calls.lock();
         calls.pending.push(began);
         calls.unanswered.get_or_insert(began);
+        calls.unanswered_by_any.get_or_insert(began);
         Call {
             calls: &self.calls,
             began,
@@ -58,6 +67,14 @@ impl Isolation {
         waited.max(self.unanswered_for())
     }
 
+    /// Whether this node's calls do not arrive. A new leader gets some time to answer, but not the whole deadline again.
+    pub(super) fn is_unheard(&self, deadlines: Deadlines) -> bool {
+        let calls = self.calls.lock();
+        let is_older = |since: Option<Instant>, limit| since.is_some_and(|since| since.elapsed() > limit);
+        (is_older(calls.unanswered_by_any, deadlines.call()) && is_older(calls.unanswered, deadlines.unit()))
+            || self.loses_requests.load(Ordering::Relaxed)
+    }
+
     /// Forgets that calls have failed, because they were for a leader that is gone.
     pub(crate) fn forget_calls(&self) {
         self.calls.lock().unanswered = None;
@@ -66,7 +83,9 @@ impl Isolation {
 
 impl Call<'_> {
     pub(crate) fn answered(self) {
-        self.calls.lock().unanswered = None;
+        let mut calls = self.calls.lock();
+        calls.unanswered = None;
+        calls.unanswered_by_any = None;
     }
 }
 
@@ -102,5 +121,21 @@ mod tests {
         assert_eq!(waits(), (0, 1));
         slow.answered();
         assert_eq!(waits(), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_leader_does_not_restart_the_whole_deadline() {
+        let isolation = Isolation::default();
+        let is_unheard_after = async |ms| {
+            drop(isolation.call());
+            tokio::time::advance(Duration::from_millis(ms)).await;
+            isolation.is_unheard(Deadlines::of(Duration::from_secs(1)))
+        };
+        assert!(!is_unheard_after(2900).await);
+        isolation.forget_calls();
+        assert!(!is_unheard_after(900).await);
+        assert!(is_unheard_after(200).await);
+        isolation.call().answered();
+        assert!(!is_unheard_after(2900).await);
     }
 }

@@ -68,6 +68,8 @@ pub(crate) struct Signs {
     pub count: u64,
     /// Whether no connection from that leader has been lost since its last sign of life.
     pub is_connected: bool,
+    /// How often this node has refused a candidate whose log is behind its own.
+    pub outdone: u64,
 }
 
 impl LeaderContact {
@@ -100,6 +102,7 @@ impl LeaderContact {
                 term,
                 count: hearing.signs.count + 1,
                 is_connected: true,
+                ..hearing.signs
             };
         }
     }
@@ -110,6 +113,11 @@ impl LeaderContact {
         if term == hearing.signs.term {
             hearing.signs.is_connected = false;
         }
+    }
+
+    /// Records that a candidate cannot have this node's vote, because its log is behind.
+    pub(crate) fn outdone(&self) {
+        self.0.lock().signs.outdone += 1;
     }
 
     /// Treats the leader of a term for a while as if its connection were lost. It is replaced only if a majority does so.
@@ -206,7 +214,7 @@ impl Leadership {
         let was_leaderless = self.isolation.is_long_leaderless.load(Ordering::Relaxed);
         is_left_behind
             || (was_leaderless && !self.is_led())
-            || self.isolation.unanswered_for() > Deadlines::of(self.election).call()
+            || self.isolation.is_unheard(Deadlines::of(self.election))
     }
 
     /// The deadline for finding a leader, for a request that arrives now.
