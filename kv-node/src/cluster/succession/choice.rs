@@ -42,8 +42,13 @@ pub(super) struct Survey {
 impl Survey {
     /// The voters that would serve most members, if they would serve more than the leader does, among them one in `troubled`.
     pub(super) fn better_leaders(&self, troubled: &BTreeSet<u64>) -> Vec<u64> {
-        let (owed, now) = (self.owed_service(), self.served_by(self.leader));
-        let score = |served: &BTreeSet<u64>| (served.intersection(&owed).count(), served.len());
+        let now = self.served_by(self.leader);
+        // A majority with quick links comes before one with slow links.
+        let owed = [self.limit, 2 * self.limit].map(|limit| self.owed_service(limit));
+        let score = |served: &BTreeSet<u64>| {
+            let of_owed = owed.each_ref().map(|owed| served.intersection(owed).count());
+            (of_owed, served.len())
+        };
         let helps = |served: &BTreeSet<u64>| {
             let is_helped = |id: &u64| *id == self.leader || (served.contains(id) && !now.contains(id));
             score(served) > score(&now) && troubled.iter().any(is_helped)
@@ -55,11 +60,30 @@ impl Survey {
         best.map(|(_, id)| id).collect()
     }
 
+    /// Whether a voter would serve more members of the majorities with quick links than the leader does.
+    pub(super) fn is_needed(&self, id: u64) -> bool {
+        let owed = self.owed_service(self.limit);
+        let served = |leader| self.served_by(leader).intersection(&owed).count();
+        served(id) > served(self.leader)
+    }
+
     /// The voters that would serve every member that the leader does.
     pub(super) fn equal_leaders(&self) -> Vec<u64> {
         let now = self.served_by(self.leader);
         let equal = self.candidates().filter(|(_, served)| served.is_superset(&now));
         equal.map(|(id, _)| id).collect()
+    }
+
+    /// Whether the reports suffice: those of a majority, or any that show a voter that can commit while the leader cannot.
+    pub(super) fn is_conclusive(&self) -> bool {
+        self.reports.len() > self.voters.len() / 2
+            || (self.served_by(self.leader).is_empty() && self.candidates().next().is_some())
+    }
+
+    /// Whether the leader has reported, and all voters that it has reached.
+    pub(super) fn has_all_within_reach(&self) -> bool {
+        let own = self.reports.get(&self.leader);
+        own.is_some_and(|own| own.probes.keys().all(|id| self.reports.contains_key(id)))
     }
 
     /// The other voters that could lead, with those that each would serve.
@@ -85,8 +109,8 @@ impl Survey {
         }
     }
 
-    /// The voters in any majority whose members have sound disks and reach each other. They come first if not all can be served.
-    fn owed_service(&self) -> BTreeSet<u64> {
+    /// The voters in any majority whose members have sound disks and reach each other within a limit. They come first if not all can be served.
+    fn owed_service(&self, limit: Duration) -> BTreeSet<u64> {
         let count = self.voters.len();
         if count > VOTERS_TRIED_MAX {
             return BTreeSet::new();
@@ -96,11 +120,7 @@ impl Survey {
             chosen.map(|at| self.voters[at]).collect::<Vec<_>>()
         };
         let is_sound = |group: &Vec<u64>| {
-            let reaches_all = |one| {
-                group
-                    .iter()
-                    .all(|other| self.are_linked(one, *other, 2 * self.limit))
-            };
+            let reaches_all = |one| group.iter().all(|other| self.are_linked(one, *other, limit));
             group
                 .iter()
                 .all(|one| self.has_sound_disks(*one) && reaches_all(*one))
@@ -174,6 +194,21 @@ mod tests {
             let better = without(voters, cut).better_leaders(&[troubled].into());
             assert_eq!(better, expected, "{cut:?}");
         }
+    }
+
+    #[test]
+    fn a_majority_with_quick_links_is_served_before_one_with_a_slow_link() {
+        let survey = survey(3, 0, |from, to| [0, 9999, 480, 1][(from + to) as usize]);
+        assert_eq!(survey.better_leaders(&[1].into()), [1, 2]);
+    }
+
+    #[test]
+    fn a_leader_that_reaches_one_good_successor_waits_for_no_majority() {
+        let mut survey = without(5, &[(0, 2), (0, 3), (0, 4)]);
+        survey.reports.retain(|id, _| *id < 2);
+        assert!(survey.is_conclusive());
+        survey.reports.remove(&1);
+        assert!(!survey.is_conclusive());
     }
 
     #[test]

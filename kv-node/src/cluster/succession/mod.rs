@@ -34,7 +34,7 @@ use kv_proto::peer::{ControlRequest, control_client::ControlClient};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 use tonic::Status;
 
 use self::standing::Standing;
@@ -67,6 +67,8 @@ struct Inner {
     ready: Mutex<BTreeMap<u64, u8>>,
     /// See `Watchdog::may_hand_over`.
     may_hand_over: AtomicBool,
+    /// When this node last handed over because of a fault.
+    gave_way_at: Mutex<Option<Instant>>,
 }
 
 /// A request for one member. Another node may have its address by now.
@@ -87,6 +89,7 @@ impl Succession {
             standing: watch::Sender::new(Standing::with_priority(priority)),
             ready: Mutex::default(),
             may_hand_over: AtomicBool::new(false),
+            gave_way_at: Mutex::default(),
         }))
     }
 
@@ -125,7 +128,17 @@ impl Succession {
     /// How long this node lets other voters campaign first.
     pub(crate) fn reluctance(&self) -> Duration {
         let election = Duration::from_millis(self.0.raft.config().election_timeout_min);
-        self.standing().reluctance(election)
+        // On a thin link, the others learn of a handover late. This node has the longest log, and would win again meanwhile.
+        let handover = self.0.network.deadlines().call();
+        match self
+            .0
+            .gave_way_at
+            .lock()
+            .is_some_and(|at| at.elapsed() < handover)
+        {
+            true => handover,
+            false => self.standing().reluctance(election),
+        }
     }
 
     /// Whether this node leads, and has just noticed that a voter may not reach it. Renewals of leases may be held up there.

@@ -92,6 +92,7 @@ impl Succession {
         tokio::join!(
             self.keep_standing(&monitor, &condition),
             Box::pin(self.check_leader(&monitor)),
+            Box::pin(self.check_own_link(&monitor.leadership)),
             self.watch_tenures(&monitor, &condition)
         );
     }
@@ -138,11 +139,44 @@ impl Succession {
             let report = self.clone().report(order.clone()).await;
             let voters = self.0.raft.voter_ids().count();
             if report.standing.misses_leader && report.speaks_against(led.voted_for, voters, order.limit) {
+                tracing::debug!("this member does not reach its leader");
                 // Until after the next probe.
                 monitor.heard.distrust(led.term, 3 * order.limit);
             } else {
                 sleep(unit).await;
             }
+        }
+    }
+
+    /// If a link drops large packets, the leader answers reads and pings while writes time out.
+    async fn check_own_link(&self, leadership: &Leadership) {
+        let loses_requests = &leadership.isolation().loses_requests;
+        let interval = look_interval(leadership.election());
+        let mut standing = self.0.standing.subscribe();
+        while standing.wait_for(|own| own.misses_leader).await.is_ok() {
+            if let Leader::There(leader, _) = leadership.current() {
+                let probing = async {
+                    while !self.can_forward(leader).await {
+                        if !loses_requests.swap(true, Ordering::Relaxed) {
+                            tracing::warn!(
+                                "the requests of this node do not reach the leader: turning its clients away"
+                            );
+                        }
+                    }
+                };
+                let lost = async {
+                    while matches!(leadership.current(), Leader::There(id, _) if id == leader) {
+                        sleep(interval).await;
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    () = probing => {}
+                    () = lost => {}
+                }
+                loses_requests.store(false, Ordering::Relaxed);
+            }
+            sleep(interval * OVERDUE_LOOKS).await;
         }
     }
 
@@ -197,6 +231,7 @@ impl Succession {
         } else {
             condition.lock().begin_rest(self.0.network.deadlines().unit());
             self.0.standing.send_modify(|standing| standing.is_resting = true);
+            *self.0.gave_way_at.lock() = Some(Instant::now());
             handover::give_way(&self.0.raft, &self.0.network, to).await;
         }
     }
@@ -222,20 +257,30 @@ impl Succession {
         let yields = condition.lock().recent_yields(self.0.network.deadlines().unit());
         let mut watchdog = Watchdog::new(self.own_id(), yields);
         let mut surveying = Box::pin(Fuse::terminated());
+        // The trouble that a survey explains may be confirmed only after its end.
+        let mut latest: Option<(Survey, Kind, Instant)> = None;
         loop {
             tokio::select! {
                 biased;
                 _ = looks.tick() => {
                     if let Some(kind) = watchdog.look(&look()) {
+                        tracing::debug!(?kind, "surveying the links");
                         surveying.set(self.survey(tenure.voters.clone(), kind).map(move |survey| (survey, kind)).fuse());
                     }
                     *self.0.ready.lock() = watchdog.ready();
                     self.0.may_hand_over.store(watchdog.may_hand_over(), Ordering::Relaxed);
+                    latest.take_if(|(_, _, ended)| ended.elapsed() > overdue);
                 }
-                (survey, kind) = &mut surveying => match choose(survey, kind, &watchdog, &look()) {
-                    Some(successor) => return (successor, kind),
-                    None => watchdog.surveyed(),
-                },
+                (survey, kind) = &mut surveying => {
+                    tracing::debug!(?survey, troubled = ?watchdog.troubled(), "the survey has ended");
+                    latest = Some((survey, kind, Instant::now()));
+                    watchdog.surveyed();
+                }
+            }
+            if let Some((survey, kind, _)) = &mut latest
+                && let Some(successor) = choose(survey, *kind, &watchdog, &look())
+            {
+                return (successor, *kind);
             }
         }
     }
@@ -283,7 +328,7 @@ impl Monitor {
         if isolation.unanswered_for() > overdue / 2 {
             self.read_index.ping();
         }
-        isolation.longest_wait() > overdue
+        isolation.longest_wait() > overdue || isolation.loses_requests.load(Ordering::Relaxed)
     }
 }
 
@@ -299,7 +344,7 @@ fn tenure(roles: &Roles) -> Option<Tenure> {
     })
 }
 
-fn choose(mut survey: Survey, kind: Kind, watchdog: &Watchdog, now: &Look) -> Option<u64> {
+fn choose(survey: &mut Survey, kind: Kind, watchdog: &Watchdog, now: &Look) -> Option<u64> {
     planted!("useless-leader-stays" => return None);
     // A moment's stall counts against a candidate, but not against the leader.
     survey.reports.get_mut(&survey.leader)?.standing = now.own;
@@ -312,9 +357,14 @@ fn choose(mut survey: Survey, kind: Kind, watchdog: &Watchdog, now: &Look) -> Op
         return preferred.max_by_key(|id| (standing(id).priority, matched(id)));
     }
     let troubled = watchdog.troubled();
-    // A link may seem thin because the leader's own traffic fills it, which would be the same for the one before.
-    let better = survey.better_leaders(&troubled).into_iter();
-    let better = better.filter(|id| kind != Kind::Large || !standing(id).is_resting);
+    let may_lead = |id: &u64| match kind {
+        _ if !standing(id).is_resting => true,
+        // A link may seem thin because the leader's own traffic fills it, which would be the same for the one before.
+        Kind::Large => false,
+        // A patient survey may have preferred this leader for a member with a slow link, which would begin again.
+        Kind::Small | Kind::Patient | Kind::Priority => survey.is_needed(*id),
+    };
+    let better = survey.better_leaders(&troubled).into_iter().filter(may_lead);
     let successor =
         better.max_by_key(|id| (!standing(id).is_resting, standing(id).priority > 0, matched(id)))?;
     let to = format!("{successor:x}");

@@ -1,10 +1,13 @@
 //! Finds out which voters reach each other. Each opens a new connection to each other one, and exchanges more than a packet on it, so that
 //! a probe meets whatever stops real work: a firewall, a link that drops large packets, a thin or a long one.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use futures::{Stream, StreamExt, future::join_all, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Code, Status};
@@ -15,13 +18,13 @@ use super::{
     send,
     watchdog::Kind,
 };
-use crate::consensus::peer::deadlines::Messages;
+use crate::consensus::peer::{deadlines::Messages, network::Transport};
 
 pub(super) const SURVEY: &str = "survey";
 pub(super) const PROBE: &str = "probe";
 
-/// More than a jumbo frame.
-const SMALL_PROBE_BYTES: usize = 16 << 10;
+/// More than a jumbo frame, and less than what TCP sends in its first round trip.
+const SMALL_PROBE_BYTES: usize = 10 << 10;
 /// If that passes in time, so does a value of 1 MB within the time that clients are promised.
 const LARGE_PROBE_BYTES: usize = 512 << 10;
 
@@ -30,7 +33,7 @@ const LARGE_PROBE_BYTES: usize = 512 << 10;
 pub(super) struct Order {
     /// The size of a probe, and of its response.
     bytes: usize,
-    /// See [`Survey::limit`]. Probes go on for twice as long.
+    /// See [`Survey::limit`]. Probes go on for up to twice as long.
     pub limit: Duration,
 }
 
@@ -52,23 +55,25 @@ impl Succession {
     pub(super) async fn survey(&self, voters: Vec<u64>, kind: Kind) -> Survey {
         let deadlines = self.0.network.deadlines();
         let order = Order::of(kind, deadlines.unit());
-        let due = Instant::now() + 2 * order.limit + deadlines.unit() / 8;
+        let (began, slack) = (Instant::now(), deadlines.unit() / 8);
         let mut asked: FuturesUnordered<_> = voters.iter().map(|id| self.ask(*id, &order)).collect();
-        let mut reports = BTreeMap::new();
-        loop {
-            // If most reports are late, the links of this node are slow, and that is when the reports are needed.
-            let has_majority = reports.len() > voters.len() / 2;
-            let until = if has_majority { due } else { due + deadlines.call() };
-            match timeout_at(until, asked.next()).await {
-                Ok(Some(report)) => reports.extend(report),
-                Ok(None) | Err(_) => break,
-            }
-        }
-        Survey {
+        let mut survey = Survey {
             leader: self.own_id(),
             voters: voters.clone(),
             limit: order.limit,
-            reports,
+            reports: BTreeMap::new(),
+        };
+        loop {
+            let until = match (survey.is_conclusive(), survey.has_all_within_reach()) {
+                (true, true) => Instant::now().max(began + order.limit) + slack,
+                (true, false) => began + 2 * order.limit + slack,
+                // If most reports are late, the links of this node are slow, and that is when the reports are needed.
+                (false, _) => began + 2 * order.limit + slack + deadlines.call(),
+            };
+            match timeout_at(until, asked.next()).await {
+                Ok(Some(report)) => survey.reports.extend(report),
+                Ok(None) | Err(_) => return survey,
+            }
         }
     }
 
@@ -87,39 +92,88 @@ impl Succession {
     pub(super) async fn report(self, order: Order) -> Report {
         let bytes = order.bytes.clamp(SMALL_PROBE_BYTES, LARGE_PROBE_BYTES);
         let limit = order.limit.min(self.0.network.deadlines().call());
-        let others = self.0.raft.voter_ids().filter(|id| *id != self.own_id());
-        let probes: Vec<_> = others.map(|id| self.reach(id, bytes, limit)).collect();
+        let others: BTreeSet<u64> = self
+            .0
+            .raft
+            .voter_ids()
+            .filter(|id| *id != self.own_id())
+            .collect();
+        let mut pending: FuturesUnordered<_> =
+            others.iter().map(|id| self.reach(*id, bytes, limit)).collect();
+        let mut probes = BTreeMap::new();
+        let _ = timeout(limit / 4, collect(&mut pending, &mut probes)).await;
+        // The second half of the time is for links that are slow. Beside a quick majority, one that passes no packet is not worth it.
+        let has_quick_majority = 1 + probes.len() > others.len().div_ceil(2);
+        let late: Vec<u64> = others.into_iter().filter(|id| !probes.contains_key(id)).collect();
+        tokio::select! {
+            biased;
+            () = collect(&mut pending, &mut probes) => {}
+            true = self.are_silent(&late, limit * 3 / 4), if has_quick_majority => {}
+        }
         Report {
-            probes: join_all(probes).await.into_iter().flatten().collect(),
+            probes,
             standing: self.standing(),
         }
     }
 
-    /// How long it takes until a probe of a voter succeeds. One that is refused is repeated, because the voter may be starting.
+    /// Whether none of these voters answers even a single packet on a new connection in this time.
+    async fn are_silent(&self, voters: &[u64], time: Duration) -> bool {
+        let answers = join_all(voters.iter().map(|id| self.reach(*id, 0, time / 2))).await;
+        answers.iter().all(Option::is_none)
+    }
+
+    /// How long it takes until a probe of a voter succeeds on a new connection, within twice the limit.
     async fn reach(&self, id: u64, bytes: usize, limit: Duration) -> Option<(u64, Duration)> {
-        let mut probe = self.probe_header(id);
-        probe.append(&mut vec![0; bytes]);
-        let probe = Bytes::from(probe);
+        let connect = || self.0.network.transport(id, &self.member(id)?, Messages::Any);
+        Some((id, self.probe_through(connect, id, bytes, limit).await?))
+    }
+
+    /// Whether requests of more than a packet reach the leader, on the connection that forwards them.
+    pub(super) async fn can_forward(&self, leader: u64) -> bool {
+        let limit = self.0.network.deadlines().call() / 2;
+        let probe = self.probe_through(|| self.connection(leader), leader, SMALL_PROBE_BYTES, limit);
+        probe.await.is_some()
+    }
+
+    /// A probe that is refused is repeated, because the voter may be starting.
+    async fn probe_through(
+        &self,
+        connect: impl Fn() -> Result<Transport, Status>,
+        id: u64,
+        bytes: usize,
+        limit: Duration,
+    ) -> Option<Duration> {
+        let mut request = self.probe_header(id);
+        request.append(&mut vec![0; bytes]);
+        let request = Bytes::from(request);
         let began = Instant::now();
         let reached = async {
-            while self.probe(id, probe.clone()).await.is_err() {
+            while probe(connect(), request.clone()).await.is_err() {
                 sleep(limit / 4).await;
             }
         };
         timeout(2 * limit, reached).await.ok()?;
-        Some((id, began.elapsed()))
+        Some(began.elapsed())
     }
 
     pub(super) fn probe_header(&self, id: u64) -> Vec<u8> {
         [self.0.cluster_id, id].map(u64::to_le_bytes).concat()
     }
+}
 
-    async fn probe(&self, id: u64, probe: Bytes) -> Result<(), Status> {
-        let transport = self.0.network.transport(id, &self.member(id)?, Messages::Any)?;
-        match send(transport, PROBE, probe).await {
-            // An earlier release has read the request before it refuses it.
-            Err(status) if status.code() != Code::Unimplemented => Err(status),
-            _ => Ok(()),
-        }
+async fn collect(
+    pending: &mut (impl Stream<Item = Option<(u64, Duration)>> + Unpin),
+    probes: &mut BTreeMap<u64, Duration>,
+) {
+    while let Some(probe) = pending.next().await {
+        probes.extend(probe);
+    }
+}
+
+async fn probe(transport: Result<Transport, Status>, request: Bytes) -> Result<(), Status> {
+    match send(transport?, PROBE, request).await {
+        // An earlier release has read the request before it refuses it.
+        Err(status) if status.code() != Code::Unimplemented => Err(status),
+        _ => Ok(()),
     }
 }

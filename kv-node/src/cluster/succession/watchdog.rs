@@ -9,7 +9,7 @@ use crate::consensus::raft::lag::{LOOKS, Stall};
 /// Work that has waited for this many checks is overdue.
 pub(super) const OVERDUE_LOOKS: u32 = LOOKS / 2;
 /// For how many further checks it has to wait before it justifies a handover. A survey with a failing probe takes longer.
-const CONFIRMED_LOOKS: u32 = 8;
+const CONFIRMED_LOOKS: u32 = LOOKS / 2;
 /// The shortest time between the beginnings of two surveys with large probes.
 const LARGE_PAUSE_LOOKS: u32 = LOOKS;
 /// For how long new trouble keeps leases from expiring, and how long after its beginning that can happen again.
@@ -192,7 +192,7 @@ impl Watchdog {
         (kind != Kind::Large || self.large_pause == 0).then_some(kind)
     }
 
-    /// Notes that the survey has ended, without a handover.
+    /// Notes that the survey has ended.
     pub(super) fn surveyed(&mut self) {
         self.pause = 0;
         self.next = match self.running.take() {

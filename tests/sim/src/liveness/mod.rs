@@ -71,7 +71,8 @@ impl Outage {
                 seen.serves(during, election * 3 / 4)
             }
             _ if self.sound.contains(&node) => seen.serves(during, 3 * election),
-            _ => seen.serves_or_refuses(during, election),
+            // The leader may change for three election timeouts, and a member that stores entries too late notices that after five.
+            _ => seen.serves_or_refuses(during, election, 8 * election),
         }
     }
 }

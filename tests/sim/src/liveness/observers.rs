@@ -84,10 +84,11 @@ impl Observers {
         self.tasks.shutdown().await;
         let mut seen = Vec::new();
         for member in &self.members {
+            let read = read(PREFIX.to_owned());
+            // The leader may change during the read.
             let is_wrongly_ready = member.is_ready().await
-                && call(member.transport.clone(), &read(PREFIX.to_owned()))
-                    .await
-                    .is_err();
+                && call(member.transport.clone(), &read).await.is_err()
+                && member.is_ready().await;
             seen.push(Seen {
                 is_wrongly_ready,
                 ..member.seen.lock().clone()

@@ -23,7 +23,7 @@ pub(super) struct Seen {
     pub has_lost_lease: bool,
     pub last_event: Option<Instant>,
     pub has_watch_ended: bool,
-    /// Whether it was ready at the end of the outage, but then failed a read.
+    /// Whether it was ready at the end of the outage, before and after it failed a read.
     pub is_wrongly_ready: bool,
 }
 
@@ -43,21 +43,27 @@ impl Seen {
         self.has_no_silent_watch(during.end - pause_max)
     }
 
-    /// For any other member. It has three election timeouts to notice its fault, which begin again with a new leader.
-    pub(super) fn serves_or_refuses(&self, during: Range<Instant>, election: Duration) -> Result<(), String> {
-        let noticed = 6 * election + 3 * PERIOD;
+    /// For any other member, which has to notice its fault within `noticed`. Writes count by themselves, because they may be all that fails.
+    pub(super) fn serves_or_refuses(
+        &self,
+        during: Range<Instant>,
+        election: Duration,
+        noticed: Duration,
+    ) -> Result<(), String> {
         let useful = |sample: &Sample| {
             let (at, is_ok) = sample.answer?;
             (is_ok || at < sample.sent + election / 2).then_some(at)
         };
-        let pause = longest_pause(self.writes.iter().chain(&self.reads).filter_map(useful), &during);
-        if pause > noticed {
-            return Err(format!("lets all requests wait for {} ms", pause.as_millis()));
+        for (kind, samples) in [("writes", &self.writes), ("reads", &self.reads)] {
+            let pause = longest_pause(samples.iter().filter_map(useful), &during);
+            if pause > noticed {
+                return Err(format!("lets its {kind} wait for {} ms", pause.as_millis()));
+            }
         }
         if self.is_wrongly_ready {
             return Err("is ready, but does not serve".to_owned());
         }
-        self.has_no_silent_watch(during.end - noticed)
+        self.has_no_silent_watch(during.end - 6 * election)
     }
 
     fn has_no_silent_watch(&self, since: Instant) -> Result<(), String> {
