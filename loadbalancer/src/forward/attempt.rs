@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use h2::Reason;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
 use http::request::Parts;
@@ -150,8 +151,13 @@ impl<'a> Attempt<'a> {
         // The backend's version says nothing about the client's connection (RFC 9110, 2.5).
         *response.version_mut() = Version::HTTP_11;
         if switches {
+            // A node's sockets carry watches, which can continue on another node.
+            let ended: BoxFuture<'static, ()> = match backend.kind {
+                Kind::Node => Box::pin(backend.frozen()),
+                Kind::Web => Box::pin(std::future::pending()),
+            };
             // In a box, because every request would otherwise need room for this future.
-            Box::pin(open_tunnel(&mut response)).await?;
+            Box::pin(open_tunnel(&mut response, ended)).await?;
         }
         Ok(response.map(|body| Source::Http1(body, Some(connection))))
     }

@@ -5,7 +5,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::future::{Either, select};
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either, select};
 use http::header::{CONNECTION, UPGRADE};
 use http::{HeaderValue, Response};
 use hyper::body::Incoming;
@@ -21,16 +22,20 @@ use super::Failure;
 /// How long one direction stays open after the other has ended.
 const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
 
-/// Makes a backend's response with status 101 join its connection to that of the client.
+/// Makes a backend's response with status 101 join its connection to that of the client, until `ended`.
 ///
 /// # Errors
 /// If the connection has broken.
-pub(crate) async fn open_tunnel(response: &mut Response<Incoming>) -> Result<(), Failure> {
+pub(crate) async fn open_tunnel(
+    response: &mut Response<Incoming>,
+    ended: BoxFuture<'static, ()>,
+) -> Result<(), Failure> {
     let backend = hyper::upgrade::on(&mut *response).await;
-    let backend = Mutex::new(Some(backend.map_err(|error| Failure::Broken(error.to_string()))?));
+    let backend = backend.map_err(|error| Failure::Broken(error.to_string()))?;
+    let unused = Mutex::new(Some((backend, ended)));
     response.extensions_mut().insert(Upgrade::new(move |client| {
-        let backend = backend.lock().take().expect("a response is sent once");
-        Box::pin(join(client, backend))
+        let (backend, ended) = unused.lock().take().expect("a response is sent once");
+        Box::pin(select(Box::pin(join(client, backend)), ended).map(drop))
     }));
     let headers = response.headers_mut();
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));

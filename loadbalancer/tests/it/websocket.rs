@@ -158,3 +158,37 @@ async fn a_balancer_that_stops_waits_for_open_sockets() {
     drop((client, backend));
     assert!(stopping.await.unwrap());
 }
+
+#[tokio::test]
+async fn a_socket_ends_when_its_node_freezes() {
+    let node = TestBackend::start(|mut request| async move {
+        if request.uri().path() != "/chat" {
+            return grpc_ok("");
+        }
+        let upgraded = hyper::upgrade::on(&mut request);
+        tokio::spawn(async move {
+            let _open = upgraded.await;
+            std::future::pending::<()>().await;
+        });
+        let response = http::Response::builder().status(101);
+        let response = response
+            .header("connection", "upgrade")
+            .header("upgrade", "websocket");
+        response.body(full("")).unwrap()
+    })
+    .await;
+    let mut config = config();
+    config.check.timeout = std::time::Duration::from_millis(500);
+    let rig = Rig::start(config).await;
+    rig.names.set("nodes", [node.addr]);
+    rig.until_usable(Kind::Node, 1).await;
+    let mut client = Wire(
+        tokio::net::TcpStream::connect(rig.addr(Kind::Node))
+            .await
+            .unwrap(),
+    );
+    client.send(HANDSHAKE).await;
+    assert!(client.until("||").await.starts_with("HTTP/1.1 101 "));
+    node.ready.store(SILENT, std::sync::atomic::Ordering::SeqCst);
+    assert_eq!(client.until("").await, "");
+}
