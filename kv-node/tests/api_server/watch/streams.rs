@@ -120,7 +120,7 @@ async fn a_stream_outlives_its_requests_and_ends_with_the_node() {
 }
 
 #[tokio::test]
-async fn clients_that_require_a_leader_get_an_error_without_one() {
+async fn without_a_leader_watches_that_require_one_are_refused_and_others_end_later() {
     let server = Server::start_without_quorum().await;
     let watch = |needs_leader: bool| {
         let (requests, queue) = mpsc::channel(16);
@@ -144,8 +144,15 @@ async fn clients_that_require_a_leader_get_an_error_without_one() {
         request_union: Some(RequestUnion::CreateRequest(of("a"))),
     };
     requests.send(create).await.unwrap();
-    let created = answers.unwrap().into_inner().message().await.unwrap().unwrap();
+    let mut answers = answers.unwrap().into_inner();
+    let created = answers.message().await.unwrap().unwrap();
     assert!(created.created && !created.canceled);
+    // The others may have a leader. After "no leader", etcd's client would not resume the watch.
+    let ended = answers.message().await.unwrap_err();
+    assert_eq!(
+        (ended.code(), ended.message()),
+        (Code::Unavailable, "etcdserver: request timed out")
+    );
     server.stop().await;
 }
 

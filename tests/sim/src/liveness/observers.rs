@@ -71,7 +71,7 @@ impl Observers {
             );
             tasks.spawn(member.clone().repeat(read(key), |seen| &mut seen.reads));
             tasks.spawn(member.clone().renew(lease));
-            tasks.spawn(member.clone().follow(member.watch().await?));
+            tasks.spawn(member.clone().follow(member.watch(lease % 2 == 0).await?));
         }
         if writes_large_values {
             tasks.spawn(write_large_values(members.clone()));
@@ -127,7 +127,7 @@ impl Member {
         }
     }
 
-    async fn watch(&self) -> Result<Streaming<pb::WatchResponse>, Status> {
+    async fn watch(&self, requires_leader: bool) -> Result<Streaming<pb::WatchResponse>, Status> {
         let (key, range_end) = span(&Keys::Prefix(PREFIX.to_owned()));
         let create = pb::WatchCreateRequest {
             key: key.into(),
@@ -138,10 +138,10 @@ impl Member {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         let mut request = tonic::Request::new(stream::iter([create]).chain(stream::pending()));
-        // As Kubernetes and etcdctl do.
-        request
-            .metadata_mut()
-            .insert("hasleader", MetadataValue::from_static("true"));
+        if requires_leader {
+            let metadata = request.metadata_mut();
+            metadata.insert("hasleader", MetadataValue::from_static("true"));
+        }
         let response = WatchClient::new(self.transport.clone()).watch(request).await?;
         Ok(response.into_inner())
     }

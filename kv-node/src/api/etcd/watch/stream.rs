@@ -126,7 +126,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             cut_off: if needs_leader {
                 session.misses_changes()
             } else {
-                session.left_behind()
+                session.may_miss_changes()
             },
             call: StreamCall::new(&session, Method::Watch),
             session,
