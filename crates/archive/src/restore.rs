@@ -1,13 +1,15 @@
 //! The state at a point: a full backup, and the changes from there to the point.
 
+mod interval;
+
 use std::{fs::File, io::Write, path::Path};
 
 use kv_backup::etcd::{self, Database};
 use kv_core::{Authorship, Position, Record, Revision, SharedMetadata, internals::Lineage};
 
+use self::interval::Interval;
 use crate::{
     Archive, ArchiveError, BackupInfo, Reached, Timeline,
-    choice::upcoming,
     log::UNLINKED,
     parent::Parent,
     spool::{Spool, blocking},
@@ -107,68 +109,10 @@ impl Archive {
         let Point::Time(unix_ms) = point else {
             return Ok(restored);
         };
-        let Some(end) = end_before(timeline, &restored, unix_ms) else {
-            return Ok(restored);
-        };
-        match successor(timelines, timeline) {
-            Some(next) => Ok(self
-                .restore_before_backups(next, end, unix_ms, dir, progress)
-                .await?
-                .unwrap_or(restored)),
+        match Interval::after(timeline, &restored, unix_ms, timelines) {
+            Some(interval) => Ok(interval.restore(self, dir, progress).await?.unwrap_or(restored)),
             None => Ok(restored),
         }
-    }
-
-    /// For a time after the `end` of a timeline, and before the backups of the `next` one: the state in that one, or `None` if its cluster had
-    /// changed nothing by then. It may have: its first backups may have expired, have come late, or have the time of a fast clock.
-    async fn restore_before_backups(
-        &self,
-        next: &Timeline,
-        end: Reached,
-        unix_ms: u64,
-        dir: &Path,
-        progress: Progress<'_>,
-    ) -> Result<Option<Restored>, ArchiveError> {
-        let unknown = |beginning: String| {
-            ArchiveError::NoPoint(format!(
-                "that time is ambiguous: one timeline ends with {end}, and timeline {} {beginning}. The state in between is not \
-                 in the archive: give a revision instead",
-                next.number
-            ))
-        };
-        let first = next.backups.iter().find(|backup| backup.is_present());
-        let first = first.ok_or_else(|| unknown("has no full backup".to_owned()))?;
-        let begins = || {
-            unknown(format!(
-                "can be restored from revision {} on",
-                first.position.revision
-            ))
-        };
-        let restored = match self
-            .restore_from(next, first, Point::Time(unix_ms), dir, progress)
-            .await
-        {
-            Err(ArchiveError::Damaged { .. }) => return Err(begins()),
-            restored => restored?,
-        };
-        if restored.reached.revision > first.position.revision {
-            let reached = Reached {
-                unix_ms,
-                ..restored.reached
-            };
-            return Ok(Some(Restored { reached, ..restored }));
-        }
-        let has_changed = match blocking(|| restored.last_change_by(unix_ms))? {
-            Some(changed_ms) => changed_ms > end.unix_ms,
-            // A compaction would have taken the evidence.
-            None => {
-                restored.compacted
-                    > next
-                        .lineage()
-                        .map_or(end.revision, |its| its.since.min(end.revision))
-            }
-        };
-        if has_changed { Err(begins()) } else { Ok(None) }
     }
 
     /// From the latest full backup of a timeline that is intact. `None` if it has none that early.
@@ -313,32 +257,7 @@ impl Archive {
     }
 }
 
-/// The end of a timeline, if a restore has reached it before its time.
-fn end_before(timeline: &Timeline, restored: &Restored, unix_ms: u64) -> Option<Reached> {
-    let revision = timeline.head.as_ref().map_or(0, |head| head.to.revision);
-    Some(restored.reached).filter(|end| end.revision >= revision && end.unix_ms < unix_ms)
-}
-
-/// The timeline of the cluster that has taken over from that of another one.
-fn successor<'a>(timelines: &'a [Timeline], of: &Timeline) -> Option<&'a Timeline> {
-    let later = timelines.iter().skip_while(|other| other.number != of.number);
-    let mut later = later.skip(1).chain(upcoming(timelines));
-    later.find(|other| !of.rivals.contains(&other.number))
-}
-
 impl Restored {
-    /// The time of the last revision up to a time, among those whose authors the full backup has.
-    fn last_change_by(&self, unix_ms: u64) -> Result<Option<u64>, ArchiveError> {
-        let mut last = None;
-        for group in self.database.authors() {
-            let times = group?
-                .into_iter()
-                .map(|one| self.times.settle((one.revision, one.unix_ms)));
-            last = last.max(times.filter(|time| *time <= unix_ms).max());
-        }
-        Ok(last)
-    }
-
     /// Adds what a segment has between the backup and the point. Returns whether it goes beyond the point.
     fn add(
         &mut self,

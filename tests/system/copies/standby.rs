@@ -309,6 +309,7 @@ async fn a_standby_of_the_archive_takes_over_through_it_and_is_replaced_by_force
     let kept = west.keys_at(last).await;
     west.kill();
     east.is_standby("following", last).await;
+    let outage = chrono::Utc::now().to_rfc3339_opts(chrono::SecondsFormat::Millis, true);
     world.fails(
         &east.line("standby promote --force"),
         &[
@@ -327,6 +328,9 @@ async fn a_standby_of_the_archive_takes_over_through_it_and_is_replaced_by_force
         listed.contains("Timeline 3") && !listed.contains("gaps"),
         "{listed}"
     );
+    let dir = world.path("restored");
+    let said = world.run(&format!("snapshot restore {url} --to {outage} --data-dir {dir}"));
+    assert!(said.contains(&format!("the data of revision {last}.")), "{said}");
 
     west.start("").await;
     west.is_standby("diverged", 0).await;
