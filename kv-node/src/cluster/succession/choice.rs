@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_majority_with_quick_links_is_served_before_one_with_a_slow_link() {
-        let survey = survey(3, 0, |from, to| [0, 9999, 480, 1][(from + to) as usize]);
+        let survey = survey(3, 0, |from, to| [0, 9999, 480, 1, 0][(from + to) as usize]);
         assert_eq!(survey.better_leaders(&[1].into()), [1, 2]);
     }
 

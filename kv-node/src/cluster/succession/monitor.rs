@@ -141,7 +141,7 @@ impl Succession {
             if report.standing.misses_leader && report.speaks_against(led.voted_for, voters, order.limit) {
                 tracing::debug!("this member does not reach its leader");
                 // Until after the next probe.
-                monitor.heard.distrust(led.term, 3 * order.limit);
+                monitor.heard.distrust(led.term, 3 * order.limit, order.limit / 2);
             } else {
                 sleep(unit).await;
             }

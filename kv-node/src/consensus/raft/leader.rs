@@ -96,6 +96,7 @@ impl LeaderContact {
                 .distrusted
                 .is_some_and(|(of, until)| of == term && now < until)
             {
+                hearing.signs.is_connected = false;
                 return;
             }
             hearing.signs = Signs {
@@ -121,9 +122,13 @@ impl LeaderContact {
     }
 
     /// Treats the leader of a term for a while as if its connection were lost. It is replaced only if a majority does so.
-    pub(crate) fn distrust(&self, term: u64, duration: Duration) {
+    ///
+    /// If the leader has been `silent` for some time, that begins with its next sign of life: it may be paused, and has the whole election timeout.
+    pub(crate) fn distrust(&self, term: u64, duration: Duration, silent: Duration) {
         self.0.lock().distrusted = Some((term, Instant::now() + duration));
-        self.lost(term);
+        if self.ago() < silent {
+            self.lost(term);
+        }
     }
 
     /// Records that the leader of a term is transferring its leadership.
