@@ -209,7 +209,7 @@ impl Api {
         let (node, left_behind) = (self.0.node.clone(), self.left_behind());
         let stays_leaderless = async move {
             let deadlines = Deadlines::of(node.inner.leadership.election());
-            // Without any quorum, its client can only come back.
+            // If no member has a leader, the client reconnects here. This pause keeps it from doing so in a tight loop.
             tokio::time::sleep(deadlines.call()).await;
             let mut leaderless = node.leaderless();
             while leaderless.wait_for(|leaderless| *leaderless).await.is_ok() {
