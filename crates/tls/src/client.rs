@@ -1,6 +1,6 @@
 //! TLS for clients.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{cell::RefCell, io, path::PathBuf, sync::Arc};
 
 use rustls::{ClientConfig, pki_types::ServerName, sign::SingleCertAndKey};
 use tokio::net::TcpStream;
@@ -8,10 +8,11 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::{
     Allowed, Flags, HANDSHAKE_TIMEOUT, TlsError,
-    error::{explain, is_tls},
+    error::{explain, is_tls, of_issuer},
     files,
     reload::Reloading,
-    trust::{ServerVerifier, Trusted},
+    trust::{ServerVerifier, Trusted, UNKNOWN_ISSUER},
+    validity::{InUse, Validity},
 };
 
 /// The certificate files of a client.
@@ -44,6 +45,7 @@ pub enum Alpn {
 struct Configs {
     http2: Arc<ClientConfig>,
     http1: Arc<ClientConfig>,
+    validities: Vec<Validity>,
 }
 
 impl ClientFiles {
@@ -61,6 +63,8 @@ impl ClientFiles {
             Some(ca) => Some(Trusted::in_file(flags.ca, ca)?),
             None => Some(Trusted::in_system(flags.ca)?),
         };
+        let of_file = trusted.as_ref().filter(|_| self.ca.is_some());
+        let mut validities = Vec::from_iter(of_file.and_then(|trusted| trusted.validity(flags.ca)));
         let verifier = ServerVerifier::new(trusted, self.allowed.clone(), provider.clone())?;
         let builder = builder
             .dangerous()
@@ -69,6 +73,7 @@ impl ClientFiles {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {
                 let pair = files::pair(flags, cert, key, &provider)?;
+                validities.extend(Validity::of_chain(flags.cert, &pair.cert));
                 if is_for_proxy {
                     files::without_common_name(flags.cert, cert, &pair)?;
                 }
@@ -81,7 +86,17 @@ impl ClientFiles {
         Ok(Configs {
             http2,
             http1: Arc::new(config),
+            validities,
         })
+    }
+}
+
+/// The files that a client uses now.
+#[must_use]
+pub fn client_files(tls: &ClientTls) -> InUse {
+    InUse {
+        validities: tls.0.current().validities.clone(),
+        failure: tls.0.failure(),
     }
 }
 
@@ -147,11 +162,18 @@ impl ClientTls {
             Alpn::Http2 => &configs.http2,
             Alpn::Http1 => &configs.http1,
         };
-        let handshake = TlsConnector::from(config.clone()).connect(name, stream);
+        let handshake = UNKNOWN_ISSUER.scope(RefCell::default(), async {
+            let connected = TlsConnector::from(config.clone()).connect(name, stream).await;
+            connected.map_err(|error| match is_tls(&error) {
+                true => {
+                    let issuer = UNKNOWN_ISSUER.with(RefCell::take).map(|name| of_issuer(&name));
+                    io::Error::other(format!("TLS: {}{}", explain(&error), issuer.unwrap_or_default()))
+                }
+                false => io::Error::new(error.kind(), explain(&error)),
+            })
+        });
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
-            Ok(Ok(stream)) => Ok(stream),
-            Ok(Err(error)) if is_tls(&error) => Err(io::Error::other(format!("TLS: {}", explain(&error)))),
-            Ok(Err(error)) => Err(io::Error::new(error.kind(), explain(&error))),
+            Ok(connected) => connected,
             Err(_) => Err(io::Error::new(
                 io::ErrorKind::TimedOut,
                 "the TLS handshake timed out",

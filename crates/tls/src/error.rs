@@ -147,6 +147,23 @@ fn explain_tls(error: &Error) -> String {
     text.to_owned()
 }
 
+/// In the error for a certificate of the CA that `quorate certs` makes for members.
+pub const FROM_PEER_CA: &str = "it is that of a node's peer port";
+/// The same for the CA of clients.
+pub const FROM_CLIENT_CA: &str = "it is that of a port for clients";
+/// The most characters of a name that the other side has chosen.
+const NAME_CHARS_MAX: usize = 100;
+
+/// What follows from the name of a CA that is not trusted. Often the port is wrong, and not the CA.
+pub(crate) fn of_issuer(name: &str) -> String {
+    let name: String = name.chars().take(NAME_CHARS_MAX).collect();
+    match &*name {
+        "Quorate peer-ca" => format!(": {FROM_PEER_CA}, issued by {name:?}"),
+        "Quorate client-ca" => format!(": {FROM_CLIENT_CA}, issued by {name:?}"),
+        _ => format!(": it is issued by {name:?}"),
+    }
+}
+
 /// Whether an error comes from TLS and not from the network.
 pub(crate) fn is_tls(error: &io::Error) -> bool {
     error.get_ref().and_then(find_tls_error).is_some()

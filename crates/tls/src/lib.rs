@@ -26,6 +26,7 @@ mod stream;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod trust;
+mod validity;
 mod weak;
 
 pub use client::{Alpn, ClientFiles, ClientTls};
@@ -45,3 +46,14 @@ pub use trust::Allowed;
 #[cfg(any(all(test, feature = "testing"), feature = "fuzzing"))]
 #[doc(hidden)]
 pub use trust::fuzz;
+
+/// For the diagnosis of a node. Not a stable API.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::{
+        client::client_files,
+        error::{FROM_CLIENT_CA, FROM_PEER_CA},
+        server::server_files,
+        validity::{InUse, Validity},
+    };
+}

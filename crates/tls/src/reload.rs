@@ -32,6 +32,7 @@ pub(crate) struct Reloading<T> {
     load: Load<T>,
     current: ArcSwap<T>,
     looked: Mutex<(Instant, Vec<Stamp>)>,
+    failure: Mutex<Option<String>>,
 }
 
 impl<T> Reloading<T> {
@@ -50,6 +51,7 @@ impl<T> Reloading<T> {
             paths,
             load: Box::new(load),
             looked: Mutex::new((Instant::now(), stamps)),
+            failure: Mutex::default(),
         })
     }
 
@@ -71,8 +73,15 @@ impl<T> Reloading<T> {
         self.current.load_full()
     }
 
+    /// Why the files could not be used when they last changed.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.failure.lock().clone()
+    }
+
     fn reload(&self) {
-        match (self.load)() {
+        let loaded = (self.load)();
+        *self.failure.lock() = loaded.as_ref().err().map(ToString::to_string);
+        match loaded {
             Ok(value) => {
                 tracing::info!(files = ?self.paths, "reloaded certificates");
                 self.current.store(Arc::new(value));

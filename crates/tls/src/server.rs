@@ -15,6 +15,7 @@ use crate::{
     files,
     reload::Reloading,
     trust::{self, ClientVerifier, Trusted},
+    validity::{InUse, Validity},
 };
 
 /// How long a client has to read why its handshake failed.
@@ -96,10 +97,11 @@ impl ServerFiles {
         }
     }
 
-    fn load(&self) -> Result<ServerConfig, TlsError> {
+    fn load(&self) -> Result<Loaded, TlsError> {
         let flags = self.flags;
         let provider = self.protocols.provider();
         let pair = files::pair(flags, &self.cert, &self.key, &provider)?;
+        let mut validities = Vec::from_iter(Validity::of_chain(flags.cert, &pair.cert));
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&self.protocols.versions())
             .map_err(|source| TlsError::Refused {
@@ -110,19 +112,37 @@ impl ServerFiles {
             None => builder.with_no_client_auth(),
             Some(ca) => {
                 let trusted = Trusted::in_file(flags.ca, ca)?;
+                validities.extend(trusted.validity(flags.ca));
                 let verifier = ClientVerifier::new(trusted, self.allowed.clone(), provider)?;
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(config)
+        Ok(Loaded {
+            config: Arc::new(config),
+            validities,
+        })
+    }
+}
+
+struct Loaded {
+    config: Arc<ServerConfig>,
+    validities: Vec<Validity>,
+}
+
+/// The files that a server uses now.
+#[must_use]
+pub fn server_files(tls: &ServerTls) -> InUse {
+    InUse {
+        validities: tls.0.current().validities.clone(),
+        failure: tls.0.failure(),
     }
 }
 
 /// Accepts TLS connections.
 #[derive(Clone)]
-pub struct ServerTls(Arc<Reloading<ServerConfig>>);
+pub struct ServerTls(Arc<Reloading<Loaded>>);
 
 impl std::fmt::Debug for ServerTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -160,7 +180,7 @@ impl ServerTls {
             if !begins_tls(&stream).await? {
                 return Err(turn_away(stream).await);
             }
-            let acceptor = TlsAcceptor::from(self.0.current());
+            let acceptor = TlsAcceptor::from(self.0.current().config.clone());
             match acceptor.accept(stream).into_fallible().await {
                 Ok(stream) => Ok(stream),
                 Err((error, stream)) => {

@@ -13,7 +13,7 @@ mod chain;
 #[cfg(any(all(test, feature = "testing"), feature = "fuzzing"))]
 pub mod fuzz;
 
-use std::{env, path::Path, sync::Arc};
+use std::{cell::RefCell, env, path::Path, sync::Arc};
 
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
@@ -34,8 +34,14 @@ use x509_parser::{
     prelude::{FromDer, X509Version},
 };
 
-use crate::{PeerCertificate, RevocationFile, TlsError, files, stand_in::StandIn, weak};
+use crate::{PeerCertificate, RevocationFile, TlsError, files, stand_in::StandIn, validity::Validity, weak};
 use chain::Chain;
+
+tokio::task_local! {
+    /// The name of the CA for which this task's handshake has failed. rustls' error has no room for it, and with another error, the server
+    /// would not be told the reason.
+    pub(crate) static UNKNOWN_ISSUER: RefCell<Option<String>>;
+}
 
 /// Restricts which of the trusted certificates are accepted: those with one of these names that have not been revoked.
 /// If there are no names, all names are accepted.
@@ -135,6 +141,10 @@ impl Trusted {
         })
     }
 
+    pub(crate) fn validity(&self, flag: &'static str) -> Option<Validity> {
+        Validity::of_trusted(flag, &self.certificates)
+    }
+
     /// Reads the revocation lists, if there are any.
     fn with_lists(mut self, allowed: &Allowed) -> Result<Trusted, TlsError> {
         if let Some(file) = &allowed.revoked {
@@ -215,6 +225,13 @@ fn parsed<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>
     X509Certificate::from_der(certificate)
         .ok()
         .map(|(_, parsed)| parsed)
+}
+
+fn issuer_of(certificate: &CertificateDer<'_>) -> Option<String> {
+    let parsed = parsed(certificate)?;
+    let common_name = parsed.issuer().iter_common_name().last();
+    let common_name = common_name.and_then(|name| name.as_str().ok());
+    Some(common_name.map_or_else(|| parsed.issuer().to_string(), str::to_owned))
 }
 
 /// Whether two trusted files have a key in common. A certificate accepted by one may then also be accepted by
@@ -356,12 +373,12 @@ impl ServerCertVerifier for ServerVerifier {
         let Some(trusted) = &self.trusted else {
             return Ok(ServerCertVerified::assertion());
         };
-        trusted.check(
-            Chain { leaf, intermediates },
-            Purpose::Server,
-            now,
-            &self.provider,
-        )?;
+        let chain = Chain { leaf, intermediates };
+        let checked = trusted.check(chain, Purpose::Server, now, &self.provider);
+        if checked == Err(CertificateError::UnknownIssuer.into()) {
+            let _ = UNKNOWN_ISSUER.try_with(|name| name.replace(issuer_of(leaf)));
+        }
+        checked?;
         let stand_in = StandIn::leaf(leaf).certificate;
         verify_server_name(&ParsedCertificate::try_from(&stand_in)?, host)?;
         self.allowed.check(leaf)?;
