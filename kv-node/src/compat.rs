@@ -118,6 +118,8 @@ impl From<Config> for Settings {
             measures_calls: false,
             injects_faults: false,
             names: crate::consensus::peer::names::SYSTEM.clone(),
+            resources: crate::runtime::resources::of_this_process,
+            diagnoses: true,
             to_remember: None,
         }
     }

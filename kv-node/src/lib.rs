@@ -123,7 +123,7 @@ pub mod internals {
             },
         },
         node::copies::{CopyOptions, Upstream},
-        runtime::urls::listen as listen_urls,
+        runtime::{resources::Resources, urls::listen as listen_urls},
         startup::running::{open, run, without_ports},
         startup::salvage::{Args as SalvageArgs, run as salvage},
         telemetry::audit::AuditOptions,

@@ -25,7 +25,7 @@ pub struct Cluster {
     pub failure_tolerance: Option<i64>,
     /// The state in a sentence.
     pub summary: String,
-    /// What needs attention, the most urgent first.
+    /// What needs attention, the most urgent first. The JSON has the further fields of [`crate::diagnosis::Finding`].
     pub problems: Vec<Problem>,
     /// Raised alarms.
     pub alarms: Vec<Alarm>,
@@ -97,7 +97,7 @@ pub struct Member {
     pub zone: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
-    /// `healthy`, `catching_up`, `stalled` if it stores nothing, `silent`, `unstarted`, or `no_leader` if it responds, but knows no leader.
+    /// `healthy`, `impaired` if its links or disks are faulty, `catching_up`, `stalled` if it stores nothing, `silent`, `unstarted`, or `no_leader` if it responds, but knows no leader.
     pub health: String,
     /// For how many milliseconds it has been silent, as far as is known.
     pub silent_for_ms: Option<u64>,

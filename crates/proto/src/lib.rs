@@ -7,6 +7,7 @@ pub mod body;
 pub mod cluster;
 pub mod codec;
 pub mod copies;
+pub mod diagnosis;
 pub mod history;
 mod methods;
 pub mod origin;

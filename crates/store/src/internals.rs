@@ -55,6 +55,11 @@ pub fn format(store: &Store) -> u32 {
     store.inner.home.format().version()
 }
 
+/// A number that changes whenever the store has written something, and whether more waits for that. Never blocks on the disk.
+pub fn written(store: &Store) -> (u64, bool) {
+    store.live().queue.written()
+}
+
 /// Whether all work on a store must happen on the caller's thread, as in a simulation.
 pub fn is_driven_by_caller(store: &Store) -> bool {
     store.inner.options.drive == Drive::Caller

@@ -250,6 +250,12 @@ impl Queue {
         self.progress.lock().written >= items
     }
 
+    /// Total number of items in the engine, and whether others wait.
+    pub(crate) fn written(&self) -> (u64, bool) {
+        let progress = self.progress.lock();
+        (progress.written, !progress.items.is_empty())
+    }
+
     /// Why the writer is making no progress, if that is the case.
     pub(crate) fn trouble(&self) -> Option<StoreFault> {
         let progress = self.progress.lock();

@@ -19,7 +19,7 @@ use tokio::{
 use tower::ServiceExt;
 
 use super::{
-    ClientPort, event_source, gateway,
+    ClientPort, event_source, gateway, probes,
     starting::{self, Client, Obstacle},
 };
 use crate::node::Node;
@@ -140,6 +140,9 @@ impl Admission {
     }
 
     async fn answer(self, request: Request) -> Response {
+        if probes::is_for_peers(request.uri()) {
+            return probes::not_found(request).await;
+        }
         let (client, need) = (client_of(request.headers()), Need::of(request.uri().path()));
         let has_choice = need != Need::Node && matches!(client, Client::EtcdGo | Client::Quorate);
         let start_wait = match client {

@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | `GET /v1/cluster` | the state as JSON, see [`kv_proto::cluster::Cluster`] |
 //! | `GET /v1/cluster/events` | the same as server-sent events, once a second and whenever the leader or the members change |
+//! | `GET /v1/cluster/evidence` | what the members have seen of their links and machines, for a bug report |
+//! | `GET /v1/cluster/load` | the requests per second in the last hour |
 //! | `GET /v1/cluster/revisions` | how old revisions are, as far as this node knows since its start, see [`kv_proto::cluster::Age`] |
 //! | `GET /v1/cluster/usage` | who loads the store, see [`kv_proto::usage::Usage`]; requires the role root |
 //! | `POST /v1/cluster/leader/{id}` | makes a member the leader, through any member; requires the role root |
@@ -47,7 +49,7 @@ const RETRY: Duration = Duration::from_millis(250);
 /// Interval of comments between the reports, so that clients soon notice a node that hangs.
 const KEEP_ALIVE: Duration = Duration::from_millis(250);
 /// Timeout for the first report.
-const REPORT_WITHIN: Duration = Duration::from_secs(2);
+const REPORT_WITHIN: Duration = Duration::from_secs(4);
 /// Timeout for the event of a traced write.
 const EVENT_WITHIN: Duration = Duration::from_secs(1);
 /// The prefix of the keys of traced writes.
@@ -68,6 +70,8 @@ pub(super) fn router(api: Api, overview: Overview) -> Router {
     Router::new()
         .route("/v1/cluster", get(report))
         .route("/v1/cluster/events", get(events))
+        .route("/v1/cluster/evidence", get(evidence))
+        .route("/v1/cluster/load", get(load))
         .route("/v1/cluster/revisions", get(revisions))
         .route("/v1/cluster/usage", get(usage))
         .route("/v1/cluster/trace", post(trace))
@@ -168,8 +172,26 @@ async fn report(State(cluster): State<Cluster>, request: Request<Body>) -> Respo
         Ok(session) => session,
         Err(refused) => return refused,
     };
-    let shown = shown(&session).await;
-    let mut reports = cluster.overview.watch();
+    latest(&cluster.overview, shown(&session).await).await
+}
+
+async fn evidence(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
+    match allowed(cluster.api.session_of(request.headers(), request.extensions())).await {
+        Ok(_) => latest(&cluster.overview, |report| report.evidence).await,
+        Err(refused) => refused,
+    }
+}
+
+async fn load(State(cluster): State<Cluster>, request: Request<Body>) -> Response {
+    match allowed(cluster.api.session_of(request.headers(), request.extensions())).await {
+        Ok(_) => Json(cluster.overview.load().await).into_response(),
+        Err(refused) => refused,
+    }
+}
+
+/// Responds with a part of the latest report.
+async fn latest(overview: &Overview, shown: fn(ReportJson) -> Bytes) -> Response {
+    let mut reports = overview.watch();
     let first = reports.wait_for(Option::is_some);
     let report = match tokio::time::timeout(REPORT_WITHIN, first).await {
         Ok(Ok(report)) => shown(report.clone().unwrap_or_default()),
@@ -203,7 +225,7 @@ async fn usage(State(cluster): State<Cluster>, request: Request<Body>) -> Respon
             }
         }
     };
-    let counted = tokio::time::timeout(2 * REPORT_WITHIN, counted);
+    let counted = tokio::time::timeout(REPORT_WITHIN, counted);
     let (Ok(Some(counted)), largest) = tokio::join!(counted, cluster.overview.largest()) else {
         return no_report();
     };

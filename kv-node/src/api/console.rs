@@ -39,6 +39,8 @@ const FILES: &[(&str, &str, &str)] = files![
     "shell.js": "text/javascript",
     "table.js": "text/javascript",
     "cluster.js": "text/javascript",
+    "picture.js": "text/javascript",
+    "charts.js": "text/javascript",
     "keys.js": "text/javascript",
     "diff.js": "text/javascript",
     "history.js": "text/javascript",

@@ -30,7 +30,7 @@ use super::{
     problem::Problem,
     version::{ETCD_CLUSTER_VERSION, ETCD_VERSION},
 };
-use crate::cluster::status::Check;
+use crate::cluster::{control::CLIENT_PORT, status::Check};
 
 /// The paths that the response to an unknown path lists.
 const PATHS: [&str; 19] = [
@@ -72,6 +72,11 @@ fn reading(route: MethodRouter<Api>) -> MethodRouter<Api> {
     route.fallback(|method: Method| async move { Problem::method_not_allowed(&method, "GET, HEAD") })
 }
 
+/// Whether a request comes from a node that takes this port for the peer port.
+pub(super) fn is_for_peers(uri: &Uri) -> bool {
+    uri.path().starts_with("/quorate.peer.")
+}
+
 /// The response to unknown paths: UNIMPLEMENTED for gRPC clients, a 404 that lists the existing paths for others.
 pub(super) async fn not_found(request: http::Request<axum::body::Body>) -> Response {
     let is_grpc = request
@@ -79,7 +84,12 @@ pub(super) async fn not_found(request: http::Request<axum::body::Body>) -> Respo
         .get(header::CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     if is_grpc {
-        return tonic::Status::unimplemented("").into_http();
+        let why = if is_for_peers(request.uri()) {
+            CLIENT_PORT
+        } else {
+            ""
+        };
+        return tonic::Status::unimplemented(why).into_http();
     }
     let path = request.uri().path();
     let why = match path.split('/').nth(1) {

@@ -17,6 +17,8 @@ use crate::consensus::read_index::ReadBarrierError;
 /// The only error after which all releases of etcd's Go client send a write again, to their next endpoint.
 const NO_CONNECTION: &str = "there is no connection available";
 
+const STARTING: &str = "the node is starting, see /readyz";
+
 /// The kinds of clients, by how they react to errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Client {
@@ -43,6 +45,9 @@ pub(super) enum Obstacle {
 
 /// The routes until Raft runs. `progress` describes what the node is waiting for.
 pub(super) fn router(progress: watch::Receiver<String>) -> Router {
+    let waits_for = progress.clone();
+    // `quorate status` prints it, and has nothing else to tell while a cluster does not form.
+    let status = move || std::future::ready(starting(format!("{STARTING}: {}", *waits_for.borrow())));
     let readyz = move || {
         let what = progress.borrow().clone();
         async move {
@@ -55,6 +60,7 @@ pub(super) fn router(progress: watch::Receiver<String>) -> Router {
     Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
+        .route("/v1/cluster", get(status))
         .merge(console::router(false))
         .fallback(async || is_starting().into_response())
 }
@@ -94,12 +100,12 @@ fn no_leader(path: &str) -> ApiError {
 }
 
 fn is_starting() -> Problem {
-    Problem::new(
-        StatusCode::SERVICE_UNAVAILABLE,
-        "starting",
-        "the node is starting, see /readyz",
-    )
-    .header(header::RETRY_AFTER, HeaderValue::from_static("1"))
+    starting(STARTING.to_owned())
+}
+
+fn starting(message: String) -> Problem {
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "starting", message)
+        .header(header::RETRY_AFTER, HeaderValue::from_static("1"))
 }
 
 #[cfg(test)]

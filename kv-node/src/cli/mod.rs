@@ -504,6 +504,8 @@ impl Args {
             measures_calls: self.metrics == "extensive",
             injects_faults: self.demo,
             names: crate::consensus::peer::names::SYSTEM.clone(),
+            resources: crate::runtime::resources::of_this_process,
+            diagnoses: true,
             to_remember: Some(own),
         })
     }

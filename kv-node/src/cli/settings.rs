@@ -1,6 +1,6 @@
 //! Everything that flags say about a node.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use crate::{
     api::Browsers,
@@ -14,8 +14,11 @@ use crate::{
         env::Env,
         maintenance::{corruption::CorruptionChecks, retention::Retention, schedule::Schedule},
     },
-    runtime::urls::Listen,
-    security::{auth::AuthOptions, tls::Tls},
+    runtime::{resources::Resources, urls::Listen},
+    security::{
+        auth::{AuthOptions, TokenKind},
+        tls::Tls,
+    },
     telemetry::audit::AuditOptions,
 };
 
@@ -94,6 +97,10 @@ pub struct Settings {
     pub injects_faults: bool,
     /// The resolver that [`Env::dial`] uses for the names of peers.
     pub names: Arc<Names>,
+    /// Measures the memory and the CPU time of the process.
+    pub resources: fn() -> Resources,
+    /// Whether the node probes its links and logs findings. Only simulations do without.
+    pub diagnoses: bool,
     /// What the data directory is to remember of the flags.
     pub(crate) to_remember: Option<LastStart>,
 }
@@ -112,6 +119,39 @@ impl Settings {
     /// The shortest TTL of a lease in seconds. As in etcd, it is longer than an election.
     pub(crate) fn lease_ttl_s_min(&self) -> i64 {
         i64::try_from((self.election_timeout_ms * 3 / 2).div_ceil(1000)).unwrap_or(i64::MAX)
+    }
+
+    /// The flags that must be the same on all members, because any of them can lead or get a request. Paths are left out, and so is
+    /// whatever may be secret.
+    pub(crate) fn shared(&self) -> BTreeMap<String, String> {
+        let seconds = |time: Duration| format!("{}s", time.as_secs());
+        let off = || "not set".to_owned();
+        let retention = self.retention.map(|retention| match retention {
+            Retention::Period(period) => seconds(period),
+            Retention::Revisions(revisions) => format!("{revisions} revisions"),
+        });
+        let tokens = match &self.auth.kind {
+            TokenKind::Simple => "simple".to_owned(),
+            TokenKind::Jwt { sign_method, .. } => format!("jwt with {sign_method}"),
+        };
+        let backups = self.backups.as_ref();
+        let flags = [
+            ("--heartbeat-interval", self.heartbeat_interval_ms.to_string()),
+            ("--election-timeout", self.election_timeout_ms.to_string()),
+            ("--quota-backend-bytes", self.quota_bytes.to_string()),
+            ("--max-request-bytes", self.limits.max_request_bytes.to_string()),
+            ("--max-txn-ops", self.limits.max_txn_ops.to_string()),
+            ("--auto-compaction-retention", retention.unwrap_or_else(off)),
+            ("--auth-token", tokens),
+            ("--backup-dir", backups.map_or_else(off, |_| "set".to_owned())),
+            ("--min-voters", self.autopilot.min_voters.to_string()),
+            ("--max-voters", self.autopilot.max_voters.to_string()),
+            (
+                "--reap-after",
+                seconds(self.autopilot.reap_after.unwrap_or_default()),
+            ),
+        ];
+        flags.map(|(flag, value)| (flag.to_owned(), value)).into()
     }
 
     /// The time between heartbeats, and the election timeout.

@@ -1,10 +1,17 @@
 //! Combines the responses of all members. No I/O and no clock.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
-use kv_proto::cluster::{Alarm, Cluster, Event, Load, Member, Next};
+use kv_proto::{
+    cluster::{Alarm, Cluster, Event, Load, Member, Next},
+    copies::Copies,
+};
 
-use super::{messages::StateResponse, problems, units::millis};
+use super::{
+    messages::StateResponse,
+    problems::{self, Case, Finding},
+    units::millis,
+};
 use crate::{
     cluster::membership::report::{DecisionReport, MemberHealth, MemberReport, Report},
     telemetry::instruments::{outage_since, quantile_us},
@@ -65,8 +72,67 @@ impl Known {
 }
 
 /// The cluster as the reporting member sees it.
-pub(super) fn merge(gathered: &Gathered) -> Cluster {
+pub(super) struct Merged {
+    pub(super) cluster: Cluster,
+    /// The problems of `cluster`, with all their fields.
+    pub(super) findings: Vec<Finding>,
+    pub(super) copies: Copies,
+}
+
+pub(super) fn merge(gathered: &Gathered) -> Merged {
     let report = report(gathered);
+    let mut cluster = described(gathered, report);
+    let copies = copies(gathered, cluster.leader.as_deref());
+    let ids: Vec<String> = gathered
+        .members
+        .iter()
+        .map(|known| format!("{:x}", known.id))
+        .collect();
+    let members = ids.iter().zip(&gathered.members);
+    let evidence = members
+        .clone()
+        .filter_map(|(id, known)| Some((&**id, known.fresh()?.evidence.as_ref()?)));
+    let mut held_back: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (id, known) in members {
+        if let Some(release) = known.latest.as_ref().and_then(|it| it.compatible_with.as_ref()) {
+            held_back.entry(release).or_default().push(id);
+        }
+    }
+    let case = Case {
+        cluster: &cluster,
+        seen: report.map_or(&[], |report| &report.members),
+        evidence: evidence.collect(),
+    };
+    let findings = problems::find(&case, &copies, &held_back);
+    cluster.failure_tolerance = cluster
+        .failure_tolerance
+        .map(|by_leader| problems::tolerance(&case, by_leader));
+    cluster.summary = problems::summary(&cluster);
+    cluster.problems = findings.iter().map(|finding| finding.problem.clone()).collect();
+    let impairing = findings.iter().filter(|finding| finding.code.impairs());
+    let impaired: Vec<&String> = impairing.flat_map(|finding| &finding.culprits).collect();
+    for member in &mut cluster.members {
+        if member.health == "healthy" && impaired.contains(&&member.id) {
+            "impaired".clone_into(&mut member.health);
+        }
+    }
+    Merged {
+        cluster,
+        findings,
+        copies,
+    }
+}
+
+/// What the leader has last said about the archive and the standby.
+fn copies(gathered: &Gathered, leader: Option<&str>) -> Copies {
+    let mut members = gathered.members.iter();
+    let leader = members.find(|known| Some(&*format!("{:x}", known.id)) == leader);
+    let copies = leader.and_then(|known| known.latest.as_ref()?.copies.clone());
+    copies.unwrap_or_default()
+}
+
+/// The cluster without its diagnosis.
+fn described(gathered: &Gathered, report: Option<&Report>) -> Cluster {
     let leader = report
         .map(|report| report.leader.clone())
         .or_else(|| leader_named_by_others(gathered));
@@ -101,8 +167,6 @@ pub(super) fn merge(gathered: &Gathered) -> Cluster {
     // The report may be older than a change of the members.
     let spare = problems::responding(&cluster).saturating_sub(cluster.voters / 2 + 1);
     cluster.failure_tolerance = report.map(|report| report.failure_tolerance.min(spare as i64));
-    cluster.summary = problems::summary(&cluster);
-    cluster.problems = problems::find(&cluster, report.map_or(&[], |report| &report.members));
     cluster
 }
 

@@ -8,6 +8,10 @@ use crate::{
     telemetry::instruments::LastVote,
 };
 
+fn merge(gathered: &Gathered) -> Cluster {
+    super::merge(gathered).cluster
+}
+
 fn event(at_unix_ms: u64, text: &str) -> Event {
     Event {
         at_unix_ms,
@@ -131,7 +135,7 @@ fn a_stalled_member_is_a_problem_but_leaves_the_leader_in_office() {
         assert_eq!((merged.leader.as_deref(), &*merged.summary), (Some("2"), summary));
         assert_eq!(merged.members[2].health, "stalled");
         let problem = merged.problems.last().unwrap();
-        let text = "n3 responds, but has not written new entries to its disk for 34 s";
+        let text = "n3 responds, but has not stored new entries for 34 s";
         assert_eq!((&*problem.severity, &*problem.text), (severity, text));
     }
 }

@@ -8,10 +8,22 @@ use kv_proto::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::evidence::Evidence;
 use crate::{
     cluster::membership::report::Report,
     telemetry::instruments::{Durations, LastVote},
 };
+
+/// Who wants the state of a member. Release 0.1.2 sends `null`, for a watcher.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Asker {
+    /// A member that keeps its log and metrics up to date. It needs no figures about requests, which cost time to measure.
+    Routine,
+    #[default]
+    #[serde(other)]
+    Watcher,
+}
 
 /// The response of a member when it is asked for its state.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -33,6 +45,8 @@ pub(super) struct StateResponse {
     pub(super) report: Option<Report>,
     pub(super) round_trips_us: BTreeMap<u64, u64>,
     pub(super) events: Vec<Event>,
+    /// `None` before release 0.1.3.
+    pub(super) evidence: Option<Evidence>,
 }
 
 /// The backups, elections and outages in the timeline of a member. The response contains those of the other one.

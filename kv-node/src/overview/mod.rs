@@ -3,25 +3,28 @@
 //! May import `node` and the layers below it.
 //!
 //! While somebody watches, the node that they are connected to asks all members once a second how they are, and
-//! combines the responses. Otherwise, members only tell each other about backups, elections and outages.
+//! combines the responses. Otherwise, members probe their links, and ask each other only now and then.
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `own_status` | what this node says about itself |
-//! | `collector` | asks the members, and passes the result to all watchers |
-//! | `messages` | the messages between members |
-//! | `merge`, `problems` | combine the responses (no I/O) |
-//! | `copies` | adds the archive and the standby |
-//! | `releases` | which release a member runs, and whether it holds back formats |
+//! | `own_status`, `evidence` | what this node says about itself, its links and its machine |
+//! | `asking`, `messages` | asks the members |
+//! | `merge`, `problems` | combine the responses, and make the diagnosis (no I/O) |
+//! | `collector` | passes reports to all watchers |
+//! | `routine` | passes the findings to the log and the metrics |
+//! | `load` | the requests of the last hour |
+//! | `releases` | which release a member runs |
 //! | `recorder` | notes elections, changes of members and alarms in the timeline |
 //! | `sharing` | passes on the events that only one member notices |
 //! | `trace`, `order` | follow one write through the cluster |
 //! | `usage` | the busiest clients and the largest prefixes |
 //! | `lead` | transfers leadership, from any member |
 
+mod asking;
 mod collector;
-mod copies;
+mod evidence;
 mod lead;
+mod load;
 mod merge;
 mod messages;
 mod order;
@@ -29,26 +32,30 @@ mod own_status;
 mod problems;
 mod recorder;
 mod releases;
+mod routine;
 mod sharing;
 mod trace;
 mod units;
 mod usage;
 
-use std::{path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use kv_proto::{cluster::Event, usage::Size};
-use serde::de::IgnoredAny;
+use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::{
-    cluster::control::{Calls, ControlClient},
-    consensus::peer::network::Network,
+    cluster::control::{Calls, ControlClient, for_another_member},
+    consensus::peer::{names::Names, network::Network},
     data_dir::quota::FreeBytes,
     node::Node,
+    runtime::resources::Resources,
+    security::tls::Loaded,
     telemetry::instruments::Ago,
 };
 use collector::Collector;
-use messages::{SharedEvents, StateResponse};
+use evidence::{Links, Rates, Trend};
+use messages::{Asker, SharedEvents, StateResponse};
 
 pub(crate) use collector::Json as ReportJson;
 pub(crate) use recorder::record;
@@ -62,6 +69,21 @@ const STAGES: &str = "stages";
 const LEAD: &str = "lead";
 /// The call that exchanges the events that only one member notices.
 const EVENTS: &str = "events";
+/// The call for the requests of the last hour.
+const LOAD: &str = "load";
+
+/// What a node runs on, and with which flags.
+pub(crate) struct Machine {
+    pub(crate) data_dir: PathBuf,
+    pub(crate) free_bytes: FreeBytes,
+    pub(crate) resources: fn() -> Resources,
+    pub(crate) names: Arc<Names>,
+    pub(crate) certificates: Loaded,
+    /// The flags that must be the same on all members.
+    pub(crate) settings: BTreeMap<String, String>,
+    /// Whether it has auto-compaction.
+    pub(crate) compacts: bool,
+}
 
 /// Watches the cluster from this node. Clones share the result.
 #[derive(Clone)]
@@ -71,27 +93,28 @@ struct OverviewInner {
     node: Node,
     network: Network,
     client: ControlClient,
-    data_dir: PathBuf,
-    free_bytes: FreeBytes,
+    machine: Machine,
+    links: Links,
+    trend: Mutex<Trend>,
     collector: Collector,
     largest: usage::Largest,
 }
 
 impl Overview {
     /// An overview for a running node.
-    pub(crate) fn new(
-        node: Node,
-        network: Network,
-        client: ControlClient,
-        data_dir: PathBuf,
-        free_bytes: FreeBytes,
-    ) -> Overview {
+    pub(crate) fn new(node: Node, network: Network, client: ControlClient, machine: Machine) -> Overview {
         Overview(Arc::new(OverviewInner {
+            links: Links::new(
+                node.clone(),
+                network.clone(),
+                client.clone(),
+                machine.names.clone(),
+            ),
             node,
             network,
             client,
-            data_dir,
-            free_bytes,
+            machine,
+            trend: Mutex::default(),
             collector: Collector::default(),
             largest: usage::Largest::default(),
         }))
@@ -104,16 +127,24 @@ impl Overview {
 
     /// Adds the calls that other members send.
     pub(crate) fn add_to(&self, calls: Calls) -> Calls {
-        calls
+        (self.0.links.add_to(calls))
             .with(STATE, self, state)
+            .with(LOAD, self, load)
             .with(STAGES, self, stages)
             .with(LEAD, self, lead)
             .with(EVENTS, self, events)
     }
 }
 
-async fn state(overview: Overview, _: IgnoredAny) -> Result<StateResponse, Status> {
-    Ok(overview.own())
+async fn state(overview: Overview, asker: Option<Asker>) -> Result<StateResponse, Status> {
+    overview.0.links.hurry();
+    Ok(overview.own(asker.unwrap_or_default()))
+}
+
+async fn load(overview: Overview, to: (u64, u64)) -> Result<Rates, Status> {
+    let ids = overview.0.node.identity();
+    let is_own = to == (ids.cluster_id, ids.member_id);
+    is_own.then(|| overview.own_load()).ok_or_else(for_another_member)
 }
 
 async fn stages(overview: Overview, index: u64) -> Result<Ago, Status> {

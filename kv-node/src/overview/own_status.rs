@@ -1,12 +1,15 @@
 //! What this node says about itself.
 
+use std::collections::BTreeMap;
+
 use kv_proto::cluster::{Log, Node as NodeReport, Term};
 use kv_wal::Position;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::{
     Overview,
-    messages::StateResponse,
+    evidence::{Certificate, Evidence, Sample},
+    messages::{Asker, StateResponse},
     problems::{DAMAGE_CHECK, DISK_CHECK},
     units::{micros, millis},
 };
@@ -16,10 +19,40 @@ use crate::cluster::control::Members;
 const TERMS_MAX: usize = 24;
 
 impl Overview {
-    /// The state of this node. Keeps its instruments on.
-    pub(super) fn own(&self) -> StateResponse {
-        let (node, instruments) = (&self.0.node, self.0.node.instruments());
+    /// The state of this node. For a watcher, it keeps the instruments on.
+    pub(super) fn own(&self, asker: Asker) -> StateResponse {
+        let state = self.own_at(&self.sample());
+        if asker == Asker::Routine {
+            return state;
+        }
+        let instruments = self.0.node.instruments();
         instruments.watch();
+        StateResponse {
+            writes: instruments.writes().durations(),
+            reads: instruments.reads().durations(),
+            usage: instruments.clients().usage(tokio::time::Instant::now()),
+            events: instruments.timeline().events(),
+            ..state
+        }
+    }
+
+    /// The figures of which a trend is kept.
+    pub(super) fn sample(&self) -> Sample {
+        let (node, machine) = (&self.0.node, &self.0.machine);
+        Sample {
+            at: tokio::time::Instant::now(),
+            writes: node.instruments().writes().total(),
+            reads: node.instruments().reads().total(),
+            used_bytes: node.inner.space.used_bytes(),
+            free_bytes: (machine.free_bytes)(&machine.data_dir).ok(),
+            compacted: node.store().compacted(),
+            resources: (machine.resources)(),
+        }
+    }
+
+    /// The state without the parts for watchers.
+    pub(super) fn own_at(&self, now: &Sample) -> StateResponse {
+        let (node, instruments) = (&self.0.node, self.0.node.instruments());
         let status = node.status();
         let wal = node.wal();
         let first = wal.purged().map_or(1, |purged| purged.index + 1);
@@ -33,8 +66,8 @@ impl Overview {
             .store()
             .damage()
             .map(|what| format!("{DAMAGE_CHECK}: {what}"));
-        let now = std::time::Duration::from_millis(node.unix_ms());
-        let earlier = node.inner.last_error.recent(now);
+        let unix_time = std::time::Duration::from_millis(node.unix_ms());
+        let earlier = node.inner.last_error.recent(unix_time);
         let damage = damage.or(earlier.map(|error| format!("{DISK_CHECK}: {error}")));
         StateResponse {
             cluster_id: node.identity().cluster_id,
@@ -59,16 +92,13 @@ impl Overview {
                 db_used_bytes: status.db_used_bytes,
                 quota_bytes: status.quota_bytes,
                 log_bytes: wal.stats().disk_bytes,
-                free_bytes: (self.0.free_bytes)(&self.0.data_dir).ok(),
-                memory_bytes: resident_bytes(),
+                free_bytes: now.free_bytes,
+                memory_bytes: now.resources.memory_bytes,
                 pending: node.pending_proposals() as u64,
                 watches: node.hub().stats().watches as u64,
                 failing: failing.chain(damage).collect(),
                 backup_failure: instruments.backup_failure(),
             },
-            writes: instruments.writes().durations(),
-            reads: instruments.reads().durations(),
-            usage: instruments.clients().usage(tokio::time::Instant::now()),
             copies: Some(node.copies()),
             compatible_with: node.inner.compatible_with.clone(),
             ballot: instruments.ballot(),
@@ -83,7 +113,41 @@ impl Overview {
                     .collect(),
                 false => Default::default(),
             },
-            events: instruments.timeline().events(),
+            evidence: Some(self.evidence(now, status.revision)),
+            ..StateResponse::default()
+        }
+    }
+
+    fn evidence(&self, now: &Sample, revision: i64) -> Evidence {
+        let (node, machine) = (&self.0.node, &self.0.machine);
+        let (log_disk, store_disk) = node.instruments().disks().waits();
+        let in_use: Vec<_> = machine.certificates.in_use().collect();
+        let validities = in_use.iter().flat_map(|files| &files.validities);
+        let by_flag: BTreeMap<_, _> = validities.map(|one| (one.flag, one)).collect();
+        let certificates = by_flag.into_values().map(|one| Certificate {
+            flag: one.flag.to_owned(),
+            not_before: one.not_before,
+            not_after: one.not_after,
+        });
+        let trend = self.0.trend.lock();
+        let is_uncompacted = !machine.compacts && trend.is_uncompacted(now);
+        Evidence {
+            member_id: format!("{:x}", node.identity().member_id),
+            unix_ms: node.unix_ms(),
+            links: self.0.links.evidence(),
+            log_disk,
+            store_disk,
+            memory_limit_bytes: now.resources.memory_limit_bytes,
+            throttled_percent: trend.throttled_percent(now),
+            certificates: certificates.collect(),
+            certificate_failure: in_use.iter().find_map(|files| files.failure.clone()),
+            settings: machine.settings.clone(),
+            growth: trend.growth(now),
+            uncompacted_revisions: if is_uncompacted {
+                revision.abs_diff(now.compacted.max(0))
+            } else {
+                0
+            },
         }
     }
 
@@ -118,26 +182,6 @@ fn terms(first: u64, last: Position, term_at: impl Fn(u64) -> Option<u64>) -> Ve
     }
     terms.reverse();
     terms
-}
-
-/// Resident memory of this process.
-#[cfg(target_os = "linux")]
-fn resident_bytes() -> Option<u64> {
-    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
-}
-
-/// Resident memory of this process.
-#[cfg(not(target_os = "linux"))]
-fn resident_bytes() -> Option<u64> {
-    use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
-
-    let pid = sysinfo::get_current_pid().ok()?;
-    let mut system = System::new();
-    let memory = ProcessRefreshKind::nothing().with_memory();
-    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), false, memory);
-    Some(system.process(pid)?.memory())
 }
 
 #[cfg(test)]

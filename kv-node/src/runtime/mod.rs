@@ -7,6 +7,7 @@ mod planted;
 
 pub(crate) mod batch;
 pub(crate) mod blocking;
+pub(crate) mod resources;
 pub(crate) mod shared;
 pub(crate) mod urls;
 pub(crate) mod wall_clock;

@@ -155,6 +155,7 @@ fn describe_process() {
     operations::describe();
     scrub::describe();
     super::damage::describe();
+    super::findings::describe();
     slow_applies().increment(0);
     for name in [HEARTBEAT_FAILURES, FAILED_READ_INDEXES, SLOW_READ_INDEXES] {
         counter!(name).increment(0);

@@ -8,6 +8,7 @@
 //! | `operations`, `leases` | counts of what the applied commands did |
 //! | `audit` | the audit log |
 //! | `copies` | how far the archive and a standby are |
+//! | `findings` | the result of the diagnosis |
 //! | `scrub`, `damage` | the progress of verifying and repairing the store |
 //! | `instruments` | what the console shows: durations of requests, stages of log entries, busy keys and clients, the timeline |
 //!
@@ -17,6 +18,7 @@
 pub(crate) mod audit;
 pub(crate) mod copies;
 pub(crate) mod damage;
+pub(crate) mod findings;
 pub(crate) mod instruments;
 pub(crate) mod leases;
 pub(crate) mod metrics;

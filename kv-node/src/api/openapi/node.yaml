@@ -495,6 +495,36 @@ paths:
         "503": {$ref: "#/components/responses/Unavailable"}
         default: {$ref: "#/components/responses/OtherProblem"}
 
+  /v1/cluster/evidence:
+    get:
+      operationId: getEvidence
+      tags: [Cluster]
+      summary: Show what the findings are made from
+      description: What each member has seen of its links, disks and machine. It has no keys, values or secrets.
+      x-access: user
+      responses:
+        "200":
+          description: The evidence of the members that have responded.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Evidence"}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
+  /v1/cluster/load:
+    get:
+      operationId: getLoad
+      tags: [Cluster]
+      summary: Show the requests of the last hour
+      description: The sum of the members that respond, each since its start.
+      x-access: user
+      responses:
+        "200":
+          description: Periods of 30 s, the oldest first.
+          content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/LoadPeriod"}}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        default: {$ref: "#/components/responses/OtherProblem"}
+
   /v1/cluster/revisions:
     get:
       operationId: getRevisionAges
@@ -1286,6 +1316,30 @@ components:
         fix: {type: string, description: "What to do."}
         command: {type: string, description: "A command that does it."}
         unreachable: {type: array, items: {type: string}, description: "The IDs of the members whose return would end it."}
+        code: {type: string, description: "The kind, such as `disk-slow`. Unlike the texts, it stays the same in later releases."}
+        culprits: {type: array, items: {type: string}, description: "The IDs of the members that the evidence points to."}
+        suspects: {type: array, items: {type: string}, description: "If it fits several causes, those among which the cause lies."}
+        links:
+          type: array
+          items: {type: array, items: {type: string}}
+          description: "The faulty links: the ID of the member that connects, and that of the other one."
+        evidence: {type: array, items: {type: string}, description: "What the members have seen, a line each."}
+
+    Evidence:
+      description: What the members have seen.
+      type: object
+      required: [evidence]
+      properties:
+        evidence: {type: object, description: "By the ID of the member. Its contents can change with each release."}
+
+    LoadPeriod:
+      description: The requests of clients in 30 s.
+      type: object
+      required: [age_ms, writes_per_s, reads_per_s]
+      properties:
+        age_ms: {type: integer, format: int64, description: "How long ago it ended."}
+        writes_per_s: {type: number}
+        reads_per_s: {type: number}
 
     Alarm:
       description: A raised alarm.
@@ -1305,7 +1359,7 @@ components:
         name: {type: string, description: "Empty until it has started once."}
         zone: {type: string, description: "Its failure domain."}
         role: {type: string, description: "`leader`, `voter` or `learner`."}
-        health: {type: string, description: "`healthy`, `catching_up`, `stalled`, `silent`, `unstarted` or `no_leader`."}
+        health: {type: string, description: "`healthy`, `impaired`, `catching_up`, `stalled`, `silent`, `unstarted` or `no_leader`."}
         silent_for_ms: {type: [integer, "null"], format: int64}
         silent_for_at_least: {type: boolean, description: "Whether it may have been silent for longer."}
         client_urls: {type: array, items: {type: string}}

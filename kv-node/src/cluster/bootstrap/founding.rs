@@ -134,7 +134,7 @@ pub(crate) async fn found_static(
             ),
             None => format!("waiting for a majority of --initial-cluster: {found} of {majority} nodes found"),
         };
-        report_progress(progress, what);
+        report_progress(progress, what + &client.failures(&urls));
         tokio::time::sleep(ROUND_PAUSE).await;
     }
 }
@@ -277,7 +277,7 @@ pub(crate) async fn found_or_join(
                 if !unknown.is_empty() {
                     what += &format!("; cannot resolve {} (--join)", unknown.join(", "));
                 }
-                report_progress(progress, what);
+                report_progress(progress, what + &client.failures(&urls));
                 tokio::time::sleep(ROUND_PAUSE).await;
             }
         }

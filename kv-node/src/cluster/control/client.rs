@@ -25,8 +25,14 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of peers whose last logged error is remembered. Beyond it, errors may be logged again.
 const LOGGED_MAX: usize = 64;
+/// Maximum number of peers whose errors a starting node shows.
+const FAILURES_MAX: usize = 5;
 /// Maximum size of a response of release 0.1.0.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+/// What a port for clients answers to these calls.
+pub(crate) const CLIENT_PORT: &str =
+    "quorate: this is a port for clients; members use that of --listen-peer-urls, 2380 by default";
 
 /// Why a control call failed.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +68,7 @@ pub enum ControlError {
 pub struct ControlClient {
     dial: Dial,
     tls: Option<ClientTls>,
-    /// The last error logged for each peer that uses TLS, so that it is logged only once.
+    /// The last error of each peer that has not answered since.
     logged: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
@@ -168,6 +174,7 @@ impl ControlClient {
             Err(_) => Err(Status::deadline_exceeded(format!("no answer within {limit:?}"))),
         };
         let json = answer.map_err(|status| self.failed(url.clone(), name, &status))?;
+        self.logged.lock().remove(&url);
         serde_json::from_slice(&json).map_err(|error| ControlError::Unanswered {
             url,
             why: error.to_string(),
@@ -175,7 +182,9 @@ impl ControlClient {
     }
 
     fn failed(&self, url: String, name: &'static str, status: &Status) -> ControlError {
-        if status.code() == Code::Unimplemented {
+        if status.message() == CLIENT_PORT {
+            self.log(&url, CLIENT_PORT);
+        } else if status.code() == Code::Unimplemented {
             return ControlError::Unsupported { url, name };
         }
         let why = innermost_cause(status);
@@ -189,21 +198,31 @@ impl ControlClient {
         }
     }
 
-    /// Logs why a peer that uses TLS cannot be reached, once for each cause. Unreachable peers are common, but a
-    /// TLS error is a configuration mistake that persists.
+    /// Notes why a peer cannot be reached. Unreachable peers are common, so only mistakes in the configuration are logged, once for each cause.
     fn log(&self, peer_url: &str, why: &str) {
         let mut logged = self.logged.lock();
-        if peer_url.starts_with("https:") && logged.get(peer_url).map(String::as_str) != Some(why) {
+        if logged.get(peer_url).map(String::as_str) != Some(why) {
             if logged.len() >= LOGGED_MAX {
                 logged.clear();
             }
-            tracing::warn!(peer_url, why, "cannot reach a peer");
+            if peer_url.starts_with("https:") || why == CLIENT_PORT {
+                tracing::warn!(peer_url, why, "cannot reach a peer");
+            }
             logged.insert(peer_url.to_owned(), why.to_owned());
         }
     }
+
+    /// `; URL: why` for the first of these peers that do not answer.
+    pub(crate) fn failures(&self, peer_urls: &[String]) -> String {
+        let logged = self.logged.lock();
+        let urls = peer_urls.iter().filter_map(|url| url.split('#').next());
+        let failures = urls.filter_map(|url| Some(format!("; {url}: {}", logged.get(url)?)));
+        failures.take(FAILURES_MAX).collect()
+    }
 }
 
-async fn send(peer: Transport, name: &'static str, json: Bytes) -> Result<Bytes, Status> {
+/// Sends a call on a given connection.
+pub(crate) async fn send(peer: Transport, name: &'static str, json: Bytes) -> Result<Bytes, Status> {
     let request = ControlRequest {
         name: name.to_owned(),
         json: json.clone(),
@@ -212,6 +231,7 @@ async fn send(peer: Transport, name: &'static str, json: Bytes) -> Result<Bytes,
     let mut client = GrpcClient::new(peer.clone()).max_decoding_message_size(MAX_FRAME_BYTES);
     match client.call(request).await {
         Ok(answer) => Ok(answer.into_inner().json),
+        Err(status) if status.message() == CLIENT_PORT => Err(status),
         // The second is what release 0.1.0 answers to unknown calls while it is starting.
         Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
             send_to_former_release(peer, name, json)
@@ -256,7 +276,7 @@ async fn send_to_former_release(
 }
 
 /// The cause at the end of the chain. The others only say that a connection or a request failed.
-fn innermost_cause(status: &Status) -> String {
+pub(crate) fn innermost_cause(status: &Status) -> String {
     let causes = std::iter::successors(status.source(), |&error| error.source());
     causes
         .last()

@@ -35,7 +35,7 @@ use crate::{
 };
 pub(crate) use calls::{Calls, for_another_member, starting};
 pub use client::ControlClient;
-pub(crate) use client::ControlError;
+pub(crate) use client::{CLIENT_PORT, ControlError, innermost_cause, send};
 pub(crate) use local::Local;
 pub(crate) use messages::{ChangeAnswer, ChangeRequest, Hello};
 pub use messages::{MemberAnswer, MemberRequest, Speaks};

@@ -48,6 +48,7 @@ use crate::{
     telemetry::metrics,
 };
 pub(crate) use monitor::Monitor;
+pub(crate) use survey::{LARGE_PROBE_BYTES, SMALL_PROBE_BYTES};
 
 /// The priority of a node without `--leader-priority`, and of earlier releases.
 pub(crate) const DEFAULT_PRIORITY: u8 = 1;

@@ -6,6 +6,7 @@ use futures::{
     FutureExt,
     future::{Fuse, join_all},
 };
+use kv_store::Store;
 use kv_wal::Wal;
 use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver};
 use parking_lot::Mutex;
@@ -29,6 +30,7 @@ use crate::{
         read_index::ReadIndex,
     },
     data_dir::quota::Space,
+    telemetry::instruments::Instruments,
 };
 
 /// After how many checks without progress a leader gives up. While only its log waits, the others commit without it, until its queue is full.
@@ -42,6 +44,8 @@ const REST_ELECTIONS_MAX: u32 = 16 * REST_ELECTIONS;
 /// The parts of a node that show whether it does its work.
 pub(crate) struct Monitor {
     pub(crate) wal: Wal,
+    pub(crate) store: Store,
+    pub(crate) instruments: Instruments,
     pub(crate) space: Space,
     pub(crate) heard: LeaderContact,
     pub(crate) leadership: Leadership,
@@ -105,6 +109,12 @@ impl Succession {
             sleep(interval).await;
             let stats = monitor.wal.stats();
             let log_looks = log.look(stats.batches, stats.queued_bytes > 0);
+            // Here, because a timer of its own would wake an idle node as often again.
+            monitor.instruments.disks().look(
+                (stats.batches, stats.queued_bytes > 0),
+                kv_store::internals::written(&monitor.store),
+                interval,
+            );
             let committed = self.0.network.extent().borrow().committed;
             let applied = monitor.read_index.applied_index();
             let store_looks = store.look(applied, applied < committed);

@@ -24,9 +24,9 @@ pub(super) const SURVEY: &str = "survey";
 pub(super) const PROBE: &str = "probe";
 
 /// More than a jumbo frame, and less than what TCP sends in its first round trip.
-const SMALL_PROBE_BYTES: usize = 10 << 10;
+pub(crate) const SMALL_PROBE_BYTES: usize = 10 << 10;
 /// If that passes in time, so does a value of 1 MB within the time that clients are promised.
-const LARGE_PROBE_BYTES: usize = 512 << 10;
+pub(crate) const LARGE_PROBE_BYTES: usize = 512 << 10;
 
 /// What each voter is asked to do.
 #[derive(Clone, Serialize, Deserialize)]
@@ -143,9 +143,7 @@ impl Succession {
         bytes: usize,
         limit: Duration,
     ) -> Option<Duration> {
-        let mut request = self.probe_header(id);
-        request.append(&mut vec![0; bytes]);
-        let request = Bytes::from(request);
+        let request = self.probe_request(id, bytes);
         let began = Instant::now();
         let reached = async {
             while probe(connect(), request.clone()).await.is_err() {
@@ -154,6 +152,18 @@ impl Succession {
         };
         timeout(2 * limit, reached).await.ok()?;
         Some(began.elapsed())
+    }
+
+    /// Sends a member this many bytes, and receives them again.
+    ///
+    /// # Errors
+    /// Those of the call.
+    pub(crate) async fn echo(&self, transport: Transport, id: u64, bytes: usize) -> Result<(), Status> {
+        probe(Ok(transport), self.probe_request(id, bytes)).await
+    }
+
+    fn probe_request(&self, id: u64, bytes: usize) -> Bytes {
+        [self.probe_header(id), vec![0; bytes]].concat().into()
     }
 
     pub(super) fn probe_header(&self, id: u64) -> Vec<u8> {

@@ -15,11 +15,16 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// How long a lookup may take if the last addresses can stand in for it. It continues, for the next connection.
 const PATIENCE: Duration = Duration::from_millis(50);
 /// Maximum number of names that are kept. Beyond it, the one that was not asked for the longest goes.
 const NAMES_MAX: usize = 256;
+
+/// A name is in trouble if a lookup takes this long, or this many in a row fail.
+const SLOW: Duration = Duration::from_secs(3);
+const FAILURES_MIN: u32 = 2;
 
 type Found = Result<Vec<SocketAddr>, Arc<io::Error>>;
 type LookUp = dyn Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync;
@@ -50,6 +55,19 @@ struct Name {
     latest: Option<Shared<BoxFuture<'static, Found>>>,
     /// The number of the last question about it.
     asked: u64,
+    running_since: Option<Instant>,
+    /// The number of lookups in a row that have failed, and why the last one did.
+    failures: u32,
+    error: String,
+    was_slow: bool,
+}
+
+/// Why the lookups of a name are of no use.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Trouble {
+    pub(crate) why: String,
+    /// Whether the last addresses stand in for them.
+    pub(crate) has_addresses: bool,
 }
 
 impl Names {
@@ -87,9 +105,39 @@ impl Names {
     }
 
     async fn ask(self: Arc<Self>, host: String) -> Found {
-        let addresses = (self.look_up)(host.clone()).await.map_err(Arc::new)?;
-        self.known.lock().entry(&host).addresses = Some(addresses.clone());
-        Ok(addresses)
+        let began = Instant::now();
+        self.known.lock().entry(&host).running_since = Some(began);
+        let found = (self.look_up)(host.clone()).await.map_err(Arc::new);
+        let mut known = self.known.lock();
+        let name = known.entry(&host);
+        name.running_since = None;
+        name.was_slow = began.elapsed() >= SLOW;
+        match &found {
+            Ok(addresses) => {
+                name.addresses = Some(addresses.clone());
+                name.failures = 0;
+            }
+            Err(error) => {
+                name.error = error.to_string();
+                name.failures = name.failures.saturating_add(1);
+            }
+        }
+        found
+    }
+
+    /// What is wrong with the latest lookups of a host.
+    pub(crate) fn trouble(&self, host: &str) -> Option<Trouble> {
+        let known = self.known.lock();
+        let name = known.names.get(host)?;
+        let is_slow = name.was_slow || name.running_since.is_some_and(|since| since.elapsed() >= SLOW);
+        let why = match name.failures >= FAILURES_MIN {
+            true => name.error.clone(),
+            false => is_slow.then(|| format!("no answer within {} s", SLOW.as_secs()))?,
+        };
+        Some(Trouble {
+            why,
+            has_addresses: name.addresses.is_some(),
+        })
     }
 }
 

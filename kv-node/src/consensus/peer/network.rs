@@ -113,7 +113,7 @@ async fn with_tls(
     Ok(TokioIo::new(Stream::Tls(Box::new(stream))))
 }
 
-fn host_of(url: &Uri) -> &str {
+pub(crate) fn host_of(url: &Uri) -> &str {
     url.host().unwrap_or_default().trim_matches(['[', ']'])
 }
 
@@ -386,12 +386,24 @@ impl Network {
         member: &Member,
         messages: Messages,
     ) -> Result<Transport, Status> {
-        let member = self.known.lock().found(target, member);
-        let url = member
-            .peer_urls
-            .first()
-            .ok_or_else(|| Status::unavailable("the peer has no address yet"))?;
-        let endpoint = Endpoint::from_shared(url.clone())
+        let url = self.url_of(target, member);
+        let url = url.ok_or_else(|| Status::unavailable("the peer has no address yet"))?;
+        Ok(counted(self.transport_to(&url, messages)?, target))
+    }
+
+    /// Where a member is called.
+    pub(crate) fn url_of(&self, id: u64, member: &Member) -> Option<String> {
+        self.known.lock().found(id, member).peer_urls.into_iter().next()
+    }
+
+    /// For `https` URLs.
+    pub(crate) fn tls(&self) -> Option<&ClientTls> {
+        self.tls.as_ref()
+    }
+
+    /// A connection whose bytes are not in the metrics.
+    pub(crate) fn transport_to(&self, url: &str, messages: Messages) -> Result<Transport, Status> {
+        let endpoint = Endpoint::from_shared(url.to_owned())
             .map_err(|error| Status::unavailable(format!("peer URL {url}: {error}")))?
             .connect_timeout(self.deadlines.connect())
             .tcp_nodelay(true)
@@ -405,7 +417,7 @@ impl Network {
             alpn: Alpn::Http2,
             server_name: None,
         };
-        Ok(counted((self.dial)(endpoint, connector), target))
+        Ok((self.dial)(endpoint, connector))
     }
 
     /// The shared client for forwarding requests to `target`.

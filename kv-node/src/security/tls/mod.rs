@@ -8,6 +8,7 @@ use kv_process::words::with_causes;
 use kv_tls::{
     Allowed, CipherSuite, ClientFiles, ClientTls, Flags, Protocols, RevocationFile, ServerFiles, ServerName,
     ServerTls, TlsError, Version, cipher_suite,
+    internals::{InUse, client_files, server_files},
 };
 
 use crate::runtime::urls::{self, Listen};
@@ -448,6 +449,14 @@ pub(crate) struct Loaded {
     pub peer: Option<ServerTls>,
     /// For connections to members.
     pub dial: Option<ClientTls>,
+}
+
+impl Loaded {
+    /// The files for each kind of connection, as they are now.
+    pub(crate) fn in_use(&self) -> impl Iterator<Item = InUse> {
+        let servers = self.client.iter().chain(&self.peer).map(server_files);
+        servers.chain(self.dial.iter().map(client_files))
+    }
 }
 
 impl Tls {

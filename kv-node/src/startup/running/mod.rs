@@ -22,7 +22,7 @@ use futures::future::BoxFuture;
 use kv_process::{stop::Deadline, words::with_causes};
 use kv_serve::Listener;
 use kv_store::{EngineError, Store, StoreFault};
-use kv_tls::{ClientTls, ServerTls};
+use kv_tls::ServerTls;
 use openraft::{async_runtime::watch::WatchReceiver, errors::Fatal};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
@@ -65,7 +65,7 @@ use crate::{
     },
     node::{Ids, Node, env::Env, maintenance::backup::Backup},
     runtime::{blocking::block_in_place, urls::Listen},
-    security::auth::Authenticator,
+    security::{auth::Authenticator, tls::Loaded},
     telemetry::{
         audit::{Audit, AuditOptions},
         metrics,
@@ -247,7 +247,7 @@ pub type PeerPort = Front<PeerServerGuarded>;
 /// A node's ports and data directory. They are open before Raft starts.
 pub struct Running {
     settings: Settings,
-    dial: Option<ClientTls>,
+    tls: Loaded,
     /// The backup that was in the data directory at the start, and has been checked.
     backup: Option<Backup>,
     audit: Option<Audit>,
@@ -283,7 +283,7 @@ pub fn without_ports(settings: Settings, dir: DataDir) -> Result<Running, RunErr
     let audit = open_audit(&settings)?;
     let mut backup = Backup::find(&settings.data_dir)?;
     let hash = backup.as_mut().map(Backup::check).transpose()?;
-    let mut running = Running::with(settings, audit, dir, hash, None)?;
+    let mut running = Running::with(settings, audit, dir, hash, Loaded::default())?;
     running.backup = backup;
     Ok(running)
 }
@@ -353,7 +353,7 @@ impl Running {
         let client_ports = listen_all(&settings.listen_client, &tls.client, "--listen-client-urls").await?;
         let metrics_ports =
             listen_all(&settings.listen_metrics, &tls.client, "--listen-metrics-urls").await?;
-        let mut running = Running::with(settings, audit, dir, hash, tls.dial)?;
+        let mut running = Running::with(settings, audit, dir, hash, tls)?;
         running.backup = backup;
         let for_members = Bounds::for_members();
         let for_clients = Bounds::for_clients(kv_serve::raise_open_files());
@@ -402,7 +402,7 @@ impl Running {
         audit: Option<Audit>,
         dir: DataDir,
         backup: Option<String>,
-        dial: Option<ClientTls>,
+        tls: Loaded,
     ) -> Result<Running, RunError> {
         if settings.measures_calls {
             metrics::measure_calls();
@@ -441,7 +441,7 @@ impl Running {
             lender,
             last_error: LastError::load(&settings.data_dir),
             settings,
-            dial,
+            tls,
             backup: None,
             audit,
             local,
@@ -478,7 +478,7 @@ impl Running {
     }
 
     async fn join_and_serve(&mut self, env: Env) -> Result<Node, RunError> {
-        let client = ControlClient::new(env.dial.clone(), self.dial.clone());
+        let client = ControlClient::new(env.dial.clone(), self.tls.dial.clone());
         let authenticator = Authenticator::new(&self.settings.auth, env.unix_time.clone())?;
         let identity = self.local.lock().identity().clone();
         let was_settled = identity.cluster_id.is_some();
@@ -502,8 +502,13 @@ impl Running {
         let identity = self.local.lock().identity().clone();
         let cluster_id = identity.cluster_id.expect("bootstrap stores the cluster ID");
         let (_, election) = self.settings.timing();
-        let network = Network::new(cluster_id, identity.node_id, env.dial.clone(), self.dial.clone())
-            .with_election_timeout(election);
+        let network = Network::new(
+            cluster_id,
+            identity.node_id,
+            env.dial.clone(),
+            self.tls.dial.clone(),
+        )
+        .with_election_timeout(election);
         let opened = self.open_store(&env, &wal, &network, &client).await?;
         let store = opened.store;
         let patience = if opened.is_replacement_failed {

@@ -150,7 +150,12 @@ impl Running {
     async fn others_have_quorum(&self, env: &Env) {
         let identity = self.local.lock().identity().clone();
         let cluster_id = identity.cluster_id.unwrap_or_default();
-        let network = &Network::new(cluster_id, identity.node_id, env.dial.clone(), self.dial.clone());
+        let network = &Network::new(
+            cluster_id,
+            identity.node_id,
+            env.dial.clone(),
+            self.tls.dial.clone(),
+        );
         let (heartbeat, election) = self.settings.timing();
         let confirms = |(id, peer): (u64, Member)| async move {
             let mut client = network.connect(id, &peer).ok()?;

@@ -33,7 +33,7 @@ use crate::{
         },
         replication,
     },
-    overview::{self, Overview},
+    overview::{self, Machine, Overview},
     runtime::{
         blocking::{block_in_place, on_own_thread},
         wall_clock::UnixClock,
@@ -63,13 +63,8 @@ impl Running {
             patience,
             faults,
         } = around;
-        let overview = Overview::new(
-            node.clone(),
-            network.clone(),
-            client.clone(),
-            self.settings.data_dir.clone(),
-            free_bytes.clone(),
-        );
+        let machine = self.machine(free_bytes.clone());
+        let overview = Overview::new(node.clone(), network.clone(), client.clone(), machine);
         let inner = &node.inner;
         let Ids {
             cluster_id,
@@ -236,6 +231,8 @@ impl Running {
         );
         let monitor = Monitor {
             wal: inner.wal.clone(),
+            store: inner.store.clone(),
+            instruments: inner.instruments.clone(),
             space: inner.space.clone(),
             heard: inner.heard.clone(),
             leadership: inner.leadership.clone(),
@@ -247,6 +244,9 @@ impl Running {
             contained(overview::record(node.clone(), self.settings.name.clone())),
         );
         self.background(node, contained(overview.clone().share_events()));
+        if self.settings.diagnoses {
+            self.background(node, contained(overview.clone().diagnose()));
+        }
         self.background(node, leader_changes::count_leader_changes(inner.raft.clone()));
         self.background(
             node,
@@ -266,6 +266,18 @@ impl Running {
             clients = self.settings.client_urls.join(","),
             "serving"
         );
+    }
+
+    fn machine(&self, free_bytes: FreeBytes) -> Machine {
+        Machine {
+            data_dir: self.settings.data_dir.clone(),
+            free_bytes,
+            resources: self.settings.resources,
+            names: self.settings.names.clone(),
+            certificates: self.tls.clone(),
+            settings: self.settings.shared(),
+            compacts: self.settings.retention.is_some(),
+        }
     }
 
     /// Starts the archiver and replication. Full backups give way to `writes`.

@@ -11,26 +11,42 @@ const BUCKETS: usize = 64;
 pub(crate) type Durations = Vec<u64>;
 
 /// A histogram of durations.
-pub(crate) struct Meter([AtomicU64; BUCKETS]);
+pub(crate) struct Meter {
+    buckets: [AtomicU64; BUCKETS],
+    total: AtomicU64,
+}
 
 impl Default for Meter {
     fn default() -> Meter {
-        Meter([const { AtomicU64::new(0) }; BUCKETS])
+        Meter {
+            buckets: [const { AtomicU64::new(0) }; BUCKETS],
+            total: AtomicU64::new(0),
+        }
     }
 }
 
 impl Meter {
-    /// Adds a request that ends now, if its start was measured.
+    /// Adds a request that ends now, with its duration if its start was measured.
     pub(crate) fn ended(&self, started: Option<Instant>) {
+        self.total.fetch_add(1, Ordering::Relaxed);
         if let Some(started) = started {
             let us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
-            self.0[bucket(us)].fetch_add(1, Ordering::Relaxed);
+            self.buckets[bucket(us)].fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// The number of requests, including those that were not measured.
+    pub(crate) fn total(&self) -> u64 {
+        self.total.load(Ordering::Relaxed)
     }
 
     /// All counts so far.
     pub(crate) fn durations(&self) -> Durations {
-        let mut counts: Durations = self.0.iter().map(|count| count.load(Ordering::Relaxed)).collect();
+        let mut counts: Durations = self
+            .buckets
+            .iter()
+            .map(|count| count.load(Ordering::Relaxed))
+            .collect();
         let used = counts
             .iter()
             .rposition(|count| *count > 0)

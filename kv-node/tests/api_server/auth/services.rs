@@ -34,6 +34,8 @@ async fn what_concerns_the_cluster_is_for_administrators() {
         ("GET", "/v1/cluster", &[], 401),
         ("GET", "/v1/cluster/events", &[], 401),
         ("GET", "/v1/cluster/revisions", &[], 401),
+        ("GET", "/v1/cluster/evidence", &[], 401),
+        ("GET", "/v1/cluster/load", &[], 401),
     ] {
         let answer = server.ask(method, path, headers, "").await;
         assert_eq!(answer.status, status, "{method} {path}");

@@ -1,43 +1,49 @@
-//! Adds the archive and the standby to the report about a cluster.
+//! Findings about the archive and the standby.
 
 use kv_proto::{
-    cluster::{Cluster, duration},
+    cluster::duration,
     copies::{Archive, Copies, Standby, StandbyState},
 };
-use serde::Serialize;
 
-use super::problems::{STANDBY, problem};
+use super::{
+    case::Case,
+    finding::{Code, Finding},
+};
 
 /// A shorter lag is no problem.
 const LAG_MS_MIN: u64 = 10_000;
 
-/// The JSON of a report. [`Cluster`] cannot get new fields, because programs construct it.
-#[derive(Serialize)]
-pub(super) struct Report<'a> {
-    #[serde(flatten)]
-    pub(super) cluster: &'a Cluster,
-    #[serde(flatten)]
-    pub(super) copies: &'a Copies,
+pub(super) fn find(case: &Case<'_>, copies: &Copies) -> Vec<Finding> {
+    let standby = match &copies.standby {
+        Some(standby) => of_standby(standby).map(|(text, fix)| Finding::warning(Code::Standby, text, fix)),
+        None => of_migration(case),
+    };
+    let archive = copies
+        .archive
+        .iter()
+        .flat_map(|archive| [of_archive(archive), of_rivals(archive)]);
+    let archive = archive
+        .flatten()
+        .map(|(text, fix)| Finding::warning(Code::Archive, text, fix));
+    standby.into_iter().chain(archive).collect()
 }
 
-/// Adds what needs attention.
-pub(super) fn add_problems(cluster: &mut Cluster, copies: &Copies) {
-    if let Some(standby) = &copies.standby {
-        // That one is about `migrate`.
-        cluster.problems.retain(|problem| problem.text != STANDBY);
-        let of_standby = of_standby(standby);
-        cluster
-            .problems
-            .extend(of_standby.map(|(text, fix)| problem("warning", text, fix, None)));
-    }
-    let of_archive = copies.archive.as_ref().and_then(of_archive);
-    cluster
-        .problems
-        .extend(of_archive.map(|(text, fix)| problem("warning", text, fix, None)));
-    let of_rivals = copies.archive.as_ref().and_then(of_rivals);
-    cluster
-        .problems
-        .extend(of_rivals.map(|(text, fix)| problem("warning", text, fix, None)));
+/// The leader says nothing about a copy that `quorate migrate` makes.
+fn of_migration(case: &Case<'_>) -> Option<Finding> {
+    let nodes = case
+        .cluster
+        .members
+        .iter()
+        .filter_map(|member| member.node.as_ref());
+    nodes
+        .flat_map(|node| &node.failing)
+        .find(|failing| failing.starts_with("standby: "))?;
+    let finding = Finding::warning(
+        Code::Standby,
+        "This cluster is a standby: it copies another one, and rejects all other writes.",
+        "When its clients can move, promote it: with `quorate standby promote` if it has --standby-of, and otherwise with:",
+    );
+    Some(finding.command("quorate migrate --from ETCD --endpoints THIS --cutover"))
 }
 
 fn of_rivals(archive: &Archive) -> Option<(String, &'static str)> {

@@ -1,0 +1,54 @@
+//! What a member sees of its links, disks and machine. It draws no conclusions about others: `problems` does that from the evidence of all.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `link` | the state of a link, from a series of probes; pure |
+//! | `probe` | one probe |
+//! | `links` | probes all other members at intervals |
+//! | `trend` | figures of the last hour; pure |
+
+mod link;
+mod links;
+mod probe;
+mod trend;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::telemetry::instruments::Waits;
+pub(super) use link::{Fault, Link, LinkState};
+pub(super) use links::Links;
+pub(super) use trend::{BUCKET, Growth, Rates, Sample, Trend};
+
+/// It has no keys, values or secrets, because people attach it to bug reports.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Evidence {
+    /// Another node may have the address of the member that was asked.
+    pub(super) member_id: String,
+    pub(super) unix_ms: u64,
+    pub(super) links: Vec<Link>,
+    pub(super) log_disk: Waits,
+    pub(super) store_disk: Waits,
+    pub(super) memory_limit_bytes: Option<u64>,
+    /// In how many of the scheduler's latest periods the process has used up its CPU time.
+    pub(super) throttled_percent: u64,
+    pub(super) certificates: Vec<Certificate>,
+    /// Why changed certificate files are not used.
+    pub(super) certificate_failure: Option<String>,
+    /// The flags that must be the same on all members.
+    pub(super) settings: BTreeMap<String, String>,
+    pub(super) growth: Growth,
+    /// The revisions of history, if nothing compacts them.
+    pub(super) uncompacted_revisions: u64,
+}
+
+/// The certificates that are in use for one flag. Times are in seconds since 1970.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Certificate {
+    pub(super) flag: String,
+    pub(super) not_before: i64,
+    pub(super) not_after: i64,
+}

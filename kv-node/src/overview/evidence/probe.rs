@@ -1,0 +1,256 @@
+//! One probe of a link. It opens a new connection, because those that are open survive a firewall's new rule or the end of a certificate,
+//! and then sends more and more: one packet, several, and if those were slow, as much as a large value.
+
+use std::{error::Error, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::Uri;
+use kv_tls::{Alpn, explain};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::AsyncReadExt,
+    net::TcpStream,
+    time::{Instant, timeout},
+};
+use tonic::{Code, Status};
+
+use super::link::{Fault, Probed};
+use crate::{
+    cluster::{
+        control::{CLIENT_PORT, ControlClient, innermost_cause, send},
+        succession::{LARGE_PROBE_BYTES, SMALL_PROBE_BYTES},
+    },
+    consensus::peer::{
+        deadlines::Messages,
+        names::Names,
+        network::{Network, Transport, host_of, never_taken},
+    },
+    node::Node,
+};
+
+/// The call that is answered with the time of day.
+pub(super) const LOOK: &str = "look";
+/// A round trip is too long beyond this part of the election timeout.
+const SLOW_PART: u32 = 5;
+/// If several packets take this much longer than usual, the link may be thin.
+const SUSPICIOUS_DELAY: Duration = Duration::from_millis(15);
+/// The round trips that TCP needs until it sends a large probe and its echo at full speed.
+const SLOW_START_ROUND_TRIPS: u32 = 14;
+
+type Failure = (Fault, String);
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Look {
+    pub cluster_id: u64,
+    pub from: u64,
+    pub to: u64,
+}
+
+/// The other end of a link.
+pub(super) struct Target {
+    pub id: u64,
+    pub name: String,
+    pub url: String,
+    pub usual_round_trip: Option<Duration>,
+}
+
+pub(super) struct Prober {
+    pub node: Node,
+    pub network: Network,
+    pub client: ControlClient,
+    pub names: Arc<Names>,
+}
+
+impl Prober {
+    pub(super) async fn probe(&self, target: &Target) -> Probed {
+        let mut probed = Probed::default();
+        probed.failure = self.take_steps(target, &mut probed).await.err();
+        probed
+    }
+
+    async fn take_steps(&self, target: &Target, probed: &mut Probed) -> Result<(), Failure> {
+        let deadlines = self.network.deadlines();
+        let transport = self.network.transport_to(&target.url, Messages::Any);
+        let transport = transport.map_err(|status| (Fault::Foreign, status.message().to_owned()))?;
+        let began = Instant::now();
+        probed.clock_offset_ms = self.look(target, transport.clone()).await?;
+        // Connecting is a round trip, too.
+        let first = began.elapsed() / 2;
+        let second = self
+            .echo(target, transport.clone(), SMALL_PROBE_BYTES, deadlines.call())
+            .await;
+        let round_trip = second.map_or(first, |second| second.min(first));
+        probed.round_trip = Some(round_trip);
+        if round_trip > deadlines.unit() / SLOW_PART {
+            return Err((
+                Fault::Slow,
+                format!("a round trip takes {} ms", round_trip.as_millis()),
+            ));
+        }
+        let Some(second) = second else {
+            let why = format!(
+                "small messages pass, but not one of {} KiB",
+                SMALL_PROBE_BYTES >> 10
+            );
+            return Err((Fault::DropsLarge, why));
+        };
+        let usual = target
+            .usual_round_trip
+            .map_or(round_trip, |usual| usual.min(round_trip));
+        if second > 2 * usual + SUSPICIOUS_DELAY {
+            let limit = deadlines.unit() / 2 + round_trip * SLOW_START_ROUND_TRIPS;
+            if self
+                .echo(target, transport, LARGE_PROBE_BYTES, limit)
+                .await
+                .is_none()
+            {
+                let (kib, ms) = (LARGE_PROBE_BYTES >> 10, limit.as_millis());
+                return Err((
+                    Fault::Thin,
+                    format!("{kib} KiB do not get there and back in {ms} ms"),
+                ));
+            }
+            probed.is_wide = true;
+        }
+        Ok(())
+    }
+
+    async fn echo(
+        &self,
+        target: &Target,
+        transport: Transport,
+        bytes: usize,
+        limit: Duration,
+    ) -> Option<Duration> {
+        let began = Instant::now();
+        let echo = self.node.inner.succession.echo(transport, target.id, bytes);
+        timeout(limit, echo).await.ok()?.ok()?;
+        Some(began.elapsed())
+    }
+
+    /// Returns the offset of the member's clock, unless it runs an earlier release.
+    async fn look(&self, target: &Target, transport: Transport) -> Result<Option<i64>, Failure> {
+        let ids = self.node.identity();
+        let look = Look {
+            cluster_id: ids.cluster_id,
+            from: ids.member_id,
+            to: target.id,
+        };
+        let json = Bytes::from(serde_json::to_vec(&look).expect("three numbers"));
+        let limit = self.network.deadlines().call();
+        let (began, sent_ms) = (Instant::now(), self.node.unix_ms());
+        let failure = match timeout(limit, Box::pin(send(transport, LOOK, json))).await {
+            Ok(Ok(json)) => {
+                let theirs = serde_json::from_slice(&json).ok();
+                return Ok(theirs.map(|ms| least_offset(ms, sent_ms, self.node.unix_ms())));
+            }
+            Ok(Err(status)) if status.source().is_none() => return self.of_refusal(target, &status).await,
+            Ok(Err(status)) => of_connection(&status, began.elapsed() < limit / 3),
+            Err(_) => unanswered(),
+        };
+        Err(self.refined(target, failure).await)
+    }
+
+    /// Finds out who has refused the call.
+    async fn of_refusal(&self, target: &Target, status: &Status) -> Result<Option<i64>, Failure> {
+        let foreign = |why: String| Err((Fault::Foreign, why));
+        match status.code() {
+            _ if status.message() == CLIENT_PORT => return foreign("that is a port for clients".to_owned()),
+            Code::Unimplemented => return Ok(None),
+            _ => {}
+        }
+        let Ok(hello) = self.client.hello(&target.url).await else {
+            return foreign(status.message().to_owned());
+        };
+        let (node, name) = (hello.seen.node_id, hello.seen.member.name);
+        match hello.seen.cluster_id {
+            Some(other) if other != self.node.identity().cluster_id => {
+                foreign(format!("the node {name:?} of another cluster answers, {other:x}"))
+            }
+            _ if node == target.id => Err((Fault::Starting, "it is starting".to_owned())),
+            _ if name == target.name => Err((
+                Fault::Replaced,
+                format!("a node with its name answers, but with the ID {node:x}"),
+            )),
+            _ => foreign(format!("the node {name:?} answers")),
+        }
+    }
+
+    /// Tells failures of lookups and of TLS from those of the network.
+    async fn refined(&self, target: &Target, failure: Failure) -> Failure {
+        let Ok(url) = target.url.parse::<Uri>() else {
+            return failure;
+        };
+        if let Some(trouble) = self.names.trouble(host_of(&url)).filter(|it| !it.has_addresses) {
+            return (Fault::NoAddress, trouble.why);
+        }
+        match failure.0 != Fault::Refused && url.scheme_str() == Some("https") {
+            true => Box::pin(self.handshake(&url)).await.unwrap_or(failure),
+            false => failure,
+        }
+    }
+
+    /// Repeats the steps of TLS one by one. In a call, a handshake that hangs looks like a machine that is down, and a rejected certificate
+    /// like a broken connection.
+    async fn handshake(&self, url: &Uri) -> Option<Failure> {
+        let (tls, limit) = (self.network.tls()?, self.network.deadlines().connect());
+        let connect = async {
+            let mut addresses = self.names.clone().resolve(host_of(url).to_owned()).await?;
+            addresses
+                .iter_mut()
+                .for_each(|address| address.set_port(url.port_u16().unwrap_or(443)));
+            TcpStream::connect(&addresses[..]).await
+        };
+        let stream = timeout(limit, connect).await.ok()?.ok()?;
+        let mut stream = match timeout(limit, tls.connect(stream, host_of(url), Alpn::Http2)).await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => return Some((Fault::Tls, error.to_string())),
+            Err(_) => {
+                let why = "it accepts the connection, but the TLS handshake does not end";
+                return Some((Fault::Unanswered, why.to_owned()));
+            }
+        };
+        let error = timeout(limit / 2, stream.read_u8()).await.ok()?.err()?;
+        Some((Fault::Tls, format!("TLS: {}", explain(&error))))
+    }
+}
+
+fn of_connection(status: &Status, is_prompt: bool) -> Failure {
+    let why = innermost_cause(status);
+    match never_taken(status) {
+        true if why.contains("refused") => (Fault::Refused, "the connection is refused".to_owned()),
+        true if why.contains("elapsed") || why.contains("timed out") => {
+            (Fault::Unreachable, "connecting times out".to_owned())
+        }
+        true => (Fault::Unreachable, why),
+        false if is_prompt => (
+            Fault::Foreign,
+            format!("it does not speak the protocol of members ({why})"),
+        ),
+        false => unanswered(),
+    }
+}
+
+fn unanswered() -> Failure {
+    (
+        Fault::Unanswered,
+        "it accepts the connection, but does not answer".to_owned(),
+    )
+}
+
+/// The other clock was read at some time between `sent_ms` and `received_ms`. Delays must not count as an offset.
+fn least_offset(theirs_ms: u64, sent_ms: u64, received_ms: u64) -> i64 {
+    let nearest = theirs_ms.clamp(sent_ms.min(received_ms), sent_ms.max(received_ms));
+    theirs_ms.wrapping_sub(nearest).cast_signed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delay_is_no_offset_of_the_clock() {
+        let offsets = [1_000, 5_000, 7_000, 9_000, 9_500].map(|theirs| least_offset(theirs, 5_000, 9_000));
+        assert_eq!(offsets, [-4_000, 0, 0, 0, 500]);
+    }
+}

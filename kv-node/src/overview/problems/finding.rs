@@ -1,0 +1,180 @@
+//! A finding, and its kinds.
+
+use kv_proto::{cluster::Problem, diagnosis};
+
+macro_rules! codes {
+    ($($variant:ident $name:literal)*) => {
+        /// The kind of a finding. Scripts and alerts depend on the names, so none may change.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub(in crate::overview) enum Code {
+            $($variant,)*
+        }
+
+        impl Code {
+            pub(in crate::overview) const ALL: &[Code] = &[$(Code::$variant),*];
+
+            pub(in crate::overview) fn name(self) -> &'static str {
+                match self {
+                    $(Code::$variant => $name,)*
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    NoLeader "no-leader"
+    NotAMember "not-a-member"
+    MemberDown "member-down"
+    MemberUnreachable "member-unreachable"
+    MemberHangs "member-hangs"
+    MemberStarting "member-starting"
+    MemberLostData "member-lost-data"
+    MemberStalled "member-stalled"
+    MemberNotReady "member-not-ready"
+    PeerPortClosed "peer-port-closed"
+    CannotConnect "cannot-connect"
+    WrongAddress "wrong-address"
+    LinkBroken "link-broken"
+    LinkDropsLargePackets "link-drops-large-packets"
+    LinkSlow "link-slow"
+    LinkThin "link-thin"
+    TlsFails "tls-fails"
+    DnsFails "dns-fails"
+    DiskSlow "disk-slow"
+    DiskStalled "disk-stalled"
+    DiskFull "disk-full"
+    DiskFillsUp "disk-fills-up"
+    DiskError "disk-error"
+    StoreDamaged "store-damaged"
+    DataDiffer "data-differ"
+    QuotaFull "quota-full"
+    QuotaFillsUp "quota-fills-up"
+    NeverCompacted "never-compacted"
+    BackupsFail "backups-fail"
+    MemoryLow "memory-low"
+    CpuThrottled "cpu-throttled"
+    ClockSkew "clock-skew"
+    CertificateExpires "certificate-expires"
+    CertificateInvalid "certificate-invalid"
+    CertificateUnusable "certificate-unusable"
+    SettingsDiffer "settings-differ"
+    ReleasesDiffer "releases-differ"
+    FormatsHeldBack "formats-held-back"
+    Archive "archive"
+    Standby "standby"
+}
+
+impl Code {
+    /// Whether its culprit must not be called healthy.
+    pub(in crate::overview) fn impairs(self) -> bool {
+        use Code::*;
+        matches!(
+            self,
+            PeerPortClosed
+                | CannotConnect
+                | WrongAddress
+                | LinkDropsLargePackets
+                | LinkSlow
+                | LinkThin
+                | TlsFails
+                | DiskSlow
+                | DiskStalled
+                | DiskFull
+        )
+    }
+}
+
+/// See [`diagnosis::Finding`] for the fields.
+#[derive(Debug, Clone)]
+pub(in crate::overview) struct Finding {
+    pub code: Code,
+    pub problem: Problem,
+    pub culprits: Vec<String>,
+    pub suspects: Vec<String>,
+    pub links: Vec<[String; 2]>,
+    pub evidence: Vec<String>,
+}
+
+impl Finding {
+    pub(super) fn warning(code: Code, text: impl Into<String>, fix: impl Into<String>) -> Finding {
+        Finding {
+            code,
+            problem: Problem {
+                severity: "warning".to_owned(),
+                text: text.into(),
+                fix: fix.into(),
+                ..Problem::default()
+            },
+            culprits: Vec::new(),
+            suspects: Vec::new(),
+            links: Vec::new(),
+            evidence: Vec::new(),
+        }
+    }
+
+    /// One that makes requests fail.
+    pub(super) fn error(code: Code, text: impl Into<String>, fix: impl Into<String>) -> Finding {
+        Finding::warning(code, text, fix).error_if(true)
+    }
+
+    pub(super) fn error_if(mut self, do_requests_fail: bool) -> Finding {
+        if do_requests_fail {
+            "error".clone_into(&mut self.problem.severity);
+        }
+        self
+    }
+
+    pub(super) fn command(mut self, command: impl Into<String>) -> Finding {
+        self.problem.command = Some(command.into());
+        self
+    }
+
+    pub(super) fn culprits<'a>(mut self, ids: impl IntoIterator<Item = &'a str>) -> Finding {
+        self.culprits.extend(ids.into_iter().map(str::to_owned));
+        self
+    }
+
+    pub(super) fn suspects<'a>(mut self, ids: impl IntoIterator<Item = &'a str>) -> Finding {
+        self.suspects.extend(ids.into_iter().map(str::to_owned));
+        self
+    }
+
+    pub(super) fn evidence(mut self, lines: impl IntoIterator<Item = String>) -> Finding {
+        self.evidence.extend(lines);
+        self
+    }
+
+    pub(super) fn involves(&self, id: &str) -> bool {
+        self.culprits.iter().chain(&self.suspects).any(|one| one == id)
+    }
+
+    pub(in crate::overview) fn public(&self) -> diagnosis::Finding {
+        let mut public = diagnosis::Finding::default();
+        public.problem = self.problem.clone();
+        public.code = self.code.name().to_owned();
+        public.culprits = self.culprits.clone();
+        public.suspects = self.suspects.clone();
+        public.links = self.links.clone();
+        public.evidence = self.evidence.clone();
+        public
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_has_exactly_these_codes() {
+        let page = include_str!("../../../../docs/operating/findings.md");
+        let rows = page
+            .lines()
+            .filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
+        let mut listed: Vec<&str> = rows.map(|(code, _)| code).collect();
+        let mut codes: Vec<&str> = Code::ALL.iter().map(|code| code.name()).collect();
+        listed.sort_unstable();
+        codes.sort_unstable();
+        assert_eq!(listed, codes);
+    }
+}

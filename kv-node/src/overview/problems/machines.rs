@@ -1,0 +1,120 @@
+//! Findings about the disks, memory, CPU time and clocks of the members' machines.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kv_proto::cluster::duration;
+
+use super::{
+    blame::Blame,
+    case::{Case, Edge, Witness},
+    finding::{Code, Finding},
+};
+use crate::{data_dir::quota::FREE_BYTES_MIN, overview::units::mib};
+
+const MEMORY_PERCENT_MAX: u64 = 90;
+const THROTTLED_PERCENT_MAX: u64 = 25;
+/// As in etcd.
+const CLOCK_OFFSET_MS_MAX: u64 = 1_000;
+
+pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
+    let of_one = |witness: Witness<'_>| {
+        let findings = [of_disks(witness), of_memory(witness), of_cpu(witness)];
+        let findings = findings.into_iter().flatten();
+        findings
+            .map(|finding| finding.culprits([witness.id]))
+            .collect::<Vec<_>>()
+    };
+    case.witnesses().flat_map(of_one).chain(of_clocks(case)).collect()
+}
+
+fn of_disks(
+    Witness {
+        name, node, evidence, ..
+    }: Witness<'_>,
+) -> Option<Finding> {
+    let disks = [("log", evidence.log_disk), ("store", evidence.store_disk)];
+    let stalled = disks
+        .iter()
+        .find_map(|(part, waits)| Some((part, waits.stalled_ms?)));
+    if let Some((part, ms)) = stalled {
+        let is_full = node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN)
+            || node
+                .failing
+                .iter()
+                .any(|failing| failing.contains("has been full"));
+        let text = format!(
+            "The disk of {name} is stalled: its {part} has waited for one write for {}",
+            duration(ms)
+        );
+        let fix = "Look for I/O errors in `dmesg`, a frozen file system, or a volume that is detached. It continues by itself when the disk does.";
+        // A full disk has a finding of its own.
+        return (!is_full).then(|| Finding::warning(Code::DiskStalled, text, fix));
+    }
+    let (part, ms) = disks
+        .iter()
+        .find_map(|(part, waits)| Some((part, waits.slow_ms?)))?;
+    Some(Finding::warning(
+        Code::DiskSlow,
+        format!(
+            "The disk of {name} is slow: writing and syncing its {part} takes about {:.1} s",
+            ms as f64 / 1000.0
+        ),
+        "See with `iostat -x 1` whether other programs use the disk, and check the volume's limit on IOPS. Move them away, or use a faster disk.",
+    ))
+}
+
+fn of_memory(
+    Witness {
+        name, node, evidence, ..
+    }: Witness<'_>,
+) -> Option<Finding> {
+    let (used, limit) = node.memory_bytes.zip(evidence.memory_limit_bytes)?;
+    (used >= limit / 100 * MEMORY_PERCENT_MAX).then(|| {
+        Finding::warning(
+            Code::MemoryLow,
+            format!("{name} uses {} of the {} of memory that it may, and is killed beyond that", mib(used), mib(limit)),
+            "Raise the memory limit of its container or unit, or use a larger machine. Compacting and deleting keys frees memory.",
+        )
+    })
+}
+
+fn of_cpu(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding> {
+    let percent = evidence.throttled_percent;
+    (percent >= THROTTLED_PERCENT_MAX).then(|| {
+        Finding::warning(
+            Code::CpuThrottled,
+            format!("{name} is throttled: it reaches its limit for CPU time in {percent} % of the scheduler's periods"),
+            "Raise or remove the CPU limit of its container or unit. Until then, it can look like a slow link or disk.",
+        )
+    })
+}
+
+fn of_clocks(case: &Case<'_>) -> Vec<Finding> {
+    let offset_ms = |edge: &Edge<'_>| edge.link.clock_offset_ms.map(i64::unsigned_abs);
+    let measured = case.edges().into_iter().filter(|edge| offset_ms(edge).is_some());
+    let (good, bad): (Vec<_>, Vec<_>) =
+        measured.partition(|edge| offset_ms(edge) <= Some(CLOCK_OFFSET_MS_MAX));
+    let blame = Blame::of(case, &good, &bad);
+    let mut groups: BTreeMap<_, Vec<Edge<'_>>> = BTreeMap::new();
+    for edge in bad {
+        groups.entry(blame.culprit(&edge)).or_default().push(edge);
+    }
+    let finding = |(culprit, edges): (Option<&str>, Vec<Edge<'_>>)| {
+        let ends: BTreeSet<&str> = edges.iter().flat_map(|edge| [edge.from, edge.to]).collect();
+        let offset = duration(edges.iter().filter_map(offset_ms).max().unwrap_or(0) + 500);
+        let text = match culprit {
+            Some(id) => format!(
+                "The clock of {} differs from that of the majority by {offset}",
+                case.name(id)
+            ),
+            None => format!("The clocks of {} differ by {offset}", case.names(ends.clone())),
+        };
+        let fix = "Synchronize the clocks with NTP. Leases do not depend on them, but certificates, tokens and the times in the history do.";
+        let finding = Finding::warning(Code::ClockSkew, text, fix);
+        match culprit {
+            Some(id) => finding.culprits([id]),
+            None => finding.suspects(ends),
+        }
+    };
+    groups.into_iter().map(finding).collect()
+}

@@ -1,0 +1,55 @@
+//! The diagnosis: turns the evidence of the members into findings, each with its culprit and its remedy. No I/O and no clock.
+//!
+//! A member is a *culprit* only on its own word, that of the machine at its address, or that of a majority. Where the evidence fits several
+//! causes, the members in question are *suspects*, and the text names the causes. Only `members::offer_removal` and the alarm CORRUPT
+//! advise removing a member.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `case`, `finding` | the input and the output |
+//! | `blame` | whom a faulty link speaks against |
+//! | `network`, `machines`, `space`, `certificates`, `settings`, `copies` | findings from the evidence |
+//! | `members` | findings from the leader's report, the checks of readiness and the alarms |
+//! | `tolerance`, `summary` | what the cluster can lose |
+
+mod blame;
+mod case;
+mod certificates;
+mod copies;
+mod finding;
+mod machines;
+mod members;
+mod network;
+mod settings;
+mod space;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod tolerance;
+
+use std::collections::BTreeMap;
+
+use kv_proto::copies::Copies;
+
+pub(super) use case::Case;
+pub(super) use finding::{Code, Finding};
+pub(super) use members::{DAMAGE_CHECK, DISK_CHECK};
+pub(super) use summary::{responding, summary};
+pub(super) use tolerance::tolerance;
+
+/// Everything that needs attention, the most urgent first. `held_back` has the members for each value of `--compatible-with`.
+pub(super) fn find(case: &Case<'_>, copies: &Copies, held_back: &BTreeMap<&str, Vec<&str>>) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(members::no_leader(case));
+    findings.extend(members::of_alarms(case));
+    findings.extend(network::find(case));
+    findings.extend(machines::find(case));
+    findings.extend(space::find(case));
+    findings.extend(members::of_checks(case, &findings));
+    findings.extend(members::unexplained(case, &findings));
+    findings.extend(certificates::find(case));
+    findings.extend(settings::find(case, held_back));
+    findings.extend(copies::find(case, copies));
+    // Stable, so causes stay before their effects.
+    findings.sort_by_key(|finding| finding.problem.severity != "error");
+    findings
+}

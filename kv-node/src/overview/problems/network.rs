@@ -1,0 +1,320 @@
+//! Findings about links, and about members that cannot be reached.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kv_process::words::list;
+use kv_proto::cluster::duration;
+
+use super::{
+    blame::Blame,
+    case::{Case, Edge},
+    finding::{Code, Finding},
+    members::{offer_removal, silence},
+    summary::responds,
+};
+use crate::overview::evidence::{Fault, LinkState};
+
+/// For how long a link that fails waits for the probes of the others, which may show that a member is to blame.
+const PENDING_MS_MAX: u64 = 9_000;
+/// Within this time, all links have noticed that a fault is over.
+const RECOVERY_MS: u64 = 3_000;
+/// A member whose probe has arrived within this time runs.
+const CALLED_MS_MAX: u64 = 7_000;
+
+/// The links that have one cause.
+struct Group<'a, 'c> {
+    case: &'c Case<'a>,
+    culprit: Option<&'a str>,
+    edges: Vec<Edge<'a>>,
+}
+
+pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
+    let edges = case.edges();
+    let sound: Vec<Edge<'_>> = edges.iter().copied().filter(Edge::is_sound).collect();
+    let is_faulty = |edge: &Edge<'_>| edge.link.fault().is_some_and(|fault| fault != Fault::NoAddress);
+    let faulty: Vec<Edge<'_>> = edges.iter().copied().filter(is_faulty).collect();
+    let blame = Blame::of(case, &sound, &faulty);
+    let mut groups: BTreeMap<_, Vec<Edge<'_>>> = BTreeMap::new();
+    for edge in faulty {
+        let is_told = is_answer(&edge) && !sound.iter().any(|other| other.to == edge.to);
+        let culprit = is_told.then_some(edge.to).or(blame.culprit(&edge));
+        if culprit.is_some() || !is_pending(&edge, &edges) {
+            let code = code(case, &edge, culprit);
+            groups.entry((code, culprit)).or_default().push(edge);
+        }
+    }
+    let finding = |((code, culprit), edges)| Group { case, culprit, edges }.finding(code);
+    let mut findings: Vec<Finding> = groups.into_iter().map(finding).collect();
+    findings.extend(of_lookups(case, &edges));
+    findings
+}
+
+/// Whether the machine at the address has answered, so that the way to it is not in doubt.
+fn is_answer(edge: &Edge<'_>) -> bool {
+    let answers = [Fault::Refused, Fault::Foreign, Fault::Replaced, Fault::Starting];
+    edge.link.fault().is_some_and(|fault| answers.contains(&fault))
+}
+
+/// Whether another link of the same members may be about to fail as well, or has just recovered.
+fn is_pending(edge: &Edge<'_>, all: &[Edge<'_>]) -> bool {
+    let failing_ms = edge.link.changed_ms_ago.unwrap_or(0);
+    let mut related = all
+        .iter()
+        .filter(|other| other.to == edge.to || other.from == edge.from);
+    related.any(|Edge { link, .. }| match link.state {
+        LinkState::Sound if link.changed_ms_ago.is_some_and(|ms| ms < RECOVERY_MS) => true,
+        LinkState::Sound => failing_ms < PENDING_MS_MAX.min(link.probed_ms_ago),
+        LinkState::Unsure => failing_ms < PENDING_MS_MAX,
+        LinkState::Faulty(_) => false,
+    })
+}
+
+/// Whether there is a sign of life from a member since this link to it began to fail.
+fn runs(case: &Case<'_>, edge: &Edge<'_>) -> bool {
+    let since_ms = CALLED_MS_MAX.min(edge.link.changed_ms_ago.unwrap_or(0));
+    let links = case.witnesses().flat_map(|witness| &witness.evidence.links);
+    let mut calls = links
+        .filter(|link| link.to == edge.to)
+        .filter_map(|link| link.called_ms_ago);
+    let is_heard = case.member(edge.to).is_some_and(responds) && !case.seen.is_empty();
+    is_heard || case.evidence.contains_key(edge.to) || calls.any(|ms| ms < since_ms)
+}
+
+fn code(case: &Case<'_>, edge: &Edge<'_>, culprit: Option<&str>) -> Code {
+    let fault = edge.link.fault().unwrap_or(Fault::Other);
+    match fault {
+        Fault::Tls => Code::TlsFails,
+        Fault::Foreign => Code::WrongAddress,
+        Fault::Replaced => Code::MemberLostData,
+        Fault::Starting => Code::MemberStarting,
+        Fault::Slow => Code::LinkSlow,
+        Fault::DropsLarge => Code::LinkDropsLargePackets,
+        Fault::Thin => Code::LinkThin,
+        _ if culprit.is_none() => Code::LinkBroken,
+        _ if culprit == Some(edge.from) => Code::CannotConnect,
+        // The first large packet of a connection is that with a certificate.
+        Fault::Unanswered if runs(case, edge) => Code::LinkDropsLargePackets,
+        Fault::Unanswered => Code::MemberHangs,
+        _ if runs(case, edge) => Code::PeerPortClosed,
+        Fault::Refused => Code::MemberDown,
+        _ => Code::MemberUnreachable,
+    }
+}
+
+impl Group<'_, '_> {
+    fn finding(&self, code: Code) -> Finding {
+        let (text, fix) = self.of_member(code).unwrap_or_else(|| self.of_links(code));
+        let mut finding = Finding::warning(code, text, fix)
+            .culprits(self.culprit)
+            .evidence(self.evidence());
+        if self.culprit.is_none() {
+            finding = finding.suspects(self.ends());
+        }
+        finding.links = self
+            .edges
+            .iter()
+            .map(|edge| [edge.from, edge.to].map(str::to_owned))
+            .collect();
+        let silent = self.targets().into_iter().filter_map(|id| self.case.member(id));
+        let silent = silent.filter(|member| !responds(member));
+        finding.problem.unreachable = silent.map(|member| member.id.clone()).collect();
+        match (code, self.culprit) {
+            (Code::MemberDown | Code::MemberUnreachable, Some(id)) => offer_removal(self.case, id, finding),
+            _ => finding,
+        }
+    }
+
+    fn targets(&self) -> BTreeSet<&str> {
+        self.edges.iter().map(|edge| edge.to).collect()
+    }
+
+    fn sources(&self) -> BTreeSet<&str> {
+        self.edges.iter().map(|edge| edge.from).collect()
+    }
+
+    fn ends(&self) -> BTreeSet<&str> {
+        &self.sources() | &self.targets()
+    }
+
+    /// `n1 and n2 to n3 at URL: why, for 12 s`
+    fn evidence(&self) -> Vec<String> {
+        let mut lines: BTreeMap<_, Vec<&Edge<'_>>> = BTreeMap::new();
+        for edge in &self.edges {
+            let key = (self.case.name(edge.to), &edge.link.url, &edge.link.why);
+            lines.entry(key).or_default().push(edge);
+        }
+        let line = |((to, url, why), edges): (_, Vec<&Edge<'_>>)| {
+            let from = self.case.names(edges.iter().map(|edge| edge.from));
+            let since = edges.iter().filter_map(|edge| edge.link.changed_ms_ago).max();
+            let lookup = edges.iter().find_map(|edge| edge.link.lookup_error.as_ref());
+            let lookup = lookup.map_or(String::new(), |error| {
+                format!("; its name cannot be looked up: {error}")
+            });
+            format!(
+                "{from} to {to} at {url}, for {}: {why}{lookup}",
+                duration(since.unwrap_or(0))
+            )
+        };
+        lines.into_iter().map(line).collect()
+    }
+
+    /// The text and the remedy, for a fault that lies in a member or at its address.
+    fn of_member(&self, code: Code) -> Option<(String, String)> {
+        let name = self.case.names(self.targets());
+        let silent = |cause: &str| silence(self.case, self.culprit.unwrap_or_default(), cause);
+        let (text, fix) = match code {
+            Code::MemberDown => (
+                silent(": nothing listens on its peer port"),
+                "Start it again: the end of its log says why it stopped. If it runs, check its --listen-peer-urls and its firewall.",
+            ),
+            Code::MemberUnreachable => (
+                silent(": its machine is down, or cut off"),
+                "Start it again, or repair its network.",
+            ),
+            Code::MemberHangs => (
+                silent(": its machine accepts connections, but it does not answer"),
+                "Its process may be paused, or wait for memory or a disk: see its state in `ps`, and resume or restart it. If it works and uses TLS, its link may drop large packets.",
+            ),
+            Code::MemberStarting => (
+                format!("{name} is still starting"),
+                "Its /readyz and its log say what it waits for.",
+            ),
+            Code::MemberLostData => (
+                format!(
+                    "{name} has lost its data, or runs with another data directory: a new node has its name and address"
+                ),
+                match self.case.cluster.leader {
+                    Some(_) => {
+                        "If its data directory still exists, start it with that. Otherwise the new node replaces it once it has caught up."
+                    }
+                    None => {
+                        "The new node has no vote, and only a leader can admit it. If the data directory still exists, start the member with that."
+                    }
+                },
+            ),
+            Code::PeerPortClosed => (
+                format!("{name} runs, but accepts no new connections from the other members"),
+                "Open its peer port in the firewall, and check that its --listen-peer-urls covers that address.",
+            ),
+            Code::WrongAddress => (
+                format!("Something else than the peer port of {name} answers at its address"),
+                "Make its --listen-peer-urls agree with its peer URL in `quorate member list`, in port and in http or https. If the URL is wrong, correct it with `quorate member update`.",
+            ),
+            _ => return None,
+        };
+        Some((text, fix.to_owned()))
+    }
+
+    /// The same for a fault of the way between members.
+    fn of_links(&self, code: Code) -> (String, String) {
+        let links = self.links();
+        let (text, fix) = match code {
+            Code::CannotConnect => (
+                format!(
+                    "{} cannot open connections to the other members",
+                    self.case.names(self.sources())
+                ),
+                "Check its firewall's rules for outgoing connections, and its routes.",
+            ),
+            Code::LinkDropsLargePackets => (
+                format!("Large packets are lost on {links}, while small ones pass"),
+                "Check the MTU of the interfaces and tunnels on the way, for example with `ping -M do -s 1472 HOST`, and that ICMP is not filtered.",
+            ),
+            Code::LinkSlow => (
+                format!("Round trips are too long for the election timeout on {links}"),
+                "Look for congestion, lost packets, or a machine without free CPU time. If it is the distance, raise --election-timeout and --heartbeat-interval on all members.",
+            ),
+            Code::LinkThin => (
+                format!("Too little data gets through on {links}"),
+                "Look for a rate limit, other traffic that fills the link, or lost packets.",
+            ),
+            Code::TlsFails => (
+                format!("TLS fails on {links}"),
+                "Correct --peer-cert-file or --peer-trusted-ca-file as the reason says: changed files are used without a restart. If a date is the reason, check the clocks too.",
+            ),
+            _ => return self.of_broken_links(),
+        };
+        (text, fix.to_owned())
+    }
+
+    fn of_broken_links(&self) -> (String, String) {
+        let is_gone = |edge: &Edge<'_>| !runs(self.case, edge);
+        if self.edges.iter().all(is_gone) {
+            let (from, to) = (self.case.names(self.sources()), self.case.names(self.targets()));
+            return (
+                format!(
+                    "{from} cannot reach {to}: either that side is down, or the network between the two sides is"
+                ),
+                format!(
+                    "Ask the other side with --endpoints. If it is down, start it; if it answers, check the network of {from}."
+                ),
+            );
+        }
+        let fix = "The members run, so check the firewalls and routes at both ends, and between them.";
+        (
+            format!("No connection can be opened on {}", self.links()),
+            fix.to_owned(),
+        )
+    }
+
+    /// `the links of n1`, or `the link between n1 and n2`
+    fn links(&self) -> String {
+        if let Some(culprit) = self.culprit {
+            return format!("the links of {}", self.case.name(culprit));
+        }
+        let pairs = self
+            .edges
+            .iter()
+            .map(|edge| self.case.names([edge.from, edge.to]));
+        let pairs: Vec<String> = BTreeSet::from_iter(pairs).into_iter().collect();
+        match &pairs[..] {
+            [pair] => format!("the link between {pair}"),
+            _ if pairs.len() * 2 == self.ends().len() * (self.ends().len() - 1) => {
+                format!("all links between {}", self.case.names(self.ends()))
+            }
+            _ => format!("the links between {}", pairs.join(", between ")),
+        }
+    }
+}
+
+/// The name of a member that is down may be gone with it, as in Docker and Kubernetes, which says nothing about the name servers.
+fn of_lookups(case: &Case<'_>, edges: &[Edge<'_>]) -> Option<Finding> {
+    let is_explained = |edge: &Edge<'_>| match edge.link.state {
+        LinkState::Faulty(Fault::Refused | Fault::Unreachable | Fault::Foreign) => !runs(case, edge),
+        state => state == LinkState::Unsure,
+    };
+    let failing = edges
+        .iter()
+        .filter(|edge| edge.link.lookup_error.is_some() && !is_explained(edge));
+    let sources: BTreeSet<&str> = failing.clone().map(|edge| edge.from).collect();
+    let targets: BTreeSet<&str> = failing.clone().map(|edge| edge.to).collect();
+    let errors: BTreeSet<&String> = failing
+        .clone()
+        .filter_map(|edge| edge.link.lookup_error.as_ref())
+        .collect();
+    let unknown: Vec<&Edge<'_>> = failing
+        .clone()
+        .filter(|edge| edge.link.fault() == Some(Fault::NoAddress))
+        .collect();
+    let urls: BTreeSet<&String> = failing.map(|edge| &edge.link.url).collect();
+    let effect = match unknown.is_empty() {
+        true => "The last addresses still work, but a member that restarts or moves will not be found",
+        false => "Without an earlier address, there is no connection",
+    };
+    let (from, to) = (
+        case.names(sources.iter().copied()),
+        case.names(targets.iter().copied()),
+    );
+    let mut finding = Finding::warning(
+        Code::DnsFails,
+        format!("DNS fails: {from} cannot look up the address of {to}. {effect}."),
+        "Either the name servers fail or the records are gone: try `getent hosts NAME` on those machines. Restart no member until that works.",
+    )
+    .suspects(&sources | &targets)
+    .evidence([format!("{}: {}", list(&Vec::from_iter(&urls)), list(&Vec::from_iter(errors)))]);
+    finding.links = unknown
+        .iter()
+        .map(|edge| [edge.from, edge.to].map(str::to_owned))
+        .collect();
+    (!urls.is_empty()).then_some(finding)
+}

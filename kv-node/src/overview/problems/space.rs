@@ -1,0 +1,150 @@
+//! Findings about the quota and the space on disks: when they are used up, and before.
+
+use kv_proto::cluster::{Node, duration};
+
+use super::{
+    case::{Case, Witness},
+    finding::{Code, Finding},
+};
+use crate::{data_dir::quota::FREE_BYTES_MIN, overview::units::mib};
+
+const QUOTA_PERCENT_MAX: u64 = 80;
+/// With less free space, the time until it is gone does not matter.
+const FREE_BYTES_LOW: u64 = 2 * FREE_BYTES_MIN;
+/// A forecast reaches this many times as far as the growth was observed.
+const FORECAST_FACTOR: u64 = 12;
+/// History is worth a warning once it has this many revisions, and more than twice as many as there are keys.
+const REVISIONS_MAX: u64 = 100_000;
+
+pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
+    let alarms = case.cluster.alarms.iter().filter(|alarm| alarm.kind == "NOSPACE");
+    let mut findings: Vec<Finding> = alarms.map(|alarm| of_alarm(case, &alarm.member)).collect();
+    if !findings.iter().any(|finding| finding.code == Code::QuotaFull) {
+        findings.extend(of_quota(case));
+    }
+    for witness in case.witnesses() {
+        if !findings
+            .iter()
+            .any(|it| it.code == Code::DiskFull && it.involves(witness.id))
+        {
+            findings.extend(of_disk(witness));
+        }
+    }
+    findings.extend(of_history(case));
+    findings
+}
+
+fn of_alarm(case: &Case<'_>, id: &str) -> Finding {
+    let (name, node) = (
+        case.name(id),
+        case.member(id).and_then(|member| member.node.as_ref()),
+    );
+    if let Some(node) = node.filter(|node| node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN)) {
+        return full_disk(id, name, node, "Writes are rejected").error_if(true);
+    }
+    let quota = node.map_or(String::new(), |node| format!(" of {}", mib(node.quota_bytes)));
+    let mut finding = Finding::error(
+        Code::QuotaFull,
+        format!(
+            "{name} has used up its quota{quota}, which counts keys and values before compression, or their memory. Writes are rejected."
+        ),
+        "The alarm ends automatically once there is space. Delete keys, raise --quota-backend-bytes, or discard old revisions:",
+    );
+    finding.problem.command = node.map(compact);
+    finding.culprits([id])
+}
+
+/// The quota does not count what a defragmentation frees.
+fn compact(node: &Node) -> String {
+    format!("quorate compact {}", node.revision)
+}
+
+fn full_disk(id: &str, name: &str, node: &Node, effect: &str) -> Finding {
+    let left = mib(node.free_bytes.unwrap_or(0));
+    Finding::warning(
+        Code::DiskFull,
+        format!("The disk of {name} is nearly full: {left} left. {effect}."),
+        "Free space on that disk, or use a larger one; it then continues automatically. If the data of Quorate fills it, discard old revisions:",
+    )
+    .command(format!("{} && quorate defrag --cluster", compact(node)))
+    .culprits([id])
+}
+
+/// `, and will be in about 3 h`, if that is soon enough to say.
+fn forecast(witness: Witness<'_>, left_bytes: u64, bytes_per_s: f64) -> Option<String> {
+    let horizon_ms = witness
+        .evidence
+        .growth
+        .observed_ms
+        .saturating_mul(FORECAST_FACTOR);
+    let ms = 1000.0 * left_bytes as f64 / bytes_per_s;
+    (ms < horizon_ms as f64).then(|| format!(". At the present rate, it is full in {}", duration(ms as u64)))
+}
+
+/// One finding, because all members have the same data.
+fn of_quota(case: &Case<'_>) -> Option<Finding> {
+    let percent = |it: &Witness<'_>| {
+        it.node
+            .db_used_bytes
+            .saturating_mul(100)
+            .checked_div(it.node.quota_bytes)
+    };
+    let fullest = case.witnesses().max_by_key(percent)?;
+    let (node, percent) = (fullest.node, percent(&fullest)?);
+    let left_bytes = node.quota_bytes.saturating_sub(node.db_used_bytes);
+    let forecast = forecast(fullest, left_bytes, fullest.evidence.growth.store_bytes_per_s);
+    let text = format!(
+        "The store uses {percent} % of its quota of {}{}. Writes are rejected at 100 %.",
+        mib(node.quota_bytes),
+        forecast.as_deref().unwrap_or_default()
+    );
+    let fix = "Delete keys, raise --quota-backend-bytes on all members, or discard old revisions:";
+    (percent >= QUOTA_PERCENT_MAX || forecast.is_some())
+        .then(|| Finding::warning(Code::QuotaFillsUp, text, fix).command(compact(node)))
+}
+
+fn of_disk(witness: Witness<'_>) -> Option<Finding> {
+    let Witness { id, name, node, .. } = witness;
+    let free_bytes = node.free_bytes?;
+    if free_bytes < FREE_BYTES_MIN {
+        return Some(full_disk(id, name, node, "As the leader, it would reject writes"));
+    }
+    let forecast = forecast(
+        witness,
+        free_bytes - FREE_BYTES_MIN,
+        witness.evidence.growth.disk_bytes_per_s,
+    );
+    let text = format!(
+        "The disk of {name} has {} left{}. Writes need {}.",
+        mib(free_bytes),
+        forecast.as_deref().unwrap_or_default(),
+        mib(FREE_BYTES_MIN)
+    );
+    let evidence = format!(
+        "its store takes {}, and its log {}",
+        mib(node.db_bytes),
+        mib(node.log_bytes)
+    );
+    let fix = "Find out what fills it, such as backups or logs, and free space or use a larger disk.";
+    (free_bytes < FREE_BYTES_LOW || forecast.is_some()).then(|| {
+        Finding::warning(Code::DiskFillsUp, text, fix)
+            .culprits([id])
+            .evidence([evidence])
+    })
+}
+
+fn of_history(case: &Case<'_>) -> Option<Finding> {
+    let least = case
+        .witnesses()
+        .min_by_key(|witness| witness.evidence.uncompacted_revisions)?;
+    let (node, revisions) = (least.node, least.evidence.uncompacted_revisions);
+    let is_large = revisions >= REVISIONS_MAX || node.db_used_bytes >= node.quota_bytes / 2;
+    (is_large && revisions > node.keys.saturating_mul(2)).then(|| {
+        Finding::warning(
+            Code::NeverCompacted,
+            format!("Nothing compacts the history: {revisions} revisions are kept, and they count towards the quota"),
+            "Start all members with --auto-compaction-retention, such as 1h, or discard old revisions now:",
+        )
+        .command(compact(node))
+    })
+}

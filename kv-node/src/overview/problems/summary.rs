@@ -1,0 +1,87 @@
+//! Says in a sentence how a cluster is.
+
+use kv_process::words::{count, list};
+use kv_proto::cluster::{Cluster, Member};
+
+/// The state of a cluster in a sentence.
+pub(in crate::overview) fn summary(cluster: &Cluster) -> String {
+    let voters = count(cluster.voters, "voter");
+    let Some(tolerance) = cluster.failure_tolerance else {
+        return match cluster.leader {
+            Some(_) => format!("{voters}: no report from the leader"),
+            None => format!("No leader: {}", reached(cluster)),
+        };
+    };
+    if cluster.voters == 1 {
+        return "1 voter: without it, nothing works".to_owned();
+    }
+    let is_stalled = |member: &&Member| member.role == "voter" && member.health == "stalled";
+    let stalled = cluster.members.iter().filter(is_stalled).count();
+    let working = responding(cluster) - stalled;
+    let verb = match (stalled, working) {
+        (0, _) => "respond",
+        (_, 1) => "makes progress",
+        _ => "make progress",
+    };
+    if tolerance < 0 {
+        return format!("{working} of {voters} {verb}: nothing can be written");
+    }
+    let is_whole = working >= cluster.voters;
+    // The loss of a learner stops nothing.
+    let has_learners = cluster.members.iter().any(|member| member.role == "learner");
+    let node = if has_learners { "voter" } else { "node" };
+    let lost = match (usize::try_from(tolerance).unwrap_or(0), is_whole) {
+        (0, true) => format!("cannot lose a {node}"),
+        (0, false) => format!("cannot lose another {node}"),
+        (more, true) => format!("can lose {}", count(more, node)),
+        (more, false) => format!("can lose {}", count(more, &format!("more {node}"))),
+    };
+    let once = behind(cluster).filter(|_| tolerance > 0);
+    let once = once.map_or(String::new(), |names| format!(" once {names} caught up"));
+    match is_whole {
+        true => format!("{voters}: {lost}{once}"),
+        false => format!("{working} of {voters} {verb}: {lost}{once}"),
+    }
+}
+
+/// `n3 has`: the voters that do not have the whole log yet.
+fn behind(cluster: &Cluster) -> Option<String> {
+    let members = cluster.members.iter();
+    let behind = members.filter(|member| member.role == "voter" && member.health == "catching_up");
+    let names: Vec<&str> = behind.map(|member| &*member.name).collect();
+    match names[..] {
+        [] => None,
+        [name] => Some(format!("{name} has")),
+        _ => Some(format!("{} have", list(&names))),
+    }
+}
+
+pub(super) fn responds(member: &Member) -> bool {
+    !matches!(member.health.as_str(), "silent" | "unstarted")
+}
+
+/// The number of voters that respond.
+pub(in crate::overview) fn responding(cluster: &Cluster) -> usize {
+    let voters = cluster.members.iter().filter(|member| member.role != "learner");
+    voters.filter(|member| responds(member)).count()
+}
+
+/// `1 of 3 voters responds, but 2 are needed`.
+pub(super) fn reached(cluster: &Cluster) -> String {
+    let responding = responding(cluster);
+    let needed = cluster.voters / 2 + 1;
+    if cluster.voters == 0 {
+        return "this node is not a member yet".to_owned();
+    }
+    if responding >= needed {
+        return format!(
+            "{responding} of {} respond, but have not elected one yet",
+            count(cluster.voters, "voter")
+        );
+    }
+    let verb = if responding == 1 { "responds" } else { "respond" };
+    format!(
+        "{responding} of {} voters {verb}, but {needed} are needed",
+        cluster.voters
+    )
+}

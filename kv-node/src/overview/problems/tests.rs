@@ -1,0 +1,341 @@
+use std::collections::BTreeMap;
+
+use kv_proto::cluster::{Cluster, Member, Node};
+use proptest::prelude::*;
+
+use super::*;
+use crate::{
+    overview::evidence::{Certificate, Evidence, Fault, Link, LinkState},
+    telemetry::instruments::Waits,
+};
+
+const DAY_S: i64 = 86_400;
+const NOW_S: i64 = 1_000 * DAY_S;
+
+/// Voters with the IDs 0, 1, … and the names n0, n1, …, all sound at first.
+struct Scene {
+    cluster: Cluster,
+    evidence: Vec<Option<Evidence>>,
+}
+
+impl Scene {
+    fn new(voters: usize) -> Scene {
+        let member = |id: usize| Member {
+            id: id.to_string(),
+            name: format!("n{id}"),
+            role: "voter".to_owned(),
+            health: "healthy".to_owned(),
+            node: Some(Node {
+                uptime_ms: 60_000,
+                quota_bytes: 1000 << 20,
+                free_bytes: Some(10 << 30),
+                memory_bytes: Some(100 << 20),
+                ..Node::default()
+            }),
+            ..Member::default()
+        };
+        let link = |to: usize| Link {
+            to: to.to_string(),
+            url: format!("http://n{to}"),
+            state: LinkState::Sound,
+            clock_offset_ms: Some(0),
+            ..Link::default()
+        };
+        let evidence = |id: usize| Evidence {
+            unix_ms: 1000 * NOW_S.cast_unsigned(),
+            links: (0..voters).filter(|to| *to != id).map(link).collect(),
+            ..Evidence::default()
+        };
+        Scene {
+            cluster: Cluster {
+                leader: Some("0".to_owned()),
+                voters,
+                failure_tolerance: Some((voters as i64 - 1) / 2),
+                members: (0..voters).map(member).collect(),
+                ..Cluster::default()
+            },
+            evidence: (0..voters).map(evidence).map(Some).collect(),
+        }
+    }
+
+    fn of(&mut self, id: usize) -> &mut Evidence {
+        self.evidence[id].as_mut().unwrap()
+    }
+
+    fn node(&mut self, id: usize) -> &mut Node {
+        self.cluster.members[id].node.as_mut().unwrap()
+    }
+
+    fn link(&mut self, from: usize, to: usize) -> &mut Link {
+        self.of(from)
+            .links
+            .iter_mut()
+            .find(|link| link.to == to.to_string())
+            .unwrap()
+    }
+
+    fn failing(mut self, links: &[(usize, usize)], fault: Fault) -> Scene {
+        for (from, to) in links {
+            let link = self.link(*from, *to);
+            link.state = LinkState::Faulty(fault);
+            link.why = format!("{fault:?}");
+            link.changed_ms_ago = Some(6_000);
+        }
+        self
+    }
+
+    /// Neither the reporting member nor the leader hears from it.
+    fn without(mut self, id: usize) -> Scene {
+        self.evidence[id] = None;
+        self.cluster.members[id].health = "silent".to_owned();
+        self
+    }
+
+    fn case(&self) -> Case<'_> {
+        let members = self.cluster.members.iter().zip(&self.evidence);
+        Case {
+            cluster: &self.cluster,
+            seen: &[],
+            evidence: members
+                .filter_map(|(member, evidence)| Some((&*member.id, evidence.as_ref()?)))
+                .collect(),
+        }
+    }
+
+    fn findings(&self) -> Vec<Finding> {
+        find(&self.case(), &Copies::default(), &BTreeMap::new())
+    }
+
+    /// Each finding as its code, its culprits, its suspects after a question mark, and `remove` if it advises that.
+    fn verdict(&self) -> String {
+        let words = |it: &Finding| {
+            let suspects = if it.suspects.is_empty() { "" } else { "?" };
+            let removes = it
+                .problem
+                .command
+                .iter()
+                .any(|command| command.contains("member remove"));
+            let removes = if removes { " remove" } else { "" };
+            format!(
+                "{} {}{suspects}{}{removes}",
+                it.code.name(),
+                it.culprits.concat(),
+                it.suspects.concat()
+            )
+        };
+        let all: Vec<String> = self.findings().iter().map(words).collect();
+        all.iter().map(|one| one.trim()).collect::<Vec<_>>().join(", ")
+    }
+
+    fn text(&self) -> String {
+        self.findings().remove(0).problem.text
+    }
+}
+
+const TO_2: &[(usize, usize)] = &[(0, 2), (1, 2)];
+const FROM_2: &[(usize, usize)] = &[(2, 0), (2, 1)];
+
+#[test]
+fn each_fault_of_the_network_has_its_culprit() {
+    use Fault::*;
+    let three = || Scene::new(3);
+    let all = [TO_2, FROM_2, &[(0, 1), (1, 0)]].concat();
+    for (scene, expected) in [
+        (three(), ""),
+        (three().failing(TO_2, Refused).without(2), "member-down 2 remove"),
+        (
+            three().failing(TO_2, Unreachable).without(2),
+            "member-unreachable 2 remove",
+        ),
+        (three().failing(TO_2, Unanswered).without(2), "member-hangs 2"),
+        (
+            three().failing(TO_2, DropsLarge).without(2),
+            "link-drops-large-packets 2",
+        ),
+        (three().failing(TO_2, Replaced).without(2), "member-lost-data 2"),
+        (three().failing(TO_2, Foreign).without(2), "wrong-address 2"),
+        (three().failing(TO_2, Unreachable), "peer-port-closed 2"),
+        (three().failing(FROM_2, Unreachable), "cannot-connect 2"),
+        (three().failing(FROM_2, Tls), "tls-fails 2"),
+        (three().failing(&[(0, 2), (2, 0)], Unreachable), "link-broken ?02"),
+        (three().failing(&[(0, 2)], Refused), "link-broken ?02"),
+        (three().failing(&all, Slow), "link-slow ?012"),
+        // As the member with the fault sees it.
+        (
+            three().failing(FROM_2, DropsLarge).without(0).without(1),
+            "link-drops-large-packets ?012",
+        ),
+        (
+            three().failing(FROM_2, Unreachable).without(0).without(1),
+            "link-broken ?012",
+        ),
+    ] {
+        assert_eq!(scene.verdict(), expected);
+    }
+}
+
+#[test]
+fn a_link_waits_for_the_probes_that_may_name_a_member() {
+    let mut scene = Scene::new(3).failing(&[(0, 2)], Fault::Unreachable);
+    scene.link(1, 2).probed_ms_ago = 7_000;
+    assert_eq!(scene.verdict(), "");
+    scene.link(1, 2).state = LinkState::Unsure;
+    assert_eq!(scene.verdict(), "");
+    scene.link(0, 2).changed_ms_ago = Some(10_000);
+    assert_eq!(scene.verdict(), "link-broken ?02");
+}
+
+#[test]
+fn a_name_that_goes_with_its_member_is_no_fault_of_dns() {
+    let unresolved = |mut scene: Scene| {
+        for (from, to) in TO_2 {
+            scene.link(*from, *to).lookup_error = Some("no such name".to_owned());
+        }
+        scene.verdict()
+    };
+    assert_eq!(unresolved(Scene::new(3)), "dns-fails ?012");
+    assert_eq!(
+        unresolved(Scene::new(3).failing(TO_2, Fault::NoAddress).without(2)),
+        "dns-fails ?012"
+    );
+    assert_eq!(
+        unresolved(Scene::new(3).failing(TO_2, Fault::Unreachable).without(2)),
+        "member-unreachable 2 remove"
+    );
+}
+
+/// The verdict on three voters after a change.
+fn after(change: impl FnOnce(&mut Scene)) -> String {
+    let mut scene = Scene::new(3);
+    change(&mut scene);
+    scene.verdict()
+}
+
+#[test]
+fn a_member_tells_of_its_own_machine() {
+    let stalled = Waits {
+        stalled_ms: Some(4_000),
+        slow_ms: None,
+    };
+    assert_eq!(after(|it| it.of(1).store_disk = stalled), "disk-stalled 1");
+    assert_eq!(after(|it| it.of(1).log_disk.slow_ms = Some(1_200)), "disk-slow 1");
+    assert_eq!(
+        after(|it| it.of(1).memory_limit_bytes = Some(110 << 20)),
+        "memory-low 1"
+    );
+    assert_eq!(after(|it| it.of(1).memory_limit_bytes = Some(120 << 20)), "");
+    assert_eq!(after(|it| it.of(1).throttled_percent = 60), "cpu-throttled 1");
+    assert_eq!(
+        after(|it| it.node(1).free_bytes = Some(300 << 20)),
+        "disk-fills-up 1"
+    );
+    let full = after(|it| {
+        it.of(1).log_disk = stalled;
+        it.node(1).free_bytes = Some(0);
+    });
+    assert_eq!(full, "disk-full 1");
+}
+
+#[test]
+fn the_majority_decides_on_clocks_and_settings() {
+    let skewed = after(|it| {
+        for (from, to) in [TO_2, FROM_2].concat() {
+            it.link(from, to).clock_offset_ms = Some(if from == 2 { 5_000 } else { -5_000 });
+        }
+    });
+    assert_eq!(skewed, "clock-skew 2");
+    let with = |values: [&str; 3]| {
+        after(|it| {
+            for (id, value) in values.into_iter().enumerate() {
+                it.of(id).settings.insert("--flag".to_owned(), value.to_owned());
+            }
+        })
+    };
+    assert_eq!(with(["a", "a", "a"]), "");
+    assert_eq!(with(["a", "b", "a"]), "settings-differ 1");
+    assert_eq!(with(["a", "b", "c"]), "settings-differ ?012");
+}
+
+#[test]
+fn a_certificate_is_announced_once_its_renewal_is_overdue() {
+    for (days, left_days, expected) in [
+        (365, 31, ""),
+        (365, 30, "certificate-expires 0"),
+        (90, 29, ""),
+        (90, 20, "certificate-expires 0"),
+        (1, 1, "certificate-expires 0"),
+        (365, -1, "certificate-invalid 0"),
+        (365, 366, "certificate-invalid 0"),
+    ] {
+        let certificate = Certificate {
+            flag: "--cert-file".to_owned(),
+            not_before: NOW_S + (left_days - days) * DAY_S,
+            not_after: NOW_S + left_days * DAY_S,
+        };
+        assert_eq!(
+            after(|it| it.of(0).certificates.push(certificate)),
+            expected,
+            "{left_days} of {days}"
+        );
+    }
+}
+
+#[test]
+fn the_end_of_the_quota_is_announced() {
+    assert_eq!(after(|it| it.node(0).db_used_bytes = 850 << 20), "quota-fills-up");
+    let mut scene = Scene::new(3);
+    scene.node(0).db_used_bytes = 400 << 20;
+    scene.of(0).growth.store_bytes_per_s = f64::from(1 << 20);
+    scene.of(0).growth.observed_ms = 30_000;
+    assert_eq!(scene.verdict(), "", "half a minute says nothing about ten");
+    scene.of(0).growth.observed_ms = 60_000;
+    assert!(
+        scene
+            .text()
+            .contains("40 % of its quota of 1000 MiB. At the present rate, it is full in 10 min")
+    );
+}
+
+#[test]
+fn history_is_uncompacted_if_no_member_compacts_it() {
+    let with = |revisions: [u64; 3]| {
+        after(|it| (0..3).for_each(|id| it.of(id).uncompacted_revisions = revisions[id]))
+    };
+    assert_eq!(with([200_000; 3]), "never-compacted");
+    assert_eq!(with([200_000, 0, 200_000]), "");
+    assert_eq!(with([500; 3]), "");
+}
+
+#[test]
+fn the_leader_does_not_know_all_that_is_needed_without_it() {
+    let spare = |scene: Scene| tolerance(&scene.case(), 1);
+    assert_eq!(spare(Scene::new(3)), 1);
+    assert_eq!(spare(Scene::new(3).failing(&[(1, 2)], Fault::Tls)), 0);
+    let mut stalled = Scene::new(3);
+    stalled.of(0).log_disk.stalled_ms = Some(4_000);
+    assert_eq!(spare(stalled), 0);
+}
+
+proptest! {
+    /// Whatever happens on the links of a minority, and whoever can be asked.
+    #[test]
+    fn no_member_of_a_connected_majority_is_blamed(
+        voters in prop::sample::select(vec![3_usize, 5, 7]),
+        faults in prop::collection::vec((0..3_usize, 0..7_usize, any::<bool>(), 0..6_usize), 0..40),
+        unasked in prop::collection::btree_set(0..7_usize, 0..5),
+    ) {
+        use Fault::*;
+        let mut scene = Scene::new(voters);
+        for (faulty, other, is_outgoing, kind) in faults {
+            let (faulty, other) = (faulty % (voters / 2), other % voters);
+            let link = if is_outgoing { (faulty, other) } else { (other, faulty) };
+            if faulty != other {
+                scene = scene.failing(&[link], [Unreachable, Tls, Unanswered, Slow, DropsLarge, Thin][kind]);
+            }
+        }
+        let scene = unasked.into_iter().filter(|id| *id < voters).fold(scene, Scene::without);
+        for finding in scene.findings() {
+            prop_assert!(finding.culprits.iter().all(|id| id.parse::<usize>().unwrap() < voters / 2), "{}", scene.verdict());
+        }
+    }
+}

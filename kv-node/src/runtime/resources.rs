@@ -1,0 +1,142 @@
+//! The memory and CPU time that the system allows this process, and how much of it is used.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::LazyLock,
+};
+
+use sysinfo::{MemoryRefreshKind, System};
+
+const CGROUPS: &str = "/sys/fs/cgroup";
+/// The files with a limit for memory, of cgroups v2 and v1.
+const MEMORY_LIMITS: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
+
+/// The files exist from the start on, but their values can change.
+static SOURCES: LazyLock<Sources> = LazyLock::new(Sources::find);
+
+/// The figures at one moment.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Resources {
+    /// Resident memory.
+    pub memory_bytes: Option<u64>,
+    /// The lowest limit of the process's cgroups, or the memory of the machine.
+    pub memory_limit_bytes: Option<u64>,
+    /// The scheduler's periods so far in which the process ran under a limit for CPU time.
+    pub cpu_periods: u64,
+    /// Those in which it reached the limit.
+    pub throttled_periods: u64,
+}
+
+struct Sources {
+    machine_bytes: u64,
+    memory_limits: Vec<PathBuf>,
+    cpu_stats: Vec<PathBuf>,
+}
+
+impl Sources {
+    fn find() -> Sources {
+        let groups = groups(&fs::read_to_string("/proc/self/cgroup").unwrap_or_default());
+        let files = |names: &[&str]| {
+            let paths = groups
+                .iter()
+                .flat_map(|dir| names.iter().map(|name| dir.join(name)));
+            paths.filter(|path| path.exists()).collect()
+        };
+        let mut system = System::new();
+        system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
+        Sources {
+            machine_bytes: system.total_memory(),
+            memory_limits: files(&MEMORY_LIMITS),
+            cpu_stats: files(&["cpu.stat"]),
+        }
+    }
+}
+
+/// The figures of this process.
+pub(crate) fn of_this_process() -> Resources {
+    let read = |path: &PathBuf| fs::read_to_string(path).ok();
+    let limits = SOURCES.memory_limits.iter().filter_map(read);
+    let limits = limits.filter_map(|text| text.trim().parse().ok());
+    let stats = SOURCES.cpu_stats.iter().filter_map(read);
+    let (throttled_periods, cpu_periods) = stats
+        .filter_map(|stat| throttling(&stat))
+        .max()
+        .unwrap_or_default();
+    Resources {
+        memory_bytes: resident_bytes(),
+        memory_limit_bytes: limits
+            .chain([SOURCES.machine_bytes])
+            .filter(|bytes| *bytes > 0)
+            .min(),
+        cpu_periods,
+        throttled_periods,
+    }
+}
+
+/// The directories of the cgroups in `/proc/self/cgroup`, and of those above them. In a container, only the uppermost may exist.
+fn groups(listed: &str) -> Vec<PathBuf> {
+    let mut dirs = Vec::new();
+    for line in listed.lines() {
+        let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else {
+            continue;
+        };
+        if controllers
+            .split(',')
+            .any(|name| matches!(name, "" | "cpu" | "memory"))
+        {
+            let root = Path::new(CGROUPS).join(controllers);
+            let above = Path::new(path.trim_start_matches('/')).ancestors();
+            dirs.extend(above.map(|group| root.join(group)));
+        }
+    }
+    dirs
+}
+
+/// The throttled periods in a `cpu.stat`, and all of them.
+fn throttling(stat: &str) -> Option<(u64, u64)> {
+    let field = |name: &str| {
+        stat.lines()
+            .find_map(|line| line.strip_prefix(name)?.parse().ok())
+    };
+    field("nr_throttled ").zip(field("nr_periods "))
+}
+
+/// Resident memory of this process.
+#[cfg(target_os = "linux")]
+fn resident_bytes() -> Option<u64> {
+    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
+    let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
+    Some(pages * rustix::param::page_size() as u64)
+}
+
+/// Resident memory of this process.
+#[cfg(not(target_os = "linux"))]
+fn resident_bytes() -> Option<u64> {
+    use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
+
+    let pid = sysinfo::get_current_pid().ok()?;
+    let mut system = System::new();
+    let memory = ProcessRefreshKind::nothing().with_memory();
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), false, memory);
+    Some(system.process(pid)?.memory())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_versions_of_cgroups_are_read() {
+        let expected =
+            |dirs: &[&str]| -> Vec<_> { dirs.iter().map(|dir| Path::new(CGROUPS).join(dir)).collect() };
+        assert_eq!(groups("0::/a/b:c\n"), expected(&["a/b:c", "a", ""]));
+        let first = "5:pids:/a\n4:memory:/a\n3:cpu,cpuacct:/\n";
+        assert_eq!(groups(first), expected(&["memory/a", "memory", "cpu,cpuacct"]));
+        assert_eq!(
+            throttling("usage_usec 9\nnr_periods 40\nnr_throttled 7\n"),
+            Some((7, 40))
+        );
+        assert_eq!(throttling("usage_usec 9\n"), None);
+    }
+}

@@ -1,0 +1,26 @@
+//! Metrics of what `quorate status` finds.
+
+use metrics::{describe_gauge, gauge};
+
+const FINDINGS: &str = "quorate_findings";
+const EXPIRY: &str = "quorate_certificate_expiry_timestamp_seconds";
+
+/// Registers the descriptions for `/metrics`.
+pub(crate) fn describe() {
+    describe_gauge!(
+        FINDINGS,
+        "1 while `quorate status` has a finding with this code, as this node sees the cluster, else 0. The culprit is a member's name, or empty."
+    );
+    describe_gauge!(
+        EXPIRY,
+        "When the certificate that is in use for this flag expires, in seconds since the Unix epoch."
+    );
+}
+
+pub(crate) fn found(code: &'static str, culprit: &str, is_there: bool) {
+    gauge!(FINDINGS, "code" => code, "culprit" => culprit.to_owned()).set(f64::from(is_there));
+}
+
+pub(crate) fn expiry(flag: &str, unix_s: i64) {
+    gauge!(EXPIRY, "flag" => flag.to_owned()).set(unix_s as f64);
+}
