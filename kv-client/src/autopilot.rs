@@ -10,6 +10,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use kv_proto::copies::Copies;
 use kv_proto::{
     cluster::{Cluster, Next},
+    diagnosis::Finding,
     was_no_grpc,
 };
 use serde::{Deserialize, de::DeserializeOwned};
@@ -21,8 +22,11 @@ use crate::{Client, Error, failover};
 
 /// Maximum size of a response, in bytes.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
-/// Timeout for the other endpoints if one knows no leader. A node needs about a second for its first report.
+/// Timeout for the other endpoints if one reaches no majority. A node needs about a second for its first report.
 const OTHERS_WITHIN: Duration = Duration::from_secs(2);
+
+/// An older response of a member says nothing about the present.
+const FRESH_MS: u64 = 3_000;
 
 /// Marks a status, see [`is_turned_away`].
 const TURNED_AWAY: &str = "quorate-turned-away";
@@ -94,8 +98,8 @@ impl Client {
         failover::read(self.pool(), self.limits(), fetch).await
     }
 
-    /// Returns the state of the whole cluster, as any endpoint that responds sees it. If that one knows no leader, returns what
-    /// an endpoint with a leader sees, if there is one. The load of the members is only known from the second call on.
+    /// Returns the state of the whole cluster, as any endpoint that responds sees it. If that one is cut off, returns what
+    /// an endpoint that reaches a majority sees, if there is one. The load of the members is only known from the second call on.
     ///
     /// # Errors
     /// As [`Client::autopilot`].
@@ -108,24 +112,8 @@ impl Client {
     /// # Errors
     /// As [`Client::autopilot`].
     pub async fn cluster_with_copies(&self) -> Result<(Cluster, Copies), Error> {
-        let report = failover::read(self.pool(), self.limits(), fetch_cluster).await?;
-        if report.0.leader.is_some() {
-            return Ok(report);
-        }
-        // That member may be cut off from the others.
-        let limits = self.limits_within(OTHERS_WITHIN.min(self.limits().request));
-        let mut others = FuturesUnordered::new();
-        for connection in self.pool().connections() {
-            others.push(failover::on_one(self.pool(), connection, limits, fetch_cluster));
-        }
-        while let Some(other) = others.next().await {
-            if let Ok(other) = other
-                && other.0.leader.is_some()
-            {
-                return Ok(other);
-            }
-        }
-        Ok(report)
+        let report = cluster_report(self).await?;
+        Ok((report.cluster, report.copies))
     }
 
     /// Makes a member the leader, through any endpoint. [`Client::move_leader`] needs the endpoint of the current leader, but
@@ -151,9 +139,85 @@ async fn fetch(channel: Channel) -> Result<Autopilot, Status> {
     Ok(Autopilot { json, ..report })
 }
 
-async fn fetch_cluster(channel: Channel) -> Result<(Cluster, Copies), Status> {
+/// A response of `GET /v1/cluster`.
+#[derive(Clone, Debug)]
+pub struct ClusterReport {
+    /// The cluster.
+    pub cluster: Cluster,
+    /// Its archive and standby.
+    pub copies: Copies,
+    /// Its problems, with all their fields.
+    pub findings: Vec<Finding>,
+}
+
+impl ClusterReport {
+    /// The number of voters that have just responded to the reporting member.
+    fn witnesses(&self) -> usize {
+        let voters = self
+            .cluster
+            .members
+            .iter()
+            .filter(|member| member.role != "learner");
+        voters
+            .filter(|member| member.age_ms.is_some_and(|ms| ms <= FRESH_MS))
+            .count()
+    }
+
+    fn rank(&self) -> (bool, usize) {
+        (self.cluster.leader.is_some(), self.witnesses())
+    }
+
+    fn is_of_majority(&self) -> bool {
+        self.cluster.leader.is_some() && self.witnesses() > self.cluster.voters / 2
+    }
+}
+
+/// The report of an endpoint that reaches a majority, or else the best one.
+///
+/// # Errors
+/// As [`Client::autopilot`].
+pub async fn cluster_report(client: &Client) -> Result<ClusterReport, Error> {
+    let mut best = failover::read(client.pool(), client.limits(), fetch_cluster).await?;
+    if best.is_of_majority() {
+        return Ok(best);
+    }
+    // That member may be cut off from the others.
+    let limits = client.limits_within(OTHERS_WITHIN.min(client.limits().request));
+    let mut others = FuturesUnordered::new();
+    for connection in client.pool().connections() {
+        others.push(failover::on_one(client.pool(), connection, limits, fetch_cluster));
+    }
+    while let Some(other) = others.next().await {
+        match other {
+            Ok(other) if other.is_of_majority() => return Ok(other),
+            Ok(other) if other.rank() > best.rank() => best = other,
+            _ => {}
+        }
+    }
+    Ok(best)
+}
+
+/// The JSON at a path without its first slash, from any endpoint that responds.
+///
+/// # Errors
+/// As [`Client::autopilot`].
+pub async fn document(client: &Client, path: &str) -> Result<serde_json::Value, Error> {
+    let fetch = async |channel| decode(&json(channel, path).await?);
+    failover::read(client.pool(), client.limits(), fetch).await
+}
+
+async fn fetch_cluster(channel: Channel) -> Result<ClusterReport, Status> {
+    #[derive(Deserialize)]
+    struct Diagnosis {
+        #[serde(default)]
+        problems: Vec<Finding>,
+    }
     let json = json(channel, "v1/cluster").await?;
-    Ok((decode(&json)?, decode(&json)?))
+    Ok(ClusterReport {
+        cluster: decode(&json)?,
+        copies: decode(&json)?,
+        findings: decode::<Diagnosis>(&json)?.problems,
+    })
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(json: &str) -> Result<T, Status> {

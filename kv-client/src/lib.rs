@@ -60,11 +60,12 @@ pub use watch::{Watch, WatchItem};
 #[doc = include_str!("../clients.md")]
 struct ClientsPage;
 
-/// For the load generator of the command line, which sends requests without retries, and for the simulation. Not a stable API.
+/// For the command line, whose load generator sends requests without retries, and for the simulation. Not a stable API.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{
         auth::Auth,
+        autopilot::{ClusterReport, cluster_report, document},
         classify::{Failure, Kind},
         client::connect_with,
         connection::{Channel, Connection, DialError, Dialer, SendError},

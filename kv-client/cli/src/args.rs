@@ -84,7 +84,13 @@ pub(crate) enum Action {
     },
     /// Show the cluster's health and how to fix problems
     #[command(after_help = STATUS_HELP)]
-    Status(EndpointArgs),
+    Status {
+        #[command(flatten)]
+        args: EndpointArgs,
+        /// Save the evidence of all members as JSON, for a bug report; it has no keys, values or secrets
+        #[arg(long, value_name = "FILE")]
+        report: Option<std::path::PathBuf>,
+    },
     /// Watch the cluster in the terminal
     #[command(after_help = TOP_HELP)]
     Top(TopArgs),

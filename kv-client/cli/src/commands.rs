@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write};
 
 use bytes::Bytes;
 use kv_process::errln;
-use kv_proto::etcdserverpb::CompactionRequest;
+use kv_proto::etcdserverpb::{CompactionRequest, request_op::Request};
 
 use super::{
     exit::{Exit, Failure},
@@ -16,6 +16,7 @@ use super::{
     lines::{self, INPUT_BYTES_MAX, SharedStdin},
     output::{self, RangeView, print},
     program::NODE_PROGRAM,
+    rights::Needs,
     script, text,
 };
 use kv_client::{Client, Config, Error};
@@ -148,7 +149,14 @@ impl Session {
         let failed = |why: String| Failure::usage(format!("transaction: {why}"), "see: txn --help");
         let mut lines = lines::of_stdin().map_err(|error| failed(error.to_string()))?;
         let script = script::read(&mut *lines, prompt).map_err(|error| failed(error.to_string()))?;
-        let answer = self.client.txn(script.request).await?;
+        let needs = Needs::of(&Request::RequestTxn(script.request.clone()));
+        let answer = match self.client.txn(script.request).await.map_err(Failure::from) {
+            Err(denied) if denied.is_denied() => {
+                let hint = Box::pin(needs.hint(self.config.clone())).await;
+                return Err(Failure::new(denied.exit, denied.what, hint));
+            }
+            answer => answer?,
+        };
         let views = if answer.succeeded {
             &script.success_views
         } else {
@@ -178,14 +186,14 @@ impl Session {
 
 /// The failure of a read, with a hint about flags of `get` that can help.
 fn unread(error: Error) -> Failure {
+    let mut failure = Failure::from(error.clone());
     let flags = match &error {
-        Error::NoQuorum { .. } | Error::Timeout { .. } => "; --consistency s needs no quorum",
+        _ if failure.is_of_quorum() => "; --consistency s needs no quorum",
         Error::Rejected { message, .. } if message.contains("revision") => {
             "; omit --rev to read the current revision"
         }
         _ => "",
     };
-    let mut failure = Failure::from(error);
     failure.hint.push_str(flags);
     failure
 }

@@ -48,7 +48,7 @@ equivalents! {
     [Txn(args)] = [Txn(args)]
     [Compact(CompactArgs { revision, physical })]
         = [Compact { revision: When::Revision(revision), physical }]
-    [Status(args)] = [Status(args)]
+    [Status(args)] = [Status { args, report: None }]
     [Top(args)] = [Top(args)]
     [Endpoint(EndpointCommand::Status(args))] = [Endpoint(EndpointAction::Status(args))]
     [Endpoint(EndpointCommand::Health(args))] = [Endpoint(EndpointAction::Health(args))]

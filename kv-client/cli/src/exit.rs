@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use tonic::Code;
-
 use kv_client::{Error, LeaseLoss};
 use kv_process::plain::plain;
+
+use crate::hints::{connection_hint, rejection_hint};
 
 /// How a command ended. The numbers are part of the interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +74,16 @@ impl Failure {
         }
     }
 
+    /// Whether the user lacks a permission.
+    pub(crate) fn is_denied(&self) -> bool {
+        self.what.ends_with("etcdserver: permission denied")
+    }
+
+    /// Whether the servers can be reached, but may lack a leader.
+    pub(crate) fn is_of_quorum(&self) -> bool {
+        matches!(self.exit, Exit::NoQuorum | Exit::Timeout) && connection_hint(&self.what).is_none()
+    }
+
     pub(crate) fn usage(what: impl Into<String>, hint: impl Into<String>) -> Failure {
         Failure::new(Exit::Usage, what, hint)
     }
@@ -96,16 +106,20 @@ impl From<Error> for Failure {
                 format!("rejected: {what}"),
                 rejection_hint(code, &message),
             ),
-            Error::NoQuorum { .. } => Failure::new(
-                Exit::NoQuorum,
-                what,
-                "nothing was executed; a majority of the nodes must be running (the status command shows which are)",
-            ),
-            Error::Timeout { .. } => Failure::new(
-                Exit::Timeout,
-                what,
-                "nothing was changed; `endpoint status --cluster` shows which nodes respond, and --command-timeout allows more time",
-            ),
+            Error::NoQuorum { message } => {
+                let hint = connection_hint(&message).unwrap_or(
+                    "a majority of the nodes must be running (the status command shows which are)",
+                );
+                Failure::new(Exit::NoQuorum, what, format!("nothing was executed; {hint}"))
+            }
+            Error::Timeout { message } => {
+                // Otherwise the endpoints that refuse are not those that time out.
+                let hint = connection_hint(&message).filter(|_| !message.contains("no response within"));
+                let hint = hint.unwrap_or(
+                    "the status command shows what is wrong, and --command-timeout allows more time",
+                );
+                Failure::new(Exit::Timeout, what, format!("nothing was changed; {hint}"))
+            }
             Error::OutcomeUnknown { .. } => Failure::new(
                 Exit::OutcomeUnknown,
                 format!("outcome unknown: {what}"),
@@ -129,126 +143,6 @@ impl From<Error> for Failure {
             // The library may add variants.
             _ => Failure::new(Exit::Other, what, "see the documentation of the client library"),
         }
-    }
-}
-
-/// What to do about a rejected request, depending on etcd's message.
-fn rejection_hint(code: Code, message: &str) -> &'static str {
-    const HINTS: [(&str, &str); 28] = [
-        (
-            "it runs etcd or an older release",
-            "this command needs a server that runs this release of Quorate",
-        ),
-        (
-            "since the revision to undo",
-            "nothing was changed; --force overwrites the later changes",
-        ),
-        (
-            "has changed since the preview",
-            "nothing was changed; run the command again for a new preview",
-        ),
-        (
-            "too much for one revision",
-            "nothing was changed; revert or import a part at a time, by longer prefixes",
-        ),
-        (
-            "a member runs an older release",
-            "nothing was changed; finish the upgrade of all members first, and start them without --compatible-with",
-        ),
-        ("key is not provided", "use a key that is not empty"),
-        (
-            "request is too large",
-            "keep requests below the server's limit, 1.5 MiB by default",
-        ),
-        (
-            "larger than max",
-            "keep requests below the server's limit, 1.5 MiB by default",
-        ),
-        ("too many operations", "split it into several transactions"),
-        ("duplicate key", "write each key only once in a transaction"),
-        (
-            "the history that this needs",
-            "an undo needs the revision before its own; if the cluster has an archive, `revert --from URL` goes back further",
-        ),
-        (
-            "is in the future",
-            "check the time zone: without one, a time is local to this machine",
-        ),
-        (
-            "has been compacted",
-            "the history up to that revision has been discarded; use a newer revision",
-        ),
-        (
-            "future revision",
-            "the store has not reached that revision yet; use an older one",
-        ),
-        (
-            "lease not found",
-            "use the hexadecimal ID of a lease that has not expired",
-        ),
-        (
-            "user name is empty",
-            "the cluster requires authentication: use --user",
-        ),
-        ("authentication failed", "check --user and its password"),
-        (
-            "permission denied",
-            "use a user with a role that permits it; commands about the whole cluster need the role root",
-        ),
-        (
-            "root user does not exist",
-            "create it with `user add root`, and `user grant-role root root`",
-        ),
-        (
-            "root user does not have root role",
-            "grant it with `user grant-role root root`",
-        ),
-        (
-            "not a store's client port",
-            "use the port for key-value clients of a node or balancer, 2379 by default",
-        ),
-        (
-            "not all space is free yet",
-            "the rest is freed automatically after that; to free it sooner, run defrag again once the backup or snapshot is complete",
-        ),
-        (
-            "no web app could take",
-            "this is a balancer's port for browsers; use its port for key-value clients, 2379 by default",
-        ),
-        (
-            "the revision of that time is",
-            "use a later time, or a revision: `history` lists them",
-        ),
-        (
-            "is a standby",
-            "it copies another cluster, or another one has taken over from it: see `status`; --consistency s reads what it has. If it is following, `standby promote` or `migrate --cutover` promotes it",
-        ),
-        (
-            "corrupt cluster",
-            "the alarm CORRUPT is raised: a member has different data, or `migrate --cutover` has moved this cluster; see `alarm list`",
-        ),
-        (
-            "Active Alarm",
-            "writes are rejected until the cause is fixed: `status` shows the member and what to do",
-        ),
-        (
-            "space exceeded",
-            "the disk or the quota of a node is full: `status` shows NOSPACE for that node; free disk space there, or delete keys and compact",
-        ),
-    ];
-    if let Some((_, hint)) = HINTS.iter().find(|(words, _)| message.contains(words)) {
-        return hint;
-    }
-    match code {
-        Code::ResourceExhausted => "nothing was executed; try again later",
-        Code::Unimplemented => {
-            "check that the endpoint is an etcd v3 server; this one does not support the call"
-        }
-        Code::Unauthenticated | Code::PermissionDenied => {
-            "ask an administrator for a role that permits it, or authenticate with --user"
-        }
-        Code::Internal | Code::Unknown | Code::DataLoss => "check the server's log",
-        _ => "change the request; the same one will be rejected again",
     }
 }
 

@@ -1,9 +1,11 @@
 //! `status`: the whole cluster in one table, and what to do about its problems.
 
 use kv_client::Error;
+use kv_client::internals::{ClusterReport, cluster_report};
 use kv_process::plain;
-use kv_proto::cluster::{Cluster, Member, Node, duration, health};
+use kv_proto::cluster::{Cluster, Member, Node, Problem, duration, health};
 use kv_proto::copies::{Archive, Copies, Standby};
+use kv_proto::diagnosis::Finding;
 use serde_json::json;
 use tonic::Code;
 
@@ -17,7 +19,8 @@ use super::{
 };
 
 /// What to do if a user gets no response: the login may be the reason.
-const LOCKED_OUT: &str = "http://NODE:2379/readyz needs no login, and says what is wrong with a node";
+const LOCKED_OUT: &str =
+    "http://NODE:2379/readyz needs no login, and says what is wrong with a node; its log has the findings";
 /// Without a response for this long, the figures of a member are old.
 const OLD_MS: u64 = 3_000;
 
@@ -28,26 +31,29 @@ impl Session {
         if matches!(form, WriteOut::Fields | WriteOut::Protobuf) {
             return self.status(args, WriteOut::Table).await;
         }
-        let (cluster, copies) = match self.client.cluster_with_copies().await {
+        let ClusterReport {
+            cluster,
+            copies,
+            findings,
+        } = match cluster_report(&self.client).await {
             Ok(report) => report,
             Err(Error::Rejected {
                 code: Code::Unimplemented,
                 ..
             }) => return self.status(args, WriteOut::Table).await,
             Err(error) => {
-                let is_unanswered = matches!(error, Error::NoQuorum { .. } | Error::Timeout { .. });
                 let mut failure = Failure::from(error);
-                if is_unanswered && self.config.credentials.is_some() {
+                if failure.is_of_quorum() && self.config.credentials.is_some() {
                     failure.hint = LOCKED_OUT.to_owned();
                 }
                 return Err(failure);
             }
         };
         match form {
-            WriteOut::Json => print(plain::json(&as_json(&cluster, &copies)))?,
+            WriteOut::Json => print(plain::json(&as_json(&cluster, &copies, &findings)))?,
             WriteOut::Simple => print(lines(&plain_report(&cluster)))?,
             WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => {
-                print(whole(&plain_report(&cluster)) + &of_copies(&copies))?
+                print(whole(&plain_report(&cluster), &findings) + &of_copies(&copies))?
             }
         }
         match cluster.leader {
@@ -61,11 +67,12 @@ impl Session {
     }
 }
 
-fn as_json(cluster: &Cluster, copies: &Copies) -> String {
+fn as_json(cluster: &Cluster, copies: &Copies, findings: &[Finding]) -> String {
     let (mut all, mut more) = (json!(cluster), json!(copies));
     if let (Some(all), Some(more)) = (all.as_object_mut(), more.as_object_mut()) {
         all.append(more);
     }
+    all["problems"] = json!(findings);
     format!("{all}\n")
 }
 
@@ -86,20 +93,34 @@ const TITLES: [&str; 8] = [
     "NAME", "ROLE", "HEALTH", "BEHIND", "KEYS", "STORE", "UP", "VERSION",
 ];
 
-fn whole(cluster: &Cluster) -> String {
+fn whole(cluster: &Cluster, findings: &[Finding]) -> String {
     let mut members = table(TITLES);
     for member in &cluster.members {
         members.add_row(cells(member));
     }
-    let mut out = format!("{}\n{members}\n", headline(cluster));
-    for problem in &cluster.problems {
-        let command = problem.command.as_deref().unwrap_or_default();
-        out += &format!(
-            "\n{}: {}\n  {} {command}\n",
-            problem.severity, problem.text, problem.fix
-        );
-    }
-    out
+    let findings: String = findings.iter().map(paragraph).collect();
+    format!("{}\n{members}\n{findings}", headline(cluster))
+}
+
+/// What is wrong, the evidence, and the remedy.
+fn paragraph(finding: &Finding) -> String {
+    let Problem {
+        severity,
+        text,
+        fix,
+        command,
+        ..
+    } = &finding.problem;
+    let code = if finding.code.is_empty() {
+        String::new()
+    } else {
+        format!(" [{}]", finding.code)
+    };
+    let mut lines = vec![format!("{severity}: {text}{code}")];
+    lines.extend(finding.evidence.iter().map(|seen| format!("  - {seen}")));
+    lines.push(format!("  {fix} {}", command.as_deref().unwrap_or_default()));
+    let lines = lines.iter().map(|line| plain::plain(line.trim_end()) + "\n");
+    format!("\n{}", lines.collect::<String>())
 }
 
 /// One line per member, for scripts.
@@ -164,7 +185,7 @@ fn cells(member: &Member) -> [String; 8] {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use kv_proto::cluster::{Busy, Event, Load, Log, Problem};
+    use kv_proto::cluster::{Busy, Event, Load, Log};
 
     use super::*;
 
@@ -239,7 +260,11 @@ pub(super) mod tests {
 
     #[test]
     fn the_cluster_as_people_read_it() {
-        insta::assert_snapshot!(whole(&cluster()), @r"
+        let mut finding = Finding::default();
+        finding.problem = cluster().problems.remove(0);
+        finding.code = "member-down".to_owned();
+        finding.evidence = vec!["n1 and n2 to n3: refused".to_owned()];
+        insta::assert_snapshot!(whole(&cluster(), &[finding]), @r"
         2 of 3 voters respond: cannot lose another node; n2 leads in term 5
         +------+--------+----------------------+--------+------+-------+--------+---------+
         | NAME | ROLE   | HEALTH               | BEHIND | KEYS | STORE | UP     | VERSION |
@@ -249,7 +274,8 @@ pub(super) mod tests {
         | n3   | voter  | unreachable for 34 s |        |      |       |        |         |
         +------+--------+----------------------+--------+------+-------+--------+---------+
 
-        warning: n3 has not responded for 34 s
+        warning: n3 has not responded for 34 s [member-down]
+          - n1 and n2 to n3: refused
           Start it again, or repair its network. Only if its data is lost for good, remove it: quorate member remove 3
         ");
     }

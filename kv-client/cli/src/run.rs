@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use futures::future::LocalBoxFuture;
 use kv_client::{Client, Error};
 use kv_process::errln;
+use kv_proto::{authpb::permission::Type, etcdserverpb::request_op::Request};
 
 use super::{
     accounts::{AuthCommand, UserCommand},
@@ -19,7 +20,9 @@ use super::{
     members::MemberCommand,
     migrate, output,
     program::OWN_NAME,
+    ranges::bounds,
     recover, repl,
+    rights::Needs,
     snapshot::{self, SnapshotCommand},
     when::RevOrTime,
 };
@@ -50,8 +53,48 @@ fn report(Cli { mut global, action }: Cli) -> LocalBoxFuture<'static, Exit> {
             Ok(()) => dispatch(&global, action.as_ref()).await,
             Err(failure) => Err(failure),
         };
-        outcome.unwrap_or_else(|failure| explain(&global, failure))
+        let mut failure = match outcome {
+            Ok(exit) => return exit,
+            Err(failure) => failure,
+        };
+        if let Some(action) = action.filter(|_| failure.is_denied())
+            && let Some(hint) = missing_right(&global, &action).await
+        {
+            failure = Failure::new(failure.exit, failure.what, hint);
+        }
+        explain(&global, failure)
     })
+}
+
+/// What a command needs that has been denied. `None` if the command has said so itself, or it depends on the data.
+async fn missing_right(global: &Global, action: &Action) -> Option<String> {
+    let needs = match action {
+        Action::Get(get) => Needs::of(&Request::RequestRange(get.args.range.request())),
+        Action::Ls(args) => Needs::of(&Request::RequestRange(args.get().range.request())),
+        Action::Put { args, .. } => Needs::of(&Request::RequestPut(args.request(Default::default()))),
+        Action::Del { args, dry_run: false } => Needs::of(&Request::RequestDeleteRange(args.request())),
+        Action::Watch(RevOrTime { args, .. }) => {
+            let keys = bounds(
+                args.key.as_ref()?,
+                args.range_end.as_ref(),
+                args.prefix,
+                args.from_key,
+            );
+            Needs::of_keys(Type::Read, keys)
+        }
+        Action::Lock(args) => Needs::of_queue(&args.name, Type::Readwrite),
+        Action::Elect(args) if args.listen => Needs::of_queue(&args.name, Type::Read),
+        Action::Elect(args) => Needs::of_queue(&args.name, Type::Readwrite),
+        Action::Lease(_) => {
+            return Some("renewing or revoking a lease needs write permission for all its keys, and listing needs read permission".to_owned());
+        }
+        Action::Del { .. } | Action::History(_) => {
+            return Some("this needs read permission for all the keys in question".to_owned());
+        }
+        Action::Txn(_) | Action::Rewrite(_) | Action::Bench(_) | Action::Check(_) => return None,
+        _ => return Some("this needs the role root; as root: user grant-role NAME root".to_owned()),
+    };
+    Some(Box::pin(needs.hint(global.config())).await)
 }
 
 /// For commands in other crates that should connect and fail like those of the client.
@@ -74,7 +117,7 @@ impl Global {
 /// Prints a failure, and returns its exit code.
 fn explain(global: &Global, mut failure: Failure) -> Exit {
     // The commands that the hints name log in as well.
-    if failure.exit == Exit::NoQuorum && global.user.is_some() {
+    if failure.exit == Exit::NoQuorum && failure.is_of_quorum() && global.user.is_some() {
         failure.hint += "; --user needs a majority to log in, but a user certificate (--cert) does not";
     }
     errln!("error: {}", failure.what);
@@ -135,7 +178,10 @@ async fn in_session(global: &Global, command: &Action) -> Outcome {
                 .compact(session.revision_at(*revision).await?, *physical)
                 .await
         }
-        Action::Status(args) => session.overview(*args).await,
+        Action::Status { args, report: None } => session.overview(*args).await,
+        Action::Status {
+            report: Some(file), ..
+        } => Box::pin(session.save_report(file)).await,
         Action::Top(args) => Box::pin(session.top(*args)).await,
         Action::Endpoint(command) => endpoint(&session, *command).await,
         Action::Watch(RevOrTime { args, time }) => {
@@ -208,7 +254,7 @@ fn lacks_fields(command: &Action) -> bool {
 fn lacks_protobuf(command: &Action) -> bool {
     matches!(
         command,
-        Action::Status(_)
+        Action::Status { .. }
             | Action::Endpoint(_)
             | Action::Lease(LeaseCommand::Revoke { .. })
             | Action::Snapshot(SnapshotCommand::Status { .. })

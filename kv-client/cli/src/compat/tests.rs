@@ -11,7 +11,7 @@ const RELEASED: &str = "\
 
 const ADDED: &str = "\
     del a --dry-run; put a b --ttl 5s; get k --at 10m; watch k --rev 10m; compact 1h; endpoint hashkv --rev 1h; history k; undo 3; \
-    archive list folder; standby promote";
+    status --report f; archive list folder; standby promote";
 
 fn words(line: &str) -> Vec<OsString> {
     let line = format!("q --endpoints a:1 -w json {line}");

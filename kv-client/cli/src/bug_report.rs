@@ -1,0 +1,143 @@
+//! `status --report`: the evidence of all members in one file.
+
+use std::{collections::BTreeSet, path::Path};
+
+use futures::future::join_all;
+use kv_client::{Client, Config, Error, internals::document};
+use kv_process::{private, words::count};
+use serde_json::{Value, json};
+
+use super::{
+    commands::{Outcome, Session},
+    exit::{Exit, Failure},
+    output::print,
+};
+
+/// What is saved of a cluster's state. Others, such as the busiest prefixes, can have the names of keys.
+const FIELDS: [&str; 12] = [
+    "cluster_id",
+    "reported_by",
+    "at_unix_ms",
+    "leader",
+    "term",
+    "voters",
+    "failure_tolerance",
+    "summary",
+    "problems",
+    "alarms",
+    "members",
+    "timeline",
+];
+
+/// The cluster as one endpoint sees it, and why.
+struct View {
+    endpoint: String,
+    seen: Result<(Value, Value), Error>,
+}
+
+impl Session {
+    pub(super) async fn save_report(&self, file: &Path) -> Outcome {
+        let mut views = self.views(self.endpoints.clone()).await;
+        // Only a member that is cut off knows its side of the links.
+        let unheard = unheard(&views)
+            .map(|(_, url)| url)
+            .filter(|url| !self.endpoints.contains(url));
+        let unheard: BTreeSet<String> = unheard.collect();
+        views.extend(self.views(unheard).await);
+        let report = json!({
+            "client": env!("CARGO_PKG_VERSION"),
+            "views": views.iter().map(View::json).collect::<Vec<_>>(),
+        });
+        // A device or a pipe must not be replaced.
+        let text = format!("{report:#}\n");
+        let saved = match file.exists() && !file.is_file() {
+            true => std::fs::write(file, text),
+            false => private::replace(file, text.as_bytes()),
+        };
+        saved.map_err(|error| {
+            Failure::new(
+                Exit::Other,
+                format!("cannot write {}: {error}", file.display()),
+                "choose another file",
+            )
+        })?;
+        let heard = heard(&views).len();
+        let errors = views.iter().filter_map(|view| view.seen.as_ref().err());
+        if let Some(error) = errors.clone().next().filter(|_| heard == 0) {
+            return Err(error.clone().into());
+        }
+        let missing: BTreeSet<String> = self::unheard(&views).map(|(name, _)| name).collect();
+        let missing = match missing.is_empty() {
+            true => String::new(),
+            false => format!(
+                "; none from {}",
+                kv_process::words::list(&Vec::from_iter(missing))
+            ),
+        };
+        let line = format!(
+            "saved the evidence of {} in {}{missing}",
+            count(heard, "member"),
+            file.display()
+        );
+        print(kv_process::plain::plain(line) + "\n")?;
+        Ok(Exit::Ok)
+    }
+
+    async fn views(&self, endpoints: impl IntoIterator<Item = String>) -> Vec<View> {
+        let view = |endpoint: String| async move {
+            let config = Config {
+                endpoints: vec![endpoint.clone()],
+                ..self.config.clone()
+            };
+            let seen = async {
+                let client = Client::new(config)?;
+                let cluster = document(&client, "v1/cluster").await?;
+                // An earlier release has none.
+                let evidence = document(&client, "v1/cluster/evidence").await.unwrap_or_default();
+                let kept = FIELDS.map(|field| (field, cluster[field].clone()));
+                Ok((Value::from_iter(kept), evidence["evidence"].clone()))
+            };
+            View {
+                seen: seen.await,
+                endpoint,
+            }
+        };
+        join_all(endpoints.into_iter().map(view)).await
+    }
+}
+
+impl View {
+    fn json(&self) -> Value {
+        match &self.seen {
+            Ok((cluster, evidence)) => {
+                json!({"endpoint": self.endpoint, "cluster": cluster, "evidence": evidence})
+            }
+            Err(error) => json!({"endpoint": self.endpoint, "error": error.to_string()}),
+        }
+    }
+}
+
+/// The IDs of the members whose evidence is there.
+fn heard(views: &[View]) -> BTreeSet<&str> {
+    let evidence = views
+        .iter()
+        .filter_map(|view| view.seen.as_ref().ok()?.1.as_object());
+    evidence
+        .flat_map(|by_id| by_id.keys().map(String::as_str))
+        .collect()
+}
+
+/// The name and the client URL of each other member.
+fn unheard(views: &[View]) -> impl Iterator<Item = (String, String)> {
+    let heard = heard(views);
+    let lists = views
+        .iter()
+        .filter_map(|view| view.seen.as_ref().ok()?.0["members"].as_array());
+    lists.flatten().filter_map(move |member| {
+        member["id"].as_str().filter(|id| !heard.contains(id))?;
+        Some((
+            member["name"].as_str()?.to_owned(),
+            member["client_urls"][0].as_str()?.to_owned(),
+        ))
+    })
+}

@@ -1,0 +1,227 @@
+//! What to do about an error, by its text.
+
+use kv_tls::internals::FROM_PEER_CA;
+use tonic::Code;
+
+/// What to do if no server has answered, for a reason that is not the lack of a leader.
+pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
+    const HINTS: [(&str, &str); 15] = [
+        (
+            FROM_PEER_CA,
+            "this is the port for other members; use the one for clients, 2379 by default",
+        ),
+        (
+            "not from a trusted CA",
+            "pass that CA's certificate with --cacert; if it is the CA of the members, this is their port: use the one for clients, 2379 by default",
+        ),
+        (
+            "does the server require https",
+            "use https:// in --endpoints, with --cacert",
+        ),
+        (
+            "does not speak TLS",
+            "use http:// in --endpoints, without --cacert, --cert and --key",
+        ),
+        (
+            "is for another host",
+            "use a host name from the server's certificate in --endpoints, or add this one to the certificate",
+        ),
+        (
+            "our certificate has expired",
+            "renew the certificate of --cert, or check the server's clock",
+        ),
+        (
+            "certificate has expired",
+            "renew the server's certificate, or check the clock of this machine",
+        ),
+        ("not valid yet", "check the clock of this machine"),
+        (
+            "requires a client certificate",
+            "pass a certificate with --cert and --key",
+        ),
+        (
+            "our certificate",
+            "pass a certificate that the server's --trusted-ca-file accepts, with --cert and --key",
+        ),
+        (
+            "TLS: ",
+            "check that --cacert, --cert and --key belong to this cluster",
+        ),
+        (
+            "the node is starting",
+            "wait for it, or remove the cause that it names; its log says more",
+        ),
+        (
+            "failed to lookup address",
+            "check the host name in --endpoints, and the name servers of this machine",
+        ),
+        (
+            "connection refused",
+            "nothing listens there: start the node, or check --endpoints and its --listen-client-urls",
+        ),
+        (
+            "no connection within",
+            "the machine is down, its process hangs, or a firewall drops the packets: try another node in --endpoints",
+        ),
+    ];
+    // A node that answers knows more than one that does not.
+    if message.contains("no leader") || message.starts_with("no quorum") {
+        return None;
+    }
+    let found = HINTS.iter().find(|(words, _)| message.contains(words));
+    found.map(|(_, hint)| *hint)
+}
+
+/// What to do about a rejected request, depending on etcd's message.
+pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
+    const HINTS: [(&str, &str); 28] = [
+        (
+            "it runs etcd or an older release",
+            "this command needs a server that runs this release of Quorate",
+        ),
+        (
+            "since the revision to undo",
+            "nothing was changed; --force overwrites the later changes",
+        ),
+        (
+            "has changed since the preview",
+            "nothing was changed; run the command again for a new preview",
+        ),
+        (
+            "too much for one revision",
+            "nothing was changed; revert or import a part at a time, by longer prefixes",
+        ),
+        (
+            "a member runs an older release",
+            "nothing was changed; finish the upgrade of all members first, and start them without --compatible-with",
+        ),
+        ("key is not provided", "use a key that is not empty"),
+        (
+            "request is too large",
+            "keep requests below the server's limit, 1.5 MiB by default",
+        ),
+        (
+            "larger than max",
+            "keep requests below the server's limit, 1.5 MiB by default",
+        ),
+        ("too many operations", "split it into several transactions"),
+        ("duplicate key", "write each key only once in a transaction"),
+        (
+            "the history that this needs",
+            "an undo needs the revision before its own; if the cluster has an archive, `revert --from URL` goes back further",
+        ),
+        (
+            "is in the future",
+            "check the time zone: without one, a time is local to this machine",
+        ),
+        (
+            "has been compacted",
+            "the history up to that revision has been discarded; use a newer revision",
+        ),
+        (
+            "future revision",
+            "the store has not reached that revision yet; use an older one",
+        ),
+        (
+            "lease not found",
+            "use the hexadecimal ID of a lease that has not expired",
+        ),
+        (
+            "user name is empty",
+            "the cluster requires authentication: use --user",
+        ),
+        ("authentication failed", "check --user and its password"),
+        (
+            "permission denied",
+            "use a user with a role that permits it; commands about the whole cluster need the role root",
+        ),
+        (
+            "root user does not exist",
+            "create it with `user add root`, and `user grant-role root root`",
+        ),
+        (
+            "root user does not have root role",
+            "grant it with `user grant-role root root`",
+        ),
+        (
+            "not a store's client port",
+            "use the port for key-value clients of a node or balancer, 2379 by default",
+        ),
+        (
+            "not all space is free yet",
+            "the rest is freed automatically after that; to free it sooner, run defrag again once the backup or snapshot is complete",
+        ),
+        (
+            "no web app could take",
+            "this is a balancer's port for browsers; use its port for key-value clients, 2379 by default",
+        ),
+        (
+            "the revision of that time is",
+            "use a later time, or a revision: `history` lists them",
+        ),
+        (
+            "is a standby",
+            "it copies another cluster, or another one has taken over from it: see `status`; --consistency s reads what it has. If it is following, `standby promote` or `migrate --cutover` promotes it",
+        ),
+        (
+            "corrupt cluster",
+            "the alarm CORRUPT is raised: a member has different data, or `migrate --cutover` has moved this cluster; see `alarm list`",
+        ),
+        (
+            "Active Alarm",
+            "writes are rejected until the cause is fixed: `status` shows the member and what to do",
+        ),
+        (
+            "space exceeded",
+            "the disk or the quota of a node is full: `status` shows NOSPACE for that node; free disk space there, or delete keys and compact",
+        ),
+    ];
+    if let Some((_, hint)) = HINTS.iter().find(|(words, _)| message.contains(words)) {
+        return hint;
+    }
+    match code {
+        Code::ResourceExhausted => "nothing was executed; try again later",
+        Code::Unimplemented => {
+            "check that the endpoint is an etcd v3 server; this one does not support the call"
+        }
+        Code::Unauthenticated | Code::PermissionDenied => {
+            "ask an administrator for a role that permits it, or authenticate with --user"
+        }
+        Code::Internal | Code::Unknown | Code::DataLoss => "check the server's log",
+        _ => "change the request; the same one will be rejected again",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hint_follows_from_the_error() {
+        for (error, expected) in [
+            ("a:1: connection refused", Some("nothing listens")),
+            ("a:1: connection refused; b:1: etcdserver: no leader", None),
+            (
+                "a:1: failed to lookup address information: Try again",
+                Some("name servers"),
+            ),
+            (
+                "a:1: TLS: the other side's certificate has expired",
+                Some("the server's certificate"),
+            ),
+            (
+                "a:1: TLS: the other side reports that our certificate has expired",
+                Some("--cert,"),
+            ),
+            ("a:1: no response within 5.0 s", None),
+        ] {
+            let hint = connection_hint(error);
+            assert_eq!(hint.is_some(), expected.is_some(), "{error}");
+            assert!(
+                hint.zip(expected)
+                    .is_none_or(|(hint, words)| hint.contains(words)),
+                "{error}: {hint:?}"
+            );
+        }
+    }
+}
