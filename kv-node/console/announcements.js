@@ -54,6 +54,9 @@ function checked(fields) {
   return { protocol, health, warnings: warnings.filter(Boolean) };
 }
 
+/** What a balancer calls the instance with this key, so that it need not tell its name to anybody who asks: FNV-1a. */
+const tag = (key) => key.reduce((hash, byte) => Math.imul(hash ^ byte, 0x01000193), 0x811c9dc5) >>> 0;
+
 /** A key with its value, as etcd's JSON has them: an instance, a reservation, or something with a `mistake`. */
 function entry(kv) {
   const bytes = decodeBytes(kv.key);
@@ -71,6 +74,7 @@ function entry(kv) {
     ...common,
     target,
     address,
+    tag: tag(bytes),
     name: trimmed(fields.name) || trimmed(fields.host) || address,
     ...checked(fields),
     // `/admin/` is the same path as `/admin`.

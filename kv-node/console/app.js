@@ -1,6 +1,7 @@
 // The frame of the console: pages, the stream of reports, login, and the lock in front of changes.
 
 import { allowLogin, events, isAboutLogin, isLoggedIn, isUnknown, logOut, onLogin, reason, request } from "./api.js";
+import { RECENT_MS } from "./charts.js";
 import { h, keep, put, say, sentence } from "./dom.js";
 import * as backups from "./backups.js";
 import * as cluster from "./cluster.js";
@@ -127,7 +128,7 @@ function take(report) {
       read_us: worst("read_p99_us"),
     });
   }
-  app.history = app.history.filter((one) => app.at - one.at < cluster.HISTORY_MS);
+  app.history = app.history.filter((one) => app.at - one.at < RECENT_MS);
   // Somebody has logged in. Until now, the page could only say that this is needed.
   if (isWelcome) open();
   refresh();

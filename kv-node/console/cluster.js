@@ -1,35 +1,21 @@
 // The first page: who leads, how far each member is, what is wrong, and what happened.
 
 import { etcd, request, visible } from "./api.js";
-import { ago, bytes, command, duration, h, keep, keyCount, number, put, s, say, setCommand, span } from "./dom.js";
+import { ago, bytes, command, h, keep, keyCount, number, put, s, say, setCommand, span } from "./dom.js";
+import { charts } from "./charts.js";
 import { link } from "./keys.js";
 import { undo } from "./lesson.js";
+import { HEALTH, picture, word } from "./picture.js";
 import * as trace from "./trace.js";
 
 /** A figure that is older than this is greyed. */
 const OLD_MS = 3000;
-/** Interval between reports. */
-const REPORTS_MS = 1000;
-/** How long the charts go back. */
-export const HISTORY_MS = 120_000;
 /** Pause between two requests for who loads the store, and how long one may take. */
 const USAGE_MS = 2000;
 const USAGE_WITHIN_MS = 15_000;
 /** Pause after a node has refused that request, or does not know it. */
 const USAGE_REFUSED_MS = 60_000;
 const DISARM = "quorate alarm disarm";
-/** Centre and radius of the ring of members in the picture. */
-const RING = { x: 200, y: 150, radius: 102 };
-
-const ROLES = { leader: "leader", voter: "follower", learner: "learner" };
-const HEALTH = {
-  healthy: "",
-  catching_up: "catching up",
-  stalled: "stalled",
-  silent: "unreachable",
-  unstarted: "never started",
-  no_leader: "no leader",
-};
 
 export function open(root, app) {
   const parts = {
@@ -155,13 +141,15 @@ function problems(list, found) {
     h(
       "li",
       { class: problem.severity },
-      h("p", {}, h("strong", {}, problem.text)),
+      h("p", {}, h("strong", {}, problem.text), " ", h("span", { class: "code" }, problem.code ?? "")),
+      h("p", { class: "evidence" }),
       h("p", {}, `${problem.fix} `, problem.command && command(problem.command)),
     );
   // The numbers in a text change: the element is kept, so that its command can still be copied.
-  const key = ({ text, fix, command }) => `${text.replace(/\d+ (s|min|h|days|entries|MiB)\b/g, "")} ${fix} ${Boolean(command)}`;
+  const key = ({ text, fix, command }) => `${text.replace(/[\d.]+ (%|(s|min|h|days|entries|MiB|revisions)\b)/g, "")} ${fix} ${Boolean(command)}`;
   keep(list, found, key, create, (element, problem) => {
     say(element.querySelector("strong"), problem.text);
+    say(element.querySelector(".evidence"), (problem.evidence ?? []).join("\n"));
     if (problem.command) setCommand(element.querySelector(".command"), problem.command);
   });
 }
@@ -174,105 +162,6 @@ async function disarm(app) {
     const { alarms = [] } = await etcd("maintenance/alarm", { action: "GET" });
     for (const alarm of alarms) await etcd("maintenance/alarm", { action: "DEACTIVATE", ...alarm });
   });
-}
-
-// --- The picture -----------------------------------------------------------------------------------------------------
-
-function places(count) {
-  if (count === 1) return [{ x: RING.x, y: RING.y }];
-  const ring = Array.from({ length: count }, (_, at) => {
-    const angle = (at / count) * 2 * Math.PI - Math.PI / 2;
-    return { x: RING.x + RING.radius * 1.35 * Math.cos(angle), y: RING.y + RING.radius * Math.sin(angle) };
-  });
-  // An odd number of members leaves more space below than above.
-  const lowest = Math.max(...ring.map((place) => place.y));
-  const down = (RING.y + RING.radius - lowest) / 2;
-  return ring.map((place) => ({ ...place, y: place.y + down }));
-}
-
-const isOut = (member) => member.health === "silent" || member.health === "unstarted";
-
-/** The members in a ring, with the heartbeats of the leader. */
-function picture(svg, app, report) {
-  const { members } = report;
-  const at = new Map(places(members.length).map((place, index) => [members[index].id, place]));
-  put(svg, "aria-label", `${report.summary}. ${members.map((member) => `${member.name}: ${word(member)}`).join(", ")}`);
-  if (!svg.firstChild) svg.append(s("g"), s("g"), s("g"));
-  // The lines move with each report. An animation would keep a processor busy.
-  svg.style.setProperty("--beat", Math.round(app.at / REPORTS_MS) % 3);
-  const [lines, dots, times] = svg.children;
-  // A leader that was removed is no longer a member.
-  const followers = at.has(report.leader) ? members.filter((member) => member.id !== report.leader) : [];
-  keep(lines, followers, (member) => `${report.leader}-${member.id}`, line, (element, member) => {
-    const [from, to] = [at.get(report.leader), at.get(member.id)];
-    put(element.firstChild, "d", `M${from.x} ${from.y}L${to.x} ${to.y}`);
-    put(element, "class", isOut(member) ? "link out" : "link");
-  });
-  // Inside the followers, where no line crosses them.
-  keep(times, followers, (member) => member.id, () => s("text", { class: "took" }), (element, member) => {
-    const { x, y } = at.get(member.id);
-    put(element, "x", x);
-    put(element, "y", y + 22);
-    say(element, isOut(member) || !member.round_trip_us ? "" : duration(member.round_trip_us));
-  });
-  keep(dots, members, (member) => member.id, dot, (element, member) => {
-    const { x, y } = at.get(member.id);
-    put(element, "transform", `translate(${x} ${y})`);
-    put(element, "class", `dot ${member.role}${isOut(member) ? " out" : ""}${member.health === "no_leader" ? " lost" : ""}${member.health === "stalled" ? " stalled" : ""}`);
-    say(element.children[1], member.name || "new");
-    say(element.children[2], word(member));
-  });
-}
-
-const line = () => s("g", {}, s("path"));
-/** A link to the card of a member. The address stays, because it names the page. */
-const dot = (member) => s("a", { href: "#/", onclick: (event) => (event.preventDefault(), showCard(member)) }, s("circle", { r: 40 }), s("text", { y: -4 }), s("text", { y: 10, class: "small" }));
-
-function showCard({ id }) {
-  const card = document.getElementById(`member-${id}`);
-  card.scrollIntoView({ block: "center" });
-  card.focus({ preventScroll: true });
-}
-
-// --- Charts ----------------------------------------------------------------------------------------------------------
-
-const CHARTS = [
-  ["Writes", "writes", (value) => `${number(value)}/s`, "write_us"],
-  ["Reads", "reads", (value) => `${number(value)}/s`, "read_us"],
-];
-
-/** Two charts of the last minutes. Returns the function that updates them. */
-function charts(root) {
-  const made = CHARTS.map(([title, field, format, slow]) => {
-    const value = h("strong", {});
-    const latency = h("span", { class: "soft" });
-    const area = s("path", { class: "area" });
-    const svg = s("svg", { viewBox: "0 0 300 70", preserveAspectRatio: "none", "aria-hidden": "true" }, area);
-    root.append(h("div", { class: "chart" }, h("p", {}, h("span", {}, title), value, latency), svg, h("p", { class: "axis soft" }, [`${span(HISTORY_MS)} ago`, `${span(HISTORY_MS / 2)} ago`, "now"].map((time) => h("span", {}, time)))));
-    return { field, format, slow, value, latency, area };
-  });
-  return (history) => {
-    const last = history.at(-1);
-    for (const { field, format, slow, value, latency, area } of made) {
-      say(value, format(last?.[field] ?? 0));
-      say(latency, last?.[slow] ? `99 % take at most ${duration(last[slow])}` : "");
-      put(area, "d", outline(history, field));
-    }
-  };
-}
-
-/** The outline of a chart, with a gap where nothing was measured. */
-export function outline(history, field) {
-  const top = Math.max(1, ...history.map((one) => one[field]));
-  // By time, so that old figures do not look recent after a pause.
-  const x = (one) => (300 - ((history.at(-1).at - one.at) / HISTORY_MS) * 300).toFixed(1);
-  const y = (one) => (68 - (one[field] / top) * 62).toFixed(1);
-  const parts = [];
-  history.forEach((one, index) => {
-    if (index === 0 || one.at - history[index - 1].at > OLD_MS) parts.push([]);
-    parts.at(-1).push(one);
-  });
-  return parts.map((part) => `M${x(part[0])} 70L${part.map((one) => `${x(one)} ${y(one)}`).join("L")}L${x(part.at(-1))} 70Z`).join("");
 }
 
 // --- Members ---------------------------------------------------------------------------------------------------------
@@ -301,8 +190,6 @@ function card({ id }) {
     h("div", { class: "faults" }),
   );
 }
-
-const word = (member) => HEALTH[member.health] || ROLES[member.role];
 
 function update(element, member, app, report) {
   const [header, notes, strip, indexes, figures, faults] = element.children;

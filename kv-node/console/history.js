@@ -1,6 +1,6 @@
 // Who changed a key or a folder and when, and keys that were deleted. All of that is kept until it is compacted.
 
-import { bytesOf, decodeBytes, encode, encodeBytes, etcd, nameOf, reason, Refused, request, stream, visible } from "./api.js";
+import { bytesOf, decodeBytes, encode, encodeBytes, etcd, nameOf, percentEncoded, reason, Refused, request, stream, visible } from "./api.js";
 import { h, keyCount, number, put, say, setBusy } from "./dom.js";
 import { compared, moment, MOMENTS, scope, titleOf } from "./restore.js";
 
@@ -128,6 +128,14 @@ const clock = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyl
 function authorOf({ kind, user, lease }) {
   if (lease) return `lease ${lease} expired`;
   return { client: visible(user ?? "anonymous"), node: "the cluster" }[kind] ?? kind;
+}
+
+/** Who has written a key at a revision, such as `ada from 10.0.0.9`, or null if that says nothing. */
+export async function writer(key, revision) {
+  const query = `key=${percentEncoded(new TextEncoder().encode(key))}&limit=1&until=${revision}&consistency=serializable`;
+  const { author } = (await (await request("GET", `/v1/history?${query}`)).json()).revisions[0] ?? {};
+  const parts = [author?.user, author?.address].filter(Boolean);
+  return parts.length ? visible(parts.join(" from ")) : null;
 }
 
 /** When a revision was written and by whom, as parts of a paragraph. Only administrators get addresses. */

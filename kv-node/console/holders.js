@@ -2,7 +2,7 @@
 
 import { decodeBytes, encode, etcd, leaseId, prefixEnd, reason, text } from "./api.js";
 import { command, empty, h, keep, number, put, say, span } from "./dom.js";
-import { ages, between, deleted } from "./history.js";
+import { ages, between, deleted, writer } from "./history.js";
 import { matches, omitted, row, searchField, table } from "./table.js";
 
 /** Interval at which the page is loaded again. */
@@ -149,7 +149,7 @@ export function open(root, app) {
     const { kvs = [], header } = await etcd("kv/range", { key: encode(prefix), range_end: prefixEnd(prefix), serializable: true, ...order });
     return kvs
       .filter((kv) => kv.lease && text(decodeBytes(kv.key)) === prefix + hex(kv.lease))
-      .map((kv) => ({ value: text(decodeBytes(kv.value)), id: leaseId(kv.lease), ends: ends.get(kv.lease), revision: Number(kv.create_revision), latest: Number(header.revision) }));
+      .map((kv) => ({ key: text(decodeBytes(kv.key)), value: text(decodeBytes(kv.value)), id: leaseId(kv.lease), ends: ends.get(kv.lease), revision: Number(kv.create_revision), latest: Number(header.revision) }));
   }
 
   /** A client that unlocks and locks again with the same lease has the same key, but another revision. */
@@ -161,6 +161,8 @@ export function open(root, app) {
     if (!places.has(id)) {
       const place = { from: one.revision, to: isFirst ? one.latest : one.revision, after: -Infinity, before: Date.now() };
       places.set(id, place);
+      // Without it, the lease stands for the holder.
+      if (isFirst) searches = searches.then(async () => isOpen && (place.writer = await writer(one.key, one.revision))).catch(() => {});
       // One after the other, because each keeps the node busy.
       if (isFirst && one.latest - one.revision < SEARCHED) searches = searches.then(() => isOpen && succeed(name, one, place)).catch(() => places.delete(id));
     }
@@ -206,11 +208,12 @@ export function open(root, app) {
     const since = (before - after <= Math.max(EXACT_MS, passed / 8) ? "" : "at least ") + span(passed);
     const [holder, state, lease] = item.children;
     put(item, "class", at === 0 ? "holder" : "");
-    // Only elections ask for a value. `quorate lock` and etcd's clients write none for a lock, so its lease is all that is known.
-    say(holder, one.value || `Lease ${one.id}`);
+    // Only elections ask for a value. `quorate lock` and etcd's clients write none for a lock, but the history has the author of its key.
+    const name = one.value || one.place.writer;
+    say(holder, name || `Lease ${one.id}`);
     const place = at === 1 ? "next" : `number ${at} in the queue`;
     say(state, at === 0 ? `has held it for ${since}` : `has waited for ${since}, ${place}`);
-    say(lease, [one.value && ` · lease ${one.id}`, one.ends !== undefined && ` · expires in ${left(one.ends)} unless renewed`].filter(Boolean).join(""));
+    say(lease, [one.value && one.place.writer && ` · ${one.place.writer}`, name && ` · lease ${one.id}`, one.ends !== undefined && ` · expires in ${left(one.ends)} unless renewed`].filter(Boolean).join(""));
   }
 
   async function repeat() {

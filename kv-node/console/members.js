@@ -35,10 +35,10 @@ function settings(name, { member, members }) {
 }
 
 /** Whether a member leads or follows at the moment, if that is known. Its role says whether it has a vote. */
-const state = ({ role, health }) => (role === "leader" ? "leader" : ["healthy", "catching_up", "stalled"].includes(health) ? "follower" : "–");
+const state = ({ role, health }) => (role === "leader" ? "leader" : ["healthy", "impaired", "catching_up", "stalled"].includes(health) ? "follower" : "–");
 
 /** The colour of a member's health, as on its card on the first page. */
-const tone = ({ health }) => (health === "healthy" ? null : ["silent", "stalled"].includes(health) ? "bad" : "warn");
+const tone = ({ health }) => (health === "healthy" ? null : ["silent", "stalled", "impaired"].includes(health) ? "bad" : "warn");
 
 const nameOf = (member) => member.name || member.id;
 

@@ -1,7 +1,7 @@
-// The services that are announced in the store. A node never contacts an announced address, so their health is not known here.
+// The services that are announced in the store. A node never contacts an announced address, so their health comes from the balancer that serves this page.
 
 import { overview, PREFIX } from "./announcements.js";
-import { decodeBytes, encode, encodeBytes, etcd, leaseId, prefixEnd, reason, visible } from "./api.js";
+import { decodeBytes, encode, encodeBytes, etcd, leaseId, prefixEnd, reason, request, visible } from "./api.js";
 import { command, empty, h, keep, number, put, say, span } from "./dom.js";
 import { link } from "./keys.js";
 
@@ -21,8 +21,10 @@ const PATHS_MAX = 12;
 const REJECTED_MAX = 50;
 const CHARS_MAX = 200;
 
-const COLUMNS = ["Instance", "Address", "Protocol", "Health path", "Lease"];
+const COLUMNS = ["Instance", "Address", "Protocol", "Health path", "Lease", "Health"];
 const ANNOUNCE = "quorate announce NAME --address URL --path /x -- COMMAND";
+const CHECKED = "The health is what the balancer that serves this page has found. It checks only the instances that it sends requests to. For the reasons, run ";
+const UNCHECKED = "Only a balancer checks the health of instances. Open this page through one, or run ";
 const DENIED = `You may not read these keys. Ask for read permission for the prefix ${PREFIX}, or search for a service that you may read, such as web/.`;
 
 const shown = (text) => visible(text.length > CHARS_MAX ? `${text.slice(0, CHARS_MAX)}…` : text);
@@ -68,12 +70,30 @@ async function leasesInView(root) {
   return new Map(await Promise.all([...ids].slice(0, LEASES_MAX).map(left)));
 }
 
+/** The states of the instances by their tags, or null if no balancer serves this page. */
+async function health() {
+  try {
+    return (await (await request("GET", "/v1/balancer/health")).json()).instances;
+  } catch (error) {
+    if (error.status === 404) return null;
+    throw error;
+  }
+}
+
+/** The text and the class of an instance's health. */
+function verdict(states, tag) {
+  if (!states) return ["unknown", "soft"];
+  const own = states[tag];
+  if (!own) return ["not checked", "soft"];
+  return [own.join(", "), own.every((state) => state === "up") ? "good" : own.includes("down") ? "bad" : "warn"];
+}
+
 // --- Rows ------------------------------------------------------------------------------------------------------------
 
 const keyLink = ({ key, target }, text) => h("a", { href: link(target), title: shown(key) }, shown(text));
 
 function instanceRow(instance) {
-  const { name, address, protocol, health, lease, warnings } = instance;
+  const { name, address, protocol, health, lease, warnings, tag } = instance;
   const cells = [
     keyLink(instance, name),
     // Not a link: anybody who may announce a service chooses it.
@@ -83,6 +103,7 @@ function instanceRow(instance) {
     lease
       ? h("span", { "data-lease": lease, title: `Lease ${leaseId(lease)}` })
       : h("span", { class: "warn", title: "Nothing removes this key when the instance stops." }, "none, never expires"),
+    h("strong", { "data-tag": tag }),
   ];
   const notes = warnings.map((text) => h("p", { class: "warn" }, text));
   return h("li", { class: "instance" }, cells.map((cell, at) => h("span", { "data-title": COLUMNS[at] }, cell)), notes);
@@ -124,6 +145,7 @@ function layout(root, search) {
   const parts = {
     summary: h("p", { class: "soft" }, "Loading …"),
     problem: h("p", { class: "bad", role: "status", hidden: true }),
+    source: h("span", {}),
     partial: h("p", { class: "warn", hidden: true }),
     rows: h("tbody", {}),
     aboutRejected: h("span", { class: "soft" }),
@@ -136,7 +158,7 @@ function layout(root, search) {
   parts.content = h("div", { class: "stack" }, parts.begin, parts.table, parts.rejected);
   root.append(
     h("header", { class: "state" }, h("h1", {}, "Services"), parts.summary),
-    h("p", { class: "soft" }, "This is what programs have announced. Only a balancer knows which instances it accepts and finds healthy: see its page (port 8404 by default), or run ", command("quorate services")),
+    h("p", { class: "soft" }, parts.source, command("quorate services")),
     h("div", { class: "toolbar" }, search),
     parts.problem,
     parts.partial,
@@ -167,6 +189,8 @@ export function open(root) {
   const search = h("input", { type: "search", placeholder: "Services that begin with …", "aria-label": "Search by prefix", oninput: () => wake() });
   const parts = layout(root, search);
   let [list, leases, isOpen] = [null, new Map(), true];
+  /** Undefined until it is known whether a balancer serves the page. */
+  let states;
 
   /** Some people type the whole key. */
   const wanted = () => PREFIX + search.value.trim().replace(/^services\//, "");
@@ -174,7 +198,17 @@ export function open(root) {
   async function load(prefix) {
     if (list?.prefix !== prefix || !(await isCurrent(list))) draw(parts, (list = await read(prefix)));
     drawLeases();
+    if (states !== null) states = await health();
     leases = await leasesInView(parts.rows);
+  }
+
+  function drawHealth() {
+    say(parts.source, states ? CHECKED : UNCHECKED);
+    for (const cell of parts.rows.querySelectorAll("[data-tag]")) {
+      const [text, tone] = verdict(states, cell.dataset.tag);
+      say(cell, text);
+      put(cell, "class", tone);
+    }
   }
 
   function drawLeases() {
@@ -189,6 +223,7 @@ export function open(root) {
       problem = error.status === 403 ? DENIED : reason(error);
       // Without a leader, nobody knows how long they last.
       leases = new Map();
+      states &&= undefined;
       if (error.status === 403 || list?.prefix !== prefix) list = null;
     }
     say(parts.problem, problem ?? "");
@@ -197,6 +232,7 @@ export function open(root) {
     parts.partial.hidden ||= !list;
     put(parts.content, "class", problem ? "stack stale" : "stack");
     drawLeases();
+    drawHealth();
   }
 
   async function repeat() {

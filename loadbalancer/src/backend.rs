@@ -111,6 +111,7 @@ pub(crate) struct Backend {
     /// Notified at each check that times out while it is down.
     frozen: Arc<Notify>,
     name: Mutex<Option<String>>,
+    announcement: Mutex<Option<bytes::Bytes>>,
     member_id: AtomicU64,
     cluster_id: AtomicU64,
     epoch: Instant,
@@ -139,6 +140,7 @@ impl Backend {
             is_silent: AtomicBool::new(false),
             frozen: Arc::default(),
             name: Mutex::new(None),
+            announcement: Mutex::new(None),
             member_id: AtomicU64::new(0),
             cluster_id: AtomicU64::new(0),
             epoch: now,
@@ -218,6 +220,15 @@ impl Backend {
 
     pub(crate) fn set_name(&self, name: Option<String>) {
         *self.name.lock() = name;
+    }
+
+    /// The key that announces it.
+    pub(crate) fn announcement(&self) -> Option<bytes::Bytes> {
+        self.announcement.lock().clone()
+    }
+
+    pub(crate) fn set_announcement(&self, key: Option<bytes::Bytes>) {
+        *self.announcement.lock() = key;
     }
 
     /// Its state, and since when.

@@ -24,6 +24,7 @@ use crate::redirect::to_https;
 use crate::resolve::Resolve;
 use crate::routes::Routes;
 use crate::search::Search;
+use crate::service_health::ServiceHealth;
 use crate::stats::{Stats, StatsPool};
 use crate::visitor::Visitor;
 
@@ -125,6 +126,7 @@ impl Settings {
         let port = |tls: Option<ServerTls>| port(&search.settings, tls, &stop_clients);
         let mut clients = Vec::new();
         let mut pools = Vec::new();
+        let health = Arc::new(ServiceHealth::default());
         for (kind, found_by, listener, listen) in bound {
             let mut port = port(found_by.tls.clone());
             let is_secure = found_by.tls.is_some();
@@ -135,6 +137,9 @@ impl Settings {
             let pool = Arc::new(Pool::of_listener(kind, port.clients.clone()));
             let rest = found_by.has_rest().then(|| Arc::clone(&pool));
             let routes = Arc::new(Routes::new(found_by.files.clone(), rest));
+            if kind == Kind::Web {
+                health.report_on(&pool, &routes);
+            }
             search.begin(found_by, &pool, &routes, &stop);
             pools.push(StatsPool {
                 pool,
@@ -144,6 +149,7 @@ impl Settings {
             });
             let proxy = Proxy::new(kind, routes, search.settings.access_log.clone(), is_secure)
                 .with_cache(search.settings.has_cache)
+                .with_service_health(&health)
                 .behind(search.settings.trusted_proxies.clone());
             clients.push(serve_clients(port, listener, Arc::new(proxy)));
             tracing::info!(%listen, kind = kind.as_str(), "listening");

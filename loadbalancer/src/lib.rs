@@ -47,6 +47,7 @@ mod route_path;
 mod routes;
 mod search;
 mod seed;
+mod service_health;
 mod services;
 mod shares;
 mod stats;

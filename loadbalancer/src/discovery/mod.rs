@@ -103,8 +103,11 @@ struct Found {
 type Announcement = (Bytes, Arc<Instance>);
 
 impl Found {
-    fn name(&self) -> Option<String> {
-        self.announcement.as_ref()?.1.name.clone()
+    /// Tells a backend its name, and the key that announces it.
+    fn label(&self, backend: &Backend) {
+        let announcement = self.announcement.as_ref();
+        backend.set_name(announcement.and_then(|(_, instance)| instance.name.clone()));
+        backend.set_announcement(announcement.map(|(key, _)| key.clone()));
     }
 
     fn health(&self) -> Option<&HealthPath> {
@@ -427,7 +430,7 @@ impl Discovery {
             &self.config.limits,
         );
         let check = self.check(&backend, &found);
-        backend.set_name(found.name());
+        found.label(&backend);
         let entry = Entry {
             backend,
             origin: found.origin,
@@ -449,7 +452,7 @@ impl Discovery {
             entry.health = found.health().cloned();
         }
         if self.pool.kind == Kind::Web {
-            entry.backend.set_name(found.name());
+            found.label(&entry.backend);
         }
         self.entries.insert(found.dial.addr, entry);
     }

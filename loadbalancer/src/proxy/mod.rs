@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use http::request::Parts;
-use http::{HeaderName, HeaderValue, Request, Response};
+use http::{HeaderName, HeaderValue, Method, Request, Response};
 use http_body::Body as _;
 use hyper::body::Incoming;
 
@@ -21,6 +21,7 @@ use crate::headers;
 use crate::pool::Pool;
 use crate::redirect::{to_https, to_https_at};
 use crate::routes::{Routes, Target};
+use crate::service_health::{self, ServiceHealth};
 use crate::traced::Traced;
 use crate::visitor::{AddressRange, Visitor};
 
@@ -42,6 +43,8 @@ pub(crate) struct Proxy {
     is_secure: bool,
     /// Marks the requests that this balancer has forwarded.
     id: HeaderValue,
+    /// Only for nodes.
+    service_health: Option<Arc<ServiceHealth>>,
 }
 
 impl Proxy {
@@ -57,6 +60,7 @@ impl Proxy {
             proxies: Vec::new(),
             is_secure,
             id: id.expect("visible characters"),
+            service_health: None,
         }
     }
 
@@ -65,6 +69,16 @@ impl Proxy {
     pub(crate) fn with_cache(self, is_on: bool) -> Self {
         let cache = (is_on && self.kind == Kind::Web).then(Cache::default);
         Proxy { cache, ..self }
+    }
+
+    /// Answers the console's question about the health of services, if this is the listener of the nodes.
+    #[must_use]
+    pub(crate) fn with_service_health(self, health: &Arc<ServiceHealth>) -> Self {
+        let service_health = (self.kind == Kind::Node).then(|| Arc::clone(health));
+        Proxy {
+            service_health,
+            ..self
+        }
     }
 
     /// Believes what these proxies say about their clients.
@@ -112,6 +126,12 @@ impl Proxy {
         let style = Style::of(&parts);
         if let Some(response) = self.refusal(&mut parts, style, visitor) {
             return response.map(Recorded::not);
+        }
+        if let Some(health) = &self.service_health
+            && parts.method == Method::GET
+            && parts.uri.path() == service_health::PATH
+        {
+            return health.answer().map(Recorded::not);
         }
         let is_loading = self.routes.is_loading();
         let unserved = |trouble| match trouble {

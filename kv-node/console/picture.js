@@ -1,0 +1,129 @@
+// The members in a ring, with the heartbeats of the leader, and the links and disks that are faulty.
+
+import { duration, keep, put, s, say } from "./dom.js";
+
+/** Interval between reports. */
+const REPORTS_MS = 1000;
+/** Centre and radius of the ring. */
+const RING = { x: 200, y: 150, radius: 102 };
+/** Size of a label, which is as wide as its characters. */
+const LABEL = { character: 6.2, margin: 12, height: 17 };
+
+const ROLES = { leader: "leader", voter: "follower", learner: "learner" };
+export const HEALTH = {
+  healthy: "",
+  impaired: "impaired",
+  catching_up: "catching up",
+  stalled: "stalled",
+  silent: "unreachable",
+  unstarted: "never started",
+  no_leader: "no leader",
+};
+
+/** What a link is labelled with for each finding. A member that is down is drawn as that, without its links. */
+const LINKS = {
+  "link-broken": "cut",
+  "link-drops-large-packets": "drops large packets",
+  "link-slow": "slow",
+  "link-thin": "thin",
+  "peer-port-closed": "port closed",
+  "cannot-connect": "blocked",
+  "wrong-address": "wrong address",
+  "tls-fails": "TLS fails",
+  "dns-fails": "no address",
+};
+/** The same for a member. */
+const DISKS = { "disk-stalled": "disk stalled", "disk-full": "disk full", "store-damaged": "data damaged", "disk-slow": "disk slow" };
+
+export const word = (member) => HEALTH[member.health] || ROLES[member.role];
+
+function places(count) {
+  if (count === 1) return [{ x: RING.x, y: RING.y }];
+  const ring = Array.from({ length: count }, (_, at) => {
+    const angle = (at / count) * 2 * Math.PI - Math.PI / 2;
+    return { x: RING.x + RING.radius * 1.35 * Math.cos(angle), y: RING.y + RING.radius * Math.sin(angle) };
+  });
+  // An odd number of members leaves more space below than above.
+  const lowest = Math.max(...ring.map((place) => place.y));
+  const down = (RING.y + RING.radius - lowest) / 2;
+  return ring.map((place) => ({ ...place, y: place.y + down }));
+}
+
+const isOut = (member) => member.health === "silent" || member.health === "unstarted";
+
+export function picture(svg, app, report) {
+  const { members } = report;
+  const at = new Map(places(members.length).map((place, index) => [members[index].id, place]));
+  const faults = faultsOf(report, at);
+  const nameOf = (id) => members.find((member) => member.id === id).name;
+  const states = [...members.map((member) => `${member.name}: ${word(member)}`), ...faults.map(({ ids, text }) => `${ids.map(nameOf).join(" to ")}: ${text}`)];
+  put(svg, "aria-label", `${report.summary}. ${states.join(", ")}`);
+  if (!svg.firstChild) svg.append(s("g"), s("g"), s("g"), s("g"), s("g"));
+  // The lines move with each report. An animation would keep a processor busy.
+  svg.style.setProperty("--beat", Math.round(app.at / REPORTS_MS) % 3);
+  const [lines, broken, dots, times, labels] = svg.children;
+  drawFaults(broken, labels, faults, at);
+  // A leader that was removed is no longer a member.
+  const followers = at.has(report.leader) ? members.filter((member) => member.id !== report.leader) : [];
+  keep(lines, followers, (member) => `${report.leader}-${member.id}`, line, (element, member) => {
+    const [from, to] = [at.get(report.leader), at.get(member.id)];
+    put(element.firstChild, "d", `M${from.x} ${from.y}L${to.x} ${to.y}`);
+    const isFaulty = faults.some(({ ids }) => ids.includes(report.leader) && ids.includes(member.id));
+    put(element, "class", isOut(member) ? "link out" : "link");
+    put(element, "visibility", isFaulty ? "hidden" : null);
+  });
+  // Inside the followers, where no line crosses them.
+  keep(times, followers, (member) => member.id, () => s("text", { class: "took" }), (element, member) => {
+    const { x, y } = at.get(member.id);
+    put(element, "x", x);
+    put(element, "y", y + 22);
+    say(element, isOut(member) || !member.round_trip_us ? "" : duration(member.round_trip_us));
+  });
+  keep(dots, members, (member) => member.id, dot, (element, member) => {
+    const { x, y } = at.get(member.id);
+    put(element, "transform", `translate(${x} ${y})`);
+    put(element, "class", `dot ${member.role}${isOut(member) ? " out" : ""}${member.health === "no_leader" ? " lost" : ""}${["stalled", "impaired"].includes(member.health) ? ` ${member.health}` : ""}`);
+    say(element.children[1], member.name || "new");
+    say(element.children[2], word(member));
+  });
+}
+
+/** One fault for each link or member at most, the most urgent. Each has its `text`, and the `ids` of one member or two. */
+function faultsOf({ problems }, at) {
+  const found = new Map();
+  for (const { code, links = [], culprits = [] } of problems) {
+    const text = LINKS[code] ?? DISKS[code];
+    for (const ids of !text ? [] : LINKS[code] ? links : culprits.map((id) => [id])) {
+      const key = [...ids].sort().join();
+      if (!found.has(key) && ids.every((id) => at.has(id))) found.set(key, { key, ids, text });
+    }
+  }
+  return [...found.values()];
+}
+
+function drawFaults(lines, labels, faults, at) {
+  const links = faults.filter(({ ids }) => ids.length === 2);
+  keep(lines, links, ({ key }) => key, () => s("g", { class: "fault" }, s("path")), (element, { ids }) => {
+    const [from, to] = ids.map((id) => at.get(id));
+    put(element.firstChild, "d", `M${from.x} ${from.y}L${to.x} ${to.y}`);
+  });
+  keep(labels, faults, ({ key }) => key, () => s("g", { class: "fault" }, s("rect", { rx: 5, y: -12, height: LABEL.height }), s("text")), (element, { ids, text }) => {
+    // In the middle of a link, or on the lower edge of a member.
+    const [from, to = { x: from.x, y: from.y + 80 }] = ids.map((id) => at.get(id));
+    const width = text.length * LABEL.character + LABEL.margin;
+    put(element, "transform", `translate(${(from.x + to.x) / 2} ${(from.y + to.y) / 2 + 3})`);
+    put(element.firstChild, "x", -width / 2);
+    put(element.firstChild, "width", width);
+    say(element.lastChild, text);
+  });
+}
+
+const line = () => s("g", {}, s("path"));
+/** A link to the card of a member. The address stays, because it names the page. */
+const dot = (member) => s("a", { href: "#/", onclick: (event) => (event.preventDefault(), showCard(member)) }, s("circle", { r: 40 }), s("text", { y: -4 }), s("text", { y: 10, class: "small" }));
+
+function showCard({ id }) {
+  const card = document.getElementById(`member-${id}`);
+  card.scrollIntoView({ block: "center" });
+  card.focus({ preventScroll: true });
+}

@@ -1,0 +1,53 @@
+//! `GET /v1/balancer/health` on the port of the store: the states of the announced instances, for the console's page Services. A node cannot
+//! tell them, because it never connects to an address that a client has announced.
+//!
+//! The route needs no login, so it names no service and no address. An instance is known by a tag that the page computes from its key.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+
+use http::{Response, StatusCode};
+
+use crate::answer::own;
+use crate::body::ProxyBody;
+use crate::pool::Pool;
+use crate::routes::Routes;
+
+pub(crate) const PATH: &str = "/v1/balancer/health";
+
+/// The pool and the routes of the listener for services, if there is one.
+#[derive(Debug, Default)]
+pub(crate) struct ServiceHealth(OnceLock<(Arc<Pool>, Arc<Routes>)>);
+
+impl ServiceHealth {
+    pub(crate) fn report_on(&self, pool: &Arc<Pool>, routes: &Arc<Routes>) {
+        self.0.get_or_init(|| (Arc::clone(pool), Arc::clone(routes)));
+    }
+
+    /// An instance can have several backends: one for each address of its host, and for each of its paths.
+    pub(crate) fn answer(&self) -> Response<ProxyBody> {
+        let mut states: BTreeMap<u32, BTreeSet<&str>> = BTreeMap::new();
+        if let Some((pool, routes)) = self.0.get() {
+            let pools = routes.table().into_iter().map(|route| route.pool);
+            for pool in pools.chain([Arc::clone(pool)]) {
+                for backend in pool.backends().iter() {
+                    if let Some(key) = backend.announcement() {
+                        states
+                            .entry(tag(&key))
+                            .or_default()
+                            .insert(backend.state().0.as_str());
+                    }
+                }
+            }
+        }
+        let json = serde_json::json!({ "instances": states });
+        own(StatusCode::OK, "application/json", json.to_string())
+    }
+}
+
+/// FNV-1a. Without HTTPS, browsers offer pages no hash function.
+fn tag(key: &[u8]) -> u32 {
+    key.iter().fold(0x811c_9dc5, |hash, byte| {
+        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
+    })
+}
