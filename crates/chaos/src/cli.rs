@@ -101,6 +101,9 @@ pub struct Args {
     /// Milliseconds of load without faults after each fault
     #[arg(long, value_name = "MS", default_value_t = 1_500)]
     pause: u64,
+    /// Let each fault last 17 s, and check that `quorate status` names it within 15 s, blames no sound node, and is silent afterwards
+    #[arg(long, conflicts_with_all = ["compose", "demo", "binary"])]
+    diagnosis: bool,
     /// Where history, faults, logs, verdict and report go; by default a new directory below ./quorate-chaos
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -180,6 +183,7 @@ async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -
         length: length(fault, args),
         pause: Duration::from_millis(args.pause),
         seed,
+        checks_diagnosis: args.diagnosis,
     };
     let (clients, mix) = match fault {
         Kind::Busy => (64, Mix::Writes),

@@ -146,6 +146,19 @@ pub(crate) struct Injected {
     /// The elections during a fault that should not cause any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) elections: Option<Elections>,
+    /// What `quorate status` said meanwhile.
+    pub(crate) diagnosis: Vec<Said>,
+}
+
+/// A finding of the status, with names in place of IDs.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Said {
+    /// When, in nanoseconds since the run began.
+    pub(crate) at_ns: u64,
+    pub(crate) code: String,
+    pub(crate) text: String,
+    pub(crate) culprits: Vec<String>,
+    pub(crate) suspects: Vec<String>,
 }
 
 /// Additional results of a fault.

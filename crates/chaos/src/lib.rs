@@ -9,6 +9,7 @@
 mod abilities;
 pub mod cli;
 mod cluster;
+mod diagnosis;
 mod fault;
 mod final_state;
 mod finding;

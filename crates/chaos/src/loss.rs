@@ -55,6 +55,7 @@ pub(crate) async fn lose(
         start_ns,
         end_ns: recorder.now_ns(),
         elections: None,
+        diagnosis: Vec::new(),
     });
     Ok(Loss { at_ns, revision })
 }

@@ -11,6 +11,7 @@ use rand::rngs::StdRng;
 use crate::{
     abilities::Abilities,
     cluster::Cluster,
+    diagnosis::{self, Diagnoses},
     fault::{Fault, Injected, View},
     final_state,
     finding::{Obstacle, finding},
@@ -23,6 +24,9 @@ use crate::{
 
 /// Load without faults at the beginning of a run.
 const WARM_UP: Duration = Duration::from_secs(1);
+
+/// How much longer than the status may take a fault lasts, if that is checked.
+const BEYOND_DIAGNOSIS: Duration = Duration::from_secs(2);
 
 /// When the faults end.
 #[derive(Debug, Clone, Copy)]
@@ -48,6 +52,8 @@ pub(crate) struct Schedule {
     pub(crate) pause: Duration,
     /// The seed of all random choices.
     pub(crate) seed: u64,
+    /// Whether faults last until the status must have named them, which is then checked.
+    pub(crate) checks_diagnosis: bool,
 }
 
 /// The results of a run.
@@ -86,6 +92,12 @@ pub(crate) async fn run(
     };
     let observer = Observer::start(cluster.endpoints(), &recorder);
     let workload = Workload::start(load, &cluster.endpoints(), &recorder);
+    // The nodes measure their requests while somebody asks, which would change the figures of a busy machine.
+    let diagnoses = (schedule.kind != Kind::Busy).then(|| Diagnoses::start(cluster.endpoints(), &recorder));
+    let mut calm = Calm {
+        diagnoses: diagnoses.as_ref().filter(|_| schedule.checks_diagnosis),
+        verdict: Ok(()),
+    };
     let mut faults = Vec::new();
     let interrupted = Cell::new(false);
     let asked_to_end = async {
@@ -95,7 +107,7 @@ pub(crate) async fn run(
         std::future::pending::<()>().await;
     };
     let came_back = tokio::select! {
-        outcome = faults_in_turn(cluster, schedule, &recorder, &interrupted, features.as_mut(), &mut faults) => outcome,
+        outcome = faults_in_turn(cluster, schedule, &recorder, &interrupted, features.as_mut(), &mut faults, &mut calm) => outcome,
         () = asked_to_end => Ok(()),
     };
     let is_obstructed = came_back.as_ref().is_err_and(anyhow::Error::is::<Obstacle>);
@@ -105,6 +117,13 @@ pub(crate) async fn run(
         "faults",
         came_back,
     )];
+    let ended = calm.verdict;
+    if let Some(diagnoses) = diagnoses {
+        diagnosis::assign(&mut faults, &diagnoses.stop().await?);
+    }
+    if schedule.checks_diagnosis && !is_obstructed {
+        checks.push(diagnosis::check(&faults, cluster.nodes().len(), ended));
+    }
     let (load_ended_ns, loss) = if is_obstructed {
         (give_up(cluster, workload, &recorder).await?, None)
     } else if schedule.kind == Kind::LoseCluster {
@@ -177,6 +196,20 @@ async fn heal(
     Ok(load_ended_ns)
 }
 
+/// Checks that there is no finding between the faults.
+struct Calm<'a> {
+    diagnoses: Option<&'a Diagnoses>,
+    verdict: anyhow::Result<()>,
+}
+
+impl Calm<'_> {
+    async fn wait(&mut self) {
+        if let Some(diagnoses) = self.diagnoses.filter(|_| self.verdict.is_ok()) {
+            self.verdict = diagnoses.until_none().await;
+        }
+    }
+}
+
 async fn faults_in_turn(
     cluster: &mut Cluster,
     schedule: &Schedule,
@@ -184,11 +217,13 @@ async fn faults_in_turn(
     interrupted: &Cell<bool>,
     mut features: Option<&mut Features>,
     faults: &mut Vec<Injected>,
+    calm: &mut Calm<'_>,
 ) -> anyhow::Result<()> {
     let mut rng = StdRng::seed_from_u64(schedule.seed);
     let began = Instant::now();
     tokio::time::sleep(WARM_UP).await;
     loop {
+        calm.wait().await;
         match schedule.length {
             Length::Rounds(rounds) if faults.len() >= rounds as usize => return Ok(()),
             Length::Time(time) if began.elapsed() >= time => return Ok(()),
@@ -204,6 +239,9 @@ async fn faults_in_turn(
             .decide(&view, schedule.abilities, schedule.wishes, &mut rng);
         if !cluster.is_own() {
             fault = fault.sparing_members(view.nodes.len(), faults.len());
+        }
+        if schedule.checks_diagnosis && diagnosis::has_diagnosis(&fault.what) {
+            fault.hold_ms = (diagnosis::WITHIN + BEYOND_DIAGNOSIS).as_millis() as u64;
         }
         one(
             cluster,
@@ -236,6 +274,7 @@ async fn one(
         start_ns,
         end_ns: start_ns,
         elections: None,
+        diagnosis: Vec::new(),
     });
     let done = fault.run(cluster, interrupted, features).await;
     if let Some(last) = faults.last_mut() {

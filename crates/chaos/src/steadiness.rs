@@ -118,6 +118,7 @@ mod tests {
             start_ns: 1_000 * MS,
             end_ns: 2_000 * MS,
             elections: Some(elections),
+            diagnosis: Vec::new(),
         };
         let history = [
             write(900, 50),

@@ -6,6 +6,7 @@ use quorate_checkers::history::Record;
 
 use super::timeline::{Slice, Timeline};
 use super::{Summary, words};
+use crate::fault::{Injected, Said};
 
 /// Width of the timeline.
 const WIDTH: f64 = 1200.0;
@@ -221,19 +222,35 @@ fn time_axis(timeline: &Timeline, x: &dyn Fn(u64) -> f64) -> String {
 
 fn fault_table(summary: &Summary) -> String {
     let mut table =
-        "<h2>Faults</h2><table><tr><th>start<th>fault<th>recovered after<th>longest time without a write"
+        "<h2>Faults</h2><table><tr><th>start<th>fault<th>what the status said<th>recovered after<th>longest time without a write"
             .to_owned();
     for (fault, gap) in summary.faults.iter().zip(&summary.gaps_ms) {
         let _ = write!(
             table,
-            "<tr><td class=n>{:.1} s<td>{}<td class=n>{:.1} s<td class=n>{}",
+            "<tr><td class=n>{:.1} s<td>{}<td>{}<td class=n>{:.1} s<td class=n>{}",
             fault.start_ns as f64 / 1e9,
             escape(&fault.words),
+            diagnosis(fault),
             (fault.end_ns - fault.start_ns) as f64 / 1e9,
             gap.map_or_else(|| "—".to_owned(), |ms| format!("{ms:.0} ms")),
         );
     }
     table + "</table>"
+}
+
+fn diagnosis(fault: &Injected) -> String {
+    let line = |said: &Said| {
+        let after_s = (said.at_ns - fault.start_ns) as f64 / 1e9;
+        format!(
+            "<div><b>{}</b> after {after_s:.0} s: {}</div>",
+            escape(&said.code),
+            escape(&said.text)
+        )
+    };
+    match fault.diagnosis.is_empty() {
+        true => "—".to_owned(),
+        false => fault.diagnosis.iter().map(line).collect(),
+    }
 }
 
 fn check_table(summary: &Summary) -> String {
