@@ -1,0 +1,1 @@
+"""Drills for the runbooks: see scripts/chaos/runbooks."""

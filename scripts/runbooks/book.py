@@ -1,0 +1,78 @@
+"""The text of the runbooks, from which the drills must take their commands and the messages that they look for."""
+
+import re
+from dataclasses import dataclass, field
+
+from launcher.processes import ROOT, Failure
+
+PAGE = ROOT / "docs/operating/runbooks.md"
+# Headings that only group runbooks.
+GROUPS = ("Nodes", "Balancers")
+# Code in running text is a command if it begins with one of these.
+PROGRAMS = ("quorate", "curl", "df", "dmesg", "iostat", "journalctl", "kubectl", "pidstat", "ping", "rm", "smartctl", "ss", "systemctl", "ulimit")
+BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
+
+
+@dataclass
+class Runbook:
+    heading: str
+    text: str
+    _covered: set[str] = field(default_factory=set)
+
+    @property
+    def name(self) -> str:
+        return self.heading.replace(" ", "-")
+
+    def quote(self, code: str) -> str:
+        """Returns a message, flag or other piece of code that the runbook has in full."""
+        if code not in _spans(self.text):
+            raise Failure(f"the runbook does not have `{code}`")
+        return code
+
+    def command(self, command: str, link: str | None = None) -> str:
+        """Returns a command that the runbook has in full, or else the section to which it links with `link`."""
+        if link and f"]({link})" not in self.text:
+            raise Failure(f"the runbook does not link to {link}")
+        if command not in _commands(_linked(link) if link else self.text):
+            raise Failure(f"{link or 'the runbook'} does not have the command `{command}`")
+        self._covered.add(command)
+        return command
+
+    def block(self, language: str) -> list[str]:
+        """The lines of its blocks in that language."""
+        return _lines(self.text, language)
+
+    def untried(self) -> list[str]:
+        return [command for command in _commands(self.text) if command not in self._covered]
+
+
+def read() -> list[Runbook]:
+    return [Runbook(heading, text) for heading, text in _sections(PAGE.read_text()) if heading not in GROUPS]
+
+
+def _sections(page: str) -> list[tuple[str, str]]:
+    parts = re.split(r"^###? (.+)\n", page, flags=re.MULTILINE)
+    return list(zip(parts[1::2], parts[2::2], strict=True))
+
+
+def _linked(link: str) -> str:
+    file, _, anchor = link.partition("#")
+    page = (PAGE.parent / file).read_text() if file else PAGE.read_text()
+    if not anchor:
+        return page
+    return "".join(text for heading, text in _sections(page) if heading.lower().replace(" ", "-") == anchor)
+
+
+def _spans(text: str) -> list[str]:
+    return [span.replace("\n", " ") for span in re.findall(r"`([^`]+)`", BLOCK.sub("", text))]
+
+
+def _lines(text: str, language: str) -> list[str]:
+    """Without comments, and with continued lines joined."""
+    blocks = "".join(block for kind, block in BLOCK.findall(text) if kind == language)
+    lines = (re.sub(r"(^|\s)# .*", "", line).strip() for line in re.sub(r"\s*\\\n\s*", " ", blocks).splitlines())
+    return [line for line in lines if line]
+
+
+def _commands(text: str) -> list[str]:
+    return [*(span for span in _spans(text) if span.split()[0] in PROGRAMS and span != "quorate"), *_lines(text, "sh")]

@@ -1,0 +1,37 @@
+"""Which drills belong to which runbook."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from .drill import Drill
+
+Steps = Callable[[Drill], None]
+
+# The headings of runbooks whose trouble cannot be provoked on one machine, each with the reason.
+NOT_PROVOKED: dict[str, str] = {}
+
+
+@dataclass(frozen=True)
+class Scene:
+    """One cause of a runbook's trouble, with a cluster of its own."""
+
+    steps: Steps
+    needs_root: bool
+    programs: tuple[str, ...]
+
+    @property
+    def name(self) -> str:
+        return self.steps.__name__.replace("_", " ")
+
+
+SCENES: dict[str, list[Scene]] = {}
+
+
+def scene(heading: str, *programs: str, needs_root: bool = False) -> Callable[[Steps], Steps]:
+    """`programs` are those that it needs, and that a small installation lacks."""
+
+    def register(steps: Steps) -> Steps:
+        SCENES.setdefault(heading, []).append(Scene(steps, needs_root, programs))
+        return steps
+
+    return register

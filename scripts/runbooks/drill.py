@@ -1,0 +1,150 @@
+"""What a drill does in the place of the operator."""
+
+import json
+import re
+import subprocess
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from launcher.node import Flags, Node
+from launcher.processes import Failure, Process, Processes, Stuck, say
+from outages.network import Network
+
+from .book import Runbook
+from .cluster import Site
+
+# Only ends a drill that is stuck.
+WAIT_SECONDS_MAX = 90
+POLL_SECONDS = 0.3
+
+
+@dataclass(frozen=True)
+class Outcome:
+    code: int
+    stdout: str
+    # With standard error.
+    text: str
+
+
+class Drill:
+    def __init__(self, runbook: Runbook, processes: Processes, quorate: Path, network: Network | None, env: dict[str, str]) -> None:
+        self.runbook = runbook
+        self.processes = processes
+        self.folder = processes.folder
+        self.quorate = quorate
+        # That of the operator's shell.
+        self.env = dict(env)
+        self._network = network
+        self._last = ""
+
+    def site(self, flags: Flags | None = None, *, size: int = 3, prefix: str = "n", has_network: bool = False) -> Site:
+        """A cluster that is not started yet, and to which commands go from now on."""
+        names = [f"{prefix}{number + 1}" for number in range(size)]
+        site = Site(self.processes, self.quorate, names, flags or {}, self._network if has_network else None)
+        self.turn_to(site)
+        return site
+
+    def turn_to(self, site: Site) -> None:
+        self.env["ETCDCTL_ENDPOINTS"] = site.endpoints
+
+    def run(self, command: str, fill: Mapping[str, object] | None = None, *, link: str | None = None, code: int = 0, typed: str = "") -> str:
+        """Runs a command of the runbook once. `fill` has the values of its placeholders."""
+        return self.do(_filled(self.runbook.command(command, link), fill), code=code, typed=typed)
+
+    def shows(self, command: str, *quotes: str, fill: Mapping[str, object] | None = None, pattern: str = "") -> str:
+        """Runs a command of the runbook until it prints what the runbook quotes, and something that matches `pattern`."""
+        line = _filled(self.runbook.command(command), fill)
+        patterns = [*(re.escape(self.runbook.quote(quote)) for quote in quotes), pattern]
+
+        def has_all() -> bool:
+            text = self.attempt(line).text
+            return all(re.search(wanted, text) for wanted in patterns)
+
+        self.wait(f"`{line}` shows {' and '.join(filter(None, [*quotes, pattern]))}", has_all)
+        self._record()
+        return self._last
+
+    def finds(self, code: str, *culprits: Node) -> None:
+        """Waits until `quorate status` has a finding that the runbook names, and blames these members."""
+        self.shows("quorate status", pattern=rf"\[{self.runbook.quote(code)}\]")
+        if culprits:
+            self.wait(f"{code} blames {' and '.join(node.name for node in culprits)}", lambda: self._blamed(code) == {node.name for node in culprits})
+
+    def logged(self, process: Process, quote: str) -> str:
+        """Waits for a message that the runbook quotes, and returns its lines. The file stands for journalctl and `kubectl logs`."""
+        self.runbook.quote(quote)
+
+        def has_it() -> bool:
+            self._last = "".join(line for line in process.log.read_text(errors="replace").splitlines(keepends=True) if quote in line)
+            return bool(self._last)
+
+        self.wait(f"{process.name} has logged `{quote}`", has_it)
+        self._record()
+        return self._last
+
+    def instead(self, command: str, equivalent: str) -> None:
+        """For a command of the runbook that needs systemd, Kubernetes or real hardware."""
+        say(f"    not `{self.runbook.command(command)}`: {equivalent}")
+
+    def do(self, line: str, *, code: int = 0, typed: str = "") -> str:
+        """Runs a command that provokes or checks something, and so need not be in the runbook."""
+        outcome = self.attempt(line, typed)
+        self._record()
+        self.check(outcome.code == code, f"`{line}` has exited with {outcome.code}, not {code}")
+        return outcome.stdout
+
+    def attempt(self, line: str, typed: str = "") -> Outcome:
+        command = ["bash", "-c", line]
+        try:
+            done = subprocess.run(
+                command, input=typed, env=self.env, cwd=self.folder, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX, check=False
+            )
+        except subprocess.TimeoutExpired:
+            raise Stuck(f"`{line}` does not end") from None
+        self._last = f"$ {line}\n{done.stdout}{done.stderr}"
+        return Outcome(done.returncode, done.stdout, done.stdout + done.stderr)
+
+    def check(self, is_true: object, complaint: str) -> None:
+        if not is_true:
+            raise Failure(f"{complaint}\n{self._last}")
+
+    def wait(self, what: str, is_true: Callable[[], bool], poll_seconds: float = POLL_SECONDS) -> None:
+        try:
+            self.processes.wait_until(what, is_true, poll_seconds, WAIT_SECONDS_MAX)
+        except Stuck as stuck:
+            raise Stuck(f"{stuck}\n{self._last}") from None
+
+    def ends_well(self, *, voters: int = 3, but: str | None = None, takes_writes: bool = True) -> None:
+        """Waits until there are no problems, except for one of which the runbook says that it stays."""
+        stays = {self.runbook.quote(but)} if but else set()
+
+        def is_well() -> bool:
+            printed = self.attempt("quorate status -w json").stdout
+            if not printed:
+                return False
+            status = json.loads(printed)
+            is_whole = status["voters"] == voters and all(member["health"] == "healthy" or stays for member in status["members"])
+            self._last = json.dumps([status["summary"], status["problems"]], indent=1)
+            return is_whole and {problem.get("code") for problem in status["problems"]} <= stays
+
+        self.wait("`quorate status` has no problems", is_well)
+        if takes_writes:
+            self.do("quorate put drill done")
+
+    def _blamed(self, code: str) -> set[str]:
+        status = json.loads(self.attempt("quorate status -w json").stdout or '{"members": [], "problems": []}')
+        names = {member["id"]: member["name"] for member in status["members"]}
+        return {names.get(culprit, culprit) for problem in status["problems"] if problem["code"] == code for culprit in problem["culprits"]}
+
+    def _record(self) -> None:
+        with (self.folder / "operator.log").open("a") as transcript:
+            transcript.write(f"{self._last}\n")
+
+
+def _filled(command: str, fill: Mapping[str, object] | None) -> str:
+    for placeholder, value in (fill or {}).items():
+        if placeholder not in command:
+            raise Failure(f"`{command}` has no {placeholder}")
+        command = command.replace(placeholder, str(value))
+    return command

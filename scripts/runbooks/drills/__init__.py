@@ -1,0 +1,10 @@
+"""The drills, by subject. A scene provokes the trouble, checks the runbook's Diagnosis, and applies its Remedy."""
+
+import importlib
+import pkgutil
+
+
+def register() -> None:
+    """Scenes enter the catalog when their module is loaded."""
+    for module in pkgutil.iter_modules(__path__):
+        importlib.import_module(f"{__name__}.{module.name}")

@@ -1,0 +1,178 @@
+"""A balancer in front of a cluster and of the service `shop`. /stats.json stands for its page, which a person would read."""
+
+import sys
+from pathlib import Path
+from typing import Any
+
+from launcher.client import Client
+from launcher.node import Flags, as_words
+from launcher.processes import HOST, Process
+
+from ..catalog import scene
+from ..cluster import metric_at
+from ..drill import Drill
+from .connections import leak, names_leaker
+
+INSTANCE = Path(__file__).resolve().parents[1] / "instance.py"
+CALL_SECONDS_MAX = 5
+
+
+class Balancer:
+    def __init__(self, drill: Drill, flags: Flags | None = None) -> None:
+        self._drill = drill
+        self.site = drill.site(size=1).start_all()
+        self.client_port, self.http_port, self.stats_port = (drill.processes.reserve_port() for _ in range(3))
+        ports = {"client": self.client_port, "http": self.http_port, "stats": self.stats_port}
+        listeners = {f"listen-{name}": f"{HOST}:{port}" for name, port in ports.items()}
+        seed = f"{HOST}:{self.site.nodes[0].client_port}"
+        arguments = ["--web-routes", "--seed", seed, *as_words(listeners | (flags or {}))]
+        self.process = drill.processes.start("balancer", drill.quorate, "balancer", *arguments)
+
+    def announce(self, name: str, release: str = "works") -> "Instance":
+        return Instance(self._drill, name, release)
+
+    def status_of(self, method: str = "GET") -> int:
+        return Client(self.http_port, None, CALL_SECONDS_MAX).call_once(method, "/shop/order").status
+
+    def metric(self, name: str, label: str = 'service="shop"') -> float:
+        return metric_at(HOST, self.stats_port, name, label)
+
+    def serves(self, instances: int = 1) -> None:
+        self._drill.wait(f"the balancer uses {instances} instances", lambda: self.metric("quorate_lb_usable_backends") == instances)
+        self._drill.wait("the balancer serves the service", lambda: self.status_of() == 200)
+        self._drill.wait("it serves the store", lambda: self._drill.attempt(f"ETCDCTL_ENDPOINTS={HOST}:{self.client_port} quorate put a b").code == 0)
+
+    def shows_error_of(self, instance: "Instance") -> None:
+        def has_error() -> bool:
+            stats = Client(self.stats_port, None, CALL_SECONDS_MAX).call_once("GET", "/stats.json").json()
+            return any(backend["state"] != "up" and "refused" in str(backend) for backend in _backends(stats) if backend["address"] in instance.url)
+
+        self._drill.wait("the balancer's page has the error", has_error)
+
+
+def _backends(stats: Any) -> list[Any]:
+    """Those of all pools and services."""
+    if isinstance(stats, dict):
+        return [stats] if "address" in stats and "state" in stats else _backends(list(stats.values()))
+    return [backend for item in stats for backend in _backends(item)] if isinstance(stats, list) else []
+
+
+class Instance:
+    """Announced by a key without a lease, as by a program that does not withdraw its announcement when it fails."""
+
+    def __init__(self, drill: Drill, name: str, release: str) -> None:
+        port = drill.processes.reserve_port()
+        self.url = f"http://{HOST}:{port}"
+        self.process: Process = drill.processes.start(name, sys.executable, INSTANCE, port, release)
+        self._drill = drill
+        self._key = f"services/shop/{name}"
+        drill.do(f"""quorate put {self._key} '{{"address": "{self.url}", "path": "/shop"}}'""")
+
+    def stop(self) -> None:
+        self._drill.do(f"quorate del {self._key}")
+        self.process.kill()
+
+
+@scene("QuorateBalancerDown")
+def the_balancer_stops(drill: Drill) -> None:
+    balancer = Balancer(drill)
+    balancer.announce("shop-1")
+    balancer.serves()
+    balancer.process.terminate()
+
+    drill.instead("journalctl -u quorate-balancer -n 100", "the log is in a file")
+    drill.logged(balancer.process, "draining")
+    drill.do("quorate put direct yes")
+
+    balancer.process.start()
+    balancer.serves()
+
+
+@scene("QuorateServiceUnavailable")
+def the_only_instance_fails_and_then_goes(drill: Drill) -> None:
+    balancer = Balancer(drill)
+    drill.do("""quorate put services/shop '{"path": "/shop"}'""")
+    instance = balancer.announce("shop-1")
+    balancer.serves()
+    instance.process.kill()
+    drill.wait("no backend is usable", lambda: balancer.metric("quorate_lb_usable_backends") == 0)
+    drill.check(balancer.status_of() == 503, "requests do not fail with 503")
+
+    balancer.shows_error_of(instance)
+    drill.shows("quorate services", pattern=f"{instance.url} .* down ")
+    instance.stop()
+    drill.check(instance.url not in drill.run("quorate services"), "the instance is still listed")
+
+    balancer.announce("shop-2")
+    balancer.serves()
+
+
+@scene("QuorateBackendDown")
+def one_of_two_instances_fails(drill: Drill) -> None:
+    balancer = Balancer(drill)
+    sound, failing = balancer.announce("shop-1"), balancer.announce("shop-2")
+    balancer.serves(2)
+    failing.process.kill()
+    balancer.serves(1)
+
+    balancer.shows_error_of(failing)
+    drill.run("quorate health URL", {"URL": sound.url})
+    drill.run("quorate health URL", {"URL": failing.url}, code=1)
+
+    failing.process.start()
+    balancer.serves(2)
+
+
+@scene("QuorateRequestsFail")
+def a_release_crashes(drill: Drill) -> None:
+    balancer = Balancer(drill)
+    bad = balancer.announce("shop-1", "crashes")
+    drill.wait("the instance passes its checks", lambda: balancer.metric("quorate_lb_usable_backends") == 1)
+    for method, counter in [("GET", "quorate_lb_undelivered_total"), ("POST", "quorate_lb_broken_total")]:
+        drill.check(balancer.status_of(method) >= 500, f"a {method} has not failed")
+        drill.check(balancer.metric(drill.runbook.quote(counter)) == 1, f"a {method} does not count in {counter}")
+
+    bad.stop()
+    balancer.announce("shop-2")
+    balancer.serves()
+
+
+@scene("QuorateRequestsFail")
+def too_many_requests_are_in_flight(drill: Drill) -> None:
+    limit = drill.runbook.quote("--max-in-flight-per-route")
+    balancer = Balancer(drill, {limit.removeprefix("--"): 4})
+    balancer.announce("shop-1")
+    balancer.serves()
+    for _ in range(8):
+        leak(drill, balancer.http_port, "/shop/forever")
+
+    rejected = drill.runbook.quote("quorate_lb_rejected_total")
+    drill.wait("requests count as rejected", lambda: balancer.metric(rejected) > 0)
+
+    balancer.process.kill()
+    balancer.process.command[-1] = f"{limit}=100"
+    balancer.process.start()
+    balancer.serves()
+    for _ in range(8):
+        leak(drill, balancer.http_port, "/shop/forever")
+    drill.wait("all are in flight", lambda: balancer.metric("quorate_lb_backend_in_flight") == 8)
+    drill.check(balancer.metric(rejected) == 0, "requests are still rejected")
+
+
+@scene("QuorateConnectionsRejected", "ss")
+def a_client_holds_all_connections(drill: Drill) -> None:
+    balancer = Balancer(drill, {drill.runbook.quote("--max-connections").removeprefix("--"): 8})
+    balancer.announce("shop-1")
+    balancer.serves()
+    connections = []
+
+    def is_rejecting() -> bool:
+        connections.append(leak(drill, balancer.http_port, "/shop/forever"))
+        return balancer.metric("quorate_lb_client_connections_rejected_total", "") > 0
+
+    drill.wait("connections are rejected", is_rejecting, poll_seconds=0.05)
+    names_leaker(drill, balancer.http_port, "#quoratefiledescriptors")
+
+    for connection in connections:
+        connection.close()
+    balancer.serves()

@@ -1,0 +1,149 @@
+"""Stores with wrong bits, or with other data than the majority's."""
+
+import re
+import shutil
+
+from launcher.node import Node
+
+from ..catalog import scene
+from ..cluster import MEGABYTE, Site, member_id, metric, must_put, put
+from ..drill import Drill
+from .space import compact
+
+# They push the first values out of memory, and into a file.
+VALUES = 9
+# More than a cluster reaches by starting twice.
+LAST_TERM = 8
+LAST_INDEX = 25
+NO_HARDWARE = "the damage is made in a file"
+
+
+def _write_values(node: Node) -> None:
+    for number in range(VALUES):
+        must_put(node, f"key/{number}", MEGABYTE)
+
+
+def _damage(drill: Drill, site: Site, node: Node) -> None:
+    """Leaves the node stopped, with wrong bytes in the value of `key/0`."""
+    site.stop(node)
+    with min(node.data.glob("store/*/values/*")).open("r+b") as file:
+        file.seek(MEGABYTE // 2)
+        file.write(bytes(64))
+    for command in ["dmesg", "smartctl -a DEVICE"]:
+        drill.instead(command, NO_HARDWARE)
+
+
+def _damage_only_copy(drill: Drill) -> tuple[Site, Node]:
+    site = drill.site({"snapshot-count": 5}, size=1).start_all()
+    node = site.nodes[0]
+    first_segment = min(node.data.glob("wal/*.wal"))
+    _write_values(node)
+    # The node would rebuild its store from a whole log.
+    drill.wait("the log is purged", lambda: put(node, "filler", MEGABYTE) and not first_segment.exists(), poll_seconds=0)
+    _damage(drill, site, node)
+    site.start_node(node)
+    drill.finds("store-damaged", node)
+    return site, node
+
+
+@scene("QuorateStoreDamaged")
+def another_member_has_the_value(drill: Drill) -> None:
+    site = drill.site().start_all()
+    node = site.followers()[0]
+    _write_values(node)
+    _damage(drill, site, node)
+    site.start_node(node)
+
+    drill.logged(node.process, "the store is damaged")
+    drill.logged(node.process, "repaired damage in the store")
+    drill.finds("disk-error", node)
+    drill.do(f"ETCDCTL_ENDPOINTS={node.client_url} quorate get key/0 >/dev/null")
+
+    site.replace_disk(node)
+    drill.ends_well()
+
+
+@scene("QuorateStoreDamaged", "jq")
+def the_only_copy_is_deleted(drill: Drill) -> None:
+    _, node = _damage_only_copy(drill)
+    drill.check("key/0" in drill.logged(node.process, "no other member has supplied"), "the log does not name the key")
+
+    drill.run("quorate del KEY", {"KEY": "key/0"})
+    compact(drill)
+    drill.ends_well(voters=1, but="disk-error")
+
+
+@scene("QuorateStoreDamaged")
+def the_only_copy_is_salvaged(drill: Drill) -> None:
+    site, node = _damage_only_copy(drill)
+
+    site.stop(node)
+    report = drill.run("quorate salvage DIR --to salvaged.db", {"DIR": node.data}, code=3)
+    drill.check("key/0" in report, "the report does not name the key")
+    node.data = drill.folder / "restored"
+    member = f"--name {node.name} --initial-advertise-peer-urls {node.peer_url} --initial-cluster {node.name}={node.peer_url}"
+    drill.do(f"quorate snapshot restore salvaged.db --data-dir {node.data} {member}")
+    site.start_all()
+    must_put(node, "key/0")
+    drill.ends_well(voters=1)
+    drill.do(f"quorate get key/{VALUES - 1} >/dev/null")
+
+
+def _write_and_stop(drill: Drill, site: Site, value: str) -> None:
+    """Starts the cluster, and writes `key`. Its log always ends at the same index, term and leader, so that Raft sees no difference."""
+    site.start_all()
+    first, second, last = site.nodes
+    while metric(site.leader(), "quorate_raft_term") < LAST_TERM - 1:
+        drill.do(f"quorate move-leader {member_id(last if site.leader() is second else second)}")
+    drill.do(f"quorate move-leader {member_id(first)}")
+    drill.do(f"quorate put key {value}")
+    while metric(first, "quorate_raft_last_index") < LAST_INDEX:
+        # An entry without a revision.
+        first.call("kv/deleterange", {"key": "AA=="}).json()
+    drill.wait("the last member has applied all", lambda: metric(last, "etcd_server_proposals_applied_total") >= LAST_INDEX)
+    drill.check(metric(last, "quorate_raft_term") == LAST_TERM, "an election has disturbed the forgery")
+    site.stop(last)
+    site.kill()
+
+
+def _forge(drill: Drill, site: Site) -> Node:
+    """Lets the same cluster have two pasts, and gives the last member the store of the other one."""
+    site.start_all()
+    site.kill()
+    odd, copies = site.nodes[-1], drill.folder / "copies"
+    for node in site.nodes:
+        shutil.copytree(node.data, copies / node.name)
+    _write_and_stop(drill, site, "wrong")
+    (odd.data / "store").rename(copies / "store")
+    for node in site.nodes:
+        shutil.rmtree(node.data)
+        (copies / node.name).rename(node.data)
+    _write_and_stop(drill, site, "right")
+    shutil.rmtree(odd.data / "store")
+    (copies / "store").rename(odd.data / "store")
+    return odd
+
+
+@scene("QuorateDataDiffer")
+def a_member_has_the_store_of_another_past(drill: Drill) -> None:
+    site = drill.site()
+    odd = _forge(drill, site)
+    for node in site.nodes:
+        site.start_node(node, {"corrupt-check-time": "2s"})
+    drill.wait("the alarm is raised", lambda: metric(site.nodes[0], "quorate_alarms", "CORRUPT") > 0)
+
+    drill.finds("data-differ", odd)
+    culprit = member_id(odd)
+    drill.shows("quorate status", pattern=f"quorate member remove {culprit}")
+    drill.shows("quorate alarm list", "CORRUPT", pattern=str(int(culprit, 16)))
+    drill.shows("quorate member list", pattern=f"{culprit} .* {odd.name} ")
+    hashes = dict(re.findall(r"(http://[\d.:]+)\W+(\d+)", drill.run("quorate endpoint hashkv --cluster")))
+    drill.check(len(hashes) == 3 and list(hashes.values()).count(hashes[odd.client_url]) == 1, "the hashes do not single the member out")
+    drill.instead("dmesg", NO_HARDWARE)
+
+    site.stop(odd)
+    drill.run("quorate member remove ID", {"ID": culprit})
+    drill.run("quorate alarm disarm")
+    site.replace_disk(odd)
+    drill.ends_well()
+    drill.check("right" in drill.do(f"ETCDCTL_ENDPOINTS={odd.client_url} quorate get key"), "the member still has the wrong value")

@@ -1,0 +1,128 @@
+"""Disks that are full, stuck or slow. They are loop devices."""
+
+import os
+import shutil
+import signal
+
+from launcher.node import Node
+
+from ..catalog import scene
+from ..cluster import MEGABYTE, Site, Volume, member_id, metric, put
+from ..drill import Drill
+
+FULL = r" 100% "
+
+
+def _write_to_full_disks(leader: Node, disks: list[Volume]) -> None:
+    """Like another program, this takes the space that a node frees by deleting its reserve."""
+    for disk in disks:
+        disk.fill()
+    put(leader, "large", MEGABYTE)
+
+
+@scene("QuorateWritesBlocked", needs_root=True)
+def the_disks_of_both_followers_are_full(drill: Drill) -> None:
+    site = drill.site()
+    disks = {node: site.give_disk(node) for node in site.nodes}
+    site.start_all()
+    leader, followers = site.leader(), site.followers()
+
+    def is_blocked() -> bool:
+        _write_to_full_disks(leader, [disks[node] for node in followers])
+        return metric(leader, "quorate_autopilot_failure_tolerance") < 0
+
+    drill.wait("a majority stores nothing", is_blocked, poll_seconds=0)
+
+    drill.finds("disk-full", *followers)
+    drill.shows("quorate status", "stalled")
+    drill.shows("df -h DIR", fill={"DIR": followers[0].data}, pattern=FULL)
+    drill.instead("dmesg", "a loop device has no errors of hardware")
+
+    for node in followers:
+        disks[node].free()
+    drill.ends_well()
+
+
+def _with_log_elsewhere(drill: Drill) -> tuple[Site, Node, Volume]:
+    """The last member never leads for long, and only its store is on the disk."""
+    site = drill.site()
+    node = site.nodes[2]
+    disk = site.give_disk(node)
+    (drill.folder / "log").mkdir()
+    site.own_flags[node] = {"wal-dir": drill.folder / "log", "leader-priority": 0}
+    site.start_all()
+    drill.wait("another member leads", lambda: site.leader() is not node)
+    return site, node, disk
+
+
+def _is_not_applying(node: Node) -> bool:
+    return metric(node, "etcd_server_proposals_committed_total") > metric(node, "etcd_server_proposals_applied_total") + 3
+
+
+@scene("QuorateStoreStalled", needs_root=True)
+def the_disk_of_a_store_is_full(drill: Drill) -> None:
+    site, node, disk = _with_log_elsewhere(drill)
+    leader = site.leader()
+
+    def is_stalled() -> bool:
+        _write_to_full_disks(leader, [disk])
+        return _is_not_applying(node) and not node.is_ready()
+
+    drill.wait("the store applies nothing", is_stalled, poll_seconds=0)
+
+    drill.finds("disk-full", node)
+    drill.shows("df -h DIR", fill={"DIR": node.data}, pattern=FULL)
+
+    disk.free()
+    drill.ends_well()
+    site.wait_for(node)
+
+
+@scene("QuorateStoreStalled", needs_root=True)
+def the_disk_of_a_store_is_stuck(drill: Drill) -> None:
+    site, node, disk = _with_log_elsewhere(drill)
+    leader = site.leader()
+    disk.freeze()
+    drill.wait("the store applies nothing", lambda: put(leader, "large", MEGABYTE) and _is_not_applying(node), poll_seconds=0)
+
+    drill.finds("disk-stalled", node)
+    drill.instead("dmesg", "a frozen file system leaves no message")
+
+    node.process.may_exit = True
+    node.process.send(signal.SIGKILL)
+    drill.finds("member-hangs", node)
+    drill.check(not node.process.has_exited(), "the process has ended although its write has not returned")
+    # This stands for detaching the volume, or a reboot.
+    disk.thaw()
+    node.process.kill()
+    shutil.rmtree(drill.folder / "log/quorate")
+    site.replace_disk(node)
+    drill.ends_well()
+
+
+@scene("QuorateSlowDisk", "strace", "iostat", "pidstat", needs_root=True)
+def the_leader_syncs_slowly(drill: Drill) -> None:
+    site = drill.site().start_all()
+    node, other = site.leader(), site.followers()[0]
+    # The delay ends with the process, which stands for the faster disk that the next one has.
+    delay = ["-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=600ms"]
+    tracer = drill.processes.start("strace", "strace", "-f", "-o", os.devnull, "-p", node.process.pid, *delay)
+    tracer.may_exit = True
+    writer = drill.processes.start("writer", "sh", "-c", "while :; do quorate put key value; sleep 0.2; done", ETCDCTL_ENDPOINTS=other.client_url)
+    syncs = "etcd_disk_wal_fsync_duration_seconds"
+    drill.wait("syncs are slow", lambda: metric(node, f"{syncs}_sum") > 2)
+
+    drill.finds("disk-slow", node)
+    drill.shows("iostat -x 1 2", "%util", "f_await")
+    drill.shows("pidstat -d 1 2", pattern=rf" {other.process.pid} ")
+
+    drill.run("quorate move-leader ID", {"ID": member_id(other)})
+    drill.check(site.leader() is other, "the leadership has not moved")
+    writer.kill()
+    site.stop(node)
+    (drill.folder / "fast").mkdir()
+    # A plain `sync` would wait for all files of the machine.
+    places: dict[str, object] = {"/var/lib/quorate": node.data, "/mnt/log": drill.folder / "fast", "&& sync": "&& sync fast"}
+    drill.run("mv /var/lib/quorate/wal /mnt/log/quorate && sync", places, link="disks.md#a-disk-for-the-log")
+    site.start_node(node, {"wal-dir": drill.folder / "fast"})
+    drill.ends_well()

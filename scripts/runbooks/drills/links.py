@@ -1,0 +1,135 @@
+"""Faults between members, each of which has a network namespace."""
+
+import re
+import signal
+import time
+from dataclasses import dataclass
+
+from launcher.node import Node
+from outages.network import Flaw
+
+from ..catalog import scene
+from ..cluster import Site, member_id, metric, put
+from ..drill import Drill
+
+
+@dataclass(frozen=True)
+class Bursts(Flaw):
+    """TCP makes up for single packets in time, so heartbeats fail only if all are lost for more than 1.5 s."""
+
+    def drops(self, packet: bytes) -> bool:
+        return time.monotonic() % 3 < 2
+
+
+def _cut(site: Site, node: Node, *others: Node) -> None:
+    for other in others:
+        site.impair(node, other, Flaw(bytes_max=0))
+        site.impair(other, node, Flaw(bytes_max=0))
+
+
+@scene("QuorateMemberBehind", needs_root=True)
+def a_firewall_closes_a_peer_port(drill: Drill) -> None:
+    site = drill.site(has_network=True).start_all()
+    leader, node = site.leader(), site.followers()[0]
+    site.close_peer_port(node)
+    drill.wait("the leader finds a member unhealthy", lambda: metric(leader, "quorate_autopilot_healthy") == 0)
+
+    drill.finds("peer-port-closed", node)
+    drill.shows("quorate cluster autopilot", "unreachable", pattern=f"{node.name} .*unreachable")
+
+    site.mend_network()
+    drill.ends_well()
+
+
+@scene("QuorateMemberBehind")
+def a_member_no_longer_exists(drill: Drill) -> None:
+    site = drill.site({"reap-after": 0}).start_all()
+    gone = site.add("n4")
+    site.start_node(gone)
+    site.wait_for(gone)
+    gone.process.kill()
+    drill.wait("the leader finds a member unhealthy", lambda: metric(site.leader(), "quorate_autopilot_healthy") == 0)
+
+    shown = drill.shows("quorate cluster autopilot", "unreachable", pattern=r"\| \w+ .*unreachable")
+    drill.run("quorate member remove ID", {"ID": re.findall(r"\| (\w+) .*unreachable", shown)[0]})
+    drill.ends_well()
+
+
+@scene("QuorateHeartbeatsLost", "ping", needs_root=True)
+def a_link_loses_packets(drill: Drill) -> None:
+    site = drill.site(has_network=True)
+    node = site.nodes[2]
+    site.own_flags[node] = {"leader-priority": 0}
+    site.start_all()
+    drill.wait("another member leads", lambda: site.leader() is not node)
+    to = member_id(node)
+    # On both links, or else the leader would hand over to the member with the sound one.
+    for source in site.nodes[:2]:
+        site.impair(source, node, Bursts())
+    failures = "etcd_network_peer_sent_failures_total"
+    drill.wait("heartbeats fail", lambda: any(metric(sender, failures, f'To="{to}"') >= 2 for sender in site.nodes[:2]))
+
+    drill.shows("quorate member list", pattern=f"{to} .* {node.name} ")
+    # On the leader's machine.
+    ping = {"ping": " ".join([*site.wrappers[site.leader()], "ping"]), "HOST": node.host}
+    drill.shows("ping -c 25 -i 0.2 HOST", fill=ping, pattern=r" [1-9][\d.]*% packet loss")
+    drill.run("quorate status")
+
+    site.mend_network()
+    site.wait_until_ready()
+    other = site.followers()[0]
+    drill.run("quorate move-leader ID", {"ID": member_id(other)})
+    drill.check(site.leader() is other, "the leadership has not moved")
+    drill.ends_well()
+
+
+@scene("QuorateLeaderChanges", needs_root=True)
+def leaders_lose_their_link_or_pause(drill: Drill) -> None:
+    site = drill.site(has_network=True).start_all()
+    first = site.leader()
+    _cut(site, first, site.followers()[0])
+    drill.logged(first.process, "transferring leadership, because")
+    site.mend_network()
+    site.wait_until_ready()
+    while metric(first, "etcd_server_leader_changes_seen_total") <= 4:
+        _pause_leader(drill, site)
+
+    drill.shows("quorate status", "UP")
+    drill.logged(site.leader().process, "starting an election")
+
+    site.flags |= {"heartbeat-interval": 200, "election-timeout": 2000}
+    for node in site.nodes:
+        site.restart(node)
+    drill.ends_well()
+
+
+def _pause_leader(drill: Drill, site: Site) -> None:
+    """As on a machine without CPU time."""
+    leader, followers = site.leader(), site.followers()
+    leader.process.send(signal.SIGSTOP)
+    drill.wait("another member leads", lambda: any(node.is_leader() for node in followers))
+    leader.process.send(signal.SIGCONT)
+    site.wait_until_ready()
+
+
+@scene("QuorateCallsFail", "curl", needs_root=True)
+def clients_use_a_member_that_is_cut_off(drill: Drill) -> None:
+    site = drill.site(has_network=True).start_all()
+    node, other = site.followers()
+    _cut(site, node, other, site.leader())
+
+    def has_failed_calls() -> bool:
+        drill.attempt(f"ETCDCTL_ENDPOINTS={node.client_url} quorate put key value --command-timeout 2s")
+        return metric(node, "grpc_server_handled_total", 'grpc_code="Unavailable"') > 0
+
+    drill.wait("calls end with Unavailable", has_failed_calls)
+    drill.shows("curl 'http://NODE:2379/readyz?verbose'", "[-]", fill={"NODE": node.host})
+    drill.finds("member-unreachable", node)
+    drill.check(metric(node, drill.runbook.quote("quorate_requests_waiting_for_memory")) == 0, "requests wait for memory")
+
+    site.stop(node)
+    drill.do("quorate put moved yes")
+    site.mend_network()
+    site.start_node(node)
+    drill.ends_well()
+    drill.check(put(node, "key"), "the member still fails calls")

@@ -1,0 +1,102 @@
+"""The quota, and the leader's disk."""
+
+import json
+from itertools import count
+
+from launcher.node import Node
+
+from ..catalog import scene
+from ..cluster import MEGABYTE, Volume, member_id, metric, must_put, put
+from ..drill import Drill
+
+QUOTA_BYTES = 10 * MEGABYTE
+RESERVE_BYTES = 64 << 20
+SAVE = "quorate snapshot save /elsewhere/backup.db"
+
+
+def compact(drill: Drill) -> None:
+    drill.run('quorate compact --physical "$(quorate get any --prefix --count-only -w json | jq .header.revision)"', link="sizing.md#freeing-space")
+
+
+@scene("QuorateQuotaNearlyFull", "jq")
+def nobody_compacts(drill: Drill) -> None:
+    site = drill.site({"quota-backend-bytes": QUOTA_BYTES}).start_all()
+    for _ in range(17):
+        must_put(site.nodes[0], "app/state", MEGABYTE // 2)
+
+    drill.finds("quota-fills-up")
+    drill.shows("quorate status", "STORE")
+    used = json.loads(drill.run("quorate endpoint status -w json"))[0]["Status"][drill.runbook.quote("dbSizeInUse")]
+    drill.check(used > 0.8 * QUOTA_BYTES, f"only {used} bytes are in use")
+    drill.shows("quorate get PREFIX --prefix --count-only -w json", fill={"PREFIX": "app/"}, pattern=r'"count":1\b')
+
+    compact(drill)
+    site.flags[drill.runbook.quote("--auto-compaction-retention").removeprefix("--")] = "1h"
+    for node in site.nodes:
+        site.restart(node)
+    drill.ends_well()
+
+
+@scene("QuorateOutOfSpace", "jq")
+def the_quota_is_used_up(drill: Drill) -> None:
+    site = drill.site({"quota-backend-bytes": QUOTA_BYTES}).start_all()
+    leader, numbers = site.leader(), count()
+    drill.wait("a write is rejected", lambda: not put(leader, f"junk/{next(numbers)}", MEGABYTE), poll_seconds=0)
+
+    drill.shows("quorate alarm list", "NOSPACE")
+    drill.finds("quota-full")
+
+    drill.run("quorate del PREFIX --prefix", {"PREFIX": "junk/"})
+    compact(drill)
+    drill.ends_well()
+
+
+def _with_junk(drill: Drill, megabytes: int) -> tuple[Node, Volume]:
+    # Alone, because the leader of a larger cluster may hand over.
+    site = drill.site(size=1)
+    node = site.nodes[0]
+    disk = site.give_disk(node)
+    site.start_all()
+    for number in range(megabytes):
+        must_put(node, f"junk/{number}", MEGABYTE)
+    drill.wait("the node has its reserve", (node.data / "store.reserve").exists)
+    return node, disk
+
+
+def _shows_full_disk(drill: Drill, node: Node) -> None:
+    drill.wait("the alarm is raised", lambda: not put(node, "key") and metric(node, "quorate_alarms", "NOSPACE") > 0)
+    drill.check(drill.runbook.quote("database space exceeded") in drill.attempt("quorate put key value").text, "the error is another one")
+    drill.shows("quorate alarm list", "NOSPACE", pattern=str(int(member_id(node), 16)))
+    drill.finds("disk-full", node)
+    drill.shows("df -h DIR", fill={"DIR": node.data}, pattern=r" (9\d|100)% ")
+
+
+@scene("QuorateOutOfSpace", "jq", needs_root=True)
+def the_disk_of_the_leader_is_full(drill: Drill) -> None:
+    # Enough that deleting it ends the alarm.
+    node, disk = _with_junk(drill, 220)
+    disk.fill_as_user()
+    _shows_full_disk(drill, node)
+
+    drill.run(SAVE, {"/elsewhere": drill.folder})
+    drill.run("quorate del PREFIX --prefix", {"PREFIX": "junk/"})
+    compact(drill)
+    drill.run("quorate defrag --cluster")
+    drill.wait("writes resume", lambda: put(node, "key"))
+    drill.finds("disk-fills-up", node)
+    disk.free()
+    drill.ends_well(voters=1)
+
+
+@scene("QuorateOutOfSpace", needs_root=True)
+def root_has_filled_the_disk_and_the_reserve_does_not_help(drill: Drill) -> None:
+    node, disk = _with_junk(drill, 1)
+    disk.fill()
+    _shows_full_disk(drill, node)
+
+    drill.run(SAVE, {"/elsewhere": drill.folder}, code=1)
+    drill.check(disk.available_bytes < RESERVE_BYTES, "step 4 does not apply")
+    disk.free_until(RESERVE_BYTES)
+    drill.run(SAVE, {"/elsewhere": drill.folder})
+    disk.free()
+    drill.ends_well(voters=1)

@@ -1,0 +1,152 @@
+"""Chooses the drills, runs them one at a time, and prints the table."""
+
+import argparse
+import os
+import shutil
+import sys
+import tempfile
+import time
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+from launcher import binaries
+from launcher.minio import FOREIGN_VARIABLES
+from launcher.processes import (
+    Failure,
+    Processes,
+    exit_on_signals,
+    output_of,
+    say,
+    temporary_folder,
+    temporary_processes,
+)
+from outages.network import Network
+from outages.trio import MEMBERS
+from power_cut.disk import Undecided
+
+from . import book, drills
+from .book import Runbook
+from .catalog import NOT_PROVOKED, SCENES, Scene
+from .drill import Drill
+
+UNSHARED = "RUNBOOKS_UNSHARED"
+
+
+@dataclass(frozen=True)
+class Bench:
+    quorate: Path
+    network: Network | None
+    env: dict[str, str]
+    out: Path
+    keeps_all: bool
+
+
+def main(description: str | None) -> int:
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", metavar="NAME,…", help="the runbooks to drill [default: all]")
+    parser.add_argument("--list", action="store_true", help="only check that each runbook has a drill, and list them")
+    parser.add_argument("--out", type=Path, metavar="DIR", help="keep the logs and commands of all drills there [default: of failed ones, in TMPDIR]")
+    options = parser.parse_args()
+    exit_on_signals()
+    drills.register()
+    runbooks = book.read()
+    if mismatches := _mismatches(runbooks):
+        print("\n".join(mismatches), file=sys.stderr)
+        return 1
+    names = options.only.split(",") if options.only else [runbook.name for runbook in runbooks]
+    if unknown := set(names) - {runbook.name for runbook in runbooks}:
+        parser.error(f"no runbook is named {', '.join(sorted(unknown))}: see --list")
+    chosen = [runbook for runbook in runbooks if runbook.name in names and runbook.heading in SCENES]
+    for heading, reason in NOT_PROVOKED.items():
+        print(f"{heading} has no drill: {reason}")
+    if options.list:
+        _print_table(["runbook", "needs"], [[runbook.name, ", ".join(_needs([runbook]))] for runbook in chosen])
+        return 0
+    try:
+        return _run(chosen, options.out)
+    except (Failure, Undecided) as failure:
+        print(f"error: {failure}", file=sys.stderr)
+        return 2
+
+
+def _mismatches(runbooks: list[Runbook]) -> list[str]:
+    headings, known = {runbook.heading for runbook in runbooks}, {*SCENES, *NOT_PROVOKED}
+    return [
+        *(f"the runbook {heading} has no drill" for heading in sorted(headings - known)),
+        *(f"the drill {heading} has no runbook" for heading in sorted(known - headings)),
+    ]
+
+
+def _needs(runbooks: list[Runbook]) -> list[str]:
+    scenes = [scene for runbook in runbooks for scene in SCENES[runbook.heading]]
+    return ["root"] * any(scene.needs_root for scene in scenes) + sorted({program for scene in scenes for program in scene.programs})
+
+
+def _run(runbooks: list[Runbook], out: Path | None) -> int:
+    needs = _needs(runbooks)
+    if missing := [program for program in needs if program != "root" and not shutil.which(program)]:
+        raise Failure(f"these programs are missing: {', '.join(missing)}")
+    quorate = binaries.quorate_for_chaos()
+    if "root" in needs:
+        _enter_namespaces(quorate)
+    began = time.monotonic()
+    with temporary_processes("runbooks") as processes:
+        network = Network(MEMBERS, processes) if "root" in needs else None
+        kept = out or Path(tempfile.gettempdir()) / f"quorate-runbooks-{os.getpid()}"
+        bench = Bench(quorate, network, _environment(quorate, processes.folder), kept, out is not None)
+        rows = [_drill(bench, runbook) for runbook in runbooks]
+    _print_table(["runbook", "time", "result"], rows)
+    passed = sum(row[-1] == "passed" for row in rows)
+    print(f"\n{passed} of {len(rows)} passed, in {time.monotonic() - began:.0f} s" + (f". Logs: {kept}" if kept.exists() else ""))
+    return 0 if passed == len(rows) else 1
+
+
+def _enter_namespaces(quorate: Path) -> None:
+    """Mounts and routes then end with this process."""
+    if os.environ.get(UNSHARED) == str(os.getpid()):
+        return
+    if os.geteuid() != 0:
+        raise Failure("some of these drills need root, for network namespaces and loop devices: see --list")
+    unshare = ["unshare", "--net", "--mount"]
+    # If unshare failed after the exec, its exit code would mean that a drill has failed.
+    output_of([*unshare, "true"])
+    variables = {"QUORATE_BINARY": str(quorate), UNSHARED: str(os.getpid())}
+    os.execvpe("unshare", [*unshare, sys.executable, "-B", *sys.argv], os.environ | variables)
+
+
+def _environment(quorate: Path, folder: Path) -> dict[str, str]:
+    """In it, `quorate` is the program under test, and none of the user's settings leads it elsewhere."""
+    (folder / "quorate").symlink_to(quorate)
+    own = {name: value for name, value in os.environ.items() if not name.startswith(FOREIGN_VARIABLES) and not name.lower().endswith("_proxy")}
+    return own | {"PATH": f"{folder}:{own['PATH']}"}
+
+
+def _drill(bench: Bench, runbook: Runbook) -> list[str]:
+    began = time.monotonic()
+    failures = [failure for scene in SCENES[runbook.heading] if (failure := _play(bench, runbook, scene))]
+    if not failures and (untried := runbook.untried()):
+        failures.append(f"the drill does not run `{'`, `'.join(untried)}`")
+    return [runbook.name, f"{time.monotonic() - began:.0f} s", f"FAILED: {'; '.join(failures)}" if failures else "passed"]
+
+
+def _play(bench: Bench, runbook: Runbook, scene: Scene) -> str | None:
+    """Returns what went wrong."""
+    say(f"{runbook.name}: {scene.name}")
+    complaint = None
+    with temporary_folder("drill") as folder, closing(Processes(folder, bench.env)) as processes:
+        try:
+            scene.steps(Drill(runbook, processes, bench.quorate, bench.network, bench.env))
+        except Failure as failure:
+            say(f"    FAILED: {failure}")
+            complaint = f"{scene.name}: {str(failure).splitlines()[0]}"
+        if complaint or bench.keeps_all:
+            kept = bench.out / runbook.name / scene.steps.__name__
+            kept.mkdir(parents=True, exist_ok=True)
+            for log in folder.glob("*.log"):
+                shutil.copy(log, kept)
+    return complaint
+
+
+def _print_table(titles: list[str], rows: list[list[str]]) -> None:
+    print("\n".join(f"| {' | '.join(row)} |" for row in [titles, ["---"] * len(titles), *rows]))
