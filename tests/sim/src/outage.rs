@@ -11,7 +11,8 @@ use crate::{
 
 /// The observers work for this long before the faults begin.
 pub(crate) const CALM: Duration = Duration::from_secs(2);
-pub(crate) const LASTS: Duration = Duration::from_secs(12);
+/// The time in which a fault must be named.
+pub(crate) const LASTS: Duration = Duration::from_secs(15);
 
 /// The faults of a run. Members are numbered from the one that leads when they begin.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -87,6 +88,11 @@ impl Outage {
 
     pub(crate) fn is_shared(&self) -> bool {
         self.sound.is_empty()
+    }
+
+    pub(crate) fn is_down(&self, node: usize) -> bool {
+        let faults = [Partial::Killed, Partial::PoweredOff, Partial::Frozen];
+        faults.iter().any(|fault| self.faults.contains(&fault(node)))
     }
 
     pub(crate) fn has_thin_link(&self) -> bool {

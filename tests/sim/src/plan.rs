@@ -64,6 +64,9 @@ pub(crate) struct ClusterSettings {
     /// Whether the nodes accept values of 1 MB.
     #[serde(default)]
     pub has_large_values: bool,
+    /// Whether the nodes probe their links. That changes the timing of a run, so plans without it keep their seeds.
+    #[serde(default)]
+    pub diagnoses: bool,
 }
 
 /// The load.
@@ -252,6 +255,7 @@ impl Plan {
                 lost_percent: 0,
             },
             has_names: true,
+            diagnoses: true,
             has_large_values: outage.has_thin_link(),
             ..plan.cluster
         };
@@ -406,6 +410,7 @@ impl ClusterSettings {
             standby_flags: None,
             has_names: false,
             has_large_values: false,
+            diagnoses: false,
         }
     }
 }

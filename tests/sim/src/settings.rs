@@ -72,6 +72,8 @@ pub(crate) fn of(
     settings.log_bytes_max = 256 << 20;
     settings.copies.entry_bytes_max = cluster.record_bytes_max() / 2;
     settings.names = net.names();
+    settings.resources = Default::default;
+    settings.diagnoses = cluster.diagnoses;
     if let Some(archive) = &mut settings.copies.archive {
         outside.simulate(archive, process.host);
     }

@@ -1,6 +1,7 @@
 //! Liveness while faults last. The faults of an [`Outage`] all begin at once, and stay until [`promise`] has judged what the
-//! [`observers`] saw at each member.
+//! [`observers`] saw at each member, and [`diagnosis`] what the members say is wrong.
 
+mod diagnosis;
 mod observers;
 mod promise;
 
@@ -30,12 +31,18 @@ impl Outage {
         let host = |node: usize| (leader + node) % self.nodes;
         hand.trace
             .say(format_args!("counting from node {leader}: {self:?}"));
+        if let Err(what) = diagnosis::stays_empty(&hand.net, self.nodes, Duration::ZERO).await {
+            hand.verdict.violated(format!("before any fault, {what}"));
+        }
         let began = Instant::now();
         for fault in &self.faults {
             fault.begin(&hand, &host).await;
         }
-        sleep(LASTS).await;
-        let seen = observers.finish().await;
+        let lasting = self.wait_out(&hand, &host).await;
+        let (seen, reports) = tokio::join!(observers.finish(), diagnosis::reports(&hand.net, self.nodes));
+        if let Err(what) = diagnosis::judge(&lasting, &reports, &host) {
+            hand.verdict.violated(what);
+        }
         for node in 0..self.nodes {
             if let Err(what) = self.judge(node, &seen[host(node)], began, election) {
                 hand.verdict.violated(format!("node {} {what}", host(node)));
@@ -46,6 +53,29 @@ impl Outage {
         for fault in &self.faults {
             fault.end(&hand, &host).await;
         }
+        sleep(LASTS).await;
+        if let Err(what) = diagnosis::stays_empty(&hand.net, self.nodes, CALM).await {
+            hand.verdict.violated(format!("after the outage, {what}"));
+        }
+    }
+
+    /// Waits for the end, and returns the faults that have lasted. A simulated store also writes for a caller that waits for it, so its
+    /// stall can be interrupted.
+    async fn wait_out(&self, hand: &Hand, host: &impl Fn(usize) -> Host) -> Outage {
+        let written = async || {
+            let cluster = hand.cluster.lock().await;
+            let of = |node| Some(kv_store::internals::written(cluster[host(node)].node()?.store()).0);
+            (0..self.nodes).map(of).collect::<Vec<_>>()
+        };
+        sleep(LASTS / 2).await;
+        let before = written().await;
+        sleep(LASTS / 2).await;
+        let after = written().await;
+        let mut lasting = self.clone();
+        lasting
+            .faults
+            .retain(|fault| !matches!(*fault, Partial::StoreStalls(node) if before[node] != after[node]));
+        lasting
     }
 
     fn judge(
@@ -56,11 +86,8 @@ impl Outage {
         election: Duration,
     ) -> Result<(), String> {
         let during = began..began + LASTS;
-        let is_down = [Partial::Killed, Partial::PoweredOff, Partial::Frozen]
-            .iter()
-            .any(|fault| self.faults.contains(&fault(node)));
         match self.faults.first() {
-            _ if is_down => Ok(()),
+            _ if self.is_down(node) => Ok(()),
             Some(Partial::Flawed(_, Flaw::Far { ms })) if self.is_shared() => {
                 // The first read takes up to five round trips.
                 seen.serves(during, (3 * election).max(Duration::from_millis(11 * ms)))

@@ -64,6 +64,7 @@ impl Site {
             standby_flags: None,
             has_names: false,
             has_large_values: false,
+            diagnoses: false,
         };
         let machine = |at| {
             Machine::new(
