@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use futures::future::join_all;
 use kv_client::{Client, Config, Error, internals::document};
-use kv_process::{private, words::count};
+use kv_process::words::count;
 use serde_json::{Value, json};
 
 use super::{
@@ -48,12 +48,7 @@ impl Session {
             "client": env!("CARGO_PKG_VERSION"),
             "views": views.iter().map(View::json).collect::<Vec<_>>(),
         });
-        // A device or a pipe must not be replaced.
-        let text = format!("{report:#}\n");
-        let saved = match file.exists() && !file.is_file() {
-            true => std::fs::write(file, text),
-            false => private::replace(file, text.as_bytes()),
-        };
+        let saved = std::fs::write(file, format!("{report:#}\n"));
         saved.map_err(|error| {
             Failure::new(
                 Exit::Other,
