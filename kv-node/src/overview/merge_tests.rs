@@ -353,6 +353,7 @@ fn urgent_problems_come_with_a_command_if_one_helps() {
     (node.free_bytes, node.revision) = (Some(5 << 20), 70);
     let checks = [
         "log: the disk has been full for 9 s",
+        // Only an effect of the full disk.
         "caught_up: 5000 entries behind",
         "stopping: the node is stopping",
     ];
@@ -372,7 +373,6 @@ fn urgent_problems_come_with_a_command_if_one_helps() {
                 "quorate compact 70 && quorate defrag --cluster"
             ),
             ("n1 is not ready: the disk has been full for 9 s", ""),
-            ("n1 is not ready: 5000 entries behind", "quorate top"),
             (
                 "n1 is not ready: the node is stopping",
                 "systemctl restart quorate-node"
