@@ -76,7 +76,7 @@ def a_link_loses_packets(drill: Drill) -> None:
     drill.run("quorate status")
 
     site.mend_network()
-    site.wait_until_ready()
+    drill.ends_well()
     other = site.followers()[0]
     drill.run("quorate move-leader ID", {"ID": member_id(other)})
     drill.check(site.leader() is other, "the leadership has not moved")
