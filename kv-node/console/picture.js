@@ -26,6 +26,7 @@ const LINKS = {
   "link-drops-large-packets": "drops large packets",
   "link-slow": "slow",
   "link-thin": "thin",
+  "link-loses-packets": "loses packets",
   "peer-port-closed": "port closed",
   "cannot-connect": "blocked",
   "wrong-address": "wrong address",

@@ -140,7 +140,7 @@ fn expected(what: &What) -> Option<(&'static [&'static str], Vec<&String>)> {
             BROKEN,
             silences.iter().flat_map(|(from, to)| [from, to]).collect(),
         ),
-        What::Loss { .. } => (&["link-thin", "link-slow"], Vec::new()),
+        What::Loss { .. } => (&["link-loses-packets"], Vec::new()),
         What::Clock {
             victim,
             strobe: false,

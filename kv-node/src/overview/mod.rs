@@ -109,6 +109,7 @@ impl Overview {
                 network.clone(),
                 client.clone(),
                 machine.names.clone(),
+                machine.resources,
             ),
             node,
             network,

@@ -1,4 +1,4 @@
-//! The memory and CPU time that the system allows this process, and how much of it is used.
+//! What the system allows this process in memory and CPU time, how much of it is used, and how its TCP fares.
 
 use std::{
     fs,
@@ -26,6 +26,10 @@ pub struct Resources {
     pub cpu_periods: u64,
     /// Those in which it reached the limit.
     pub throttled_periods: u64,
+    /// The TCP segments that the machine or container has sent so far.
+    pub sent_segments: u64,
+    /// Those that it had to send again.
+    pub resent_segments: u64,
 }
 
 struct Sources {
@@ -63,7 +67,10 @@ pub(crate) fn of_this_process() -> Resources {
         .filter_map(|stat| throttling(&stat))
         .max()
         .unwrap_or_default();
+    let snmp = fs::read_to_string("/proc/self/net/snmp").unwrap_or_default();
     Resources {
+        sent_segments: tcp_counter(&snmp, "OutSegs").unwrap_or(0),
+        resent_segments: tcp_counter(&snmp, "RetransSegs").unwrap_or(0),
         memory_bytes: resident_bytes(),
         memory_limit_bytes: limits
             .chain([SOURCES.machine_bytes])
@@ -102,6 +109,13 @@ fn throttling(stat: &str) -> Option<(u64, u64)> {
     field("nr_throttled ").zip(field("nr_periods "))
 }
 
+/// Each protocol has a line of names, and one of values.
+fn tcp_counter(snmp: &str, name: &str) -> Option<u64> {
+    let mut lines = snmp.lines().filter(|line| line.starts_with("Tcp: "));
+    let mut fields = lines.next()?.split(' ').zip(lines.next()?.split(' '));
+    fields.find(|(of, _)| *of == name)?.1.parse().ok()
+}
+
 /// Resident memory of this process.
 #[cfg(target_os = "linux")]
 fn resident_bytes() -> Option<u64> {
@@ -125,6 +139,13 @@ fn resident_bytes() -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn counters_of_tcp_are_found_by_name() {
+        let snmp = "Ip: OutSegs\nIp: 1\nTcp: MaxConn OutSegs RetransSegs\nTcp: -1 900 7\n";
+        let counters = ["OutSegs", "RetransSegs", "Other"].map(|name| tcp_counter(snmp, name));
+        assert_eq!(counters, [Some(900), Some(7), None]);
+    }
 
     #[test]
     fn both_versions_of_cgroups_are_read() {

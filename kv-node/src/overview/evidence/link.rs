@@ -17,6 +17,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const FAILING_MIN: Duration = Duration::from_secs(4);
 /// After this many failures in a row, they need not be of one kind.
 const FAILURES_MAX: u32 = 4;
+/// A link loses packets once this many of the last eight probes have waited for a retransmission, …
+const LOSSES_MIN: u32 = 3;
+/// … and until none of these, the last four, has.
+const RECENT: u8 = 0b1111;
 
 /// The step at which a probe fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -41,6 +45,8 @@ pub(in crate::overview) enum Fault {
     DropsLarge,
     /// It is too slow for large values.
     Thin,
+    /// Probes pass, but many have to wait until a packet is sent again.
+    Lossy,
     /// One that only a later release knows.
     #[serde(other)]
     Other,
@@ -96,6 +102,10 @@ pub(super) struct Probed {
     pub clock_offset_ms: Option<i64>,
     /// Whether it has shown that the link carries large values.
     pub is_wide: bool,
+    /// Whether it took as long as if a packet was lost. A busy machine has the same effect.
+    pub is_delayed: bool,
+    /// The share of TCP segments that the machine has sent again meanwhile, if that explains the delay.
+    pub resent_percent: Option<u64>,
 }
 
 /// The recent past of a link.
@@ -113,6 +123,9 @@ pub(super) struct Track {
     /// The failures in a row, and how many of the last ones are of one kind.
     failures: u32,
     alike: u32,
+    /// One bit for each of the last probes that has met a loss; the lowest is the latest.
+    losses: u8,
+    resent_percent: u64,
 }
 
 impl Track {
@@ -122,16 +135,25 @@ impl Track {
             // These probes are large, and so a burden on the link.
             LinkState::Faulty(Fault::Thin) => INTERVAL,
             LinkState::Faulty(_) | LinkState::Unsure => RETRY_INTERVAL,
+            LinkState::Sound if self.latest.is_delayed => RETRY_INTERVAL,
             LinkState::Sound if is_hurried => HURRIED_INTERVAL,
             LinkState::Sound => INTERVAL,
         };
         Some(self.probed_at? + interval)
     }
 
+    /// Whether the next probe should look for retransmissions.
+    pub(super) fn may_lose_packets(&self) -> bool {
+        self.latest.is_delayed || self.losses != 0
+    }
+
     pub(super) fn record(&mut self, began: Instant, now: Instant, probed: Probed) {
         let fault_of = |probed: &Probed| probed.failure.as_ref().map(|(fault, _)| *fault);
         let (before, fault) = (fault_of(&self.latest), fault_of(&probed));
-        if before.is_some() != fault.is_some() {
+        let was_troubled = before.is_some() || self.losses & RECENT != 0;
+        self.losses = self.losses << 1 | u8::from(probed.resent_percent.is_some());
+        self.resent_percent = probed.resent_percent.unwrap_or(self.resent_percent);
+        if was_troubled != (fault.is_some() || self.losses & RECENT != 0) {
             self.changed_at = Some(began);
         }
         self.usual_round_trip = match probed.is_wide {
@@ -141,17 +163,26 @@ impl Track {
         self.is_probing = false;
         self.probed_at = Some(began);
         self.latest = probed;
-        let Some(fault) = fault else {
-            self.failures = 0;
-            self.state = LinkState::Sound;
-            return;
+        match fault {
+            Some(fault) => self.failed(fault, before == Some(fault), now),
+            None => self.passed(),
+        }
+    }
+
+    fn passed(&mut self) {
+        self.failures = 0;
+        let is_lossy =
+            self.losses.count_ones() >= LOSSES_MIN || self.state == LinkState::Faulty(Fault::Lossy);
+        self.state = match (self.losses & RECENT, is_lossy) {
+            (0, _) => LinkState::Sound,
+            (_, true) => LinkState::Faulty(Fault::Lossy),
+            (_, false) => LinkState::Unsure,
         };
+    }
+
+    fn failed(&mut self, fault: Fault, is_alike: bool, now: Instant) {
         self.failures = self.failures.saturating_add(1);
-        self.alike = if before == Some(fault) {
-            self.alike.saturating_add(1)
-        } else {
-            1
-        };
+        self.alike = if is_alike { self.alike.saturating_add(1) } else { 1 };
         // A busy machine makes single probes slow.
         let alike_min = if matches!(fault, Fault::Slow | Fault::Thin) {
             3
@@ -165,16 +196,28 @@ impl Track {
             _ if has_lasted && self.failures >= FAILURES_MAX => LinkState::Faulty(fault),
             _ => LinkState::Unsure,
         };
+        // Such a fault explains the retransmissions.
+        if matches!(self.state, LinkState::Faulty(known) if known != Fault::Lossy) {
+            self.losses = 0;
+        }
     }
 
     pub(super) fn link(&self, to: u64, now: Instant) -> Link {
         let ago = |at: Option<Instant>| at.map(|at| millis(now - at));
-        let failure = self.latest.failure.as_ref();
+        let why = match (self.state, &self.latest.failure) {
+            (LinkState::Faulty(Fault::Lossy), _) => format!(
+                "{} of the last 8 probes were held up, and TCP sends {} % of its segments again",
+                self.losses.count_ones(),
+                self.resent_percent
+            ),
+            (_, Some((_, why))) => why.clone(),
+            (_, None) => String::new(),
+        };
         Link {
             to: format!("{to:x}"),
             url: self.url.clone(),
             state: self.state,
-            why: failure.map(|(_, why)| why.clone()).unwrap_or_default(),
+            why,
             changed_ms_ago: ago(self.changed_at),
             probed_ms_ago: ago(self.probed_at).unwrap_or(0),
             called_ms_ago: ago(self.called_at),
@@ -189,18 +232,20 @@ impl Track {
 mod tests {
     use super::*;
 
-    /// The states after probes, one a second: `.` for success, and a letter for each fault. `?` is unsure.
+    /// The states after probes, one a second: `.` for success, `l` for one after a loss, and a letter for each fault. `?` is unsure.
     fn states(probes: &str) -> String {
         let faults = [
             ('r', Fault::Refused),
             ('u', Fault::Unreachable),
             ('s', Fault::Slow),
+            ('L', Fault::Lossy),
         ];
         let (mut track, start) = (Track::default(), Instant::now());
         let state = |(second, letter): (u64, char)| {
             let fault = faults.iter().find(|(of, _)| *of == letter);
             let probed = Probed {
                 failure: fault.map(|(_, fault)| (*fault, String::new())),
+                resent_percent: (letter == 'l').then_some(20),
                 ..Probed::default()
             };
             let at = start + Duration::from_secs(second);
@@ -222,6 +267,9 @@ mod tests {
             ("rrrrrurruu", "????rrrrru"),
             ("rururu", "????rr"),
             ("rrrrrsss", "????rrrs"),
+            (".l.....", ".????.."),
+            ("l.l.l..l.....", "????LLLLLLL.."),
+            ("lllrrrrr.", "??LLrrrr."),
         ] {
             assert_eq!(states(probes), expected, "{probes}");
         }

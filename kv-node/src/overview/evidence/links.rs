@@ -21,6 +21,7 @@ use crate::{
         network::{Network, host_of},
     },
     node::Node,
+    runtime::resources::Resources,
 };
 
 /// Clones share the results.
@@ -39,6 +40,7 @@ impl Links {
         network: Network,
         client: ControlClient,
         names: Arc<Names>,
+        resources: fn() -> Resources,
     ) -> Links {
         Links(Arc::new(Inner {
             prober: Prober {
@@ -46,6 +48,7 @@ impl Links {
                 network,
                 client,
                 names,
+                resources,
             },
             tracks: Mutex::default(),
             hurry: Notify::new(),
@@ -131,6 +134,7 @@ impl Links {
                     name: member.name,
                     url,
                     usual_round_trip: track.usual_round_trip,
+                    may_lose_packets: track.may_lose_packets(),
                 });
             }
         }

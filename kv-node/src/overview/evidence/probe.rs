@@ -26,6 +26,7 @@ use crate::{
         network::{Network, Transport, host_of, never_taken},
     },
     node::Node,
+    runtime::resources::Resources,
 };
 
 /// The call that is answered with the time of day.
@@ -36,6 +37,13 @@ const SLOW_PART: u32 = 5;
 const SUSPICIOUS_DELAY: Duration = Duration::from_millis(15);
 /// The round trips that TCP needs until it sends a large probe and its echo at full speed.
 const SLOW_START_ROUND_TRIPS: u32 = 14;
+
+/// A lost packet holds up a probe for about this long, or for a second if it opens the connection.
+const RETRANSMISSION_DELAY: Duration = Duration::from_millis(180);
+/// The round trips of a probe without its large message, with TLS and a reserve.
+const ROUND_TRIPS: u32 = 8;
+/// A machine without any fault sends fewer of its segments again.
+const RESENT_PERCENT_MIN: u64 = 3;
 
 type Failure = (Fault, String);
 
@@ -52,6 +60,7 @@ pub(super) struct Target {
     pub name: String,
     pub url: String,
     pub usual_round_trip: Option<Duration>,
+    pub may_lose_packets: bool,
 }
 
 pub(super) struct Prober {
@@ -59,12 +68,17 @@ pub(super) struct Prober {
     pub network: Network,
     pub client: ControlClient,
     pub names: Arc<Names>,
+    pub resources: fn() -> Resources,
 }
 
 impl Prober {
     pub(super) async fn probe(&self, target: &Target) -> Probed {
         let mut probed = Probed::default();
+        let before = target.may_lose_packets.then(self.resources);
         probed.failure = self.take_steps(target, &mut probed).await.err();
+        if let Some(before) = before.filter(|_| probed.is_delayed) {
+            probed.resent_percent = resent_percent(&before, &(self.resources)());
+        }
         probed
     }
 
@@ -80,7 +94,11 @@ impl Prober {
             .echo(target, transport.clone(), SMALL_PROBE_BYTES, deadlines.call())
             .await;
         let round_trip = second.map_or(first, |second| second.min(first));
+        let usual = target
+            .usual_round_trip
+            .map_or(round_trip, |usual| usual.min(round_trip));
         probed.round_trip = Some(round_trip);
+        probed.is_delayed = began.elapsed() > usual * ROUND_TRIPS + RETRANSMISSION_DELAY;
         if round_trip > deadlines.unit() / SLOW_PART {
             return Err((
                 Fault::Slow,
@@ -94,25 +112,28 @@ impl Prober {
             );
             return Err((Fault::DropsLarge, why));
         };
-        let usual = target
-            .usual_round_trip
-            .map_or(round_trip, |usual| usual.min(round_trip));
         if second > 2 * usual + SUSPICIOUS_DELAY {
-            let limit = deadlines.unit() / 2 + round_trip * SLOW_START_ROUND_TRIPS;
-            if self
-                .echo(target, transport, LARGE_PROBE_BYTES, limit)
-                .await
-                .is_none()
-            {
-                let (kib, ms) = (LARGE_PROBE_BYTES >> 10, limit.as_millis());
-                return Err((
-                    Fault::Thin,
-                    format!("{kib} KiB do not get there and back in {ms} ms"),
-                ));
-            }
+            self.send_large(target, transport, round_trip).await?;
             probed.is_wide = true;
         }
         Ok(())
+    }
+
+    async fn send_large(
+        &self,
+        target: &Target,
+        transport: Transport,
+        round_trip: Duration,
+    ) -> Result<(), Failure> {
+        let limit = self.network.deadlines().unit() / 2 + round_trip * SLOW_START_ROUND_TRIPS;
+        let echoed = self.echo(target, transport, LARGE_PROBE_BYTES, limit).await;
+        let (kib, ms) = (LARGE_PROBE_BYTES >> 10, limit.as_millis());
+        echoed.map(drop).ok_or_else(|| {
+            (
+                Fault::Thin,
+                format!("{kib} KiB do not get there and back in {ms} ms"),
+            )
+        })
     }
 
     async fn echo(
@@ -213,6 +234,15 @@ impl Prober {
         let error = timeout(limit / 2, stream.read_u8()).await.ok()?.err()?;
         Some((Fault::Tls, format!("TLS: {}", explain(&error))))
     }
+}
+
+/// `None` if the share is as small as without a fault.
+fn resent_percent(before: &Resources, after: &Resources) -> Option<u64> {
+    let resent = after.resent_segments.checked_sub(before.resent_segments)?;
+    let sent = after.sent_segments.checked_sub(before.sent_segments)?;
+    (100 * resent)
+        .checked_div(sent + resent)
+        .filter(|percent| *percent >= RESENT_PERCENT_MIN)
 }
 
 fn of_connection(status: &Status, is_prompt: bool) -> Failure {

@@ -39,6 +39,7 @@ codes! {
     LinkDropsLargePackets "link-drops-large-packets"
     LinkSlow "link-slow"
     LinkThin "link-thin"
+    LinkLosesPackets "link-loses-packets"
     TlsFails "tls-fails"
     DnsFails "dns-fails"
     DiskSlow "disk-slow"
@@ -77,6 +78,7 @@ impl Code {
                 | LinkDropsLargePackets
                 | LinkSlow
                 | LinkThin
+                | LinkLosesPackets
                 | TlsFails
                 | DiskSlow
                 | DiskStalled

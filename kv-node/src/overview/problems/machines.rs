@@ -56,7 +56,7 @@ fn of_disks(
     Some(Finding::warning(
         Code::DiskSlow,
         format!(
-            "The disk of {name} is slow: writing and syncing its {part} takes about {:.1} s",
+            "The disk of {name} is slow: writing and syncing its {part} takes {:.1} s or more",
             ms as f64 / 1000.0
         ),
         "See with `iostat -x 1` whether other programs use the disk, and check the volume's limit on IOPS. Move them away, or use a faster disk.",

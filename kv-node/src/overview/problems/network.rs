@@ -37,7 +37,12 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     let mut groups: BTreeMap<_, Vec<Edge<'_>>> = BTreeMap::new();
     for edge in faulty {
         let is_told = is_answer(&edge) && !sound.iter().any(|other| other.to == edge.to);
-        let culprit = is_told.then_some(edge.to).or(blame.culprit(&edge));
+        // Losses come by chance, so another link may only seem sound.
+        let is_early =
+            edge.link.fault() == Some(Fault::Lossy) && edge.link.changed_ms_ago < Some(PENDING_MS_MAX);
+        let culprit = is_told
+            .then_some(edge.to)
+            .or(blame.culprit(&edge).filter(|_| !is_early));
         if culprit.is_some() || !is_pending(&edge, &edges) {
             let code = code(case, &edge, culprit);
             groups.entry((code, culprit)).or_default().push(edge);
@@ -90,6 +95,7 @@ fn code(case: &Case<'_>, edge: &Edge<'_>, culprit: Option<&str>) -> Code {
         Fault::Slow => Code::LinkSlow,
         Fault::DropsLarge => Code::LinkDropsLargePackets,
         Fault::Thin => Code::LinkThin,
+        Fault::Lossy => Code::LinkLosesPackets,
         _ if culprit.is_none() => Code::LinkBroken,
         _ if culprit == Some(edge.from) => Code::CannotConnect,
         // The first large packet of a connection is that with a certificate.
@@ -227,6 +233,10 @@ impl Group<'_, '_> {
             Code::LinkThin => (
                 format!("Too little data gets through on {links}"),
                 "Look for a rate limit, other traffic that fills the link, or lost packets.",
+            ),
+            Code::LinkLosesPackets => (
+                format!("Packets are lost on {links}"),
+                "Measure the loss with `mtr HOST`, and look for errors and drops in `ip -s link`, on the switches, and in the table of a firewall.",
             ),
             Code::TlsFails => (
                 format!("TLS fails on {links}"),
