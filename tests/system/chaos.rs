@@ -111,6 +111,13 @@ fn nothing_is_lost_when_the_leader_is_killed_and_another_stopped() {
     a_history_without_operations_shows_nothing(&dir.path().join("pause---rounds-1"));
 }
 
+#[test]
+fn the_report_has_a_fault_and_its_diagnosis() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = passes(dir.path(), &["pause", "--rounds", "1", "--diagnosis"], 1);
+    assert!(run.report.contains("member-hangs"), "{}", run.report);
+}
+
 /// Checks the same run again, with an empty history.
 fn a_history_without_operations_shows_nothing(run: &Path) {
     std::fs::write(run.join("history.jsonl"), "").unwrap();

@@ -451,8 +451,8 @@ async fn drawing_takes_little_processor_time_and_charts_have_gaps() {
     assert!(frame_ms < FRAME_MS_MAX, "{frame_ms} ms");
 
     let outline =
-        "const history = [[0, 1], [1000, 2], [9000, 1], [10000, 0]].map(([at, writes]) => ({ at, writes }));
-        return import('./cluster.js').then(({ outline }) => outline(history, 'writes'))";
+        "const history = [[0, 1], [2000, 2], [18000, 1], [20000, 0]].map(([at, writes]) => ({ at, writes }));
+        return import('./charts.js').then(({ outline }) => outline(history, 'writes'))";
     let expected = "M275.0 70L275.0 37.0L277.5 6.0L277.5 70ZM297.5 70L297.5 37.0L300.0 68.0L300.0 70Z";
     assert_eq!(browser.run(outline).await, json!(expected));
     console.end().await;

@@ -93,9 +93,12 @@ async fn follows_instances(page: &Page) {
     page.put("web", r#"{"path": "/admin"}"#, 0).await;
     let grpc = r#"{"address": "https://[::1]:3", "protocol": "gRPC"}"#;
     page.put("search/a", grpc, lease).await;
-    let by_hand = "web-2 | b:2 | http | default | none, never expires";
-    let search = "https://[::1]:3 | https://[::1]:3 | grpc | default | N min of 60 min left";
-    let web = [by_hand, "web-10 | http://a:1 | http | /up | N min of 60 min left"];
+    let by_hand = "web-2 | b:2 | http | default | none, never expires | unknown";
+    let search = "https://[::1]:3 | https://[::1]:3 | grpc | default | N min of 60 min left | unknown";
+    let web = [
+        by_hand,
+        "web-10 | http://a:1 | http | /up | N min of 60 min left | unknown",
+    ];
     let paths = ["/", "/admin reserved"];
     let expected = json!([["search", [], [search]], ["web", paths, web]]);
     page.shows(SERVICES, expected).await;
@@ -233,7 +236,11 @@ async fn a_service_is_found_beyond_the_limit_and_with_few_permissions() {
     browser.sees("the first 2,000 of 2,501 keys").await;
     browser.press("Show all 100").await;
     browser.sees("host-0-99:80").await;
-    let web = json!([["web", [], ["a:1 | a:1 | http | default | N min of 60 min left"]]]);
+    let web = json!([[
+        "web",
+        [],
+        ["a:1 | a:1 | http | default | N min of 60 min left | unknown"]
+    ]]);
     page.search("we").await;
     page.shows(SERVICES, web.clone()).await;
 

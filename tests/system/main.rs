@@ -16,6 +16,7 @@ mod console_services;
 mod containers;
 mod copies;
 mod demo;
+mod diagnosis;
 mod disk;
 mod documents;
 mod elections;

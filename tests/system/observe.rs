@@ -348,6 +348,28 @@ fn an_archive_or_a_standby_that_falls_behind_raises_an_alert() {
     test_rules(COPIES);
 }
 
+/// Two members agree on the certificate of n3. A member that is down has another alert.
+const FINDINGS: &str = r#"
+rule_files: [rules.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'quorate_findings{job="quorate", instance="n1", code="certificate-expires", culprit="n3"}', values: 1x10}
+      - {series: 'quorate_findings{job="quorate", instance="n2", code="certificate-expires", culprit="n3"}', values: 1x10}
+      - {series: 'quorate_findings{job="quorate", instance="n1", code="member-down", culprit="n2"}', values: 1x10}
+      - {series: 'quorate_findings{job="quorate", instance="n1", code="link-slow"}', values: 1x2 0x8}
+    promql_expr_test:
+      - expr: count by (alertname, code, culprit) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="QuorateFinding", code="certificate-expires", culprit="n3"}', value: 1}
+"#;
+
+#[test]
+fn a_finding_that_lasts_raises_one_alert() {
+    test_rules(FINDINGS);
+}
+
 fn test_rules(tests: &str) {
     if !is_installed() {
         return;

@@ -6,8 +6,8 @@ use serde_json::Value;
 use super::WITHIN;
 use crate::harness::eventually;
 
-/// Objects whose keys are data: the addresses of backends, and the errors that a benchmark has met.
-const MAPS: [&str; 2] = [" .pools[].names", " .errors"];
+/// Objects whose keys are data: the addresses of backends, the errors that a benchmark has met, and the IDs of members.
+const MAPS: [&str; 3] = [" .pools[].names", " .errors", " .evidence"];
 /// No test can provoke this field, but an overloaded machine can.
 const BY_CHANCE: &str = " .decisions[].error";
 

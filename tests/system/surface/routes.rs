@@ -103,6 +103,8 @@ pub(super) const CONSOLE: Requests = &[
     "GET /console/raft.html",
     "GET /v1/cluster",
     "GET /v1/cluster/events",
+    "GET /v1/cluster/evidence",
+    "GET /v1/cluster/load",
     "GET /v1/cluster/revisions",
     "GET /v1/cluster/usage",
     "GET /v1/cluster/standby",
