@@ -103,6 +103,19 @@ groups:
           summary: The member {{ $labels.instance }} has found damaged or unreadable data on its disk.
           description: Check its disk. It repairs the data if another member has it. Otherwise see the runbook.
 
+      # The other codes have alerts of their own.
+      - alert: QuorateFinding
+        expr: >-
+          max by (cluster, code, culprit) (quorate_findings{job="quorate",
+          code=~"link-.*|certificate-.*|peer-port-closed|cannot-connect|wrong-address|tls-fails|dns-fails|member-lost-data|disk-error|disk-fills-up|never-compacted|memory-low|cpu-throttled|clock-skew|settings-differ"})
+          > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operating/runbooks.md#quoratefinding
+          summary: "The members have found {{ $labels.code }}{{ with $labels.culprit }} at {{ . }}{{ end }}."
+          description: "`quorate status` has the evidence and the remedy."
+
       - alert: QuorateHeartbeatsLost
         expr: >-
           rate(etcd_network_peer_sent_failures_total{job="quorate"}[5m])
