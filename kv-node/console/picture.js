@@ -30,6 +30,8 @@ const LINKS = {
   "peer-port-closed": "port closed",
   "cannot-connect": "blocked",
   "wrong-address": "wrong address",
+  "other-cluster": "other cluster",
+  "dns-differs": "wrong address",
   "tls-fails": "TLS fails",
   "dns-fails": "no address",
 };

@@ -119,6 +119,7 @@ impl From<Config> for Settings {
             injects_faults: false,
             names: crate::consensus::peer::names::SYSTEM.clone(),
             resources: crate::runtime::resources::of_this_process,
+            free_inodes: crate::runtime::resources::free_inodes,
             diagnoses: true,
             to_remember: None,
         }

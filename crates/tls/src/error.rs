@@ -137,11 +137,12 @@ fn explain_tls(error: &Error) -> String {
         Error::AlertReceived(AlertDescription::AccessDenied) => {
             "the other side does not allow the names in our certificate"
         }
-        Error::AlertReceived(
-            AlertDescription::BadCertificate
-            | AlertDescription::UnsupportedCertificate
-            | AlertDescription::CertificateUnknown,
-        ) => "the other side rejects our certificate, or requires one",
+        Error::AlertReceived(AlertDescription::UnsupportedCertificate) => {
+            "the other side rejects our certificate for this purpose: it may lack clientAuth or serverAuth in its extended key usage"
+        }
+        Error::AlertReceived(AlertDescription::BadCertificate | AlertDescription::CertificateUnknown) => {
+            "the other side rejects our certificate, or requires one"
+        }
         other => return other.to_string(),
     };
     text.to_owned()

@@ -505,6 +505,7 @@ impl Args {
             injects_faults: self.demo,
             names: crate::consensus::peer::names::SYSTEM.clone(),
             resources: crate::runtime::resources::of_this_process,
+            free_inodes: crate::runtime::resources::free_inodes,
             diagnoses: true,
             to_remember: Some(own),
         })

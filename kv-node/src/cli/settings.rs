@@ -99,6 +99,8 @@ pub struct Settings {
     pub names: Arc<Names>,
     /// Measures the memory and the CPU time of the process.
     pub resources: fn() -> Resources,
+    /// How many more files can be created in a directory.
+    pub free_inodes: fn(&std::path::Path) -> Option<u64>,
     /// Whether the node probes its links and logs findings. Only simulations do without.
     pub diagnoses: bool,
     /// What the data directory is to remember of the flags.

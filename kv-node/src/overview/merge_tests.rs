@@ -351,6 +351,7 @@ fn urgent_problems_come_with_a_command_if_one_helps() {
     }];
     let node = &mut gathered.members[0].latest.as_mut().unwrap().node;
     (node.free_bytes, node.revision) = (Some(5 << 20), 70);
+    node.db_bytes = 1 << 30;
     let checks = [
         "log: the disk has been full for 9 s",
         // Only an effect of the full disk.

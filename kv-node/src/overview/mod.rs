@@ -76,7 +76,10 @@ const LOAD: &str = "load";
 pub(crate) struct Machine {
     pub(crate) data_dir: PathBuf,
     pub(crate) free_bytes: FreeBytes,
+    pub(crate) free_inodes: fn(&std::path::Path) -> Option<u64>,
     pub(crate) resources: fn() -> Resources,
+    /// The connections to its ports for clients. A simulated node has none.
+    pub(crate) clients: Option<kv_serve::Clients>,
     pub(crate) names: Arc<Names>,
     pub(crate) certificates: Loaded,
     /// The flags that must be the same on all members.

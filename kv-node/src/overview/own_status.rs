@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kv_proto::cluster::{Log, Node as NodeReport, Term};
+use kv_serve::Clients;
 use kv_wal::Position;
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -46,6 +47,7 @@ impl Overview {
             used_bytes: node.inner.space.used_bytes(),
             free_bytes: (machine.free_bytes)(&machine.data_dir).ok(),
             compacted: node.store().compacted(),
+            rejected_connections: machine.clients.as_ref().map_or(0, Clients::connections_refused),
             resources: (machine.resources)(),
         }
     }
@@ -137,6 +139,9 @@ impl Overview {
             links: self.0.links.evidence(),
             log_disk,
             store_disk,
+            free_inodes: (machine.free_inodes)(&machine.data_dir),
+            connections: machine.clients.as_ref().map_or(0, Clients::connections),
+            rejected_connections: trend.rejected_connections(now),
             memory_limit_bytes: now.resources.memory_limit_bytes,
             throttled_percent: trend.throttled_percent(now),
             certificates: certificates.collect(),

@@ -81,6 +81,12 @@ pub(crate) fn of_this_process() -> Resources {
     }
 }
 
+/// How many more files can be created in a directory; `None` if its file system has no such limit.
+pub(crate) fn free_inodes(dir: &Path) -> Option<u64> {
+    let stat = rustix::fs::statvfs(dir).ok()?;
+    (stat.f_files > 0).then_some(stat.f_favail)
+}
+
 /// The directories of the cgroups in `/proc/self/cgroup`, and of those above them. In a container, only the uppermost may exist.
 fn groups(listed: &str) -> Vec<PathBuf> {
     let mut dirs = Vec::new();

@@ -73,6 +73,7 @@ pub(crate) fn of(
     settings.copies.entry_bytes_max = cluster.record_bytes_max() / 2;
     settings.names = net.names();
     settings.resources = Default::default;
+    settings.free_inodes = |_| None;
     settings.diagnoses = cluster.diagnoses;
     if let Some(archive) = &mut settings.copies.archive {
         outside.simulate(archive, process.host);

@@ -99,6 +99,11 @@ impl Bounds {
         }
     }
 
+    /// The connections within these limits.
+    pub(crate) fn clients(&self) -> &Clients {
+        &self.clients
+    }
+
     /// Limits for ports that only serve probes and metrics. Clients of other ports do not use them up: a node with too
     /// many clients still works, and a failing probe would restart it.
     #[must_use]

@@ -5,7 +5,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, LazyLock},
     time::Duration,
 };
@@ -123,6 +123,13 @@ impl Names {
             }
         }
         found
+    }
+
+    /// The result of the last lookup of a host that has succeeded.
+    pub(crate) fn last_addresses(&self, host: &str) -> Vec<IpAddr> {
+        let known = self.known.lock();
+        let addresses = known.names.get(host).and_then(|name| name.addresses.as_ref());
+        addresses.into_iter().flatten().map(SocketAddr::ip).collect()
     }
 
     /// What is wrong with the latest lookups of a host.

@@ -344,7 +344,7 @@ async fn raise(node: &Node, member_id: u64, revision: i64, hashes: &[(u64, u32)]
         .map(|(id, hash)| format!("{id:x}: {hash:08x}"))
         .collect();
     let advice = match majority(hashes) {
-        Some(_) => "Remove the member, empty its data directory, and add it again",
+        Some(_) => "Remove that member, empty its data directory, and add it again",
         None => {
             "There is no majority, so another member may be the damaged one: find out before you remove any"
         }
@@ -353,7 +353,7 @@ async fn raise(node: &Node, member_id: u64, revision: i64, hashes: &[(u64, u32)]
         member = format!("{member_id:x}"),
         revision,
         hashes = found.join(", "),
-        "CORRUPT: this member's keys differ from the others'; the cluster rejects all changes until the alarm is disarmed. {advice}"
+        "CORRUPT: the keys of the member {member_id:x} differ from the others'; the cluster rejects all changes until the alarm is disarmed. {advice}"
     );
     let kind = AlarmKind::Corrupt;
     let is_raised = |alarm: &Alarm| alarm.member_id == member_id && alarm.kind == kind;

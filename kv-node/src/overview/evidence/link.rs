@@ -1,6 +1,6 @@
 //! The state of the link to one member, from a series of probes. No I/O and no clock.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -36,6 +36,8 @@ pub(in crate::overview) enum Fault {
     Unanswered,
     /// A port for clients, another member or another program answers.
     Foreign,
+    /// A member of another cluster answers.
+    OtherCluster,
     /// A node with the member's name, but another ID answers.
     Replaced,
     Starting,
@@ -83,6 +85,8 @@ pub(in crate::overview) struct Link {
     pub clock_offset_ms: Option<i64>,
     /// Why the name cannot be looked up. The link may still work, with the last address.
     pub lookup_error: Option<String>,
+    /// What the name has last stood for.
+    pub addresses: Vec<IpAddr>,
 }
 
 impl Link {
@@ -126,6 +130,8 @@ pub(super) struct Track {
     /// One bit for each of the last probes that has met a loss; the lowest is the latest.
     losses: u8,
     resent_percent: u64,
+    /// The latest error of the kind that the state names.
+    why: String,
 }
 
 impl Track {
@@ -166,6 +172,14 @@ impl Track {
         match fault {
             Some(fault) => self.failed(fault, before == Some(fault), now),
             None => self.passed(),
+        }
+        if let Some((_, why)) = self
+            .latest
+            .failure
+            .as_ref()
+            .filter(|(fault, _)| self.state == LinkState::Faulty(*fault))
+        {
+            self.why.clone_from(why);
         }
     }
 
@@ -210,8 +224,8 @@ impl Track {
                 self.losses.count_ones(),
                 self.resent_percent
             ),
-            (_, Some((_, why))) => why.clone(),
-            (_, None) => String::new(),
+            (LinkState::Faulty(_), _) => self.why.clone(),
+            (_, failure) => failure.iter().map(|(_, why)| &**why).collect(),
         };
         Link {
             to: format!("{to:x}"),
@@ -223,7 +237,7 @@ impl Track {
             called_ms_ago: ago(self.called_at),
             round_trip_us: self.latest.round_trip.map(micros),
             clock_offset_ms: self.latest.clock_offset_ms,
-            lookup_error: None,
+            ..Link::default()
         }
     }
 }

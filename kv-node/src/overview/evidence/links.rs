@@ -78,10 +78,11 @@ impl Links {
     pub(in crate::overview) fn evidence(&self) -> Vec<Link> {
         let now = Instant::now();
         let link = |(id, track): (&u64, &Track)| {
-            let url = track.url.parse::<Uri>().ok();
-            let trouble = url.and_then(|url| self.0.prober.names.trouble(host_of(&url)));
+            let url = track.url.parse::<Uri>().unwrap_or_default();
+            let (names, host) = (&self.0.prober.names, host_of(&url));
             Link {
-                lookup_error: trouble.map(|trouble| trouble.why),
+                lookup_error: names.trouble(host).map(|trouble| trouble.why),
+                addresses: names.last_addresses(host),
                 ..track.link(*id, now)
             }
         };

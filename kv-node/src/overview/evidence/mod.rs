@@ -31,6 +31,10 @@ pub(super) struct Evidence {
     pub(super) links: Vec<Link>,
     pub(super) log_disk: Waits,
     pub(super) store_disk: Waits,
+    pub(super) free_inodes: Option<u64>,
+    /// Those of clients that are open, and those that it has rejected in the last seconds because there were too many.
+    pub(super) connections: usize,
+    pub(super) rejected_connections: u64,
     pub(super) memory_limit_bytes: Option<u64>,
     /// In how many of the scheduler's latest periods the process has used up its CPU time.
     pub(super) throttled_percent: u64,

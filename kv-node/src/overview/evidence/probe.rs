@@ -185,9 +185,10 @@ impl Prober {
         };
         let (node, name) = (hello.seen.node_id, hello.seen.member.name);
         match hello.seen.cluster_id {
-            Some(other) if other != self.node.identity().cluster_id => {
-                foreign(format!("the node {name:?} of another cluster answers, {other:x}"))
-            }
+            Some(other) if other != self.node.identity().cluster_id => Err((
+                Fault::OtherCluster,
+                format!("the node {name:?} of the cluster {other:x} answers"),
+            )),
             _ if node == target.id => Err((Fault::Starting, "it is starting".to_owned())),
             _ if name == target.name => Err((
                 Fault::Replaced,

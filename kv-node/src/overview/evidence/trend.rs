@@ -14,6 +14,8 @@ pub(in crate::overview) const BUCKET: Duration = Duration::from_secs(30);
 const LATELY: Duration = Duration::from_secs(60);
 /// Throttling is measured over at least this time.
 const THROTTLING_WINDOW: Duration = Duration::from_secs(4);
+/// The same for rejected connections.
+const REJECTION_WINDOW: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Clone, Copy)]
 pub(in crate::overview) struct Sample {
@@ -25,6 +27,7 @@ pub(in crate::overview) struct Sample {
     pub used_bytes: u64,
     pub free_bytes: Option<u64>,
     pub compacted: i64,
+    pub rejected_connections: u64,
     pub resources: Resources,
 }
 
@@ -88,6 +91,13 @@ impl Trend {
         self.before(now, THROTTLING_WINDOW).and_then(percent).unwrap_or(0)
     }
 
+    pub(in crate::overview) fn rejected_connections(&self, now: &Sample) -> u64 {
+        let earlier = self
+            .before(now, REJECTION_WINDOW)
+            .map_or(0, |then| then.rejected_connections);
+        now.rejected_connections.saturating_sub(earlier)
+    }
+
     /// Whether nobody has compacted the history, ever or in the last hour.
     pub(in crate::overview) fn is_uncompacted(&self, now: &Sample) -> bool {
         now.compacted <= 0
@@ -127,6 +137,7 @@ mod tests {
             used_bytes: count(second),
             free_bytes: Some((1 << 30) - 2 * count(second)),
             compacted: 7,
+            rejected_connections: 0,
             resources: Resources {
                 cpu_periods: 10 * second,
                 throttled_periods: count(second),

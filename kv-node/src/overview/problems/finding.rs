@@ -35,6 +35,7 @@ codes! {
     PeerPortClosed "peer-port-closed"
     CannotConnect "cannot-connect"
     WrongAddress "wrong-address"
+    OtherCluster "other-cluster"
     LinkBroken "link-broken"
     LinkDropsLargePackets "link-drops-large-packets"
     LinkSlow "link-slow"
@@ -42,10 +43,12 @@ codes! {
     LinkLosesPackets "link-loses-packets"
     TlsFails "tls-fails"
     DnsFails "dns-fails"
+    DnsDiffers "dns-differs"
     DiskSlow "disk-slow"
     DiskStalled "disk-stalled"
     DiskFull "disk-full"
     DiskFillsUp "disk-fills-up"
+    InodesLow "inodes-low"
     DiskError "disk-error"
     StoreDamaged "store-damaged"
     DataDiffer "data-differ"
@@ -55,6 +58,7 @@ codes! {
     BackupsFail "backups-fail"
     MemoryLow "memory-low"
     CpuThrottled "cpu-throttled"
+    ConnectionsRejected "connections-rejected"
     ClockSkew "clock-skew"
     CertificateExpires "certificate-expires"
     CertificateInvalid "certificate-invalid"
@@ -83,6 +87,8 @@ impl Code {
                 | DiskSlow
                 | DiskStalled
                 | DiskFull
+                | OtherCluster
+                | ConnectionsRejected
         )
     }
 }

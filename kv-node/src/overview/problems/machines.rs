@@ -11,6 +11,8 @@ use super::{
 };
 use crate::{data_dir::quota::FREE_BYTES_MIN, overview::units::mib};
 
+/// A node has a few dozen files, and a snapshot needs as many again.
+const FREE_INODES_MIN: u64 = 200;
 const MEMORY_PERCENT_MAX: u64 = 90;
 const THROTTLED_PERCENT_MAX: u64 = 25;
 /// As in etcd.
@@ -18,13 +20,40 @@ const CLOCK_OFFSET_MS_MAX: u64 = 1_000;
 
 pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     let of_one = |witness: Witness<'_>| {
-        let findings = [of_disks(witness), of_memory(witness), of_cpu(witness)];
+        let findings = [
+            of_inodes(witness),
+            of_disks(witness),
+            of_memory(witness),
+            of_cpu(witness),
+            of_connections(witness),
+        ];
         let findings = findings.into_iter().flatten();
         findings
             .map(|finding| finding.culprits([witness.id]))
             .collect::<Vec<_>>()
     };
     case.witnesses().flat_map(of_one).chain(of_clocks(case)).collect()
+}
+
+fn of_inodes(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding> {
+    let free = evidence.free_inodes.filter(|free| *free < FREE_INODES_MIN)?;
+    Some(Finding::warning(
+        Code::InodesLow,
+        format!(
+            "The disk of {name} has {free} inodes left. Without any, it cannot create files, and stops storing data."
+        ),
+        "See `df -i`, and find the many small files with `du --inodes -x`. Delete them, or use a larger file system.",
+    ))
+}
+
+fn of_connections(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding> {
+    (evidence.rejected_connections > 0).then(|| {
+        Finding::warning(
+            Code::ConnectionsRejected,
+            format!("{name} rejects new connections of clients: it has {}, and no room for more", evidence.connections),
+            "Find the client with too many in `ss -tn`, and raise the node's limit on open files (`ulimit -Hn`, LimitNOFILE) if it is below 33,100.",
+        )
+    })
 }
 
 fn of_disks(
@@ -38,6 +67,7 @@ fn of_disks(
         .find_map(|(part, waits)| Some((part, waits.stalled_ms?)));
     if let Some((part, ms)) = stalled {
         let is_full = node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN)
+            || evidence.free_inodes == Some(0)
             || node
                 .failing
                 .iter()

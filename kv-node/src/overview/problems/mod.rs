@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `case`, `finding` | the input and the output |
 //! | `blame` | whom a faulty link speaks against |
-//! | `network`, `machines`, `space`, `certificates`, `settings`, `copies` | findings from the evidence |
+//! | `network`, `lookups`, `machines`, `space`, `certificates`, `settings`, `copies` | findings from the evidence |
 //! | `members` | findings from the leader's report, the checks of readiness and the alarms |
 //! | `tolerance`, `summary` | what the cluster can lose |
 
@@ -17,6 +17,7 @@ mod case;
 mod certificates;
 mod copies;
 mod finding;
+mod lookups;
 mod machines;
 mod members;
 mod network;

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_process::words::list;
 use kv_proto::cluster::duration;
 
 use super::{
     blame::Blame,
     case::{Case, Edge},
     finding::{Code, Finding},
+    lookups,
     members::{offer_removal, silence},
     summary::responds,
 };
@@ -35,7 +35,13 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     let faulty: Vec<Edge<'_>> = edges.iter().copied().filter(is_faulty).collect();
     let blame = Blame::of(case, &sound, &faulty);
     let mut groups: BTreeMap<_, Vec<Edge<'_>>> = BTreeMap::new();
+    let mut misled = Vec::new();
     for edge in faulty {
+        if let Some(finding) = lookups::differing(case, &edge, &sound).filter(|_| !is_pending(&edge, &edges))
+        {
+            misled.push(finding);
+            continue;
+        }
         let is_told = is_answer(&edge) && !sound.iter().any(|other| other.to == edge.to);
         // Losses come by chance, so another link may only seem sound.
         let is_early =
@@ -50,13 +56,20 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     }
     let finding = |((code, culprit), edges)| Group { case, culprit, edges }.finding(code);
     let mut findings: Vec<Finding> = groups.into_iter().map(finding).collect();
-    findings.extend(of_lookups(case, &edges));
+    findings.extend(misled);
+    findings.extend(lookups::failing(case, &edges, |edge| runs(case, edge)));
     findings
 }
 
 /// Whether the machine at the address has answered, so that the way to it is not in doubt.
 fn is_answer(edge: &Edge<'_>) -> bool {
-    let answers = [Fault::Refused, Fault::Foreign, Fault::Replaced, Fault::Starting];
+    let answers = [
+        Fault::Refused,
+        Fault::Foreign,
+        Fault::OtherCluster,
+        Fault::Replaced,
+        Fault::Starting,
+    ];
     edge.link.fault().is_some_and(|fault| answers.contains(&fault))
 }
 
@@ -90,6 +103,7 @@ fn code(case: &Case<'_>, edge: &Edge<'_>, culprit: Option<&str>) -> Code {
     match fault {
         Fault::Tls => Code::TlsFails,
         Fault::Foreign => Code::WrongAddress,
+        Fault::OtherCluster => Code::OtherCluster,
         Fault::Replaced => Code::MemberLostData,
         Fault::Starting => Code::MemberStarting,
         Fault::Slow => Code::LinkSlow,
@@ -111,6 +125,7 @@ impl Group<'_, '_> {
     fn finding(&self, code: Code) -> Finding {
         let (text, fix) = self.of_member(code).unwrap_or_else(|| self.of_links(code));
         let mut finding = Finding::warning(code, text, fix)
+            .error_if(code == Code::OtherCluster)
             .culprits(self.culprit)
             .evidence(self.evidence());
         if self.culprit.is_none() {
@@ -179,7 +194,7 @@ impl Group<'_, '_> {
             ),
             Code::MemberHangs => (
                 silent(": its machine accepts connections, but it does not answer"),
-                "Its process may be paused, or wait for memory or a disk: see its state in `ps`, and resume or restart it. If it works and uses TLS, its link may drop large packets.",
+                "Its process may be paused, have far too low a limit for CPU time, or wait for memory or a disk: see its state in `ps`, and the `cpu.stat` of its cgroup. Then resume or restart it. If it works and uses TLS, its link may drop large packets.",
             ),
             Code::MemberStarting => (
                 format!("{name} is still starting"),
@@ -201,6 +216,12 @@ impl Group<'_, '_> {
             Code::PeerPortClosed => (
                 format!("{name} runs, but accepts no new connections from the other members"),
                 "Open its peer port in the firewall, and check that its --listen-peer-urls covers that address.",
+            ),
+            Code::OtherCluster => (
+                format!(
+                    "A node of another cluster runs at the address of {name}. Its clients read and write other data than those of this cluster."
+                ),
+                "Stop that node, unless the address is wrong. It may have founded a cluster of its own on an empty disk: keep its directory for what was written there, and start the member with its old data, or empty and with --join.",
             ),
             Code::WrongAddress => (
                 format!("Something else than the peer port of {name} answers at its address"),
@@ -240,7 +261,7 @@ impl Group<'_, '_> {
             ),
             Code::TlsFails => (
                 format!("TLS fails on {links}"),
-                "Correct --peer-cert-file or --peer-trusted-ca-file as the reason says: changed files are used without a restart. If a date is the reason, check the clocks too.",
+                "In each line, \"our\" is the first member and \"the other side\" the second. Replace the --peer-cert-file that is faulty, or add the missing CA to the --peer-trusted-ca-file of the side that does not trust it: neither needs a restart. If a date is the reason, check the clocks too.",
             ),
             _ => return self.of_broken_links(),
         };
@@ -285,46 +306,4 @@ impl Group<'_, '_> {
             _ => format!("the links between {}", pairs.join(", between ")),
         }
     }
-}
-
-/// The name of a member that is down may be gone with it, as in Docker and Kubernetes, which says nothing about the name servers.
-fn of_lookups(case: &Case<'_>, edges: &[Edge<'_>]) -> Option<Finding> {
-    let is_explained = |edge: &Edge<'_>| match edge.link.state {
-        LinkState::Faulty(Fault::Refused | Fault::Unreachable | Fault::Foreign) => !runs(case, edge),
-        state => state == LinkState::Unsure,
-    };
-    let failing = edges
-        .iter()
-        .filter(|edge| edge.link.lookup_error.is_some() && !is_explained(edge));
-    let sources: BTreeSet<&str> = failing.clone().map(|edge| edge.from).collect();
-    let targets: BTreeSet<&str> = failing.clone().map(|edge| edge.to).collect();
-    let errors: BTreeSet<&String> = failing
-        .clone()
-        .filter_map(|edge| edge.link.lookup_error.as_ref())
-        .collect();
-    let unknown: Vec<&Edge<'_>> = failing
-        .clone()
-        .filter(|edge| edge.link.fault() == Some(Fault::NoAddress))
-        .collect();
-    let urls: BTreeSet<&String> = failing.map(|edge| &edge.link.url).collect();
-    let effect = match unknown.is_empty() {
-        true => "The last addresses still work, but a member that restarts or moves will not be found",
-        false => "Without an earlier address, there is no connection",
-    };
-    let (from, to) = (
-        case.names(sources.iter().copied()),
-        case.names(targets.iter().copied()),
-    );
-    let mut finding = Finding::warning(
-        Code::DnsFails,
-        format!("DNS fails: {from} cannot look up the address of {to}. {effect}."),
-        "Either the name servers fail or the records are gone: try `getent hosts NAME` on those machines. Restart no member until that works.",
-    )
-    .suspects(&sources | &targets)
-    .evidence([format!("{}: {}", list(&Vec::from_iter(&urls)), list(&Vec::from_iter(errors)))]);
-    finding.links = unknown
-        .iter()
-        .map(|edge| [edge.from, edge.to].map(str::to_owned))
-        .collect();
-    (!urls.is_empty()).then_some(finding)
 }

@@ -50,7 +50,17 @@ fn of_alarm(case: &Case<'_>, id: &str) -> Finding {
         ),
         "The alarm ends automatically once there is space. Delete keys, raise --quota-backend-bytes, or discard old revisions:",
     );
-    finding.problem.command = node.map(compact);
+    let has_room = |other: Witness<'_>| {
+        node.is_some_and(|node| other.node.quota_bytes > node.quota_bytes.max(node.db_used_bytes))
+    };
+    match case.witnesses().any(has_room) {
+        true => {
+            finding.problem.fix = format!(
+                "Other members have a larger quota: restart {name} with their --quota-backend-bytes. The alarm then ends automatically."
+            )
+        }
+        false => finding.problem.command = node.map(compact),
+    }
     finding.culprits([id])
 }
 
@@ -61,13 +71,26 @@ fn compact(node: &Node) -> String {
 
 fn full_disk(id: &str, name: &str, node: &Node, effect: &str) -> Finding {
     let left = mib(node.free_bytes.unwrap_or(0));
-    Finding::warning(
-        Code::DiskFull,
-        format!("The disk of {name} is nearly full: {left} left. {effect}."),
-        "Free space on that disk, or use a larger one; it then continues automatically. If the data of Quorate fills it, discard old revisions:",
+    let text = format!("The disk of {name} is nearly full: {left} left. {effect}.");
+    let fix = "Free space on that disk, or use a larger one; it then continues automatically.";
+    let mut finding = Finding::warning(Code::DiskFull, text, fix)
+        .culprits([id])
+        .evidence([own_share(node)]);
+    // History that is discarded is gone for good.
+    if node.db_bytes >= FREE_BYTES_MIN.saturating_sub(node.free_bytes.unwrap_or(0)) {
+        finding.problem.fix +=
+            " If the store fills it, discard old revisions, which ends watches and undos that need them:";
+        finding = finding.command(format!("{} && quorate defrag --cluster", compact(node)));
+    }
+    finding
+}
+
+fn own_share(node: &Node) -> String {
+    format!(
+        "its store takes {}, and its log {}",
+        mib(node.db_bytes),
+        mib(node.log_bytes)
     )
-    .command(format!("{} && quorate defrag --cluster", compact(node)))
-    .culprits([id])
 }
 
 /// `, and will be in about 3 h`, if that is soon enough to say.
@@ -107,7 +130,12 @@ fn of_disk(witness: Witness<'_>) -> Option<Finding> {
     let Witness { id, name, node, .. } = witness;
     let free_bytes = node.free_bytes?;
     if free_bytes < FREE_BYTES_MIN {
-        return Some(full_disk(id, name, node, "As the leader, it would reject writes"));
+        return Some(full_disk(
+            id,
+            name,
+            node,
+            "It stops storing data when none is left, and would reject writes as the leader",
+        ));
     }
     let forecast = forecast(
         witness,
@@ -120,16 +148,11 @@ fn of_disk(witness: Witness<'_>) -> Option<Finding> {
         forecast.as_deref().unwrap_or_default(),
         mib(FREE_BYTES_MIN)
     );
-    let evidence = format!(
-        "its store takes {}, and its log {}",
-        mib(node.db_bytes),
-        mib(node.log_bytes)
-    );
     let fix = "Find out what fills it, such as backups or logs, and free space or use a larger disk.";
     (free_bytes < FREE_BYTES_LOW || forecast.is_some()).then(|| {
         Finding::warning(Code::DiskFillsUp, text, fix)
             .culprits([id])
-            .evidence([evidence])
+            .evidence([own_share(node)])
     })
 }
 

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use kv_proto::cluster::{Cluster, Member, Node};
+use kv_proto::cluster::{Alarm, Cluster, Member, Node};
 use proptest::prelude::*;
 
 use super::*;
@@ -154,6 +154,8 @@ fn each_fault_of_the_network_has_its_culprit() {
         ),
         (three().failing(TO_2, Replaced).without(2), "member-lost-data 2"),
         (three().failing(TO_2, Foreign).without(2), "wrong-address 2"),
+        (three().failing(TO_2, OtherCluster).without(2), "other-cluster 2"),
+        (three().failing(&[(0, 2)], Lossy), "link-loses-packets ?02"),
         (three().failing(TO_2, Unreachable), "peer-port-closed 2"),
         (three().failing(FROM_2, Unreachable), "cannot-connect 2"),
         (three().failing(FROM_2, Tls), "tls-fails 2"),
@@ -209,6 +211,54 @@ fn after(change: impl FnOnce(&mut Scene)) -> String {
     let mut scene = Scene::new(3);
     change(&mut scene);
     scene.verdict()
+}
+
+#[test]
+fn a_member_that_finds_another_at_an_old_address_is_told_so() {
+    let mut scene = Scene::new(3).failing(&[(0, 2)], Fault::Unreachable);
+    scene.link(0, 2).addresses = vec![[10, 0, 0, 9].into()];
+    scene.link(1, 2).addresses = vec![[10, 0, 0, 9].into(), [10, 0, 0, 2].into()];
+    assert_eq!(scene.verdict(), "link-broken ?02");
+    scene.link(1, 2).addresses.remove(0);
+    assert_eq!(
+        scene.text(),
+        "n0 looks for n2 at 10.0.0.9, but n1 reaches it at 10.0.0.2"
+    );
+}
+
+#[test]
+fn limits_of_the_system_are_named() {
+    assert_eq!(after(|it| it.of(1).free_inodes = Some(10_000)), "");
+    assert_eq!(
+        after(|it| it.of(1).rejected_connections = 1),
+        "connections-rejected 1"
+    );
+    let without_inodes = |it: &mut Scene| {
+        it.of(1).free_inodes = Some(0);
+        it.of(1).store_disk.stalled_ms = Some(9_000);
+    };
+    assert_eq!(after(without_inodes), "inodes-low 1");
+}
+
+#[test]
+fn history_is_discarded_only_where_that_helps() {
+    let mut scene = Scene::new(3);
+    scene.node(1).free_bytes = Some(5 << 20);
+    assert_eq!(scene.findings()[0].problem.command, None);
+    scene.node(1).db_bytes = 1 << 30;
+    assert!(scene.findings()[0].problem.command.is_some());
+
+    let mut scene = Scene::new(3);
+    scene.node(1).quota_bytes = 4 << 20;
+    scene.cluster.alarms = vec![Alarm {
+        member: "1".to_owned(),
+        kind: "NOSPACE".to_owned(),
+    }];
+    let problem = scene.findings().remove(0).problem;
+    assert!(
+        problem.command.is_none() && problem.fix.contains("larger quota"),
+        "{problem:?}"
+    );
 }
 
 #[test]

@@ -257,6 +257,8 @@ pub struct Running {
     last_error: LastError,
     peers: Port<PeerPort>,
     clients: Port<api::ClientPort>,
+    /// The connections to the client ports, once those are open.
+    connections: Option<kv_serve::Clients>,
     admission: api::Admission,
     progress: watch::Sender<String>,
     /// Stops the client ports, and signals that the node is stopping.
@@ -357,6 +359,7 @@ impl Running {
         running.backup = backup;
         let for_members = Bounds::for_members();
         let for_clients = Bounds::for_clients(kv_serve::raise_open_files());
+        running.connections = Some(for_clients.clients().clone());
         let for_probes = Bounds::for_probes();
         for (port, security) in peer_ports {
             running.peer_servers.spawn(server::serve(
@@ -443,6 +446,7 @@ impl Running {
             settings,
             tls,
             backup: None,
+            connections: None,
             audit,
             local,
             progress,

@@ -272,7 +272,9 @@ impl Running {
         Machine {
             data_dir: self.settings.data_dir.clone(),
             free_bytes,
+            free_inodes: self.settings.free_inodes,
             resources: self.settings.resources,
+            clients: self.connections.clone(),
             names: self.settings.names.clone(),
             certificates: self.tls.clone(),
             settings: self.settings.shared(),
