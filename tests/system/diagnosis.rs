@@ -81,6 +81,11 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
         &["--max-txn-ops differs", "500 on n3 [settings-differ]"],
     )
     .await;
+    let with_typo = format!("{url},127.0.0.1:{}", free_ports(1));
+    says(&["connection refused [endpoint-fails]"], async || {
+        quorate(cluster.dir(), &with_typo, "status").await
+    })
+    .await;
     let put = async || quorate(cluster.dir(), &url, "put hidden/key hidden-value").await;
     says(&["OK"], put).await;
 

@@ -1,7 +1,10 @@
 //! `status`, and `endpoint status|health|hashkv`: the state of each endpoint.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use kv_process::plain::{Plain, plain};
+use kv_proto::diagnosis::Finding;
 use kv_proto::etcdserverpb::{AlarmRequest, RangeRequest};
 use tokio::time::Instant;
 use tonic::Code;
@@ -12,6 +15,7 @@ use super::{
     fields::Fields,
     forms::Forms,
     global::WriteOut,
+    hints::connection_hint,
     json,
     output::{self, NoResponse, table},
 };
@@ -26,6 +30,9 @@ pub struct EndpointArgs {
 }
 
 pub(super) const HEALTH_HELP: &str = "Exit code 1, 5 or 6 if an endpoint is unhealthy.";
+
+/// `status` waits no longer for an endpoint that it does not need.
+const USABLE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The response of one endpoint.
 struct Answer<T> {
@@ -228,6 +235,37 @@ async fn healthy(config: &Config, endpoint: String) -> Result<String, Error> {
     Ok(format!("{:.3}ms", took.as_secs_f64() * 1e3))
 }
 
+impl Session {
+    /// The endpoints that this client cannot use, which no member can know. With a single one, the command fails anyway.
+    pub(super) async fn unusable_endpoints(&self) -> Vec<Finding> {
+        let config = Config {
+            credentials: None,
+            request_timeout: self.config.request_timeout.min(USABLE_WITHIN),
+            ..self.config.clone()
+        };
+        let (Ok(client), [_, _, ..]) = (Client::new(config), &self.endpoints[..]) else {
+            return Vec::new();
+        };
+        let client = &client;
+        let answers = ask(&self.endpoints, |endpoint| async move {
+            client.status(&endpoint).await
+        })
+        .await;
+        answers.into_iter().filter_map(unusable).collect()
+    }
+}
+
+fn unusable<T>(Answer { endpoint, result }: Answer<T>) -> Option<Finding> {
+    let error = result.err()?;
+    let why = reason(&endpoint, &error);
+    let mut finding = Finding::default();
+    finding.problem.fix = format!("Hint: {}.", connection_hint(&why)?);
+    finding.problem.severity = "warning".to_owned();
+    finding.problem.text = format!("This client cannot use {endpoint}: {why}");
+    finding.code = "endpoint-fails".to_owned();
+    Some(finding)
+}
+
 /// Asks all endpoints concurrently.
 async fn ask<T, F>(endpoints: &[String], call: impl Fn(String) -> F) -> Vec<Answer<T>>
 where
@@ -253,6 +291,7 @@ fn verdict<T>(answers: &[Answer<T>], hint: &'static str) -> Outcome {
     if let Error::Rejected { .. } = error {
         return Err(error.clone().into());
     }
+    let hint = connection_hint(&error.to_string()).unwrap_or(hint);
     let what = format!("{failed} of {} endpoints did not respond", answers.len());
     Err(Failure::new(Failure::from(error.clone()).exit, what, hint))
 }

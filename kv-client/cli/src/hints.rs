@@ -20,7 +20,7 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
         ),
         (
             "does not speak TLS",
-            "use http:// in --endpoints, without --cacert, --cert and --key",
+            "if the server has no TLS, use http:// in --endpoints, without --cacert, --cert and --key; if it has, it may be rejecting connections because it has too many",
         ),
         (
             "is for another host",

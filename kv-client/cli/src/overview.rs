@@ -31,11 +31,12 @@ impl Session {
         if matches!(form, WriteOut::Fields | WriteOut::Protobuf) {
             return self.status(args, WriteOut::Table).await;
         }
+        let (report, mut unusable) = tokio::join!(cluster_report(&self.client), self.unusable_endpoints());
         let ClusterReport {
             cluster,
             copies,
-            findings,
-        } = match cluster_report(&self.client).await {
+            mut findings,
+        } = match report {
             Ok(report) => report,
             Err(Error::Rejected {
                 code: Code::Unimplemented,
@@ -49,6 +50,11 @@ impl Session {
                 return Err(failure);
             }
         };
+        // A member that is gone has a finding already.
+        if cluster.members.iter().any(|member| member.health == "silent") {
+            unusable.retain(|finding| finding.problem.text.contains("TLS"));
+        }
+        findings.extend(unusable);
         match form {
             WriteOut::Json => print(plain::json(&as_json(&cluster, &copies, &findings)))?,
             WriteOut::Simple => print(lines(&plain_report(&cluster)))?,
