@@ -2,6 +2,7 @@
 
 mod outages;
 mod power_cut;
+mod runbooks;
 mod scripts;
 
 use std::path::{Path, PathBuf};

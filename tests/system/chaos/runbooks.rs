@@ -1,0 +1,26 @@
+//! The short form of `scripts/chaos/runbooks`, which also fails if any runbook has no drill.
+
+use std::process::Command;
+
+use quorate_needs::Need;
+
+#[test]
+fn the_commands_of_two_runbooks_make_the_cluster_healthy() {
+    let need = Need {
+        what: "Python",
+        cure: "install the Debian package python3",
+    };
+    if !need.is_met(Command::new("python3").arg("-V").output().is_ok()) {
+        return;
+    }
+    let out = tempfile::tempdir().unwrap();
+    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos/runbooks"))
+        .env("QUORATE_BINARY", env!("CARGO_BIN_EXE_quorate"))
+        .args(["--only", "QuorateFinding,QuorateNoFailureTolerance", "--out"])
+        .arg(out.path())
+        .output()
+        .unwrap();
+    print!("{}", String::from_utf8_lossy(&output.stderr));
+    print!("{}", String::from_utf8_lossy(&output.stdout));
+    assert_eq!(output.status.code(), Some(0));
+}
