@@ -50,9 +50,9 @@ impl Session {
                 return Err(failure);
             }
         };
-        // A member that is gone has a finding already.
-        if cluster.members.iter().any(|member| member.health == "silent") {
-            unusable.retain(|finding| finding.problem.text.contains("TLS"));
+        // A member with a fault has a finding already, which knows more about anything but its certificate.
+        if cluster.members.iter().any(|member| member.health != "healthy") {
+            unusable.retain(|finding| finding.problem.text.contains("certificate"));
         }
         findings.extend(unusable);
         match form {

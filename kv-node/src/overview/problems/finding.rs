@@ -87,6 +87,7 @@ impl Code {
                 | DiskSlow
                 | DiskStalled
                 | DiskFull
+                | InodesLow
                 | OtherCluster
                 | ConnectionsRejected
         )

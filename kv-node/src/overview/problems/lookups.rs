@@ -26,9 +26,7 @@ pub(super) fn differing(case: &Case<'_>, edge: &Edge<'_>, sound: &[Edge<'_>]) ->
         case.name(other.from),
         words(&other.link.addresses)
     );
-    let fix = format!(
-        "Look for an old entry in /etc/hosts on {from}, or in the cache of its name server. Unless each has a network of its own, they must agree."
-    );
+    let fix = format!("Look for an old entry in /etc/hosts on {from}, or in the cache of its name server.");
     let mut finding = Finding::warning(Code::DnsDiffers, text, fix)
         .suspects([edge.from])
         .evidence([format!("{from} to {to} at {}: {}", edge.link.url, edge.link.why)]);

@@ -19,7 +19,7 @@ const PENDING_MS_MAX: u64 = 9_000;
 /// Within this time, all links have noticed that a fault is over.
 const RECOVERY_MS: u64 = 3_000;
 /// A member whose probe has arrived within this time runs.
-const CALLED_MS_MAX: u64 = 7_000;
+const CALLED_MS_MAX: u64 = 10_000;
 
 /// The links that have one cause.
 struct Group<'a, 'c> {
@@ -194,7 +194,7 @@ impl Group<'_, '_> {
             ),
             Code::MemberHangs => (
                 silent(": its machine accepts connections, but it does not answer"),
-                "Its process may be paused, have far too low a limit for CPU time, or wait for memory or a disk: see its state in `ps`, and the `cpu.stat` of its cgroup. Then resume or restart it. If it works and uses TLS, its link may drop large packets.",
+                "Its process may be paused, have far too low a limit for CPU time, or wait for memory or a disk: see its state in `ps`, and the `cpu.stat` of its cgroup. Resume it, raise the limit, or restart it. If it works and uses TLS, its link may drop large packets.",
             ),
             Code::MemberStarting => (
                 format!("{name} is still starting"),
