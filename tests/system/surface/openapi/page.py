@@ -135,6 +135,8 @@ class Part:
         if schema["type"] == "array":
             return f"list of {self.type(schema['items'])}"
         if schema["type"] == "object":
+            if "properties" not in schema:
+                return "object"
             fields = schema["properties"].items()
             return "{" + ", ".join(f"`{name}`: {self.type(field)}" + noted(field) for name, field in fields) + "}"
         return plain_type(schema)
