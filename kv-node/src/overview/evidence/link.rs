@@ -201,11 +201,7 @@ impl Track {
         self.failures = self.failures.saturating_add(1);
         self.alike = if is_alike { self.alike.saturating_add(1) } else { 1 };
         // A busy machine makes single probes slow.
-        let alike_min = if matches!(fault, Fault::Slow | Fault::Thin) {
-            3
-        } else {
-            2
-        };
+        let alike_min = if fault == Fault::Slow { 3 } else { 2 };
         let has_lasted = self.changed_at.is_some_and(|at| now - at >= FAILING_MIN);
         self.state = match self.state {
             _ if has_lasted && self.alike >= alike_min => LinkState::Faulty(fault),

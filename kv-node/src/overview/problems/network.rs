@@ -194,7 +194,7 @@ impl Group<'_, '_> {
             ),
             Code::MemberHangs => (
                 silent(": its machine accepts connections, but it does not answer"),
-                "Its process may be paused, have far too low a limit for CPU time, or wait for memory or a disk: see its state in `ps`, and the `cpu.stat` of its cgroup. Resume it, raise the limit, or restart it. If it works and uses TLS, its link may drop large packets.",
+                "Its process may be paused, have far too low a limit for CPU time, or wait for memory or a disk: see its state in `ps`, and the `cpu.stat` of its cgroup. Resume it, raise the limit, or restart it. If it works, its link may be extremely slow or, with TLS, drop large packets.",
             ),
             Code::MemberStarting => (
                 format!("{name} is still starting"),

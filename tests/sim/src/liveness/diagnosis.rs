@@ -22,7 +22,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// Milder flaws do no harm, and may go unnamed.
 const FAR_MS_MIN: u64 = 220;
 const THIN_BYTES_PER_S_MAX: u64 = 300_000;
-/// From this round trip on, a connection may not open in time.
+/// From this round trip on, a connection may not open in time, or an answer not arrive.
 const TOO_FAR_MS: u64 = 1_300;
 
 const BROKEN: &[&str] = &[
@@ -200,8 +200,9 @@ impl View<'_> {
             Partial::Flawed((opener, _), Flaw::Closed) => is_sound(*opener) || self.has_evidence_of(*opener),
             _ => true,
         };
-        // Nobody in the majority can see a link between two others.
-        if !(is_sound(from) || is_sound(to)) || !faults.iter().any(is_harmful) {
+        // Nobody in the majority can see a link between two others. Evidence is too large for a link that drops large packets.
+        let can_tell = |node| is_sound(node) && (!self.outage.is_shared() || self.has_evidence_of(node));
+        if !(can_tell(from) || can_tell(to)) || !faults.iter().any(is_harmful) {
             return true;
         }
         let is_it = |link: &[String; 2]| link.contains(self.ids[from]) && link.contains(self.ids[to]);
@@ -236,7 +237,7 @@ fn codes(fault: Partial, round_trip_ms: u64) -> Vec<&'static str> {
         // Its queue makes the round trips long.
         Partial::Flawed(_, Flaw::Thin { .. }) => vec!["link-thin", "link-slow"],
         Partial::Flawed(_, Flaw::Far { .. }) if round_trip_ms < TOO_FAR_MS => vec!["link-slow"],
-        Partial::Flawed(_, Flaw::Far { .. }) => [BROKEN, &["link-slow"]].concat(),
+        Partial::Flawed(_, Flaw::Far { .. }) => [BROKEN, &["link-slow", "member-hangs"]].concat(),
         _ => BROKEN.to_vec(),
     }
 }

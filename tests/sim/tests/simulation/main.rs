@@ -128,7 +128,8 @@ fn a_busy_machine_keeps_its_leader() {
 #[test]
 fn a_sound_majority_serves_while_faults_last() {
     // In 114, a renewal waits for a quorum for longer than its lease has left. In 210, the leader has a slow link and a broken one.
-    for seed in (0..6).chain([114, 210]) {
+    // In 48, each probe of a thin link takes seconds.
+    for seed in (0..6).chain([48, 114, 210]) {
         let outcome = run_with(seed, 0, &["--outage"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
