@@ -54,11 +54,11 @@ impl Session {
         if cluster.members.iter().any(|member| member.health != "healthy") {
             unusable.retain(|finding| finding.problem.text.contains("certificate"));
         }
-        findings.extend(unusable);
         match form {
             WriteOut::Json => print(plain::json(&as_json(&cluster, &copies, &findings)))?,
             WriteOut::Simple => print(lines(&plain_report(&cluster)))?,
             WriteOut::Table | WriteOut::Fields | WriteOut::Protobuf => {
+                findings.extend(unusable);
                 print(whole(&plain_report(&cluster), &findings) + &of_copies(&copies))?
             }
         }

@@ -43,7 +43,7 @@ async fn scripts_get_what_the_console_shows() {
     let mut events = events.send().await.unwrap();
     assert_eq!(events.headers()["content-type"], "text/event-stream");
     // A report, and then a comment that shows that the node is alive.
-    for expected in ["{\"cluster_id\":", ":\n\n"] {
+    for expected in ["\"cluster_id\":", ":\n\n"] {
         while !String::from_utf8_lossy(&events.chunk().await.unwrap().unwrap()).contains(expected) {}
     }
 

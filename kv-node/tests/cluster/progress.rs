@@ -254,7 +254,11 @@ async fn a_voter_that_lacks_one_entry_for_good_does_not_count_and_is_replaced() 
     let shown = three
         .until_says(1, "/v1/cluster", |text| text.contains(summary))
         .await;
-    assert!(shown.contains("n2 responds, but has not written"), "{shown}");
+    assert!(
+        shown.contains("n2 is not ready: the disk has been full"),
+        "{shown}"
+    );
+    assert!(!shown.contains("member-stalled"), "{shown}");
 
     three.nodes.push(three.start_node(3).await);
     until("n3 has replaced n2", || {

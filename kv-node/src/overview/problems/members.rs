@@ -184,9 +184,10 @@ fn of_check(name: &str, check: &str, why: &str) -> Finding {
         }
         "caught_up" => unready("It catches up automatically. To see how far it is:").command("quorate top"),
         // It cannot apply a compaction, which would have to go through its log.
-        "log" if why.contains("full") => {
-            unready("Free space on its disk, or use a larger one; it then continues automatically.")
-        }
+        "log" if why.contains("full") => Finding {
+            code: Code::DiskFull,
+            ..unready("Free space on its disk, or use a larger one; it then continues automatically.")
+        },
         _ => unready(
             "Its log messages say why. If it does not start again automatically, restart it on its machine. With the systemd unit:",
         )
