@@ -11,6 +11,7 @@ use super::{
     commands::{Outcome, Session},
     exit::{Exit, Failure},
     output::print,
+    overview::OLD_MS,
 };
 
 /// What is saved of a cluster's state. Others, such as the busiest prefixes, can have the names of keys.
@@ -112,14 +113,16 @@ impl View {
     }
 }
 
-/// The IDs of the members whose evidence is there.
+/// The IDs of the members whose present evidence is there. A node also passes on the last of one that has stopped answering.
 fn heard(views: &[View]) -> BTreeSet<&str> {
-    let evidence = views
-        .iter()
-        .filter_map(|view| view.seen.as_ref().ok()?.1.as_object());
-    evidence
-        .flat_map(|by_id| by_id.keys().map(String::as_str))
-        .collect()
+    let mut heard = BTreeSet::new();
+    for (cluster, evidence) in views.iter().filter_map(|view| view.seen.as_ref().ok()) {
+        let members = cluster["members"].as_array().into_iter().flatten();
+        let current = members.filter(|member| member["age_ms"].as_u64().is_some_and(|ms| ms <= OLD_MS));
+        let ids = current.filter_map(|member| member["id"].as_str());
+        heard.extend(ids.filter(|id| evidence.get(id).is_some()));
+    }
+    heard
 }
 
 /// The name and the client URL of each other member.

@@ -22,7 +22,7 @@ use super::{
 const LOCKED_OUT: &str =
     "http://NODE:2379/readyz needs no login, and says what is wrong with a node; its log has the findings";
 /// Without a response for this long, the figures of a member are old.
-const OLD_MS: u64 = 3_000;
+pub(super) const OLD_MS: u64 = 3_000;
 
 impl Session {
     pub(super) async fn overview(&self, args: EndpointArgs) -> Outcome {

@@ -20,6 +20,8 @@ const PENDING_MS_MAX: u64 = 9_000;
 const RECOVERY_MS: u64 = 3_000;
 /// A member whose probe has arrived within this time runs.
 const CALLED_MS_MAX: u64 = 10_000;
+/// The members have given their evidence at slightly different times.
+const SKEW_MS: u64 = 500;
 
 /// The links that have one cause.
 struct Group<'a, 'c> {
@@ -89,7 +91,7 @@ fn is_pending(edge: &Edge<'_>, all: &[Edge<'_>]) -> bool {
 
 /// Whether there is a sign of life from a member since this link to it began to fail.
 fn runs(case: &Case<'_>, edge: &Edge<'_>) -> bool {
-    let since_ms = CALLED_MS_MAX.min(edge.link.changed_ms_ago.unwrap_or(0));
+    let since_ms = CALLED_MS_MAX.min(edge.link.changed_ms_ago.unwrap_or(0).saturating_sub(SKEW_MS));
     let links = case.witnesses().flat_map(|witness| &witness.evidence.links);
     let mut calls = links
         .filter(|link| link.to == edge.to)
