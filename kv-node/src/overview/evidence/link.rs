@@ -9,8 +9,6 @@ use crate::overview::units::{micros, millis};
 
 /// The time between the probes of a sound link, …
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
-/// … with TLS, whose handshakes would cost an idle node more than a tenth of its CPU time, …
-const TLS_INTERVAL: Duration = Duration::from_secs(8);
 /// … while somebody asks for the evidence, …
 const HURRIED_INTERVAL: Duration = Duration::from_secs(2);
 /// … and after a failure.
@@ -145,7 +143,6 @@ impl Track {
             LinkState::Faulty(_) | LinkState::Unsure => RETRY_INTERVAL,
             LinkState::Sound if self.latest.is_delayed => RETRY_INTERVAL,
             LinkState::Sound if is_hurried => HURRIED_INTERVAL,
-            LinkState::Sound if self.url.starts_with("https:") => TLS_INTERVAL,
             LinkState::Sound => INTERVAL,
         };
         Some(self.probed_at? + interval)
