@@ -1,0 +1,160 @@
+//! The lines in which two values differ.
+
+use std::time::{Duration, Instant};
+
+use similar::{Algorithm, ChangeTag};
+
+use crate::lines;
+
+/// Lines around a difference.
+const CONTEXT_LINES: usize = 2;
+/// Further lines of a difference are only counted.
+const DIFF_BYTES_MAX: usize = 256 << 10;
+/// Values with many edits take quadratic time. After this time, the rest is reported as replaced, which is correct but longer.
+const SEARCH_TIME_MAX: Duration = Duration::from_millis(50);
+
+/// As in a unified diff, each line begins with `- `, `+ ` or two spaces. `…` stands for lines that are left out, and remarks have
+/// parentheses. `None` is a key that does not exist.
+pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
+    let [mut old, mut new] = [before, after].map(|value| value.map(lines::of).unwrap_or_default());
+    if [before, after].into_iter().flatten().all(has_only_crlf) {
+        for line in old.iter_mut().chain(&mut new).filter(|line| line.ends_with('\r')) {
+            line.pop();
+        }
+    }
+    if old != new {
+        return hunks(&old, &new);
+    }
+    let remark = match (before, after) {
+        (None, None) => return String::new(),
+        (None, _) | (_, None) => "an empty value",
+        (Some(before), Some(after)) if before == after => "the same value",
+        (Some(before), Some(after)) if before.trim_ascii_end() == after.trim_ascii_end() => {
+            "only the line feed at the end differs"
+        }
+        (Some(before), _) if crate::kubernetes::title(before).is_some() => {
+            "only managedFields or the encoding differ"
+        }
+        _ => "only the encoding or the layout differs",
+    };
+    format!("({remark})\n")
+}
+
+/// If not, carriage returns are shown, because they may be what has changed.
+fn has_only_crlf(value: &[u8]) -> bool {
+    lines::text(value).is_some_and(|text| text.matches('\n').count() == text.matches("\r\n").count())
+}
+
+fn hunks(old: &[String], new: &[String]) -> String {
+    let deadline = Some(Instant::now() + SEARCH_TIME_MAX);
+    let edits = similar::capture_diff_slices_deadline(Algorithm::Myers, old, new, deadline);
+    let (mut out, mut left_out) = (String::new(), 0);
+    for hunk in similar::group_diff_ops(edits, CONTEXT_LINES) {
+        if !out.is_empty() && left_out == 0 {
+            out += "…\n";
+        }
+        for (tag, lines) in hunk.iter().flat_map(|edit| edit.iter_slices(old, new)) {
+            for line in lines {
+                match out.len() < DIFF_BYTES_MAX {
+                    true => out += &format!("{tag} {}\n", lines::shown(line)),
+                    false => left_out += usize::from(tag != ChangeTag::Equal),
+                }
+            }
+        }
+    }
+    match left_out {
+        0 => out,
+        lines => format!("{out}(too long: {lines} more lines differ)\n"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_process::plain::is_control;
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    fn of(before: impl AsRef<[u8]>, after: impl AsRef<[u8]>) -> String {
+        diff(Some(before.as_ref()), Some(after.as_ref()))
+    }
+
+    fn changed(diff: &str) -> Vec<&str> {
+        diff.lines().filter(|line| line.starts_with(['-', '+'])).collect()
+    }
+
+    #[test]
+    fn every_edit_of_a_long_file_is_shown_however_it_was_saved() {
+        let utf16 = |text: String| {
+            format!("\u{feff}{text}")
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect()
+        };
+        let latin1 = |text: String| [b"# caf\xe9\n", text.as_bytes()].concat();
+        let forms: [fn(String) -> Vec<u8>; 4] = [
+            String::into_bytes,
+            |text| text.replace('\n', "\r\n").into_bytes(),
+            utf16,
+            latin1,
+        ];
+        let before: String = (0..10_000).map(|n| format!("key_{n}: {n};\n")).collect();
+        let after = before.replace(" 1;", " one;").replace(" 9990;", " many;");
+        for saved in forms {
+            let diff = of(saved(before.clone()), saved(after.clone()));
+            assert_eq!(
+                changed(&diff),
+                [
+                    "- key_1: 1;",
+                    "+ key_1: one;",
+                    "- key_9990: 9990;",
+                    "+ key_9990: many;"
+                ]
+            );
+        }
+    }
+
+    #[test]
+    fn edits_in_one_long_line_are_found() {
+        let before: String = (0..1_000).map(|n| format!("\"k{n}\":{n},")).collect();
+        let after = before.replace(":3,", ":333,").replace(":900,", ":9,");
+        assert_eq!(
+            changed(&of(before, after)),
+            ["- \"k3\":3,", "+ \"k3\":333,", "- \"k900\":900,", "+ \"k900\":9,"]
+        );
+    }
+
+    #[test]
+    fn invisible_differences_are_named() {
+        assert_eq!(of("a\n", "a\r\n"), "- a\n+ a\\r\n");
+        assert_eq!(of("a", "a\n"), "(only the line feed at the end differs)\n");
+        assert_eq!(
+            of("a", "\u{feff}a"),
+            "(only the encoding or the layout differs)\n"
+        );
+        assert_eq!(of("a", "a"), "(the same value)\n");
+        assert_eq!(diff(None, Some(b"")), "(an empty value)\n");
+        assert_eq!(diff(Some(b"\0\xff"), None), "- base64:AP8=\n");
+    }
+
+    #[test]
+    fn the_end_of_a_very_long_difference_is_counted() {
+        let diff = diff(None, Some("123456\n".repeat(100_000).as_bytes()));
+        let more = 100_000 - changed(&diff).len();
+        assert!(diff.ends_with(&format!("(too long: {more} more lines differ)\n")));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_difference_is_never_empty_and_safe_for_a_terminal(
+            start in prop::sample::select(vec!["", "k8s\0", "k8s:enc:", "{"]),
+            before in "(?s)[a\r\n\u{1b}\u{202e}]{0,20}",
+            after: Vec<u8>,
+        ) {
+            let diff = of([start.as_bytes(), before.as_bytes()].concat(), [start.as_bytes(), &after].concat());
+            prop_assert!(!diff.is_empty() && !diff.contains(|c| is_control(c) && c != '\n' && c != '\t'), "{diff:?}");
+        }
+    }
+}

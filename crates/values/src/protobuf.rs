@@ -1,0 +1,57 @@
+//! Protocol buffers without their schema.
+
+use prost::encoding::{WireType, decode_key, decode_varint};
+
+/// What a field holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Field<'a> {
+    Number(i64),
+    /// Text, bytes or a message: only the schema knows.
+    Bytes(&'a [u8]),
+}
+
+/// The fields of a message, with their numbers.
+#[derive(Debug, Default)]
+pub(crate) struct Message<'a>(pub(crate) Vec<(u32, Field<'a>)>);
+
+impl<'a> Message<'a> {
+    /// `None` if the bytes are no message.
+    pub(crate) fn parse(mut rest: &'a [u8]) -> Option<Message<'a>> {
+        let mut fields = Vec::new();
+        while !rest.is_empty() {
+            let (number, kind) = decode_key(&mut rest).ok()?;
+            let length = match kind {
+                WireType::Varint => {
+                    fields.push((
+                        number,
+                        Field::Number(decode_varint(&mut rest).ok()?.cast_signed()),
+                    ));
+                    continue;
+                }
+                WireType::LengthDelimited => usize::try_from(decode_varint(&mut rest).ok()?).ok()?,
+                WireType::SixtyFourBit => 8,
+                WireType::ThirtyTwoBit => 4,
+                WireType::StartGroup | WireType::EndGroup => return None,
+            };
+            fields.push((number, Field::Bytes(rest.split_off(..length)?)));
+        }
+        Some(Message(fields))
+    }
+
+    /// All occurrences of a field that has bytes.
+    pub(crate) fn all(&self, wanted: u32) -> impl Iterator<Item = &'a [u8]> {
+        self.0.iter().filter_map(move |field| match *field {
+            (number, Field::Bytes(bytes)) if number == wanted => Some(bytes),
+            _ => None,
+        })
+    }
+
+    /// A field that has bytes; empty if it is missing.
+    pub(crate) fn bytes(&self, number: u32) -> &'a [u8] {
+        self.all(number).last().unwrap_or_default()
+    }
+
+    pub(crate) fn text(&self, number: u32) -> String {
+        String::from_utf8_lossy(self.bytes(number)).into_owned()
+    }
+}
