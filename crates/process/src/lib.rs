@@ -34,6 +34,7 @@ pub mod ports;
 pub mod private;
 pub mod settings;
 pub mod shell;
+mod srv;
 pub mod stop;
 pub mod time;
 pub mod words;
@@ -47,6 +48,12 @@ use std::{
 use tokio::{runtime::Builder, task::JoinHandle};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
+
+/// For the other crates of Quorate. It changes without notice.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::srv::urls as srv_urls;
+}
 
 /// The allocator of every program. It is defined here because the crates of the programs are compiled without
 /// optimization.

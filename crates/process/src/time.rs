@@ -1,14 +1,19 @@
 //! Points in time as people type and read them.
 
+mod pasted;
+
 use std::time::Duration;
 
-use chrono::{DateTime, Local, NaiveDate, NaiveDateTime, SecondsFormat};
+use chrono::{DateTime, Local, SecondsFormat};
+use jiff::{Timestamp, tz::TimeZone};
 
 use crate::{duration, numbers};
 
 /// What an error says about the forms that [`When::parse`] reads.
 pub const FORMS: &str =
     "a revision such as 1433, a time ago such as 10m, or a time such as 2026-03-01T14:30:00Z";
+
+const YEAR_10_000_MS: u64 = 253_402_300_800_000;
 
 /// A revision, or a time that stands for one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,9 +28,27 @@ pub enum When {
 }
 
 impl When {
-    /// Reads a revision (`1,433`), a time ago (`10m`, `2d12h`, `1h ago`), RFC 3339, or seconds since 1970 (`@1772375400.5`).
+    /// Reads a revision (`1,433`), a time ago (`10m`, `2d12h`, `1h ago`), RFC 3339, or seconds since 1970 (`@1772375400.5`),
+    /// and the times with a zone that common programs print.
     pub fn parse(text: &str) -> Option<When> {
-        let text = text.trim();
+        When::read(text, false).ok()
+    }
+
+    /// [`When::parse`] or [`When::parse_local`], with the reason why a text is refused.
+    #[doc(hidden)]
+    pub fn read(text: &str, is_local: bool) -> Result<When, String> {
+        let text = kv_input::clean(text);
+        // Only milliseconds that are taken for seconds lead so far.
+        if let Some(when) = When::parse_exact(text).filter(|when| !matches!(when, When::At(YEAR_10_000_MS..)))
+        {
+            return Ok(when);
+        }
+        let zone = is_local.then(TimeZone::system);
+        pasted::read(text, Timestamp::now(), zone.as_ref()).map_err(|why| why.to_string())
+    }
+
+    /// The forms that need neither a clock nor a zone.
+    fn parse_exact(text: &str) -> Option<When> {
         if let Ok(revision) = numbers::ungrouped(text).parse::<i64>() {
             return (revision >= 0).then_some(When::Revision(revision));
         }
@@ -49,13 +72,7 @@ impl When {
     /// Like [`When::parse`], and also reads times without an offset, such as `2026-03-01 14:30`, in the zone of this machine. Of
     /// two such times, as when summer time ends, it reads neither.
     pub fn parse_local(text: &str) -> Option<When> {
-        When::parse(text).or_else(|| {
-            let text = text.trim().replace('T', " ");
-            let read = |form| NaiveDateTime::parse_from_str(&text, form).ok();
-            let midnight = || NaiveDate::parse_from_str(&text, "%F").ok()?.and_hms_opt(0, 0, 0);
-            let local = read("%F %T%.f").or_else(|| read("%F %R")).or_else(midnight)?;
-            at(local.and_local_timezone(Local).single()?.timestamp_millis())
-        })
+        When::read(text, true).ok()
     }
 
     /// The time in milliseconds since 1970; `None` for a revision.
@@ -66,6 +83,21 @@ impl When {
             When::Ago(ago) => Some(now_ms.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX))),
         }
     }
+}
+
+/// What to say about a revision that the store has not reached, if it looks like the seconds or milliseconds since 1970 of a time from
+/// 2020 to 2100. A store can have such revisions, so the number alone is no error.
+#[doc(hidden)]
+pub fn mistaken_for_revision(revision: i64) -> Option<String> {
+    const SECONDS: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
+    let seconds = match (SECONDS.contains(&revision), SECONDS.contains(&(revision / 1000))) {
+        (true, _) => revision.to_string(),
+        (_, true) => format!("{}.{:03}", revision / 1000, revision % 1000),
+        _ => return None,
+    };
+    Some(format!(
+        "the store has not reached revision {revision}; if that is a time since 1970, write @{seconds}"
+    ))
 }
 
 fn at(unix_ms: i64) -> Option<When> {

@@ -2,14 +2,15 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use kv_process::internals::srv_urls;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
-    BootstrapError, Start, StaticIds,
+    BootstrapError, SRV_SERVICE, Start, StaticIds,
     agree::{self, BootstrapStatus, NextAction},
     discover::{self, Answers},
-    srv, unstarted,
+    unstarted,
 };
 use crate::{
     cluster::control::{ControlClient, Local},
@@ -197,7 +198,7 @@ fn refuse_former(name: &str, node_id: u64, member: Option<&Member>) -> Result<()
 /// Waits until the SRV records of a domain list members, and returns their peer URLs.
 pub(crate) async fn listed(domain: &str, suffix: &str, progress: &Progress) -> Vec<String> {
     loop {
-        let why = match srv::peer_urls(domain, suffix).await {
+        let why = match srv_urls(SRV_SERVICE, domain, suffix).await {
             Ok(urls) if !urls.is_empty() => return urls,
             Ok(_) => "there are none".to_owned(),
             Err(error) => error.to_string(),

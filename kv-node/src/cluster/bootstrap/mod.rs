@@ -1,23 +1,25 @@
 //! How a node with an empty data directory becomes a member of a cluster.
 //!
 //! There are three ways: the static list of `--initial-cluster`, as in etcd; creating a cluster with the nodes that
-//! were discovered ([`agree`]), also through DNS ([`srv`]); and joining an existing one. All lead to a [`Start`],
+//! were discovered ([`agree`]), also through DNS; and joining an existing one. All lead to a [`Start`],
 //! which is stored on disk before the node acts on it.
 
 pub(crate) mod agree;
 pub(crate) mod discover;
 pub(crate) mod founding;
-pub(crate) mod srv;
-mod unstarted;
+pub(crate) mod unstarted;
 
 use std::{collections::BTreeMap, time::Duration};
 
+use kv_process::internals::srv_urls;
 use tokio::time::timeout;
 
 use crate::format::types::Member;
 
 /// How long a member waits for SRV records when it looks for its peers. It also knows them from its own data.
 const DNS_PATIENCE: Duration = Duration::from_secs(1);
+/// The service under which a domain lists peer URLs.
+const SRV_SERVICE: &str = "etcd-server";
 
 /// How Raft starts on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +69,7 @@ impl Bootstrap {
             Bootstrap::Static { members, .. } => members.values().flatten().cloned().collect(),
             Bootstrap::Dynamic { join, .. } => discover::resolve(join).await.0,
             Bootstrap::Srv { domain, suffix, .. } => {
-                let listed = timeout(DNS_PATIENCE, srv::peer_urls(domain, suffix)).await;
+                let listed = timeout(DNS_PATIENCE, srv_urls(SRV_SERVICE, domain, suffix)).await;
                 listed.map_or_else(|_| Vec::new(), Result::unwrap_or_default)
             }
         }

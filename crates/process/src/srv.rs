@@ -1,7 +1,7 @@
-//! Finds the members of a new cluster through DNS, as etcd's `--discovery-srv` does.
+//! Finds servers through DNS, as `--discovery-srv` of etcd and etcdctl does.
 //!
-//! A domain lists them in SRV records (RFC 2782), each with a host and a port. Members that use TLS are listed under
-//! `_etcd-server-ssl._tcp`, others under `_etcd-server._tcp`.
+//! A domain lists them in SRV records (RFC 2782), each with a host and a port. For a service such as `etcd-server`, those that use TLS are
+//! listed under `_etcd-server-ssl._tcp`, others under `_etcd-server._tcp`.
 
 use std::{
     io::{Error, ErrorKind, Result},
@@ -24,14 +24,14 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Maximum size of a response over UDP that is not truncated.
 const DATAGRAM_BYTES: usize = 512;
 
-/// The peer URLs that a domain lists. `suffix` is etcd's `--discovery-srv-name`, which tells several clusters of a
+/// The URLs that a domain lists for a service. `suffix` is etcd's `--discovery-srv-name`, which tells several clusters of a
 /// domain apart.
 ///
 /// # Errors
 /// When no server responds.
-pub(crate) async fn peer_urls(domain: &str, suffix: &str) -> Result<Vec<String>> {
+pub async fn urls(service: &str, domain: &str, suffix: &str) -> Result<Vec<String>> {
     let settings = tokio::fs::read_to_string(SETTINGS).await.unwrap_or_default();
-    listed(&servers(&settings), domain, suffix).await
+    listed(&servers(&settings), service, domain, suffix).await
 }
 
 /// The servers in the system's settings; this machine if there are none.
@@ -50,14 +50,14 @@ fn servers(settings: &str) -> Vec<SocketAddr> {
     servers
 }
 
-async fn listed(servers: &[SocketAddr], domain: &str, suffix: &str) -> Result<Vec<String>> {
+async fn listed(servers: &[SocketAddr], service: &str, domain: &str, suffix: &str) -> Result<Vec<String>> {
     let suffix = match suffix {
         "" => String::new(),
         suffix => format!("-{suffix}"),
     };
     let (mut urls, mut failure) = (Vec::new(), None);
-    for (scheme, service) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
-        let name = format!("_{service}{suffix}._tcp.{}", domain.trim_end_matches('.'));
+    for (scheme, tls) in [("https", "-ssl"), ("http", "")] {
+        let name = format!("_{service}{tls}{suffix}._tcp.{}", domain.trim_end_matches('.'));
         match ask_any(servers, &name).await {
             Ok(targets) => urls.extend(targets.into_iter().map(|target| format!("{scheme}://{target}"))),
             Err(error) => failure = Some(error),
@@ -137,7 +137,10 @@ fn targets(response: &Packet<'_>) -> Result<Vec<String>> {
         code => return Err(Error::other(format!("{code:?}"))),
     }
     let targets = response.answers.iter().filter_map(|record| match &record.rdata {
-        RData::SRV(place) => Some(format!("{}:{}", place.target, place.port)),
+        // The target "." says that the domain has no such service.
+        RData::SRV(place) if !place.target.get_labels().is_empty() => {
+            Some(format!("{}:{}", place.target, place.port))
+        }
         _ => None,
     });
     Ok(targets.collect())
@@ -210,8 +213,15 @@ mod tests {
         let members = ["http://a.example.com:2380", "http://b.example.com:2380"];
         for truncates in [false, true] {
             let server = server(truncates).await;
-            assert_eq!(listed(&[server], "example.com.", "").await.unwrap(), members);
-            let refused = listed(&[server], "example.com", "other").await.unwrap_err();
+            assert_eq!(
+                listed(&[server], "etcd-server", "example.com.", "")
+                    .await
+                    .unwrap(),
+                members
+            );
+            let refused = listed(&[server], "etcd-server", "example.com", "other")
+                .await
+                .unwrap_err();
             assert!(refused.to_string().ends_with("Refused"), "{refused}");
         }
     }
@@ -223,8 +233,14 @@ mod tests {
         let nobody = refusing.local_addr().unwrap();
         refusing.connect(nobody).await.unwrap();
         let servers = [nobody, server(false).await];
-        assert_eq!(listed(&servers, "example.com", "").await.unwrap().len(), 2);
-        let error = listed(&[nobody], "example.com", "")
+        assert_eq!(
+            listed(&servers, "etcd-server", "example.com", "")
+                .await
+                .unwrap()
+                .len(),
+            2
+        );
+        let error = listed(&[nobody], "etcd-server", "example.com", "")
             .await
             .unwrap_err()
             .to_string();
