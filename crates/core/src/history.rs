@@ -139,7 +139,7 @@ impl History {
         self.older.len() + 1
     }
 
-    fn point(&self, i: usize) -> Option<&Point> {
+    pub(crate) fn point(&self, i: usize) -> Option<&Point> {
         match i.cmp(&self.older.len()) {
             std::cmp::Ordering::Less => self.older.get(i),
             std::cmp::Ordering::Equal => Some(&self.latest),

@@ -78,6 +78,7 @@ mod restore;
 mod restore_error;
 mod role;
 mod saved_keys;
+mod selector;
 mod standby;
 mod state;
 mod survey;
@@ -131,6 +132,8 @@ pub mod internals {
     pub use crate::lineage::{Evidence, Fork, Lineage, Tenure};
     pub use crate::log_command::{Amendment, LogCommand};
     pub use crate::role::{Epoch, Promotion, Role, role};
+    pub use crate::selector::{Selector, separator};
+    pub use crate::survey::{Stored, Trail};
     pub use crate::unswept::Unswept;
 
     /// An estimate of the memory that the keys, their unswept writes and the leases take.

@@ -83,3 +83,54 @@ impl State {
         next
     }
 }
+
+/// Where a value is, and the size of key and value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stored {
+    /// The place of its put.
+    pub at: Revision,
+    /// The bytes of key and value.
+    pub bytes: usize,
+}
+
+/// The writes of one key, as far as they are not swept.
+#[derive(Clone, Copy, Debug)]
+pub struct Trail<'a>(Option<&'a History>);
+
+impl<'a> Trail<'a> {
+    /// That of any key.
+    pub fn of(state: &'a State, key: &[u8]) -> Trail<'a> {
+        Trail(state.index.get(key))
+    }
+
+    /// Shows `visit` up to `max_keys` keys of a range, including deleted ones. Returns the key to continue with.
+    pub fn visit(
+        state: &State,
+        keys: KeyRange<'_>,
+        max_keys: usize,
+        mut visit: impl FnMut(&[u8], Trail<'_>),
+    ) -> Option<Bytes> {
+        state.visit_slice(keys, max_keys, |key, history| visit(key, Trail(Some(history))))
+    }
+
+    /// What a read at this revision sees.
+    pub fn at(self, revision: i64) -> Option<Stored> {
+        self.0?.at(revision).map(|point| Stored {
+            at: point.revision(),
+            bytes: point.bytes() as usize,
+        })
+    }
+
+    /// The number of writes up to this revision.
+    pub fn writes_through(self, revision: i64) -> usize {
+        self.0.map_or(0, |history| history.len_through(revision))
+    }
+
+    /// The revision of the last write up to this one; 0 if there is none.
+    pub fn last_write_through(self, revision: i64) -> i64 {
+        let last = self
+            .0
+            .and_then(|history| history.point(history.len_through(revision).checked_sub(1)?));
+        last.map_or(0, |point| point.main())
+    }
+}

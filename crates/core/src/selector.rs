@@ -1,0 +1,111 @@
+//! The keys that a revert or a pruning import is about: one key, a prefix, or a pattern.
+
+use bytes::Bytes;
+
+use crate::prefix_end;
+
+const WILDCARD: u8 = b'*';
+
+/// A set of keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Selector {
+    /// The key, prefix or pattern.
+    pub text: Bytes,
+    /// Whether anything may follow the text.
+    pub is_prefix: bool,
+    /// Whether `*` in the text stands for any bytes, including slashes.
+    pub is_glob: bool,
+}
+
+impl Selector {
+    /// A longer pattern is refused, because matching takes the product of its length and that of a key.
+    pub const GLOB_BYTES_MAX: usize = 256;
+
+    /// Whether all keys of its range are in the set.
+    pub fn is_range(&self) -> bool {
+        !self.is_glob || !self.text.contains(&WILDCARD)
+    }
+
+    /// `key` and `range_end` of the smallest range around the set.
+    pub fn range(&self) -> (Bytes, Bytes) {
+        if self.is_range() && !self.is_prefix {
+            return (self.text.clone(), Bytes::new());
+        }
+        let start = self.text.slice_ref(self.literals().next().unwrap_or_default());
+        let end = prefix_end(&start);
+        match start.is_empty() {
+            true => (Bytes::from_static(&[0]), end),
+            false => (start, end),
+        }
+    }
+
+    /// Whether a key is in the set.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        let mut literals = self.literals();
+        let Some(mut rest) = key.strip_prefix(literals.next().unwrap_or_default()) else {
+            return false;
+        };
+        if !self.is_prefix {
+            match literals.next_back().map(|last| rest.strip_suffix(last)) {
+                None => return rest.is_empty(),
+                Some(None) => return false,
+                Some(Some(middle)) => rest = middle,
+            }
+        }
+        // The first occurrence of a literal leaves most room for the others.
+        literals.filter(|literal| !literal.is_empty()).all(|literal| {
+            let found = rest.windows(literal.len()).position(|window| window == literal);
+            found.inspect(|at| rest = &rest[at + literal.len()..]).is_some()
+        })
+    }
+
+    fn literals(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
+        self.text.split(|byte| self.is_glob && *byte == WILDCARD)
+    }
+}
+
+/// The shortest beginning of `next` that is greater than `last`, which must be less than `next`. Keys can be too long for a URL.
+pub fn separator(last: &[u8], next: &[u8]) -> Bytes {
+    let same = last.iter().zip(next).take_while(|(a, b)| a == b).count();
+    Bytes::copy_from_slice(&next[..=same])
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+    use crate::KeyRange;
+
+    /// Tries every length for each wildcard.
+    fn matches(selector: &Selector, pattern: &[u8], key: &[u8]) -> bool {
+        match pattern {
+            [] => selector.is_prefix || key.is_empty(),
+            [WILDCARD, rest @ ..] if selector.is_glob => {
+                (0..=key.len()).any(|skipped| matches(selector, rest, &key[skipped..]))
+            }
+            [first, rest @ ..] => key.first() == Some(first) && matches(selector, rest, &key[1..]),
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 4096, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_selector_has_the_matching_keys_and_its_range_contains_them(text in "[a/*]{1,5}", key in "[a/*]{1,6}", is_prefix: bool, is_glob: bool) {
+            let selector = Selector { text: text.into(), is_prefix, is_glob };
+            let expected = matches(&selector, &selector.text, key.as_bytes());
+            prop_assert_eq!(selector.contains(key.as_bytes()), expected);
+            let (start, end) = selector.range();
+            let is_in_range = KeyRange::new(&start, &end).contains(key.as_bytes());
+            prop_assert!(is_in_range == expected || (is_in_range && !selector.is_range()));
+        }
+
+        #[test]
+        fn a_separator_lies_between_two_keys(keys in prop::collection::btree_set("[ab]{1,4}", 2)) {
+            let [last, next] = [keys.first(), keys.last()].map(|key| key.unwrap().as_bytes());
+            let between = separator(last, next);
+            prop_assert!(last < &between[..] && &between[..] <= next);
+        }
+    }
+}
