@@ -410,6 +410,14 @@ fn loaded_role(role: StoredRole) -> Result<AuthMetadata, BackupError> {
     };
     let mut permissions: Vec<Permission> = role.permissions.into_iter().map(permission).collect();
     permissions.sort_by(|a, b| a.range.cmp(&b.range));
+    // etcd can store a range twice, and then allows what either entry allows.
+    permissions.dedup_by(|repeated, first| {
+        let is_same_range = repeated.range == first.range;
+        if is_same_range && repeated.kind != first.kind {
+            first.kind = PermissionKind::ReadWrite;
+        }
+        is_same_range
+    });
     Ok(AuthMetadata::Role {
         name: text(&role.name)?,
         permissions,
@@ -586,6 +594,34 @@ mod tests {
         })
         .unwrap();
         assert!(longest < 2 * PIECE_BYTES, "{longest}");
+    }
+
+    #[test]
+    fn a_range_that_is_stored_twice_keeps_both_rights() {
+        use authpb::permission::Type;
+        let stored = |(kind, end): (Type, &'static str)| authpb::Permission {
+            perm_type: kind.into(),
+            key: "a".into(),
+            range_end: end.into(),
+        };
+        let permissions = [
+            (Type::Read, ""),
+            (Type::Read, "b"),
+            (Type::Write, "b"),
+            (Type::Read, ""),
+        ]
+        .map(stored)
+        .into();
+        let role = loaded_role(StoredRole {
+            name: "app".into(),
+            permissions,
+        })
+        .unwrap();
+        let AuthMetadata::Role { permissions, .. } = role else {
+            panic!("{role:?}")
+        };
+        let kinds: Vec<_> = permissions.iter().map(|permission| permission.kind).collect();
+        assert_eq!(kinds, [PermissionKind::Read, PermissionKind::ReadWrite]);
     }
 
     #[test]
