@@ -170,6 +170,29 @@ pub(crate) fn decoded<M: Message + Default>(
     Ok(Response::from_parts(metadata, decode(message)?, extensions))
 }
 
+/// Encoded fields that etcd has added to a response whose struct is released, and so cannot grow. As an extension of a unary response,
+/// they are appended to its message.
+#[derive(Debug, Clone, Copy)]
+#[doc(hidden)]
+pub struct LaterFields(pub(crate) &'static [u8]);
+
+struct Extended(Outgoing, LaterFields);
+
+impl Encode for Extended {
+    fn encode(&self, buffer: &mut EncodeBuf<'_>) {
+        let Extended(Outgoing(message), LaterFields(fields)) = self;
+        message.encode(buffer);
+        buffer.put_slice(fields);
+    }
+}
+
+fn with_later_fields(response: Response<Outgoing>) -> Response<Outgoing> {
+    match response.extensions().get::<LaterFields>().copied() {
+        Some(fields) => response.map(|message| Outgoing(Box::new(Extended(message, fields)))),
+        None => response,
+    }
+}
+
 type Answer = Pin<Box<dyn Future<Output = Result<Response<Outgoing>, Status>> + Send>>;
 
 /// A unary method of a service.
@@ -186,7 +209,7 @@ impl Unary {
             match decode(message) {
                 Ok(message) => {
                     let answer = service.call(Request::from_parts(metadata, extensions, message));
-                    Box::pin(async { Ok(answer.await?.map(Outgoing::new)) })
+                    Box::pin(async { Ok(with_later_fields(answer.await?.map(Outgoing::new))) })
                 }
                 Err(status) => Box::pin(ready(Err(status))),
             }

@@ -35,6 +35,9 @@ pub struct Revision {
     pub unix_ms: Option<u64>,
     /// Who wrote it.
     pub author: Author,
+    /// What wrote it, if that was an undo, revert or import.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rewrite: Option<Mark>,
     /// Number of keys that it created.
     pub created: usize,
     /// Number of existing keys that it wrote.
@@ -43,6 +46,33 @@ pub struct Revision {
     pub deleted: usize,
     /// The first of these keys, in order. They have values only if those were asked for, and are not compacted.
     pub changes: Vec<Change>,
+}
+
+/// The undo, revert or import that has written a revision.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Mark {
+    /// `undo`, `revert` or `import`.
+    pub action: String,
+    /// The revision that was undone, or reverted to. Missing if the values came from elsewhere.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<i64>,
+    /// If it has taken several revisions: a revision before the first, which is the same for all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub part_of: Option<i64>,
+}
+
+/// In words, such as `undo of 1433, in parts`.
+impl fmt::Display for Mark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.action)?;
+        if let Some(revision) = self.revision {
+            let word = if self.action == "undo" { "of" } else { "to" };
+            write!(f, " {word} {revision}")?;
+        }
+        self.part_of.map_or(Ok(()), |_| f.write_str(", in parts"))
+    }
 }
 
 /// Who wrote a revision.

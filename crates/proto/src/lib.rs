@@ -9,6 +9,8 @@ pub mod codec;
 pub mod copies;
 pub mod diagnosis;
 pub mod history;
+#[doc(hidden)]
+pub mod internals;
 mod methods;
 pub mod origin;
 mod refused;

@@ -1,4 +1,4 @@
-//! The JSON of undo, revert, export and import. A *rewrite* changes many keys in one revision.
+//! The JSON of undo, revert, export and import. A *rewrite* changes many keys in one revision, or in several *parts*.
 
 use std::fmt;
 
@@ -90,6 +90,20 @@ pub struct Dump {
     pub revision: Option<i64>,
     /// The keys.
     pub keys: Vec<Entry>,
+    /// The leases that some of these keys had. Only an import with `restore` accepts them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leases: Vec<Leased>,
+}
+
+/// The lease of a key in a [`Dump`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Leased {
+    /// The key.
+    pub key: Data,
+    /// The ID of its lease.
+    pub lease: i64,
 }
 
 impl Dump {
@@ -116,8 +130,30 @@ pub struct Report {
     pub deleted: usize,
     /// Number of keys that are not restored, because their lease has ended.
     pub left_out: usize,
-    /// The first of these keys, in order.
+    /// Number of keys that keep a change which is later than the revision to undo.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub kept: usize,
+    /// Number of changing keys that lose such a change.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub overwritten: usize,
+    /// The size of the keys and values that are written.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub bytes: usize,
+    /// The first of these keys: those with a later change, and then the others, each in order.
     pub changes: Vec<Change>,
+    /// If this is a part, and not the last one: `from` for the next.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<Data>,
+    /// Whether the revision to undo is one of several parts, and the others stay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leaves_other_parts: bool,
+    /// Whether no key matches, then or now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub found_no_keys: bool,
+}
+
+fn is_zero(number: &usize) -> bool {
+    *number == 0
 }
 
 impl Report {
@@ -131,7 +167,7 @@ impl Report {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Change {
-    /// `create`, `update`, `delete` or `leave_out`.
+    /// `create`, `update`, `delete`, `leave_out` or `keep`.
     pub action: String,
     /// The key.
     pub key: Data,
@@ -144,4 +180,13 @@ pub struct Change {
     /// Whether the key or a value is shortened here.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cut: bool,
+    /// The revision of a change to this key that is later than the revision to undo.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub later: Option<i64>,
+    /// The lines in which the whole values differ, for people. Missing if both are short texts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diff: Option<String>,
+    /// What the value is, if it is an object of Kubernetes, such as `Deployment shop/web (app=web)`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub object: Option<String>,
 }

@@ -56,8 +56,16 @@ fn with_erased_messages(code: &str) -> String {
 #[test]
 fn generated_code_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
-    let descriptors = protox::compile(FILES, ["proto"]).unwrap();
+    let mut descriptors = protox::compile(FILES, ["proto"]).unwrap();
     fs::write(dir.path().join("descriptors.bin"), descriptors.encode_to_vec()).unwrap();
+    // The released struct cannot grow, so nodes append this field to it: see `LaterFields` in `src/codec.rs`.
+    for file in &mut descriptors.file {
+        file.message_type
+            .retain(|message| message.name() != "DowngradeInfo");
+        for message in &mut file.message_type {
+            message.field.retain(|field| field.name() != "downgradeInfo");
+        }
+    }
     tonic_prost_build::configure()
         .bytes(".")
         .codec_path("crate::codec::Codec")
