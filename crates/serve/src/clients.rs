@@ -8,7 +8,7 @@ use std::{
     future::poll_fn,
     net::{IpAddr, Ipv6Addr},
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{
             AtomicBool, AtomicU64, AtomicUsize,
             Ordering::{Relaxed, SeqCst},
@@ -19,7 +19,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::room::{Place, Room};
+use crate::{
+    door::Door,
+    room::{Place, Room},
+};
 
 /// The bits of an IPv6 address that identify a client, which can choose the other bits freely.
 const IPV6_CLIENT: Ipv6Addr = Ipv6Addr::new(0xffff, 0xffff, 0xffff, 0xffff, 0, 0, 0, 0);
@@ -44,6 +47,7 @@ struct ClientsInner {
     accepted: AtomicU64,
     connections_refused: AtomicU64,
     requests_refused: AtomicU64,
+    door: OnceLock<Door>,
 }
 
 #[derive(Debug)]
@@ -75,6 +79,14 @@ pub fn client_of(address: IpAddr) -> IpAddr {
     }
 }
 
+/// Makes these clients wait at a door.
+///
+/// # Panics
+/// If they have one already.
+pub fn put_behind(clients: &Clients, door: Door) {
+    assert!(clients.0.door.set(door).is_ok(), "clients have one door");
+}
+
 impl Clients {
     /// Limits connections and concurrent requests to these numbers.
     #[must_use]
@@ -87,6 +99,7 @@ impl Clients {
             accepted: AtomicU64::new(0),
             connections_refused: AtomicU64::new(0),
             requests_refused: AtomicU64::new(0),
+            door: OnceLock::new(),
         }))
     }
 
@@ -117,6 +130,10 @@ impl Clients {
     #[must_use]
     pub fn requests_refused(&self) -> u64 {
         self.0.requests_refused.load(Relaxed)
+    }
+
+    pub(crate) fn closed_door(&self) -> Option<&Door> {
+        self.0.door.get().filter(|door| !door.is_open())
     }
 
     /// Adds a connection. `None` if the limit is reached and all others have requests in progress.

@@ -16,6 +16,7 @@ mod answer;
 mod authority;
 mod clients;
 mod descriptors;
+mod door;
 mod linger;
 mod listener;
 mod outbox;
@@ -59,7 +60,8 @@ use authority::{AnyAuthority, PAYLOAD_BYTES_MAX};
 pub use clients::{Clients, client_of};
 use clients::{Connection, STREAMS_MAX, Underway};
 pub use descriptors::raise_open_files;
-use linger::{lend, linger};
+use door::Door;
+use linger::{Lent, discard, lend, linger};
 pub use listener::{Listener, LocalListener, notice_disappearance};
 use outbox::Outbox;
 pub use room::{Place, Room};
@@ -68,6 +70,12 @@ pub use sending::ends_with;
 use sniff::{Sniffed, sniff};
 use upgrade::Pending;
 pub use upgrade::Upgrade;
+
+/// For the other crates of Quorate. It changes without notice.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::{clients::put_behind, door::Door};
+}
 
 /// Maximum size of the head of an HTTP/1.1 request.
 const HTTP1_HEAD_BYTES_MAX: usize = 64 << 10;
@@ -312,7 +320,7 @@ impl Port {
             })
         });
         let mut http = self.http1().serve_connection(TokioIo::new(stream), service);
-        self.until_stopped(Pin::new(&mut http)).await?;
+        until_stopped(Pin::new(&mut http), &self.stop).await?;
         let http1::Parts { io, read_buf, .. } = http.into_parts();
         let (stream, returned) = lend(io.into_inner().unread(read_buf));
         // A client may still be sending a request that has been rejected. Idle clients must not delay a port that stops.
@@ -329,31 +337,70 @@ impl Port {
         service: Service,
     ) -> Result<(), BoxError> {
         connection.spoke();
+        match self.clients.closed_door() {
+            // Boxed, because few connections need it.
+            Some(door) => Box::pin(self.speak_at(door, stream, connection, service)).await,
+            None => self.speak_freely(stream, connection, service).await,
+        }
+    }
+
+    async fn speak_freely(
+        &self,
+        stream: Sniffed<AnyStream>,
+        connection: Arc<Connection>,
+        service: Service,
+    ) -> Result<(), BoxError> {
         let (stream, returned) = lend(stream);
-        let outbox = Outbox::new(AnyAuthority::new(stream), connection.clone());
-        let turn = outbox.turn();
-        let service = service_fn(move |request| respond(&connection, &service, request, Answer::given));
-        let ended = {
-            let http = pin!(self.http2().serve_connection(TokioIo::new(outbox), service));
-            let mut http = pin!(self.until_stopped(http));
-            std::future::poll_fn(|context| turn.poll_between(http.as_mut(), context)).await
-        };
+        let ended = self.run_http2(stream, connection, service, &self.stop).await;
         if self.stop.is_cancelled() {
             linger(returned).await;
         }
         ended
     }
 
-    async fn until_stopped(
+    async fn speak_at(
         &self,
-        mut connection: Pin<&mut impl GracefulConnection<Error = hyper::Error>>,
+        door: &Door,
+        stream: Sniffed<AnyStream>,
+        connection: Arc<Connection>,
+        service: Service,
     ) -> Result<(), BoxError> {
+        let held = self.stop.run_until_cancelled(door.hold(stream)).await;
+        let (stream, visit) = match held.transpose()? {
+            None => return Ok(()),
+            Some((stream, None)) => return self.speak_freely(stream, connection, service).await,
+            Some((stream, Some(visit))) => (stream, visit),
+        };
+        let (stream, returned) = lend(stream);
+        let over = self.stop.child_token();
         tokio::select! {
             biased;
-            result = connection.as_mut() => return Ok(result?),
-            () = self.stop.cancelled() => connection.as_mut().graceful_shutdown(),
+            ended = self.run_http2(stream, connection, visit.guard(service), &over) => {
+                linger(returned).await;
+                ended
+            }
+            () = visit.sends_away(&over) => {
+                let mut stream = returned.await?;
+                door::send_away(&mut stream).await?;
+                discard(stream).await;
+                Ok(())
+            }
         }
-        Ok(connection.await?)
+    }
+
+    async fn run_http2(
+        &self,
+        stream: Lent<Sniffed<AnyStream>>,
+        connection: Arc<Connection>,
+        service: Service,
+        stop: &CancellationToken,
+    ) -> Result<(), BoxError> {
+        let outbox = Outbox::new(AnyAuthority::new(stream), connection.clone());
+        let turn = outbox.turn();
+        let service = service_fn(move |request| respond(&connection, &service, request, Answer::given));
+        let http = pin!(self.http2().serve_connection(TokioIo::new(outbox), service));
+        let mut http = pin!(until_stopped(http, stop));
+        std::future::poll_fn(|context| turn.poll_between(http.as_mut(), context)).await
     }
 
     fn http2(&self) -> http2::Builder<Streams> {
@@ -383,6 +430,18 @@ impl Port {
             .max_buf_size(HTTP1_HEAD_BYTES_MAX);
         builder
     }
+}
+
+async fn until_stopped(
+    mut connection: Pin<&mut impl GracefulConnection<Error = hyper::Error>>,
+    stop: &CancellationToken,
+) -> Result<(), BoxError> {
+    tokio::select! {
+        biased;
+        result = connection.as_mut() => return Ok(result?),
+        () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
+    }
+    Ok(connection.await?)
 }
 
 /// Calls the service, unless the client has too many requests in progress. `finish` prepares the response for hyper.

@@ -38,13 +38,15 @@ pub(crate) fn lend<T>(stream: T) -> (Lent<T>, oneshot::Receiver<T>) {
 
 /// Reads and discards what a client still sends, until it closes the connection or [`LINGER_MAX`] has passed.
 pub(crate) async fn linger<T: AsyncRead + Unpin>(returned: oneshot::Receiver<T>) {
-    let until_closed = async {
-        if let Ok(mut stream) = returned.await {
-            // The result does not matter: nothing more can be done for the client.
-            let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
-        }
-    };
-    let _ = tokio::time::timeout(LINGER_MAX, until_closed).await;
+    if let Ok(Ok(stream)) = tokio::time::timeout(LINGER_MAX, returned).await {
+        discard(stream).await;
+    }
+}
+
+/// The same for a stream that is not lent.
+pub(crate) async fn discard(mut stream: impl AsyncRead + Unpin) {
+    // The result does not matter: nothing more can be done for the client.
+    let _ = tokio::time::timeout(LINGER_MAX, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
 }
 
 impl<T> Drop for Lent<T> {
