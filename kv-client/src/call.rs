@@ -32,9 +32,17 @@ impl Encoded {
     }
 
     pub(crate) async fn send(self, channel: Channel) -> Result<Bytes, Status> {
+        let (bytes, bytes_max) = (self.message.len(), channel.options.request_bytes_max);
+        if bytes > bytes_max {
+            let why = format!("the request has {bytes} bytes, but --max-request-bytes is {bytes_max}");
+            return Err(Status::resource_exhausted(why));
+        }
+        let response_bytes_max = match self.method {
+            Method::Range => channel.options.range_bytes_max,
+            _ => usize::MAX,
+        };
         let origin = channel.origin.clone();
-        // No limit, because a response that exceeds it would turn an executed write into an error.
-        let mut client = Grpc::with_origin(channel, origin).max_decoding_message_size(usize::MAX);
+        let mut client = Grpc::with_origin(channel, origin).max_decoding_message_size(response_bytes_max);
         let mut request = with_leader(self.message, self.needs_leader);
         if let Some(Ok(trace)) = self.trace.map(|trace| trace.header().parse()) {
             request.metadata_mut().insert("traceparent", trace);

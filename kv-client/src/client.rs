@@ -20,6 +20,7 @@ use crate::call::Encoded;
 use crate::connection::{Channel, Connection, Dialer};
 use crate::endpoint::Endpoint;
 use crate::failover::{self, Limits};
+use crate::options::Options;
 use crate::pool::Pool;
 use crate::{Config, Error};
 
@@ -51,6 +52,14 @@ pub fn connect_with(client: &Client, connect: impl Fn(&str) -> kv_tls::AnyStream
     assert!(replaced.is_ok(), "a client has one way to connect");
 }
 
+/// Like [`Client::new`], with further settings.
+///
+/// # Errors
+/// Those of [`Client::new`].
+pub fn client_with(config: Config, options: Options) -> Result<Client, Error> {
+    Client::with(config, options)
+}
+
 impl Client {
     /// Creates a client for the endpoints in `config`, without connecting yet.
     ///
@@ -58,7 +67,11 @@ impl Client {
     /// [`Error::InvalidEndpoint`] if there is no endpoint or one is malformed, [`Error::Tls`] if certificates
     /// cannot be used.
     pub fn new(config: Config) -> Result<Client, Error> {
-        let dialer = Dialer::new(&config)?;
+        Client::with(config, Options::default())
+    }
+
+    fn with(config: Config, options: Options) -> Result<Client, Error> {
+        let dialer = Dialer::new(&config)?.with(options);
         let connect = |text: &String| Ok(Arc::new(Connection::new(Endpoint::parse(text)?, &dialer)));
         let connections = config
             .endpoints

@@ -25,20 +25,17 @@ use tokio::time::Instant;
 use tonic::body::Body;
 
 use crate::endpoint::Endpoint;
+use crate::options::Options;
 use crate::{Config, Error};
 
-/// A connection with requests in flight is pinged after being silent for this long. By default, etcd closes
-/// connections that are pinged more often than every 5 s or while idle.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(6);
-/// A connection is closed if a ping is not answered within this time.
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Bytes that a server can send ahead for one request. Large enough for fast reads of large ranges; also the
 /// most that is buffered for a watch that the application does not read.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The same for a whole connection: the most that HTTP/2 allows, so that unread watches do not block other
 /// requests. It also keeps a paused watch from closing the connection: h2 0.4.20 counts unread frames of less
 /// than 256 bytes against a budget that grows with this window, and fails all requests of the connection with
-/// `too_many_data_frames` when it is spent. With hyper's default window, about 10,000 small events suffice.
+/// `too_many_data_frames` when it is spent. With hyper's default window, about 10,000 small events suffice. A node that is starting
+/// recognizes this client by it (`crates/serve/src/door.rs`).
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// A server that requires TLS closes other connections.
@@ -53,6 +50,7 @@ pub struct Dialer {
     tls: Option<ClientTls>,
     /// Whether to use TLS for endpoints without a scheme.
     tls_unless_said: bool,
+    options: Arc<Options>,
     /// Replaces the network in a simulation.
     pub(crate) connector: Arc<OnceLock<Connector>>,
 }
@@ -78,8 +76,16 @@ impl Dialer {
             timeout: config.dial_timeout,
             tls: tls.then(|| config.tls.load()).transpose()?,
             tls_unless_said,
+            options: Arc::default(),
             connector: Arc::default(),
         })
+    }
+
+    /// The same with other options than the defaults.
+    #[must_use]
+    pub fn with(self, options: Options) -> Dialer {
+        let options = Arc::new(options);
+        Dialer { options, ..self }
     }
 }
 
@@ -213,8 +219,8 @@ impl Connection {
     ) -> Result<Channel, DialError> {
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
-            .keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+            .keep_alive_interval(self.dialer.options.keep_alive_interval)
+            .keep_alive_timeout(self.dialer.options.keep_alive_timeout)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             // No limit: h2 also counts responses to requests that were given up, such as slow reads, over the life of a connection. At
@@ -249,7 +255,8 @@ impl Connection {
         Channel {
             sender,
             origin: self.endpoint.origin.clone(),
-            token: None,
+            token: self.dialer.options.token.clone(),
+            options: Arc::clone(&self.dialer.options),
             login: Arc::clone(&self.login),
         }
     }
@@ -263,6 +270,7 @@ pub struct Channel {
     pub origin: Uri,
     /// The authentication token, sent with every request.
     token: Option<HeaderValue>,
+    pub(crate) options: Arc<Options>,
     /// Held while logging in at this server, so that concurrent requests wait for the same token. One that does not respond
     /// must not keep requests from logging in at another one.
     pub(crate) login: Arc<tokio::sync::Mutex<()>>,

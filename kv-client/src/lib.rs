@@ -26,7 +26,9 @@ mod lock_queue;
 #[cfg(feature = "clap")]
 mod login;
 mod mirror;
+mod options;
 mod pool;
+mod range_stream;
 mod rewrite;
 mod standby;
 mod watch;
@@ -67,9 +69,12 @@ pub mod internals {
         auth::Auth,
         autopilot::{ClusterReport, cluster_report, document},
         classify::{Failure, Kind},
-        client::connect_with,
+        client::{client_with, connect_with},
         connection::{Channel, Connection, DialError, Dialer, SendError},
         endpoint::Endpoint,
         key_range::ZERO,
+        options::Options,
+        range_stream::range_streamed,
+        rewrite::Pages,
     };
 }

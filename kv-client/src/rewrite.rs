@@ -5,7 +5,7 @@ use std::fmt::Write;
 use bytes::Bytes;
 use http::Method;
 use kv_proto::{
-    etcdserverpb::RangeRequest,
+    etcdserverpb::{RangeRequest, RangeResponse},
     rewrite::{Data, Dump, Entry, Report},
 };
 use tonic::Status;
@@ -19,8 +19,12 @@ use crate::{
     prefix_end,
 };
 
-/// Keys that an export reads at a time.
-const EXPORT_PAGE_KEYS: i64 = 1_000;
+/// An export reads at most this many keys at a time …
+const EXPORT_PAGE_KEYS: usize = 1_000;
+/// … at first, while the size of the values is not known, this many …
+const FIRST_PAGE_KEYS: i64 = 8;
+/// … and about this many bytes, to judge by the previous page.
+const EXPORT_PAGE_BYTES: usize = 2 << 20;
 
 /// A write that changes any number of keys in one revision. Keys whose lease has ended are not restored.
 #[derive(Clone, Debug)]
@@ -72,6 +76,20 @@ impl Rewrite {
         }
     }
 
+    /// Adds a parameter of the HTTP API. Not a stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with(mut self, name: &str, value: impl AsRef<[u8]>) -> Rewrite {
+        self.target += &format!("&{name}={}", percent_encoded(value.as_ref()));
+        self
+    }
+
+    /// The size of the request's body. Not a stable API.
+    #[doc(hidden)]
+    pub fn body_bytes(&self) -> usize {
+        self.body.len()
+    }
+
     fn at(target: String) -> Rewrite {
         Rewrite {
             target,
@@ -116,7 +134,7 @@ impl Client {
         failover::read(self.pool(), self.limits(), call).await
     }
 
-    /// Runs a rewrite. With the revision of a preview, it changes nothing if one of its keys has been written since. Retried only if
+    /// Runs a rewrite. With the revision of a preview, it changes nothing if a key that it would write has been written since. Retried only if
     /// the previous attempt was certainly not executed.
     ///
     /// # Errors
@@ -134,25 +152,11 @@ impl Client {
     /// # Errors
     /// Those of [`Client::range`].
     pub async fn export(&self, prefix: &[u8], revision: i64) -> Result<Export, Error> {
-        let mut page = RangeRequest {
-            key: Bytes::copy_from_slice(if prefix.is_empty() { ZERO } else { prefix }),
-            range_end: prefix_end(prefix),
-            limit: EXPORT_PAGE_KEYS,
-            revision,
-            ..RangeRequest::default()
-        };
         let (mut dump, mut leased) = (Dump::default(), 0);
-        loop {
-            let found = self.range(page.clone()).await?;
-            if page.revision == 0 {
-                page.revision = found.header.map_or(0, |header| header.revision);
-            }
-            let next = found
-                .kvs
-                .last()
-                .filter(|_| found.more)
-                .map(|last| [&last.key, ZERO].concat());
-            for kv in found.kvs {
+        let mut pages = Pages::new(self, prefix, revision);
+        while let Some(page) = pages.next().await? {
+            dump.revision = page.header.map(|header| header.revision);
+            for kv in page.kvs {
                 match kv.lease {
                     0 => dump.keys.push(Entry {
                         key: Data(kv.key),
@@ -161,11 +165,66 @@ impl Client {
                     _ => leased += 1,
                 }
             }
-            let Some(next) = next else { break };
-            page.key = next.into();
         }
         dump.prefix = Some(Data(Bytes::copy_from_slice(prefix)));
-        dump.revision = Some(page.revision);
         Ok(Export { dump, leased })
+    }
+}
+
+/// The keys with a prefix at one revision, a page at a time.
+pub struct Pages<'a> {
+    client: &'a Client,
+    next: Option<RangeRequest>,
+    keys_max: usize,
+}
+
+impl<'a> Pages<'a> {
+    /// The revision 0 stands for the current one.
+    pub fn new(client: &'a Client, prefix: &[u8], revision: i64) -> Pages<'a> {
+        let first = RangeRequest {
+            key: Bytes::copy_from_slice(if prefix.is_empty() { ZERO } else { prefix }),
+            range_end: prefix_end(prefix),
+            limit: FIRST_PAGE_KEYS,
+            revision,
+            ..RangeRequest::default()
+        };
+        Pages {
+            client,
+            next: Some(first),
+            keys_max: EXPORT_PAGE_KEYS,
+        }
+    }
+
+    /// The next page. Its header has the revision of the keys, and its count includes the following pages.
+    ///
+    /// # Errors
+    /// Those of [`Client::range`].
+    pub async fn next(&mut self) -> Result<Option<RangeResponse>, Error> {
+        let Some(mut request) = self.next.take() else {
+            return Ok(None);
+        };
+        let mut page = loop {
+            match self.client.range(request.clone()).await {
+                // The link may be too slow for so many keys.
+                Err(Error::Timeout { .. }) if request.limit > FIRST_PAGE_KEYS => {
+                    request.limit = FIRST_PAGE_KEYS.max(request.limit / 8);
+                    self.keys_max = request.limit as usize;
+                }
+                page => break page?,
+            }
+        };
+        let header = page.header.get_or_insert_default();
+        match request.revision {
+            0 => request.revision = header.revision,
+            revision => header.revision = revision,
+        }
+        if let Some(last) = page.kvs.last().filter(|_| page.more) {
+            let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+            let fitting = EXPORT_PAGE_BYTES * page.kvs.len() / bytes.max(1);
+            request.key = [&last.key, ZERO].concat().into();
+            request.limit = fitting.clamp(1, self.keys_max.min(4 * page.kvs.len())) as i64;
+            self.next = Some(request);
+        }
+        Ok(Some(page))
     }
 }

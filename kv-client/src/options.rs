@@ -1,0 +1,33 @@
+//! Settings that only the command line has, because etcdctl has them. [`Config`](crate::Config) is released and cannot grow.
+
+use std::time::Duration;
+
+use http::HeaderValue;
+
+/// Further settings of a client.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// A connection with requests in flight is pinged after being silent for this long. `None` for never.
+    pub keep_alive_interval: Option<Duration>,
+    /// A connection is closed if a ping is not answered within this time.
+    pub keep_alive_timeout: Duration,
+    /// Larger requests are not sent.
+    pub request_bytes_max: usize,
+    /// Larger responses to ranges are errors. Others have no limit, which could turn an executed write into an error.
+    pub range_bytes_max: usize,
+    /// Sent with every request, unless the client logs in.
+    pub token: Option<HeaderValue>,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            // By default, etcd closes connections that are pinged more often than every 5 s or while idle.
+            keep_alive_interval: Some(Duration::from_secs(6)),
+            keep_alive_timeout: Duration::from_secs(4),
+            request_bytes_max: usize::MAX,
+            range_bytes_max: usize::MAX,
+            token: None,
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! etcd 3.7's `RangeStream`, which spares the server from holding a whole response.
+
+use kv_proto::etcdserverpb::{RangeRequest, RangeResponse, kv_client::KvClient};
+use tonic::Status;
+
+use crate::{Client, Error, call::with_leader, connection::Channel, failover};
+
+/// Like [`Client::range`], with the pieces of a stream merged. A stream that breaks begins again, so all keys are of one revision.
+///
+/// # Errors
+/// Those of [`Client::range`].
+pub async fn range_streamed(client: &Client, request: RangeRequest) -> Result<RangeResponse, Error> {
+    let call = move |channel| merged(channel, request.clone());
+    Box::pin(failover::read(client.pool(), client.limits(), call)).await
+}
+
+async fn merged(channel: Channel, request: RangeRequest) -> Result<RangeResponse, Status> {
+    let (origin, bytes_max) = (channel.origin.clone(), channel.options.range_bytes_max);
+    let mut service = KvClient::with_origin(channel, origin).max_decoding_message_size(bytes_max);
+    let needs_leader = !request.serializable;
+    let response = service.range_stream(with_leader(request, needs_leader)).await?;
+    let mut pieces = response.into_inner();
+    let mut kvs = Vec::new();
+    let mut last = RangeResponse::default();
+    while let Some(piece) = pieces.message().await? {
+        last = piece.range_response.unwrap_or_default();
+        kvs.append(&mut last.kvs);
+    }
+    // Only the last piece has a header.
+    match last.header {
+        Some(_) => Ok(RangeResponse { kvs, ..last }),
+        None => Err(Status::unavailable("the stream of keys ended early")),
+    }
+}
