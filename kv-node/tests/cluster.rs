@@ -23,6 +23,7 @@ mod releases;
 mod rolled_back;
 mod succession;
 mod upkeep;
+mod witnesses;
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 

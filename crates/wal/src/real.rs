@@ -180,6 +180,23 @@ impl RealFile {
     fn metadata(&self) -> io::Result<fs::Metadata> {
         noted(&self.path, "examine", self.file.metadata())
     }
+
+    /// The number of its names. Once somebody has asked for the times of a file as well, Linux updates its inode with the next write.
+    fn links(&self) -> io::Result<u64> {
+        #[cfg(target_os = "linux")]
+        {
+            use rustix::fs::{AtFlags, StatxFlags, statx};
+            match statx(&self.file, c"", AtFlags::EMPTY_PATH, StatxFlags::NLINK) {
+                Ok(found) if found.stx_mask & StatxFlags::NLINK.bits() != 0 => {
+                    return Ok(found.stx_nlink.into());
+                }
+                // An old kernel, or a sandbox.
+                Ok(_) | Err(Errno::NOSYS | Errno::PERM) => {}
+                Err(error) => return noted(&self.path, "examine", Err(error.into())),
+            }
+        }
+        Ok(self.metadata()?.nlink())
+    }
 }
 
 impl Drop for RealFile {
@@ -260,7 +277,7 @@ impl DiskFile for RealFile {
         // `sync_all`, which is why clippy.toml forbids other ways to sync.
         noted(&self.path, "sync", self.file.sync_data())?;
         // A deleted file is lost when this process ends, and acknowledged entries with it.
-        if self.had_name && self.metadata()?.nlink() == 0 {
+        if self.had_name && self.links()? == 0 {
             return Err(io::Error::new(ErrorKind::NotFound, "the file has been deleted"));
         }
         Ok(())

@@ -3,7 +3,7 @@
 //! A read waits until its node has applied everything that was committed when the read arrived. To find out what that
 //! is, the leader confirms with a round of heartbeats that it still leads; a follower asks the leader for the index,
 //! never for the data. One confirmation serves all reads that are waiting when it starts. Reads that arrive later wait
-//! for the next one.
+//! for the next one. A follower that makes a quorum with the leader needs no heartbeats ([`super::raft::witness`]).
 //!
 //! For example: a client writes `x = 1` through node A and then reads `x` on node B. B asks the leader for its commit
 //! index, say 57, waits until it has applied entry 57, and then reads its own store. The write was acknowledged before
@@ -18,19 +18,22 @@ use std::{
 };
 
 use kv_proto::peer::ReadIndexRequest;
+use kv_wal::Wal;
 use openraft::{ReadPolicy, errors::LinearizableReadError, errors::RaftError};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
+use tonic::Request;
 
 use super::{
-    peer::{deadlines::Deadlines, network::Network},
+    peer::{audience::Audience, deadlines::Deadlines, network::Network},
     raft::{
         Raft,
         closing::unless_closed,
         leader::{Leader, Leadership},
+        witness::{self, Witness},
     },
 };
 use crate::{runtime::batch::gather, telemetry::metrics};
@@ -64,6 +67,9 @@ type Waiter = oneshot::Sender<Result<u64, ReadBarrierError>>;
 /// The read barrier. Clones share its rounds of heartbeats.
 #[derive(Clone)]
 pub(crate) struct ReadIndex {
+    raft: Raft,
+    witnesses: Witnesses,
+    audience: Audience,
     leadership: Leadership,
     queue: mpsc::Sender<Waiter>,
     applied: watch::Receiver<Option<u64>>,
@@ -79,20 +85,30 @@ impl ReadIndex {
     /// Starts the task that runs the rounds. Must be called inside a tokio runtime.
     pub(crate) fn start(
         raft: Raft,
+        wal: Wal,
         leadership: Leadership,
         network: Network,
         applied: watch::Receiver<Option<u64>>,
     ) -> ReadIndex {
         let (queue, waiting) = mpsc::channel(PENDING_MAX);
         let took_ms = Arc::<AtomicU64>::default();
+        let witnesses = Witnesses {
+            node_id: *raft.node_id(),
+            wal,
+            network: network.clone(),
+        };
         let rounds = Rounds {
             took_ms: took_ms.clone(),
             leadership: leadership.clone(),
-            raft,
+            raft: raft.clone(),
+            witnesses: witnesses.clone(),
             network,
         };
         kv_process::spawn(rounds.run(waiting));
         ReadIndex {
+            raft,
+            witnesses,
+            audience: Audience::default(),
             leadership,
             queue,
             applied,
@@ -107,6 +123,7 @@ impl ReadIndex {
     /// # Errors
     /// See [`ReadBarrierError`].
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
+        self.audience.note();
         let asked = Instant::now();
         let index = match self.leadership.is_isolated() {
             true => Err(ReadBarrierError::NoLeader),
@@ -120,6 +137,36 @@ impl ReadIndex {
         self.applied(index, deadline).await?;
         self.is_current.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// A barrier on the leader, for a request that arrived at a follower before that gave its `witness`.
+    ///
+    /// # Errors
+    /// See [`ReadBarrierError`].
+    pub(crate) async fn barrier_with(
+        &self,
+        witness: Option<Witness>,
+        deadline: Instant,
+    ) -> Result<(), ReadBarrierError> {
+        let witnessed = tokio::time::timeout_at(deadline, self.witnessed(witness)).await;
+        match witnessed.map_err(|_| ReadBarrierError::TimedOut)? {
+            Some(index) => self.applied(index, deadline).await,
+            None => self.barrier(deadline).await,
+        }
+    }
+
+    async fn witnessed(&self, witness: Option<Witness>) -> Option<u64> {
+        witness?.confirm(&self.raft).await
+    }
+
+    /// This node's word for requests that have arrived so far, if it can be of use to the leader.
+    pub(crate) fn witness(&self) -> Option<Witness> {
+        self.witnesses.now()
+    }
+
+    /// The requests on this node that need the latest commits.
+    pub(crate) fn audience(&self) -> &Audience {
+        &self.audience
     }
 
     /// Begins a round that nobody waits for. An isolated node serves no reads, and would otherwise not learn that its leader answers again.
@@ -158,6 +205,7 @@ impl ReadIndex {
     /// # Errors
     /// See [`ReadBarrierError`].
     pub(crate) async fn since_start(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
+        self.audience.note();
         match self.is_current() {
             true => Ok(()),
             false => self.barrier(deadline).await,
@@ -202,6 +250,7 @@ impl ReadIndex {
         if self.applied_index() >= index {
             return Ok(());
         }
+        self.audience.note();
         let mut applied = self.applied.clone();
         let reached = applied.wait_for(|applied| *applied >= Some(index));
         match tokio::time::timeout_at(deadline, self.removed.run_until_cancelled(reached)).await {
@@ -217,12 +266,15 @@ impl ReadIndex {
         self.removed.cancel();
     }
 
-    /// Returns, for a follower, the index that a read arriving now must wait for. Shares the rounds of this node's
-    /// own reads.
+    /// Returns, for a follower, the index that a read arriving now must wait for. Unless its `witness` is enough, shares the
+    /// rounds of this node's own reads.
     ///
     /// # Errors
     /// [`ReadBarrierError::NoLeader`] when this node does not lead or cannot reach a quorum.
-    pub(crate) async fn for_follower(&self) -> Result<u64, ReadBarrierError> {
+    pub(crate) async fn for_follower(&self, witness: Option<Witness>) -> Result<u64, ReadBarrierError> {
+        if let Some(index) = self.witnessed(witness).await {
+            return Ok(index);
+        }
         let mut leadership = self.leadership.clone();
         let mut index = self.enqueue()?;
         // Not forwarded: two nodes that each consider the other the leader would wait for each other.
@@ -261,9 +313,25 @@ async fn confirm(raft: &Raft) -> Result<u64, ReadBarrierError> {
     }
 }
 
+/// Makes this node a witness.
+#[derive(Clone)]
+struct Witnesses {
+    node_id: u64,
+    wal: Wal,
+    network: Network,
+}
+
+impl Witnesses {
+    fn now(&self) -> Option<Witness> {
+        let is_of_use = self.network.voters() <= witness::VOTERS_MAX;
+        is_of_use.then(|| Witness::of(self.node_id, &self.wal))?
+    }
+}
+
 /// The task that confirms leadership for all waiting reads.
 struct Rounds {
     raft: Raft,
+    witnesses: Witnesses,
     leadership: Leadership,
     network: Network,
     took_ms: Arc<AtomicU64>,
@@ -310,9 +378,13 @@ impl Rounds {
             Leader::There(id, member) => {
                 let client = self.network.forwarding(id, &member);
                 let mut client = client.map_err(|_| ReadBarrierError::NoLeader)?;
+                let mut request = Request::new(ReadIndexRequest {});
+                if let Some(witness) = self.witnesses.now() {
+                    witness.attach(&mut request);
+                }
                 let pending = self.leadership.isolation().call();
                 let answer = tokio::select! {
-                    answer = client.read_index(ReadIndexRequest {}) => answer,
+                    answer = client.read_index(request) => answer,
                     () = self.leadership.replaced(id, Duration::ZERO) => return Err(ReadBarrierError::NoLeader),
                 };
                 let response = answer.map_err(|_| ReadBarrierError::NoLeader)?;

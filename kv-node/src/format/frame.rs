@@ -6,7 +6,7 @@
 //! stable. Integers have variable length and are little endian.
 
 use bincode::Options;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 const HEADER_BYTES: usize = 5;
@@ -69,17 +69,31 @@ fn checksum(version: u8, body: &[u8]) -> u32 {
 /// # Errors
 /// If it is larger than [`MAX_FRAME_BYTES`].
 pub(super) fn seal<T: Serialize + ?Sized>(version: u8, body: &T) -> Result<Bytes, FormatError> {
+    seal_with(version, body, &[])
+}
+
+/// Like [`seal`], for a body whose `last_fields` are already encoded.
+pub(super) fn seal_with<T: Serialize + ?Sized>(
+    version: u8,
+    first_fields: &T,
+    last_fields: &[u8],
+) -> Result<Bytes, FormatError> {
     let too_large = |_| FormatError::TooLarge;
-    let size = options().serialized_size(body).map_err(too_large)? as usize;
-    let mut frame = BytesMut::with_capacity(HEADER_BYTES + size);
-    frame.put_u8(version);
-    frame.put_u32_le(0);
-    let mut writer = frame.writer();
-    options().serialize_into(&mut writer, body).map_err(too_large)?;
-    let mut frame = writer.into_inner();
+    let size = options().serialized_size(first_fields).map_err(too_large)? as usize + last_fields.len();
+    if size > MAX_FRAME_BYTES {
+        return Err(FormatError::TooLarge);
+    }
+    let mut frame = Vec::with_capacity(HEADER_BYTES + size);
+    frame.extend([version, 0, 0, 0, 0]);
+    // With a limit, bincode would measure the value once more.
+    let unlimited = options().with_no_limit();
+    unlimited
+        .serialize_into(&mut frame, first_fields)
+        .map_err(too_large)?;
+    frame.extend_from_slice(last_fields);
     let checksum = checksum(version, &frame[HEADER_BYTES..]);
     frame[1..HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
-    Ok(frame.freeze())
+    Ok(frame.into())
 }
 
 /// Verifies the checksum of a frame and returns its version and body.

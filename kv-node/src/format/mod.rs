@@ -26,7 +26,7 @@ pub(crate) mod fuzz;
 mod golden;
 mod member;
 pub(crate) mod peer;
-mod point;
+pub(crate) mod point;
 pub(crate) mod protocol;
 mod put;
 #[cfg(any(test, feature = "fuzzing"))]

@@ -5,7 +5,7 @@ use kv_store::SnapshotHeader;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Form, FormatError,
+    Form, FormatError, Record, frame,
     member::{MemberV1, MemberV2, StoredForm},
     versions,
     vote::{LogIdV1, VoteV1},
@@ -74,6 +74,50 @@ versions!(RaftPoint {
     4 => CharteredForm<MemberV2>,
 });
 
+/// Encodes the points of successive batches. They differ only in their first field, unless the members or the charter have changed.
+#[derive(Default)]
+pub(crate) struct PointEncoder(Option<Template>);
+
+struct Template {
+    /// Without `last_applied`.
+    point: RaftPoint,
+    version: u8,
+    other_fields: Vec<u8>,
+}
+
+impl PointEncoder {
+    /// The same bytes as from [`super::encode`].
+    pub(crate) fn encode(&mut self, point: &RaftPoint) -> Result<Bytes, FormatError> {
+        let fits = |known: &Template| {
+            known.point.membership == point.membership && known.point.charter == point.charter
+        };
+        let template = match &mut self.0 {
+            Some(known) if fits(known) => known,
+            outdated => outdated.insert(Template::of(point)?),
+        };
+        let last_applied: Option<LogIdV1> = Form::of(&point.last_applied).expect("each log ID has this form");
+        frame::seal_with(template.version, &last_applied, &template.other_fields)
+    }
+}
+
+impl Template {
+    fn of(point: &RaftPoint) -> Result<Template, FormatError> {
+        let point = RaftPoint {
+            last_applied: None,
+            ..point.clone()
+        };
+        let encoded = point.to_frame()?;
+        let (version, [0, other_fields @ ..]) = frame::open(&encoded)? else {
+            unreachable!("each version begins with `last_applied`, and `None` is a zero")
+        };
+        Ok(Template {
+            point,
+            version,
+            other_fields: other_fields.to_vec(),
+        })
+    }
+}
+
 /// What a follower receives before the chunks of a snapshot.
 type Announced = (Vote, SnapshotMeta, SnapshotHeader);
 
@@ -108,3 +152,36 @@ impl<M: Form<Member>> Form<Announced> for AnnouncedForm<M> {
 }
 
 versions!(Announced { 1 => AnnouncedForm<MemberV1>, 2 => AnnouncedForm<MemberV2> });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::{samples, types::LogId};
+
+    #[test]
+    fn a_point_has_the_same_bytes_after_any_other() {
+        let mut points = vec![RaftPoint::default()];
+        for membership in [samples::membership(), samples::later_membership()] {
+            for (charter, index) in [("", 0), ("", u64::MAX), ("a", 251), ("b", 70_000)] {
+                points.push(RaftPoint {
+                    last_applied: Some(LogId::new_term_index(3, index)),
+                    charter: charter.into(),
+                    ..samples::point(membership.clone())
+                });
+            }
+        }
+        let mut encoder = PointEncoder::default();
+        for pair in points
+            .iter()
+            .flat_map(|first| points.iter().map(move |second| [first, second]))
+        {
+            for point in pair {
+                assert_eq!(
+                    encoder.encode(point).unwrap(),
+                    point.to_frame().unwrap(),
+                    "{pair:?}"
+                );
+            }
+        }
+    }
+}

@@ -202,6 +202,11 @@ impl Hub {
         }
     }
 
+    /// Whether any watch is open.
+    pub(crate) fn has_watches(&self) -> bool {
+        self.shared.counters.watches.load(Ordering::Relaxed) > 0
+    }
+
     /// What lets late events go before new writes.
     pub(crate) fn priority(&self) -> &Arc<Priority> {
         &self.shared.priority

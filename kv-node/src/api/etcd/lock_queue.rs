@@ -163,13 +163,17 @@ impl LockQueue {
     }
 
     async fn turn(&self, session: &Session, entry: &QueueEntry) -> Result<(), ApiError> {
+        // This node has just applied the write that joined the queue, so it knows all earlier entries. After a wait, only a quorum can
+        // tell that the entry has not expired meanwhile.
+        let mut consistency = Consistency::Serializable;
         loop {
             let before = Range {
                 sort_order: SortOrder::Descend,
                 max_create_revision: entry.revision - 1,
                 ..self.range()
             };
-            let (revision, mut result) = session.range(&before, Consistency::Linearizable).await?;
+            let (revision, mut result) = session.range(&before, consistency).await?;
+            consistency = Consistency::Linearizable;
             if !stands(session, &entry.key, entry.revision) {
                 return Err(ApiError::SessionExpired);
             }

@@ -13,7 +13,7 @@ use crate::{
     cluster::releases::Releases,
     consensus::{
         clock::ClusterClock,
-        raft::leader::Leadership,
+        raft::{leader::Leadership, witness::Witness},
         read_index::{ReadBarrierError, ReadIndex},
     },
     format::protocol::Feature,
@@ -89,6 +89,7 @@ impl Keeper {
         &self,
         question: Question,
         ids: &[i64],
+        witness: Option<Witness>,
         deadline: Instant,
     ) -> Result<Answer, ReadBarrierError> {
         let term = self.leadership.own_term().ok_or(ReadBarrierError::NoLeader)?;
@@ -99,7 +100,7 @@ impl Keeper {
         if question == Question::Renew {
             self.hold(term, ids);
         }
-        self.read_index.barrier(deadline).await?;
+        self.read_index.barrier_with(witness, deadline).await?;
         // A node that was deposed meanwhile passes the barrier as a follower.
         if self.leadership.own_term() != Some(term) {
             return Err(ReadBarrierError::NoLeader);

@@ -25,7 +25,7 @@ use crate::{
             deadlines::Messages,
             network::{Network, Transport, never_taken},
         },
-        raft::leader::Leader,
+        raft::{leader::Leader, witness::Witness},
         read_index::ReadBarrierError,
     },
     format::types::Member,
@@ -45,6 +45,9 @@ struct Request {
     cluster_id: u64,
     question: Question,
     ids: Vec<i64>,
+    /// Releases before 0.1.3 neither send nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    witness: Option<Witness>,
 }
 
 /// Asks the leader about leases. Clones share the connection.
@@ -120,7 +123,7 @@ impl Route {
         let is_unknown = &AtomicBool::new(false);
         let attempt = |leader| async move {
             let answer = match leader {
-                Leader::Here => self.keeper.answer(question, ids, deadline).await,
+                Leader::Here => self.keeper.answer(question, ids, None, deadline).await,
                 Leader::There(id, member) => self.ask_peer(id, &member, question, ids, deadline).await,
                 Leader::Unknown => return None,
             };
@@ -170,6 +173,7 @@ impl Route {
             cluster_id: self.cluster_id,
             question,
             ids: ids.to_vec(),
+            witness: self.keeper.read_index.witness(),
         };
         // Boxed, because it is large and becomes part of the futures of all callers.
         let call = Box::pin(self.call(leader, member, &request));
@@ -237,6 +241,6 @@ async fn answer_peer(route: Route, request: Request) -> Result<Option<Answer>, S
     }
     let answer = route
         .keeper
-        .answer(request.question, &request.ids, route.deadline());
+        .answer(request.question, &request.ids, request.witness, route.deadline());
     Ok(answer.await.ok())
 }

@@ -20,9 +20,10 @@ use openraft::{
 };
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tonic::{IntoStreamingRequest, Response, Status, Streaming};
+use tonic::{IntoStreamingRequest, Request, Response, Status, Streaming};
 
 use super::{
+    audience::{self, Notice},
     deadlines::Messages,
     flow::Flow,
     network::{Client, Network},
@@ -265,7 +266,10 @@ impl NetStreamAppend<TypeConfig> for Connection {
             // HTTP/2 would go on sending requests, and take them away from the next stream. This comes last, because `flow`
             // may wait for a response that nobody reads any more.
             let frames = paced(self.network.clone(), self.target, Box::pin(frames)).take_until(ended);
-            let answers = open_append(&mut client, frames, self.network.deadlines().call()).await?;
+            let mut request = Request::new(frames);
+            audience::invite(&mut request);
+            let answers = open_append(&mut client, request, self.network.deadlines().call()).await?;
+            let answers = without_notices(answers, flow.clone());
             let log = self.network.extent().subscribe();
             #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
             let answers =
@@ -274,6 +278,17 @@ impl NetStreamAppend<TypeConfig> for Connection {
             Ok(Box::pin(answers.inspect(move |_| flow.answered())) as BoxStream<'s, _>)
         })
     }
+}
+
+/// Passes the follower's notices to `flow`, and its responses on.
+fn without_notices(
+    frames: Streaming<Frame>,
+    flow: Flow,
+) -> impl Stream<Item = Result<Frame, Status>> + Send + Unpin {
+    frames.filter(move |frame| {
+        let notice = frame.as_ref().ok().and_then(Notice::of);
+        std::future::ready(notice.map(|notice| flow.told(notice)).is_none())
+    })
 }
 
 /// Ends a stream whose requests are not answered, for example because the follower's disk is full. openraft keeps all

@@ -2,32 +2,88 @@
 //!
 //! openraft sends two kinds of requests: with entries, and without, to say how far the log has been committed. One without entries waits as long
 //! as another one will follow anyway: until all earlier ones have been answered, or all their entries are committed. This saves messages:
-//! under load, the next entries follow soon, and say as well what has been committed.
+//! under load, the next entries follow soon, and say as well what has been committed. If nobody on the follower waits for commits
+//! ([`super::audience`]), it also waits for the next entries, for up to [`HOLD_MAX`].
 
 use std::{
     sync::Arc,
     task::{Poll, Waker, ready},
+    time::Duration,
 };
 
-use futures::{Stream, StreamExt, stream};
-use openraft::raft::AppendEntriesRequest;
+use futures::{FutureExt, Stream, StreamExt, stream};
+use openraft::{EntryPayload, raft::AppendEntriesRequest};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 use tokio_stream::wrappers::WatchStream;
 
+use super::audience::Notice;
 use crate::{consensus::raft::log_store::Extent, format::types::TypeConfig};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// The requests of one stream that have not been answered.
+/// How long after its entries a follower without clients may have to wait for their commit.
+const HOLD_MAX: Duration = Duration::from_millis(10);
+
+/// One stream of requests. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Flow(Arc<Mutex<Unanswered>>);
+pub(super) struct Flow(Arc<Mutex<Sent>>);
 
 #[derive(Default)]
-struct Unanswered {
-    requests: usize,
-    /// Woken when there are no more requests.
+struct Sent {
+    unanswered: usize,
+    /// The index of the entry with which the latest request ended.
+    last: Option<u64>,
+    /// Whether the latest request had entries, and only commands. A change of members is never held back.
+    had_commands: bool,
+    notice: Notice,
+    /// Woken when a response or a notice changes what it waits for.
     sender: Option<Waker>,
+}
+
+/// When the next request may be created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Next {
+    Now,
+    /// When the latest request is [`HOLD_MAX`] old.
+    Soon,
+    /// After a response, or a change of the log.
+    Later,
+}
+
+impl Sent {
+    fn next(&self, log: Extent) -> Next {
+        if Some(log.appended) > self.last {
+            Next::Now
+        } else if self.holds() {
+            Next::Soon
+        } else if self.unanswered > 0 && Some(log.committed) < self.last {
+            Next::Later
+        } else {
+            Next::Now
+        }
+    }
+
+    fn holds(&self) -> bool {
+        self.notice == Notice::Unawaited && self.had_commands
+    }
+
+    fn note(&mut self, request: &Request) {
+        let mut payloads = request.entries.iter().map(|entry| &entry.payload).peekable();
+        self.had_commands =
+            payloads.peek().is_some() && payloads.all(|payload| matches!(payload, EntryPayload::Normal(_)));
+        self.last = last_index(request);
+        self.unanswered += 1;
+    }
+
+    fn wake(&mut self) {
+        if let Some(sender) = self.sender.take() {
+            sender.wake();
+        }
+    }
 }
 
 impl Flow {
@@ -37,24 +93,27 @@ impl Flow {
         mut requests: impl Stream<Item = Request> + Send + Unpin,
         log: watch::Receiver<Extent>,
     ) -> impl Stream<Item = Request> + Send {
-        let mut log = WatchStream::new(log);
-        let (mut extent, mut last) = (Extent::default(), None);
+        let (mut log, mut extent) = (WatchStream::new(log), Extent::default());
+        let mut due = Box::pin(sleep(HOLD_MAX));
         stream::poll_fn(move |context| {
-            let mut unanswered = self.0.lock();
-            if unanswered.requests > 0 {
-                while let Poll::Ready(Some(now)) = log.poll_next_unpin(context) {
+            let mut sent = self.0.lock();
+            // The log only grows, so it matters only while the request waits.
+            while sent.next(extent) != Next::Now {
+                if let Poll::Ready(Some(now)) = log.poll_next_unpin(context) {
                     extent = now;
-                }
-                let has_update = Some(extent.appended) > last || Some(extent.committed) >= last;
-                if !has_update {
-                    unanswered.sender = Some(context.waker().clone());
+                } else if sent.next(extent) == Next::Soon && due.poll_unpin(context).is_ready() {
+                    sent.had_commands = false;
+                } else {
+                    sent.sender = Some(context.waker().clone());
                     return Poll::Pending;
                 }
             }
             let request = ready!(requests.poll_next_unpin(context));
             if let Some(request) = &request {
-                last = last_index(request);
-                unanswered.requests += 1;
+                sent.note(request);
+                if sent.holds() {
+                    due.as_mut().reset(Instant::now() + HOLD_MAX);
+                }
             }
             Poll::Ready(request)
         })
@@ -62,18 +121,23 @@ impl Flow {
 
     /// Whether all requests have been answered.
     pub(super) fn is_idle(&self) -> bool {
-        self.0.lock().requests == 0
+        self.0.lock().unanswered == 0
     }
 
     /// Notes the response to the oldest request.
     pub(super) fn answered(&self) {
-        let mut unanswered = self.0.lock();
-        unanswered.requests = unanswered.requests.saturating_sub(1);
-        if unanswered.requests == 0
-            && let Some(sender) = unanswered.sender.take()
-        {
-            sender.wake();
+        let mut sent = self.0.lock();
+        sent.unanswered = sent.unanswered.saturating_sub(1);
+        if sent.unanswered == 0 && !sent.holds() {
+            sent.wake();
         }
+    }
+
+    /// Notes what the follower says about its clients.
+    pub(super) fn told(&self, notice: Notice) {
+        let mut sent = self.0.lock();
+        sent.notice = notice;
+        sent.wake();
     }
 }
 
@@ -84,13 +148,10 @@ fn last_index(request: &Request) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
-    use openraft::EntryPayload;
-
     use super::*;
     use crate::format::{
         samples::votes,
-        types::{Entry, LogId},
+        types::{Entry, LogId, Proposal},
     };
 
     fn id(index: u64) -> LogId {
@@ -101,7 +162,9 @@ mod tests {
     fn request(prev: u64, last: u64) -> Request {
         let entry = |index| Entry {
             log_id: id(index),
-            payload: EntryPayload::Blank,
+            payload: EntryPayload::Normal(Proposal {
+                encoded: "put".into(),
+            }),
         };
         Request {
             vote: votes()[1],
@@ -135,5 +198,44 @@ mod tests {
         // Nor does the notification that all of them are committed.
         log.send_modify(|extent| extent.committed = 5);
         assert!(requests.next().await.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_that_nobody_awaits_waits_for_entries_or_a_client_or_a_while() {
+        let (log, extent) = watch::channel(Extent::default());
+        let flow = Flow::default();
+        flow.told(Notice::Unawaited);
+        let created = [(0, 1), (1, 2), (2, 2), (2, 3), (3, 3)].map(|(prev, last)| request(prev, last));
+        let mut requests = flow.clone().requests(stream::iter(created), extent);
+        let began = Instant::now();
+        for index in 1..=3 {
+            log.send_modify(|extent| extent.appended = index);
+            assert!(requests.next().now_or_never().is_some(), "entries never wait");
+            flow.answered();
+            log.send_modify(|extent| extent.committed = index);
+            assert!(requests.next().now_or_never().is_none());
+            if index == 2 {
+                assert!(requests.next().await.is_some());
+                flow.answered();
+            }
+        }
+        flow.told(Notice::Awaited);
+        assert!(requests.next().await.is_some());
+        assert_eq!(began.elapsed(), HOLD_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_commit_of_commands_is_held_back() {
+        let (_log, extent) = watch::channel(Extent::default());
+        let flow = Flow::default();
+        flow.told(Notice::Unawaited);
+        let mut first = request(0, 2);
+        first.entries[0].payload = EntryPayload::Blank;
+        let mut requests = flow
+            .clone()
+            .requests(stream::iter([first, request(2, 2)]), extent);
+        assert!(requests.next().await.is_some());
+        flow.answered();
+        assert!(requests.next().now_or_never().is_some());
     }
 }

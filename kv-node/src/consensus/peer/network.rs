@@ -358,6 +358,11 @@ impl Network {
         self.known.lock().voters.contains(&id)
     }
 
+    /// The number of voters.
+    pub(crate) fn voters(&self) -> usize {
+        self.known.lock().voters.len()
+    }
+
     /// Creates a client with its own connection, which is opened by the first call.
     ///
     /// # Errors

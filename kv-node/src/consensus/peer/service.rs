@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status, Streaming, service::interceptor::InterceptedService};
 
 use super::{
+    audience,
     network::{CLUSTER_HEADER, TARGET_HEADER, member_of},
     repeats,
 };
@@ -40,6 +41,7 @@ use crate::{
                 transfers::Transfers,
             },
             state_machine::{Snapshot, SnapshotData},
+            witness::Witness,
         },
         read_index::ReadIndex,
         write::propose::Proposer,
@@ -51,6 +53,7 @@ use crate::{
     },
     runtime::blocking::spawn_blocking,
     telemetry::instruments::{Instruments, LastVote},
+    watch::Hub,
 };
 
 type FrameStream = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
@@ -62,6 +65,7 @@ pub(crate) type PeerServerGuarded = InterceptedService<PeerServer<PeerService>, 
 pub struct PeerService {
     pub(crate) raft: Raft,
     pub(crate) store: Store,
+    pub(crate) hub: Hub,
     pub(crate) proposer: Proposer,
     pub(crate) read_index: ReadIndex,
     pub(crate) heard: LeaderContact,
@@ -284,6 +288,7 @@ impl Peer for PeerService {
         self.call(asked).await?;
         responds.await.map_err(stopped)?;
         let over = self.replace_append(member_of(request.metadata().as_ref()));
+        let takes_notices = audience::is_invited(&request);
         let (leader, space) = (Sender::new(self, request.into_inner()), self.space.clone());
         // A broken stream or frame ends the input. Earlier requests are still answered, and then the leader
         // receives the error.
@@ -313,7 +318,12 @@ impl Peer for PeerService {
         let answers = answers
             .chain(end.filter_map(std::future::ready))
             .take_until(over.cancelled_owned());
-        Ok(Response::new(Box::pin(answers)))
+        if !takes_notices {
+            return Ok(Response::new(Box::pin(answers)));
+        }
+        let (audience, hub) = (self.read_index.audience().clone(), self.hub.clone());
+        let frames = audience.among(answers, move || hub.has_watches());
+        Ok(Response::new(Box::pin(frames)))
     }
 
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
@@ -424,11 +434,11 @@ impl Peer for PeerService {
 
     async fn read_index(
         &self,
-        _request: Request<ReadIndexRequest>,
+        request: Request<ReadIndexRequest>,
     ) -> Result<Response<ReadIndexResponse>, Status> {
         let index = self
             .read_index
-            .for_follower()
+            .for_follower(Witness::attached(&request))
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(ReadIndexResponse { index }))

@@ -10,7 +10,11 @@ use futures::{StreamExt, stream};
 use kv_proto::peer::Frame;
 use kv_wal::{Position, Wal};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Semaphore, mpsc, oneshot},
+    time::Instant,
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
@@ -24,7 +28,7 @@ use crate::{
     format::{
         self,
         entry::position,
-        types::{TypeConfig, Vote},
+        types::{LogId, TypeConfig, Vote},
     },
 };
 
@@ -34,6 +38,11 @@ const HEADER: &str = "quorate-heartbeats";
 const WAITING_MAX: usize = 64;
 /// Maximum number of heartbeats waiting for a follower's openraft, which does not need to see every one.
 const WORKED_OFF_MAX: usize = 16;
+/// For how long a follower's openraft is spared heartbeats that repeat the last one. Reads cause thousands of them a second.
+const REPEATS_FOR: Duration = Duration::from_millis(5);
+
+/// All that a heartbeat says: who leads, the follower's last entry, and what is committed.
+type Content = (Vote, Option<LogId>, Option<LogId>);
 
 /// The leader's side: the stream of heartbeats to one peer.
 #[derive(Default)]
@@ -120,6 +129,8 @@ pub(crate) struct Answerer {
     raft: Raft,
     wal: Wal,
     worked_off: Arc<Semaphore>,
+    /// The last heartbeat that openraft was given, and when.
+    passed_on: Arc<Mutex<Option<(Content, Instant)>>>,
     rolled_back: CancellationToken,
 }
 
@@ -130,6 +141,7 @@ impl Answerer {
             raft,
             wal,
             worked_off: Arc::new(Semaphore::new(WORKED_OFF_MAX)),
+            passed_on: Arc::default(),
             rolled_back: CancellationToken::new(),
         }
     }
@@ -160,15 +172,25 @@ impl Answerer {
             return Some(answer);
         }
         let matching = request.prev_log_id;
+        self.pass_on(request);
+        Some(Ok(matching))
+    }
+
+    /// Tells openraft who leads and what is committed, without waiting for it.
+    fn pass_on(&self, request: AppendEntriesRequest<TypeConfig>) {
+        let content = (request.vote, request.prev_log_id, request.leader_commit);
+        let mut passed_on = self.passed_on.lock();
+        if passed_on.is_some_and(|(last, at)| last == content && at.elapsed() < REPEATS_FOR) {
+            return;
+        }
         if let Ok(place) = self.worked_off.clone().try_acquire_owned() {
+            *passed_on = Some((content, Instant::now()));
             let raft = self.raft.clone();
             tokio::spawn(async move {
-                // The response is already known, but openraft must still learn who leads and what is committed.
                 unless_closed(&raft, raft.append_entries(request)).await;
                 drop(place);
             });
         }
-        Some(Ok(matching))
     }
 
     /// Whether this node's stored vote is for the sender, and its log has the entry that the heartbeat refers

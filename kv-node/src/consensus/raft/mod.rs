@@ -16,6 +16,7 @@ pub(crate) mod promises;
 pub(crate) mod roles;
 pub(crate) mod snapshot_transfer;
 pub(crate) mod state_machine;
+pub(crate) mod witness;
 
 use crate::format::types::TypeConfig;
 

@@ -23,6 +23,7 @@ use crate::{
     consensus::clock::ClusterClock,
     format::{
         self,
+        point::PointEncoder,
         types::{
             Admission, AppliedCharter, EntryOutcome, LogId, RaftPoint, SnapshotMeta, StoredMembership,
             TypeConfig,
@@ -69,6 +70,7 @@ pub(crate) struct StateMachine {
     store: Store,
     hub: Hub,
     point: RaftPoint,
+    encoder: PointEncoder,
     applied: Arc<watch::Sender<Option<u64>>>,
     source: watch::Sender<Option<Source>>,
     charter: watch::Sender<AppliedCharter>,
@@ -104,6 +106,7 @@ impl StateMachine {
             hub,
             charter: watch::Sender::new(AppliedCharter::of(point.charter.clone())?),
             point,
+            encoder: PointEncoder::default(),
             applied,
             source: watch::Sender::new(None),
             clock,
@@ -261,8 +264,8 @@ impl StateMachine {
         Ok(())
     }
 
-    async fn store_batch(&self, entries: &[LogEntry<'_>]) -> io::Result<kv_store::Applied> {
-        let raft = format::encode(&self.point)?;
+    async fn store_batch(&mut self, entries: &[LogEntry<'_>]) -> io::Result<kv_store::Applied> {
+        let raft = self.encoder.encode(&self.point)?;
         let began = Instant::now();
         loop {
             let apply = || kv_store::internals::apply(&self.store, entries, raft.clone());

@@ -1,0 +1,158 @@
+//! Confirms a leader without a round of heartbeats, if the follower that asks makes a quorum with it.
+//!
+//! A heartbeat only finds out that a follower has not voted in a later term. A follower that asks for a read index can say so in the
+//! question: it is its own *witness*. With up to three voters, the two of them are a quorum, so no later leader had been elected when the
+//! follower looked at its vote. No clock is involved.
+
+use std::collections::BTreeSet;
+
+use kv_wal::Wal;
+use openraft::{RaftState, ServerState};
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tonic::Request;
+
+use super::{Raft, closing::unless_closed};
+use crate::{
+    consensus::peer::network::member_of,
+    format::{
+        self,
+        types::{LogId, TypeConfig, Vote},
+    },
+};
+
+/// Header with the term of a witness, in decimal. Releases before 0.1.3 ignore it.
+const HEADER: &str = "quorate-witness-term";
+/// With more voters, two members are never a quorum.
+pub(crate) const VOTERS_MAX: usize = 3;
+
+/// A member's word that it has voted in no later term. It counts only for requests that arrived before it was given.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Witness {
+    member: u64,
+    term: u64,
+}
+
+/// What a node knows at one moment.
+#[derive(Debug, Clone, Copy)]
+struct Standing<'a> {
+    id: u64,
+    /// The term in which it leads.
+    leads_in: Option<u64>,
+    committed: Option<LogId>,
+    /// One set, or two during a change of members.
+    voters: &'a [BTreeSet<u64>],
+}
+
+impl Witness {
+    /// This node's word. It comes from the log, which has a vote before any candidate does. openraft's metrics may be later.
+    pub(crate) fn of(member: u64, wal: &Wal) -> Option<Witness> {
+        let vote: Vote = format::decode(&wal.vote()?).ok()?;
+        let term = vote.leader_id.term;
+        Some(Witness { member, term })
+    }
+
+    /// Adds it to a call that names its sender.
+    pub(crate) fn attach<T>(self, request: &mut Request<T>) {
+        request.metadata_mut().insert(HEADER, self.term.into());
+    }
+
+    /// The witness in a call, if there is one.
+    pub(crate) fn attached<T>(request: &Request<T>) -> Option<Witness> {
+        let term = request.metadata().get(HEADER)?.to_str().ok()?.parse().ok()?;
+        let member = member_of(request.metadata().as_ref())?;
+        Some(Witness { member, term })
+    }
+
+    /// The read index, if this witness is enough to confirm that `raft` leads.
+    pub(crate) async fn confirm(self, raft: &Raft) -> Option<u64> {
+        let (id, (answer, index)) = (*raft.node_id(), oneshot::channel());
+        let look = move |state: &RaftState<TypeConfig>| {
+            let leads = state.server_state == ServerState::Leader;
+            let standing = Standing {
+                id,
+                leads_in: leads.then(|| state.vote_ref().leader_id.term),
+                // Followers may apply it before the leader does.
+                committed: state.cluster_committed().max(state.local_committed()).copied(),
+                voters: state.membership_state.effective().get_joint_config(),
+            };
+            // The follower may have given up.
+            let _ = answer.send(self.read_index(standing));
+        };
+        unless_closed(raft, raft.external_request(look)).await?.ok()?;
+        index.await.ok()?
+    }
+
+    fn read_index(self, leader: Standing<'_>) -> Option<u64> {
+        let is_quorum = |voters: &BTreeSet<u64>| {
+            let present = voters.iter().filter(|id| [leader.id, self.member].contains(id));
+            2 * present.count() > voters.len()
+        };
+        // Until an entry of its own term is committed, a leader does not know how far its predecessors got.
+        let committed = leader.committed?;
+        let knows_commit = **committed.committed_leader_id() == self.term;
+        let is_confirmed = leader.leads_in == Some(self.term) && leader.voters.iter().all(is_quorum);
+        (knows_commit && is_confirmed).then_some(committed.index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WITNESS: Witness = Witness { member: 2, term: 5 };
+
+    fn leader(voters: &[BTreeSet<u64>]) -> Standing<'_> {
+        Standing {
+            id: 1,
+            leads_in: Some(5),
+            committed: Some(LogId::new_term_index(5, 57)),
+            voters,
+        }
+    }
+
+    #[test]
+    fn the_two_must_be_a_majority_of_each_set_of_voters() {
+        let cases: [(&[&[u64]], bool); 9] = [
+            (&[&[1]], true),
+            (&[&[1, 2]], true),
+            (&[&[1, 2, 3]], true),
+            (&[&[1, 2, 3], &[1, 2, 4]], true),
+            (&[&[1, 2, 3, 4]], false),
+            // The witness is a learner, or the leader has removed itself.
+            (&[&[1, 3, 4]], false),
+            (&[&[2, 3, 4]], false),
+            (&[&[1, 2, 3], &[1, 3, 4]], false),
+            (&[&[1, 2, 3, 4, 5], &[1, 2, 3]], false),
+        ];
+        for (sets, is_enough) in cases {
+            let voters: Vec<_> = sets.iter().map(|set| set.iter().copied().collect()).collect();
+            let index = WITNESS.read_index(leader(&voters));
+            assert_eq!(index, is_enough.then_some(57), "{sets:?}");
+        }
+        let own = Witness { member: 1, ..WITNESS };
+        assert_eq!(own.read_index(leader(&[[1, 2, 3].into()])), None);
+    }
+
+    #[test]
+    fn the_leader_must_have_committed_an_entry_in_the_term_of_the_witness() {
+        let voters = [[1, 2, 3].into()];
+        for term in [4, 6] {
+            assert_eq!(Witness { term, ..WITNESS }.read_index(leader(&voters)), None);
+        }
+        for leads_in in [None, Some(6)] {
+            let other = Standing {
+                leads_in,
+                ..leader(&voters)
+            };
+            assert_eq!(WITNESS.read_index(other), None);
+        }
+        for committed in [None, Some(LogId::new_term_index(4, 57))] {
+            let new = Standing {
+                committed,
+                ..leader(&voters)
+            };
+            assert_eq!(WITNESS.read_index(new), None);
+        }
+    }
+}
