@@ -1,11 +1,8 @@
 // What the archive can restore, and how far the standby is.
 
-import { ago, bytes, h, number, put, say, sentence, setCommand, command, span } from "./dom.js";
+import { ago, bytes, clockTime, h, number, put, say, sentence, setCommand, command, span } from "./dom.js";
 
 const COLUMNS = ["Timeline", "Can be restored", "Revisions", "Full backups", "Size"];
-
-/** @param {number} ms */
-const time = (ms) => new Date(ms).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
 
 /**
  * The card for the archive.
@@ -63,7 +60,7 @@ function timelineRow(timeline, all, isOwn) {
   const lines = (text) => timeline.ranges.map((range) => h("div", {}, text(range)));
   const cells = [
     [String(timeline.number), h("div", { class: "soft remarks" }, remarks.filter(Boolean).join(", "))],
-    timeline.ranges.length ? [bar(timeline, all), lines(({ first, last }) => `${time(first.unix_ms)} to ${time(last.unix_ms)}`)] : "nothing yet",
+    timeline.ranges.length ? [bar(timeline, all), lines(({ first, last }) => `${clockTime(first.unix_ms)} to ${clockTime(last.unix_ms)}`)] : "nothing yet",
     lines(({ first, last }) => `${number(first.revision)} to ${number(last.revision)}`),
     String(timeline.ranges.reduce((sum, range) => sum + range.backups, 0)),
     bytes(timeline.bytes),

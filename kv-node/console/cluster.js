@@ -1,7 +1,7 @@
 // The first page: who leads, how far each member is, what is wrong, and what happened.
 
 import { etcd, request, visible } from "./api.js";
-import { ago, bytes, command, h, keep, keyCount, number, put, s, say, setCommand, span } from "./dom.js";
+import { ago, bytes, clockTime, command, h, keep, keyCount, number, put, s, say, setCommand, span } from "./dom.js";
 import { charts } from "./charts.js";
 import { link } from "./keys.js";
 import { undo } from "./lesson.js";
@@ -276,7 +276,7 @@ const entry = (event) =>
     "li",
     { class: event.kind },
     h("span", {}, event.text),
-    h("time", { dateTime: new Date(event.at_unix_ms).toISOString(), title: new Date(event.at_unix_ms).toLocaleString() }),
+    h("time", { dateTime: new Date(event.at_unix_ms).toISOString(), title: clockTime(event.at_unix_ms) }),
   );
 
 const keyLink = (name) => h("a", { href: link(name) }, visible(name) || "all keys");

@@ -57,3 +57,10 @@ export function difference(before, after) {
   });
   return h("pre", { class: "diff" }, shown);
 }
+
+/** A difference that the node has computed, as an element. Each line begins with its mark and a space, unless it is a remark. */
+export function computed(diff) {
+  const tags = { "-": "del", "+": "ins", " ": "span" };
+  const shown = diff.trimEnd().split("\n").map((line) => (line[0] in tags ? [line[0], line.slice(2)] : [" ", line]));
+  return h("pre", { class: "diff" }, shown.map(([mark, line]) => h(tags[mark], {}, `${LABELS[mark]}${line}\n`)));
+}

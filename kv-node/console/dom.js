@@ -164,3 +164,11 @@ export function setCommand(element, line) {
 
 /** A title with text below it, for a page without data. */
 export const empty = (title, text) => h("div", { class: "empty" }, h("p", { class: "empty-title" }, title), h("p", {}, text));
+
+/** `2026-03-01 15:30:00.123 +01:00`: the browser's time, in a form that can be pasted into any command, whatever the language. */
+export function clockTime(ms) {
+  const minutes = -new Date(ms).getTimezoneOffset();
+  const offset = new Date(Math.abs(minutes) * 60_000).toISOString().slice(11, 16);
+  const local = new Date(ms + minutes * 60_000).toISOString().slice(0, 23).replace("T", " ");
+  return `${local} ${minutes < 0 ? "-" : "+"}${offset}`;
+}

@@ -1,8 +1,8 @@
 // Who changed a key or a folder and when, and keys that were deleted. All of that is kept until it is compacted.
 
 import { bytesOf, decodeBytes, encode, encodeBytes, etcd, nameOf, percentEncoded, reason, Refused, request, stream, visible } from "./api.js";
-import { h, keyCount, number, put, say, setBusy } from "./dom.js";
-import { compared, moment, MOMENTS, scope, titleOf } from "./restore.js";
+import { clockTime, h, keyCount, number, put, say, setBusy } from "./dom.js";
+import { compared, moment, MOMENTS, scope, titleOf, unreadMoment } from "./restore.js";
 
 /** Number of revisions that are shown at a time. */
 const REVISIONS = 10;
@@ -123,8 +123,6 @@ function loader(title, load) {
 const smallButton = (title, label, onclick) => h("button", { type: "button", class: "quiet small", "aria-label": label, onclick }, title);
 const restoreButton = (what, onclick) => smallButton("Restore", `Restore ${what}`, onclick);
 
-const clock = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "long" });
-
 function authorOf({ kind, user, lease }) {
   if (lease) return `lease ${lease} expired`;
   return { client: visible(user ?? "anonymous"), node: "the cluster" }[kind] ?? kind;
@@ -139,15 +137,22 @@ export async function writer(key, revision) {
 }
 
 /** When a revision was written and by whom, as parts of a paragraph. Only administrators get addresses. */
-function written({ time, unix_ms, author }) {
+function written({ time, unix_ms, author, rewrite }) {
   if (!time) return ["Time and author unknown"];
   const addresses = Object.entries({ from: author.address, through: author.through !== author.address && author.through }).filter(([, address]) => address);
   return [
-    h("time", { dateTime: time, title: time }, clock.format(unix_ms)),
+    h("time", { dateTime: time, title: time }, clockTime(unix_ms)),
     " · ",
     h("strong", { class: "author" }, authorOf(author)),
     ...addresses.map(([word, address]) => ` ${word} ${visible(address)}`),
+    ...(rewrite ? [` · ${rewritten(rewrite)}`] : []),
   ];
+}
+
+/** Such as `undo of revision 1,433`. */
+function rewritten({ action, revision, part_of }) {
+  const source = revision ? ` ${action === "undo" ? "of" : "to"} revision ${number(revision)}` : "";
+  return `${visible(action)}${source}${part_of ? ", in parts" : ""}`;
 }
 
 /** One revision of a history. */
@@ -162,7 +167,7 @@ function pages(title, query, until, show, signal) {
       page = await (await request("GET", `/v1/history?${query}&limit=${REVISIONS}${until ? `&until=${until}` : ""}`, { signal })).json();
     } catch (error) {
       if (error.status === 404) return ["This node runs an older release, which cannot show the history.", false];
-      if (error.name === "bad_query") return [`Type a revision or a time, such as ${MOMENTS}.`, false];
+      if (error.name === "bad_query") return [unreadMoment(error), false];
       throw error;
     }
     until = page.next;

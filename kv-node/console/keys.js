@@ -263,8 +263,12 @@ const rangeOf = (prefix) => (prefix ? { key: encode(prefix), range_end: prefixEn
 async function read(key) {
   const response = await request("GET", pathOf(key));
   const header = (name) => Number(response.headers.get(`quorate-${name}`) ?? 0);
+  const value = new Uint8Array(await response.arrayBuffer());
+  // The node knows the objects of Kubernetes. The bytes are shown anyway, also if it runs an older release.
+  const decoded = () => request("GET", `${pathOf(key)}?decode`).then((answer) => answer.text(), () => null);
   return {
-    value: new Uint8Array(await response.arrayBuffer()),
+    value,
+    fields: /^k8s[\0:]/.test(text(value.slice(0, 4))) ? await decoded() : null,
     revision: header("mod-revision"),
     created: header("create-revision"),
     version: header("version"),
@@ -312,7 +316,7 @@ async function details(root, key, app, changed) {
   root.replaceChildren(
     h("header", {}, h("h2", {}, name), edit, remove),
     h("p", { class: "soft" }, `${bytes(current.value.length)} · revision ${number(current.revision)} · created at revision ${number(current.created)} · written ${number(current.version)} ${current.version === 1 ? "time" : "times"}`, lease),
-    viewer(current.value),
+    viewer(current.value, current.fields),
     history(key, goBack, signal),
   );
   // The rest stays as it is: somebody may be reading it.
@@ -394,9 +398,9 @@ async function countDown(element, id, isOver, ended) {
   clearInterval(timer);
 }
 
-/** The value as text, JSON or hexadecimal numbers. */
-function viewer(value) {
-  const views = { Text: () => text(value) };
+/** The value as text, JSON or hexadecimal numbers; and the `fields` of an object of Kubernetes. */
+function viewer(value, fields) {
+  const views = fields ? { Kubernetes: () => fields } : { Text: () => text(value) };
   try {
     const parsed = JSON.parse(text(value));
     if (typeof parsed === "object") views.JSON = () => JSON.stringify(parsed, null, 2);
@@ -411,7 +415,7 @@ function viewer(value) {
     for (const tab of tabs) put(tab, "aria-pressed", tab.textContent === name);
   };
   const tabs = Object.keys(views).map((name) => h("button", { type: "button", class: "quiet", onclick: () => choose(name) }, name));
-  choose(views.JSON ? "JSON" : text(value).includes("\ufffd") ? "Hex" : "Text");
+  choose(fields ? "Kubernetes" : views.JSON ? "JSON" : text(value).includes("\ufffd") ? "Hex" : "Text");
   return h("div", { class: "viewer" }, h("div", { class: "tabs" }, tabs), shown);
 }
 

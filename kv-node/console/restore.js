@@ -1,12 +1,12 @@
 // Undoes a revision, or makes a key or a folder what it was at an earlier one, after a preview.
 
 import { bytesOf, isTemporary, isUnknown, nameOf, percentEncoded, reason, request, visible } from "./api.js";
-import { difference } from "./diff.js";
-import { command, h, keyCount, number } from "./dom.js";
+import { computed, difference } from "./diff.js";
+import { command, h, keyCount, number, sentence } from "./dom.js";
 import { curl, quorate } from "./shell.js";
 
-const ACTIONS = { create: "bring back", update: "change", delete: "delete", leave_out: "leave out" };
-const TONES = { create: "good", update: "warn", delete: "bad", leave_out: "soft" };
+const ACTIONS = { create: "bring back", update: "change", delete: "delete", leave_out: "leave out", keep: "keep" };
+const TONES = { create: "good", update: "warn", delete: "bad", leave_out: "soft", keep: "soft" };
 /** How often a confirmed change is sent while the cluster does not answer, and the pause in between. */
 const ATTEMPTS_MAX = 5;
 const RETRY_MS = 1000;
@@ -14,12 +14,32 @@ const RETRY_MS = 1000;
 /** Examples for a field that takes a revision or a time. */
 export const MOMENTS = "1433, 10m or 2026-03-01 14:30";
 
-/** A typed revision or time, for a URL. Only the browser knows the zone of a time without an offset. */
+/** The clock goes back by at most this much when summer time ends. */
+const SHIFT_MS = 3_600_000;
+
+/** A typed revision or time, for a URL. Only the browser knows the zone of a time without an offset; the node reads all other forms. */
 export function moment(typed) {
-  const [, day, time = "00:00"] = typed.trim().match(/^(\d{4}-\d\d-\d\d)(?:[ T](\d\d:[\d:.]+))?$/) ?? [];
-  const local = day && new Date(`${day}T${time}`);
-  // `Date` takes February 30 for a day in March.
-  return encodeURIComponent(local?.getDate() === Number(day?.slice(-2)) ? local.toISOString() : typed.trim());
+  const text = typed.trim();
+  const parts = text.match(/^(?:(\d{4})[-/](\d\d)[-/](\d\d))?[ T]?(?:(\d\d?):(\d\d)(?::(\d\d(?:[.,]\d+)?))?\s*([ap]m)?)?$/i);
+  return encodeURIComponent((text && parts && localTime(parts)) || text);
+}
+
+/** In UTC; null if there is no such time here, or two. */
+function localTime([, year, month, day, hour = "0", minute = "0", second = "0", half]) {
+  const today = new Date();
+  const date = year ? [Number(year), month - 1, Number(day)] : [today.getFullYear(), today.getMonth(), today.getDate()];
+  const hours = half ? (hour % 12) + (half.toLowerCase() === "pm" ? 12 : 0) : Number(hour);
+  const time = new Date(...date, hours, Number(minute), 0, Math.round(second.replace(",", ".") * 1000));
+  // `Date` takes February 30 for a day in March, and of a repeated hour the first.
+  const shows = (one) => one.getMonth() === date[1] && one.getDate() === date[2] && one.getHours() === hours;
+  return shows(time) && !shows(new Date(time.getTime() + SHIFT_MS)) ? time.toISOString() : null;
+}
+
+/** Why the node has not understood a typed revision or time. */
+export function unreadMoment({ message }) {
+  const why = message.replace(/^\w+: /, "");
+  if (/has no zone/.test(why)) return "This time needs an offset such as +01:00. When summer time ends, an hour occurs twice.";
+  return /expected|must be/.test(why) ? `Type a revision or a time, such as ${MOMENTS}.` : sentence(why);
 }
 
 /** The part of a query that names a key, or with `isPrefix` all keys that begin with it. */
@@ -52,7 +72,7 @@ export async function restoreToMoment(app, prefix) {
       const { revision } = await (await request("GET", `/v1/revision?at=${moment(typed)}`)).json();
       return revert(app, prefix, true, revision);
     } catch (error) {
-      problem = h("p", { class: "bad" }, error.name === "bad_query" ? `Type a revision or a time, such as ${MOMENTS}.` : reason(error));
+      problem = h("p", { class: "bad" }, error.name === "bad_query" ? unreadMoment(error) : reason(error));
     }
   }
 }
@@ -60,48 +80,61 @@ export async function restoreToMoment(app, prefix) {
 async function revert(app, key, isPrefix, to) {
   const path = `/v1/revert?${scope(key, isPrefix)}&to=${to}`;
   const becomes = isPrefix ? "All keys with this prefix become what they were" : "The key becomes what it was";
+  const line = quorate("revert", [key], `${isPrefix ? "--prefix " : ""}--to ${to}`) ?? curl(path, "-X POST");
   try {
     return await rewrite(app, path, {
       verb: "Restore",
       name: titleOf(key),
       explained: `${becomes} at revision ${number(to)}, in one new revision.`,
       unchanged: `Nothing differs from revision ${number(to)}.`,
-      line: quorate("revert", [key], `${isPrefix ? "--prefix " : ""}--to ${to}`) ?? curl(path, "-X POST"),
+      line,
     });
   } catch (error) {
-    await app.ask(`Cannot restore ${titleOf(key)}`, reason(error), [], "Close");
+    await app.ask(`Cannot restore ${titleOf(key)}`, refusal(error, line), [], "Close");
     return false;
   }
 }
 
+/** What an undo can do with keys that have changed since: the parameter, the flag, and its words. */
+const LATER = [
+  ["keep_later", "--keep-later", "Keep those changes, and undo the rest"],
+  ["force", "--force", "Overwrite those changes"],
+];
+
 /** Reverses one revision, and leaves other keys as they are. `written` says when and by whom. Resolves to whether it was tried. */
-export async function undo(app, revision, written, force = false) {
+export async function undo(app, revision, written, later = null) {
   if (!(await app.unlock())) return false;
   const name = `revision ${number(revision)}`;
+  const line = quorate("undo", [String(revision)], LATER.find(([parameter]) => parameter === later)?.[1]);
   try {
-    return await rewrite(app, `/v1/undo?revision=${revision}${force ? "&force" : ""}`, {
+    return await rewrite(app, `/v1/undo?revision=${revision}${later ? `&${later}` : ""}`, {
       verb: "Undo",
-      comparison: `/v1/undo?revision=${revision}&force`,
+      comparison: `/v1/undo?revision=${revision}&${later ?? "force"}`,
       name,
-      explained: [h("p", { class: "soft" }, written), "All keys that it wrote, in any folder, become what they were before it, in one new revision."],
+      explained: [h("p", { class: "soft" }, written), `${later === "keep_later" ? "The other" : "All"} keys that it wrote, in any folder, become what they were before it, in one new revision.`],
       unchanged: "Its keys already are what they were before it.",
-      line: quorate("undo", [String(revision)], force && "--force"),
+      line,
     });
   } catch (error) {
-    if (error.name === "changed" && !force) {
-      const explained = [reason(error), "If you undo it anyway, later changes to its keys are lost."];
-      return (await app.ask(`Keys have changed since ${name}`, explained, [], "Preview anyway")) !== null && undo(app, revision, written, true);
+    if (error.name === "changed" && !later) {
+      const field = ["later", "Keys that have changed since", { options: LATER.map(([parameter, , words]) => [parameter, words]) }];
+      const answer = await app.ask(`Keys have changed since ${name}`, sentence(reason(error)), [field], "Preview");
+      return answer !== null && undo(app, revision, written, answer.later);
     }
-    await app.ask(`Cannot undo ${name}`, reason(error), [], "Close");
+    await app.ask(`Cannot undo ${name}`, refusal(error, line), [], "Close");
     return false;
   }
 }
+
+/** Why there is no preview. What takes several revisions is left to the command line, which does not depend on an open page. */
+const refusal = (error, line) =>
+  error.name === "too_many_changes" ? ["This is too much for one revision. The command line does it in several, and shows its progress:", command(line)] : reason(error);
 
 /** Shows what a request would change, and sends it once that is confirmed. Throws if the preview fails. */
 async function rewrite(app, path, { verb, name, explained, unchanged, line, comparison = path }) {
   const report = await meanwhile("Finding out what would change …", dryRun(path));
   if (changesNothing(report)) {
-    await app.ask(`Nothing to ${verb.toLowerCase()}`, report.left_out ? preview(report) : unchanged, [], "Close");
+    await app.ask(`Nothing to ${verb.toLowerCase()}`, report.changes.length ? preview(report) : unchanged, [], "Close");
     return false;
   }
   if (!(await app.ask(`${verb} ${name}?`, [explained, preview(report), command(line)].flat(), [], verb))) return false;
@@ -151,12 +184,14 @@ async function choose(app, name, first, last) {
 }
 
 /** What would change, as parts of a dialog. */
-function preview({ created, updated, deleted, left_out, changes }) {
+function preview({ created, updated, deleted, left_out, kept = 0, overwritten = 0, changes }) {
   const counts = [["brings back", created], ["changes", updated], ["deletes", deleted]].filter(([, count]) => count);
   const summary = new Intl.ListFormat("en-GB").format(counts.map(([verb, count]) => `${verb} ${keyCount(count)}`));
-  const more = created + updated + deleted + left_out - changes.length;
+  const more = created + updated + deleted + left_out + kept - changes.length;
   return [
     summary && h("p", {}, h("strong", { class: deleted ? "bad" : "" }, `This ${summary}.`)),
+    overwritten > 0 && h("p", { class: "bad" }, `It overwrites later changes to ${keyCount(overwritten)}, listed first.`),
+    kept > 0 && `It keeps later changes to ${keyCount(kept)}, listed first.`,
     left_out > 0 && `${keyCount(left_out)} ${left_out === 1 ? "is left out, because its lease has" : "are left out, because their leases have"} ended.`,
     h("ul", { class: "preview", tabIndex: 0, "aria-label": "Changes" }, changes.map((one) => item(one, changes.length === 1))),
     more > 0 && `${number(more)} more ${more === 1 ? "is" : "are"} not shown.`,
@@ -164,7 +199,8 @@ function preview({ created, updated, deleted, left_out, changes }) {
 }
 
 /** The values before and after a change, compared. */
-export function compared({ before, after, cut }) {
+export function compared({ before, after, cut, diff, object }) {
+  if (diff) return [object && h("p", { class: "soft" }, object), computed(diff)].filter(Boolean);
   if (typeof before === "string" && before === after && !cut) return [h("p", { class: "soft" }, "The value is the same.")];
   const values = [before, after].map((data) => (data === undefined ? null : nameOf(bytesOf(data)) || "(empty)"));
   return [values.some((value) => value !== null) && difference(...values), cut && h("p", { class: "soft" }, "Only the beginning is shown.")].filter(Boolean);
@@ -172,12 +208,12 @@ export function compared({ before, after, cut }) {
 
 /** One change. Its values are compared once it is opened. */
 function item(change, open) {
-  const { action, key } = change;
-  const title = h("summary", {}, h("span", { class: TONES[action] }, ACTIONS[action]), " ", visible(nameOf(bytesOf(key))));
+  const { action, key, later } = change;
+  const title = h("summary", {}, h("span", { class: TONES[action] }, ACTIONS[action]), " ", visible(nameOf(bytesOf(key))), later && h("span", { class: "soft" }, ` changed at revision ${number(later)}`));
   const details = h("details", { open, ontoggle: fill }, title);
   function fill() {
     if (details.children.length > 1) return;
-    details.append(...compared(change));
+    details.append(...(action === "keep" ? [h("p", { class: "soft" }, "It stays as it is.")] : compared(change)));
   }
   return h("li", {}, details);
 }

@@ -46,9 +46,9 @@ pub(crate) async fn events(State(app): State<Arc<App>>, request: Request) -> Res
     // Sent at once, so that the browser knows that it is connected.
     let hello = stream::iter([Ok(Event::default().comment("new names follow").retry(RETRY))]);
     let keep_alive = KeepAlive::new().interval(KEEP_ALIVE);
-    Sse::new(hello.chain(listening.events()))
-        .keep_alive(keep_alive)
-        .into_response()
+    let events = Sse::new(hello.chain(listening.events())).keep_alive(keep_alive);
+    // Otherwise nginx holds events back until a buffer is full.
+    ([("x-accel-buffering", "no")], events).into_response()
 }
 
 /// A client that listens for new names.

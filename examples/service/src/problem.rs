@@ -75,8 +75,9 @@ impl Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
+        let challenge = (self.status == StatusCode::UNAUTHORIZED).then_some([("www-authenticate", "Bearer")]);
         // Services with pages use the extension to show the problem as a page.
-        (self.status, Extension(self.clone()), Json(&self)).into_response()
+        (self.status, challenge, Extension(self.clone()), Json(&self)).into_response()
     }
 }
 

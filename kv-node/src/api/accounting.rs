@@ -25,6 +25,8 @@ pub(super) struct Account<'a> {
 pub(super) struct Purpose<'a> {
     pub(super) action: &'static str,
     pub(super) detail: &'a str,
+    /// What follows the author's address in the history.
+    pub(super) mark: &'a str,
 }
 
 /// The name of a caller.
@@ -88,6 +90,20 @@ impl<'a> Account<'a> {
         self.count(first_key(txn), false);
         if self.logs_read(error) {
             self.log("txn", error, |line| list(txn, None, line));
+        }
+    }
+
+    /// Notes the keys whose values a report shows.
+    pub(super) fn shown<'k>(&self, action: &str, detail: &str, keys: impl Iterator<Item = &'k [u8]>) {
+        self.count(None, false);
+        if self.logs_read(None) {
+            self.log(action, None, |line| {
+                line.detail = Some(detail.to_owned());
+                line.operations.extend(keys.map(|key| Operation {
+                    action: "get",
+                    keys: Keys::new(key, &[]),
+                }));
+            });
         }
     }
 
@@ -236,6 +252,7 @@ fn list(txn: &Txn, response: Option<&Response>, line: &mut Line<'_>) {
             line.operations.push(Operation { action, keys });
         } else {
             line.more += 1;
+            Keys::widen(&mut line.keys, key, range_end);
         }
     }
 }

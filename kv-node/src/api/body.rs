@@ -4,12 +4,17 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use http_body_util::{BodyExt, Limited};
 use tokio::time::Instant;
 
 /// How much of a body that is too large is read before the response, and for how long.
 const DISCARD_BYTES_MAX: usize = 16 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A body that arrives at this rate may take longer than a request …
+const BYTES_PER_SECOND_MIN: usize = 8 << 10;
+/// … unless it stands still for this long.
+const STANDSTILL_MAX: Duration = Duration::from_secs(5);
 
 /// Why a body could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,16 +27,26 @@ pub(super) enum BodyError {
     TimedOut,
 }
 
-/// Reads a complete body.
+/// Reads a complete body. What has arrived extends the deadline, so a slow link is enough, but a client that trickles is not.
 pub(super) async fn whole(mut body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes, BodyError> {
-    match tokio::time::timeout_at(deadline, Limited::new(&mut body, bytes_max).collect()).await {
-        Ok(Ok(whole)) => Ok(whole.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => {
+    let (mut pieces, mut bytes) = (Vec::<Bytes>::new(), 0);
+    loop {
+        let earned = Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
+        let until = (deadline + earned).min(deadline.max(Instant::now() + STANDSTILL_MAX));
+        let piece = match tokio::time::timeout_at(until, body.frame()).await {
+            Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
+            Ok(Some(Err(_))) => return Err(BodyError::BrokeOff),
+            Ok(None) if pieces.len() == 1 => return Ok(pieces.swap_remove(0)),
+            Ok(None) => return Ok(pieces.concat().into()),
+            Err(_) => return Err(BodyError::TimedOut),
+        };
+        bytes += piece.len();
+        if bytes > bytes_max {
+            drop(pieces);
             discard(body).await;
-            Err(BodyError::TooLarge)
+            return Err(BodyError::TooLarge);
         }
-        Ok(Err(_)) => Err(BodyError::BrokeOff),
-        Err(_) => Err(BodyError::TimedOut),
+        pieces.extend(Some(piece).filter(|piece| !piece.is_empty()));
     }
 }
 
@@ -41,4 +56,37 @@ async fn discard(body: Body) {
     let rest = Limited::new(body, DISCARD_BYTES_MAX).collect();
     // The response is sent in any case.
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, rest).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use futures::{StreamExt, stream};
+
+    use super::*;
+
+    /// Reads a piece of this size each second, for a minute.
+    async fn arriving(bytes: usize) -> Result<usize, BodyError> {
+        let pieces = stream::iter(0..60).then(move |_| async move {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            Ok::<_, Infallible>(Bytes::from(vec![0; bytes]))
+        });
+        let body = whole(
+            Body::from_stream(pieces),
+            1 << 20,
+            Instant::now() + Duration::from_secs(5),
+        );
+        body.await.map(|body| body.len())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_link_is_enough_but_a_trickle_is_not() {
+        assert_eq!(
+            arriving(BYTES_PER_SECOND_MIN).await,
+            Ok(60 * BYTES_PER_SECOND_MIN)
+        );
+        assert_eq!(arriving(BYTES_PER_SECOND_MIN / 2).await, Err(BodyError::TimedOut));
+        assert_eq!(arriving(1 << 16).await, Err(BodyError::TooLarge));
+    }
 }

@@ -44,11 +44,11 @@ const SHARED: [(HeaderName, &str); 3] = [
     ),
     (
         header::ACCESS_CONTROL_ALLOW_HEADERS,
-        "accept, content-type, authorization, if-match, if-none-match, quorate-consistency",
+        "accept, content-type, authorization, if-match, if-none-match, last-event-id, cache-control, quorate-consistency",
     ),
     (
         header::ACCESS_CONTROL_EXPOSE_HEADERS,
-        "etag, quorate-revision, quorate-mod-revision, quorate-create-revision, quorate-version, quorate-lease",
+        "etag, retry-after, www-authenticate, quorate-revision, quorate-mod-revision, quorate-create-revision, quorate-version, quorate-lease",
     ),
 ];
 

@@ -23,6 +23,7 @@ use super::{
         admission::{Admission, Claim},
         returned,
     },
+    version::{EtcdVersion, Likeness},
 };
 use crate::{
     api::{metrics::Metrics, server::memory},
@@ -33,6 +34,7 @@ use crate::{
         blocking::{block_in_place, spawn_blocking},
         shared::Shared,
     },
+    telemetry::durations,
     telemetry::operations::Operations,
 };
 
@@ -50,6 +52,7 @@ struct ApiInner {
     rewrites: Semaphore,
     uploads: Semaphore,
     turns: Turns,
+    version: EtcdVersion,
     admission: Admission,
 }
 
@@ -93,9 +96,9 @@ impl Consistency {
 }
 
 impl Api {
-    pub(super) fn new(node: Node) -> Api {
+    pub(super) fn new(node: Node, likeness: Likeness) -> Api {
         let identity = node.identity();
-        let metrics = Metrics::new(&node);
+        let metrics = Metrics::new(&node, likeness);
         Api(Shared::new(ApiInner {
             admission: Admission::new(memory::for_reads(), metrics.waiting_for_memory.clone()),
             metrics,
@@ -108,6 +111,7 @@ impl Api {
             rewrites: Semaphore::new(REWRITES_MAX),
             uploads: Semaphore::new(REWRITES_MAX),
             turns: Turns::new(),
+            version: likeness.version,
             node,
         }))
     }
@@ -245,6 +249,11 @@ impl Api {
         &self.0.core_limits
     }
 
+    /// The release of etcd that the node reports.
+    pub(super) fn version(&self) -> EtcdVersion {
+        self.0.version
+    }
+
     /// The turns of clients that request large responses.
     pub(super) fn turns(&self) -> &Turns {
         &self.0.turns
@@ -318,9 +327,16 @@ impl Api {
         Operations::get().ranged();
         // Even with a limit, a filter or an order can take a visit of all keys.
         let is_scan = !range.range_end.is_empty();
-        let read = self
-            .admitted(claim, is_scan, |admit| store.range_if(caller, range, admit))
-            .await?;
+        let timed = |admit: Admit<'_>| {
+            let began = std::time::Instant::now();
+            let read = store.range_if(caller, range, admit);
+            // That one is tried again.
+            if !matches!(read, Err(ApiError::NoMemory)) {
+                durations::range(began, read.is_ok());
+            }
+            read
+        };
+        let read = self.admitted(claim, is_scan, timed).await?;
         Ok((read.header_revision, read.result))
     }
 

@@ -34,6 +34,7 @@ use tonic::Code;
 use super::{
     calls::Api,
     errors::{ApiError, Executed},
+    event_source::UNBUFFERED,
     problem::Problem,
     session::Session,
 };
@@ -255,9 +256,9 @@ async fn events(State(cluster): State<Cluster>, request: Request<Body>) -> Respo
             }
         }
     });
-    Sse::new(events.take_until(stopping.cancelled_owned()))
-        .keep_alive(KeepAlive::new().interval(KEEP_ALIVE))
-        .into_response()
+    let events = Sse::new(events.take_until(stopping.cancelled_owned()))
+        .keep_alive(KeepAlive::new().interval(KEEP_ALIVE));
+    (UNBUFFERED, events).into_response()
 }
 
 async fn revisions(State(cluster): State<Cluster>, request: Request<Body>) -> Response {

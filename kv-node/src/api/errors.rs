@@ -74,6 +74,9 @@ pub enum ApiError {
     /// A request of an election's leader does not contain the leader's key.
     #[error("leader key missing")]
     NoLeaderKey,
+    /// `RangeStream` is asked for another order than that of the keys.
+    #[error("sorted stream")]
+    SortedStream,
     /// The caller is not the leader of the election.
     #[error("not elected")]
     NotElected,
@@ -251,6 +254,12 @@ impl ApiError {
                 Http::BAD_REQUEST,
                 "leader_missing",
                 "\"leader\" field must be provided",
+            ),
+            ApiError::SortedStream => row(
+                Code::Unimplemented,
+                Http::NOT_IMPLEMENTED,
+                "sorted_stream",
+                "RangeStream does not support custom sort orders",
             ),
             ApiError::NotElected => row(
                 Code::Unknown,
@@ -568,6 +577,7 @@ mod tests {
             ApiError::RefusedInService(Error::LeaseNotFound),
             ApiError::SessionExpired,
             ApiError::NoLeaderKey,
+            ApiError::SortedStream,
             ApiError::NotElected,
             ApiError::NoLeaderElected,
         ];

@@ -8,6 +8,9 @@ use http::{HeaderValue, Method, StatusCode, header};
 
 const MEDIA_TYPE: &str = "text/event-stream";
 
+/// For every stream. Otherwise nginx holds its messages back until a buffer is full.
+pub(super) const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
+
 /// Whether a request accepts nothing but server-sent events, like that of an `EventSource`.
 pub(super) fn is_asking(request: &Request) -> bool {
     let accepted = request.headers().get(header::ACCEPT);

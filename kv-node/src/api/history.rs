@@ -15,7 +15,13 @@ use kv_proto::{
 use kv_store::internals::AmbiguousTime;
 use kv_store::{Around, Store, StoreFault};
 
-use super::{calls::Consistency, errors::ApiError, problem::Problem, rewrite::excerpt, session::Session};
+use super::{
+    calls::Consistency,
+    errors::ApiError,
+    problem::Problem,
+    rewrite::{describe, excerpt, mark},
+    session::Session,
+};
 use crate::node::Node;
 
 /// Keys visited at a time, while the state is locked.
@@ -71,7 +77,7 @@ pub(super) fn page(node: &Node, request: &Request) -> Result<History, StoreFault
         shown.unix_ms = authorship.as_ref().map(|known| settle(known).min(later_ms));
         later_ms = shown.unix_ms.unwrap_or(later_ms);
         shown.time = shown.unix_ms.map(time::utc);
-        shown.author = author(authorship, request.with_addresses);
+        (shown.author, shown.rewrite) = author(authorship, request.with_addresses);
         for (mut change, write) in writes.listed {
             if request.with_values {
                 add_values(store, write, &mut change, &mut bytes)?;
@@ -145,20 +151,31 @@ fn add_values(
         return Ok(());
     }
     let own = Some(write.at).filter(|_| write.version > 0);
-    for (at, shown) in [(write.previous, &mut change.before), (own, &mut change.after)] {
-        if let Some(kv) = at.map(|at| store.put_at(at)).transpose()?.flatten() {
-            change.cut |= kv.value.len() > VALUE_BYTES_MAX;
-            *bytes += shown.insert(excerpt(&kv.value, VALUE_BYTES_MAX)).0.len();
-        }
-    }
+    let read = |at: Option<kv_core::Revision>| at.map(|at| store.put_at(at)).transpose().map(Option::flatten);
+    let (before, after) = (read(write.previous)?, read(own)?);
+    describe(
+        change,
+        [&before, &after].map(|kv| kv.as_ref().map(|kv| &kv.value[..])),
+        VALUE_BYTES_MAX,
+        true,
+    );
+    let excerpts = [&change.before, &change.after]
+        .into_iter()
+        .flatten()
+        .map(|value| value.0.len());
+    *bytes += excerpts
+        .chain(change.diff.as_ref().map(String::len))
+        .sum::<usize>();
     Ok(())
 }
 
-fn author(authorship: Option<Authorship>, with_addresses: bool) -> history::Author {
-    let mut shown = history::Author::default();
+fn author(authorship: Option<Authorship>, with_addresses: bool) -> (history::Author, Option<history::Mark>) {
+    let (mut shown, mut rewrite) = (history::Author::default(), None);
     let kind = match authorship.map(|known| known.author) {
         Some(Author::Client { user, address }) => {
             shown.user = Some(user.into_string()).filter(|user| !user.is_empty());
+            let (address, mark) = mark::split(&address);
+            rewrite = mark;
             let mut addresses = address
                 .split_whitespace()
                 .filter(|_| with_addresses)
@@ -174,7 +191,7 @@ fn author(authorship: Option<Authorship>, with_addresses: bool) -> history::Auth
         _ => "unknown",
     };
     shown.kind = kind.to_owned();
-    shown
+    (shown, rewrite)
 }
 
 /// Where a time lies among the revisions.
@@ -212,7 +229,7 @@ async fn around(session: &Session, when: When) -> Result<Around, Problem> {
 /// The revision that was the current one at a time. A revision stands for itself.
 pub(super) async fn revision_at(session: &Session, when: When) -> Result<i64, Problem> {
     if let When::Revision(revision) = when {
-        return Ok(revision);
+        return unmistaken(session, revision).await;
     }
     let around = around(session, when).await?;
     around.current.ok_or_else(|| {
@@ -234,7 +251,22 @@ pub(super) async fn revision_at(session: &Session, when: When) -> Result<i64, Pr
 /// The first revision that is known to be later than a time, if there is one. A revision stands for itself.
 pub(super) async fn first_since(session: &Session, when: When) -> Result<Option<i64>, Problem> {
     match when {
-        When::Revision(revision) => Ok(Some(revision)),
+        When::Revision(revision) => unmistaken(session, revision).await.map(Some),
         _ => Ok(around(session, when).await?.next.map(|next| next.revision)),
+    }
+}
+
+/// The revision, unless it is a time since 1970 without its `@`. As a bound, that would silently include everything or nothing.
+async fn unmistaken(session: &Session, revision: i64) -> Result<i64, Problem> {
+    let is_future = || revision > session.node().store().revision();
+    let Some(why) = time::mistaken_for_revision(revision).filter(|_| is_future()) else {
+        return Ok(revision);
+    };
+    session.allow_as("revision", kv_core::Request::User).await?;
+    session.barrier().await?;
+    // A watch may begin with the next revision.
+    match revision > session.node().store().revision() + 1 {
+        true => Err(Problem::bad_request("bad_query", why)),
+        false => Ok(revision),
     }
 }

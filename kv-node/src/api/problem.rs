@@ -74,6 +74,11 @@ impl Problem {
     }
 }
 
+/// The header that must accompany the status 401. Unlike `Basic`, this scheme makes no browser ask for a password.
+pub(super) fn challenge(status: StatusCode) -> Option<[(HeaderName, &'static str); 1]> {
+    (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer realm=\"quorate\"")])
+}
+
 /// The response to a method that a route does not support. The router adds the header `Allow`.
 pub(super) async fn wrong_method(method: Method) -> Problem {
     let message = format!("{method} is not allowed here; see the Allow header");
@@ -129,7 +134,13 @@ impl IntoResponse for Problem {
         if let Value::Object(body) = &mut body {
             body.extend(self.fields);
         }
-        (self.status, HeaderMap::from_iter(self.headers), Json(body)).into_response()
+        (
+            self.status,
+            challenge(self.status),
+            HeaderMap::from_iter(self.headers),
+            Json(body),
+        )
+            .into_response()
     }
 }
 

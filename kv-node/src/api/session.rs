@@ -381,14 +381,15 @@ impl Session {
             .inspect_err(|refused| self.account().write(None, command).end(Err(refused)))
     }
 
-    /// Proposes a valid command as it is. `purpose` is for the audit log.
+    /// Proposes a valid command as it is. `purpose` is for the audit log and the history.
     pub(super) async fn propose_by(
         &self,
         caller: Caller,
         purpose: Option<Purpose<'_>>,
         command: Command,
     ) -> Result<(i64, Response), ApiError> {
-        let command = self.node().sent(command, caller, self.from.to_address());
+        let address = self.from.to_address() + purpose.map_or("", |purpose| purpose.mark);
+        let command = self.node().sent(command, caller, address);
         let pending = self.account().write(purpose, &command);
         let written = if self.node().awaits_source() && !matches!(command.bare(), Command::Standby(_)) {
             Err(ApiError::not_promoted())

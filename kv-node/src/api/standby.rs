@@ -20,7 +20,7 @@ use axum::{
 };
 use http::{Request, StatusCode};
 use kv_core::{
-    Command, Position, Request as Asked, StandbyChange, StandbyError,
+    Command, KeyRange, Position, Request as Asked, StandbyChange, StandbyError,
     internals::{Lineage, Tenure},
 };
 use kv_proto::{cluster::Standby, copies::HISTORY_HEADER};
@@ -65,6 +65,7 @@ async fn changes(
             .await
             .map_err(|error| no_changes(error.to_string()))?;
         let changes = node.changes(from).await.map_err(no_changes)?;
+        session.account().read("changes", KeyRange::From(&[0]), None);
         let encoded = session.scan(|| changes.map(|changes| changes.to_bytes())).await;
         Ok::<_, Problem>(with_history(node, encoded.unwrap_or_default()))
     };

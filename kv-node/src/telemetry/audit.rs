@@ -113,6 +113,26 @@ impl Keys {
             range_end: (!range_end.is_empty()).then(|| data(range_end)),
         }
     }
+
+    /// Makes `around` a range that also contains these keys.
+    pub(crate) fn widen(around: &mut Option<Keys>, key: &[u8], range_end: &[u8]) {
+        let (start, last) = (&key[..key.len().min(TEXT_BYTES_MAX)], key.max(range_end));
+        let end = match range_end {
+            [0] => Bytes::from_static(&[0]),
+            _ => kv_core::prefix_end(&last[..last.len().min(TEXT_BYTES_MAX)]),
+        };
+        let around = around.get_or_insert_with(|| Keys::new(start, &end));
+        if start < around.key.0 {
+            around.key = Data(Bytes::copy_from_slice(start));
+        }
+        if around
+            .range_end
+            .as_ref()
+            .is_none_or(|known| known.0[..] != [0] && (end[..] == [0] || end > known.0))
+        {
+            around.range_end = Some(Data(end));
+        }
+    }
 }
 
 /// An operation of a transaction.

@@ -116,8 +116,8 @@ async fn later_changes_stop_an_undo_and_a_preview() {
         .await
         .json();
     let changes = json!([
+        {"action": "update", "key": "app/b", "before": "3", "after": "2", "later": later},
         {"action": "create", "key": "app/a", "after": "1"},
-        {"action": "update", "key": "app/b", "before": "3", "after": "2"},
     ]);
     assert_eq!(
         (&preview["changes"], &preview["applied"]),
@@ -177,6 +177,9 @@ async fn compacted_history_is_named() {
         assert_eq!(call(&server, target.to_owned()).await.status, 400, "{target}");
     }
     revision(&call(&server, format!("undo?revision={newest}")).await);
+    assert!(
+        refusal(&call(&server, format!("undo?revision={newest}")).await).ends_with("which is the same undo")
+    );
     assert_eq!(app(&server).await, ["app/a=2"]);
     server.stop().await;
 }
@@ -247,5 +250,84 @@ async fn a_bad_import_changes_nothing() {
         assert!(refused.starts_with(expected), "{refused}");
     }
     assert!(app(&server).await.is_empty());
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_pattern_reverts_only_its_keys_and_the_history_says_so() {
+    let server = Server::start().await;
+    for key in ["app/pods/shop/a", "app/services/specs/shop/b", "app/pods/other/c"] {
+        put(&server, key, "1").await;
+    }
+    let before = delete_app(&server).await - 1;
+    revision(&call(&server, format!("revert?prefix=app/*/shop/&glob&to={before}")).await);
+    assert_eq!(
+        app(&server).await,
+        ["app/pods/shop/a=1", "app/services/specs/shop/b=1"]
+    );
+    let history = server.get("/v1/history?prefix=app/&limit=2").await.json();
+    let [reverted, deleted] = [0, 1].map(|at| &history["revisions"][at]);
+    assert_eq!(
+        (&reverted["rewrite"], &deleted["rewrite"]),
+        (&json!({"action": "revert", "revision": before}), &Value::Null)
+    );
+    assert_eq!(reverted["author"], deleted["author"]);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_write_ignores_nothing_that_limits_it() {
+    let server = Server::start().await;
+    let written = put(&server, "app/a", "whole").await;
+    let (undo, deletion) = (format!("/v1/undo?revision={written}"), r#"{"key": "YXBwL2E="}"#);
+    for (method, target, headers, body) in [
+        ("POST", undo.as_str(), &[][..], r#"{"dry_run": true}"#),
+        ("POST", &undo, &[("if-match", "\"1\"")], ""),
+        ("POST", "/v1/revert?prefix=app/&to=1", &[], "dry_run=true"),
+        (
+            "POST",
+            "/v1/import?prune",
+            &[],
+            r#"{"prefix": "app/", "keys": [], "dry_run": true}"#,
+        ),
+        ("PUT", "/v1/kv/app/a", &[("content-range", "bytes 2-4/5")], "ole"),
+        ("DELETE", "/v1/kv/app/a", &[], "dry_run=true"),
+        (
+            "DELETE",
+            "/v1/kv/app/a",
+            &[("if-unmodified-since", "Thu, 01 Jan 2015 00:00:00 GMT")],
+            "",
+        ),
+        ("POST", "/v3/kv/deleterange?dryRun=All", &[], deletion),
+        ("POST", "/v3/kv/deleterange", &[("if-match", "\"1\"")], deletion),
+        (
+            "POST",
+            "/v3/kv/deleterange",
+            &[],
+            r#"{"key": "YXBwL2E=", "dry_run": true}"#,
+        ),
+        ("POST", "/v1/cluster/trace?dry_run", &[], ""),
+    ] {
+        let answer = server.ask(method, target, headers, body).await;
+        assert_eq!(answer.status, 400, "{method} {target} {body}: {}", answer.text());
+    }
+    assert_eq!(revision(&server.get("/v1/revision").await), written);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn numbers_from_the_future_are_explained() {
+    let server = Server::start().await;
+    for bound in ["until", "since"] {
+        let refused = refusal(&server.get(&format!("/v1/history?key=a&{bound}=1772375400")).await);
+        assert!(
+            refused.starts_with("400") && refused.ends_with("write @1772375400"),
+            "{refused}"
+        );
+    }
+    let resumed = server
+        .ask("GET", "/v1/kv/a?watch", &[("last-event-id", "1000")], "")
+        .await;
+    assert_eq!(resumed.problem(), (410, "future_event_id".to_owned()));
     server.stop().await;
 }

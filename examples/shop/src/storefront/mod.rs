@@ -24,7 +24,6 @@ use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
 use example_service::{Problem, Service, new_id};
-use futures::Stream;
 use http::header::{CACHE_CONTROL, COOKIE, VARY};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
@@ -158,14 +157,18 @@ async fn home(
 }
 
 /// Tells open pages that the goods have changed.
-async fn events(State(shop): State<Storefront>) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
+async fn events(State(shop): State<Storefront>) -> impl IntoResponse {
     let changes = futures::stream::unfold((shop.goods, shop.stop), async |(mut goods, stop)| {
         stop.run_until_cancelled(goods.changed()).await?;
         stop.run_until_cancelled(tokio::time::sleep(EVENT_PAUSE)).await?;
         let event = Event::default().event("goods").data(goods.version().query());
-        Some((Ok(event), (goods, stop)))
+        Some((Ok::<_, Infallible>(event), (goods, stop)))
     });
-    Sse::new(changes).keep_alive(KeepAlive::default())
+    // Otherwise nginx holds events back until a buffer is full.
+    (
+        [("x-accel-buffering", "no")],
+        Sse::new(changes).keep_alive(KeepAlive::default()),
+    )
 }
 
 // Cart

@@ -84,15 +84,12 @@ impl Claim {
         extensions: &Extensions,
         encoding: Encoding,
     ) -> Claim {
-        let given = headers
-            .get(TIMEOUT)
-            .and_then(|value| parse_timeout(value.to_str().ok()?));
         Claim {
             source,
             connection: extensions
                 .get::<ConnectionInfo>()
                 .map(|connection| connection.from),
-            wait_max: given.map_or(WAIT_MAX, |given| given.min(WAIT_MAX)),
+            wait_max: time_left(headers).map_or(WAIT_MAX, |given| given.min(WAIT_MAX)),
             encoding,
             held_max: usize::MAX,
             ..Claim::exempt()
@@ -135,6 +132,11 @@ impl Claim {
     fn cost(&self) -> usize {
         self.held_bytes().saturating_mul(self.encoding.copies())
     }
+}
+
+/// The time until the deadline of a gRPC call, if it has one.
+pub(in crate::api) fn time_left(headers: &HeaderMap) -> Option<Duration> {
+    parse_timeout(headers.get(TIMEOUT)?.to_str().ok()?)
 }
 
 /// A number and a unit, as gRPC writes them.

@@ -113,7 +113,8 @@ methods:
     x-access: root
   AuthStatus:
     summary: Show whether authentication is enabled
-    x-access: root
+    x-access: anyone
+    security: []
   Authenticate:
     summary: Log in, and get a token
     x-access: anyone

@@ -90,6 +90,11 @@ paths:
         - {$ref: "#/components/parameters/Quorate-Consistency"}
         - {$ref: "#/components/parameters/watch"}
         - {$ref: "#/components/parameters/Last-Event-ID"}
+        - name: decode
+          in: query
+          description: Return an object of Kubernetes as text, with a line for each field. Other values are unchanged.
+          allowEmptyValue: true
+          schema: {type: boolean}
         - name: If-None-Match
           in: header
           description: ETags of values that the client already has.
@@ -328,7 +333,7 @@ paths:
       tags: [Keys]
       summary: Reverse one revision
       description: >-
-        The keys that it wrote become what they were before it, in one new revision. Keys whose lease has ended are left out.
+        The keys that it wrote become what they were before it, in one new revision. A value whose lease has ended does not return.
       x-access: keys
       parameters:
         - name: revision
@@ -342,8 +347,27 @@ paths:
           description: Also overwrite keys that have changed since.
           allowEmptyValue: true
           schema: {type: boolean}
+        - name: keep_later
+          in: query
+          description: Leave keys that have changed since as they are.
+          allowEmptyValue: true
+          schema: {type: boolean}
+        - name: resume
+          in: query
+          description: A key that has changed since is no conflict if it already is what it should be. `part_of` implies this.
+          allowEmptyValue: true
+          schema: {type: boolean}
+        - name: all_parts
+          in: query
+          description: With `part_of`, take back all parts that belong with the revision, one for each request.
+          allowEmptyValue: true
+          schema: {type: boolean}
         - {$ref: "#/components/parameters/dry_run"}
         - {$ref: "#/components/parameters/previewed"}
+        - {$ref: "#/components/parameters/keys"}
+        - {$ref: "#/components/parameters/part_of"}
+        - {$ref: "#/components/parameters/from"}
+        - {$ref: "#/components/parameters/part_bytes"}
       responses:
         "200":
           description: What has changed, or would change.
@@ -366,7 +390,7 @@ paths:
       tags: [Keys]
       summary: Make keys what they were at a revision or time
       description: >-
-        Writes one new revision. Keys that did not exist then are deleted, and keys whose lease has ended are left out.
+        Writes one new revision. Keys that did not exist then are deleted, and so are those whose lease of that time has ended.
       x-access: keys
       parameters:
         - name: key
@@ -378,6 +402,7 @@ paths:
           in: query
           description: All keys that begin with these bytes.
           schema: {type: string}
+        - {$ref: "#/components/parameters/glob"}
         - name: to
           in: query
           required: true
@@ -386,6 +411,10 @@ paths:
           example: 2
         - {$ref: "#/components/parameters/dry_run"}
         - {$ref: "#/components/parameters/previewed"}
+        - {$ref: "#/components/parameters/keys"}
+        - {$ref: "#/components/parameters/part_of"}
+        - {$ref: "#/components/parameters/from"}
+        - {$ref: "#/components/parameters/part_bytes"}
       responses:
         "200":
           description: What has changed, or would change.
@@ -421,8 +450,22 @@ paths:
           description: With `prune`, the `prefix` stands for one key, and not for all that begin with it.
           allowEmptyValue: true
           schema: {type: boolean}
+        - {$ref: "#/components/parameters/glob"}
+        - name: restore
+          in: query
+          description: The keys get the `leases` of the body, or none. A key whose lease has ended counts as missing from the body.
+          allowEmptyValue: true
+          schema: {type: boolean}
+        - name: before
+          in: query
+          description: With `part_of`, the part ends before this key, where the body of the next one begins.
+          schema: {type: string}
         - {$ref: "#/components/parameters/dry_run"}
         - {$ref: "#/components/parameters/previewed"}
+        - {$ref: "#/components/parameters/keys"}
+        - {$ref: "#/components/parameters/part_of"}
+        - {$ref: "#/components/parameters/from"}
+        - {$ref: "#/components/parameters/part_bytes"}
       requestBody:
         required: true
         description: What `quorate export` prints.
@@ -858,8 +901,36 @@ components:
     previewed:
       name: previewed
       in: query
-      description: The `revision` of a dry run. Nothing changes if one of the keys has been written since.
+      description: The `revision` of a dry run. Nothing changes if a key that would be written has been written since.
       schema: {type: integer, format: int64, minimum: 1}
+    keys:
+      name: keys
+      in: query
+      description: The number of keys that the report lists, besides those with a later change. It never lists more than 100.
+      schema: {type: integer, minimum: 0, maximum: 20000, default: 100}
+    glob:
+      name: glob
+      in: query
+      description: In the key or prefix, `*` stands for any bytes, including slashes.
+      allowEmptyValue: true
+      schema: {type: boolean}
+    part_of:
+      name: part_of
+      in: query
+      description: >-
+        Change only some keys, in order, and report with `next` where the others begin. Send the same number with all parts: the
+        current revision before the first. A part can be sent again after any error.
+      schema: {type: integer, format: int64, minimum: 1}
+    from:
+      name: from
+      in: query
+      description: With `part_of`, the `next` of the previous part.
+      schema: {type: string}
+    part_bytes:
+      name: part_bytes
+      in: query
+      description: With `part_of`, about how many bytes of old and new values a part has.
+      schema: {type: integer, minimum: 1, maximum: 8388608, default: 131072}
     rev:
       name: rev
       in: query
@@ -938,7 +1009,7 @@ components:
       description: "`body_timed_out`: the body did not arrive in time."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     Compacted:
-      description: "`compacted`: the revision no longer exists; start a list again from its first page. `time_unknown`: the revision of that time is not known."
+      description: "`compacted`: the revision no longer exists; start a list again from its first page. `time_unknown`: the revision of that time is not known. `future_event_id`: the event has not happened here."
       content: {application/json: {schema: {$ref: "#/components/schemas/Problem"}}}
     Changed:
       description: "`changed`: the message names a key that has changed since. `not_upgraded`: a member may run an older release."
@@ -1065,6 +1136,15 @@ components:
         prefix: {description: "The prefix of all keys, as text or `Base64`.", anyOf: [{type: [string, "null"]}, {$ref: "#/components/schemas/Base64"}]}
         revision: {type: [integer, "null"], format: int64, description: "The revision that was exported. It is ignored."}
         keys: {type: array, items: {$ref: "#/components/schemas/Entry"}}
+        leases: {type: array, items: {$ref: "#/components/schemas/Leased"}, description: "Only with `restore`."}
+
+    Leased:
+      description: The lease that a key of an import had.
+      type: object
+      required: [key, lease]
+      properties:
+        key: {anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
+        lease: {type: integer, format: int64, description: "Its ID."}
 
     Entry:
       description: A key with its value, each as text or `Base64`.
@@ -1092,18 +1172,27 @@ components:
         updated: {type: integer, format: int64, description: "The number of keys that get another value or lease."}
         deleted: {type: integer, format: int64, description: "The number of keys that are deleted."}
         left_out: {type: integer, format: int64, description: "The number of keys whose lease has ended."}
-        changes: {type: array, items: {$ref: "#/components/schemas/Change"}, description: "The first 100 of these keys."}
+        kept: {type: integer, format: int64, description: "The number of keys that keep a later change."}
+        overwritten: {type: integer, format: int64, description: "The number of changing keys that lose a later change."}
+        bytes: {type: integer, format: int64, description: "The size of the keys and values that are written."}
+        changes: {type: array, items: {$ref: "#/components/schemas/Change"}, description: "Up to 100 of these keys; first those with a later change."}
+        next: {description: "`from` for the next part, if there is one.", anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
+        found_no_keys: {type: boolean, description: "Whether no key matches, then or now."}
+        leaves_other_parts: {type: boolean, description: "Whether the revision to undo is one of several parts."}
 
     Change:
       description: What happens to a key. The key and its values are text or `Base64`.
       type: object
       required: [action, key]
       properties:
-        action: {type: string, enum: [create, update, delete, leave_out]}
+        action: {type: string, enum: [create, update, delete, leave_out, keep]}
         key: {anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
         before: {anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
         after: {anyOf: [{type: string}, {$ref: "#/components/schemas/Base64"}]}
         cut: {type: boolean, description: "Whether one of them is shortened here: to 2 KiB, or a value in a history to 64 KiB, or to nothing if its page is full."}
+        later: {type: integer, format: int64, description: "The revision of a change to the key since the revision to undo."}
+        diff: {type: string, description: "The lines in which the whole values differ, for people. Missing if both are texts of up to 2 KiB. A report has it only for updates and objects of Kubernetes."}
+        object: {type: string, description: "Kind, namespace, name and labels, if the value is an object of Kubernetes."}
 
     History:
       description: A page of the history of some keys.
@@ -1127,6 +1216,7 @@ components:
         time: {type: [string, "null"], description: "By the leader's clock, in RFC 3339; null if it is not known."}
         unix_ms: {type: [integer, "null"], format: int64, description: "The same in milliseconds since 1970."}
         author: {$ref: "#/components/schemas/Author"}
+        rewrite: {$ref: "#/components/schemas/Mark"}
         created: {type: integer, format: int64, description: "The number of keys that it created."}
         updated: {type: integer, format: int64, description: "The number of existing keys that it wrote."}
         deleted: {type: integer, format: int64, description: "The number of keys that it deleted."}
@@ -1134,6 +1224,15 @@ components:
           type: array
           items: {$ref: "#/components/schemas/Change"}
           description: "The first of these keys. They have `before` and `after` only with `values`, and unless those are compacted."
+
+    Mark:
+      description: The undo, revert or import that has written a revision.
+      type: object
+      required: [action]
+      properties:
+        action: {type: string, description: "`undo`, `revert` or `import`."}
+        revision: {type: integer, format: int64, description: "The revision that was undone, or reverted to."}
+        part_of: {type: integer, format: int64, description: "The same number for all parts, if it has taken several revisions."}
 
     Author:
       description: Who wrote a revision.
@@ -1204,6 +1303,7 @@ components:
         quorate: {type: string, description: "The release."}
         etcdserver: {type: string, description: "The release of etcd whose API this is."}
         etcdcluster: {type: string, description: "The same with the patch level 0."}
+        storage: {type: string, description: "The same again, which etcd reports as the version of its files."}
 
     ClusterState:
       description: A cluster as one of its members sees it.

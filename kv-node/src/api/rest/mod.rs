@@ -28,7 +28,7 @@ use axum::{
 use bytes::Bytes;
 use http::{Method, Request};
 
-use super::{calls::Api, errors::ApiError, event_source, problem::Problem};
+use super::{calls::Api, errors::ApiError, event_source, limiting, problem::Problem};
 
 /// The part of the path before the key.
 const PREFIX: &str = "/v1/kv/";
@@ -68,7 +68,10 @@ async fn route(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
         (&Method::GET | &Method::HEAD, false) => single::get(session, key, &head).await,
         (&Method::PUT | &Method::DELETE, true) => Err(ApiError::from(kv_core::Error::EmptyKey).into()),
         (&Method::PUT, false) => single::put(session, key, &head, body).await,
-        (&Method::DELETE, false) => single::delete(session, key, &head).await,
+        (&Method::DELETE, false) => {
+            limiting::refuse_body(body, session.deadline()).await?;
+            single::delete(session, key, &head).await
+        }
         (method, true) => Err(Problem::method_not_allowed(method, "GET, HEAD")),
         (method, false) => Err(Problem::method_not_allowed(method, "GET, HEAD, PUT, DELETE")),
     }

@@ -11,6 +11,8 @@ use crate::api::{calls::Consistency, history, problem::Problem, session::Session
 const LIMIT_DEFAULT: usize = 100;
 /// Maximum number of keys on a page.
 const LIMIT_MAX: usize = 1000;
+/// Maximum size of a part of a rewrite. With its last key, it must fit into one revision.
+const PART_BYTES_MAX: usize = 8 << 20;
 /// The header that can be used instead of `?consistency=`.
 const CONSISTENCY_HEADER: &str = "quorate-consistency";
 
@@ -29,6 +31,8 @@ pub(super) struct Query {
     pub(super) values: bool,
     /// `prev`: return the previous value.
     pub(super) prev: bool,
+    /// `decode`: show an object of Kubernetes as lines.
+    pub(super) decode: bool,
     /// `prefix`: any bytes.
     pub(super) prefix: Option<Bytes>,
     /// `limit`, 1 to [`LIMIT_MAX`].
@@ -43,13 +47,26 @@ pub(super) struct Query {
     pub(super) ttl_s: Option<i64>,
     /// `key`: any bytes.
     pub(super) key: Option<Bytes>,
-    /// `previewed`, `dry_run`, `force` and `prune`, for rewrites.
+    pub(super) rewrite: RewriteQuery,
+}
+
+/// The parameters of undo, revert and import, by their names.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct RewriteQuery {
     pub(super) previewed: Option<i64>,
     pub(super) dry_run: bool,
     pub(super) force: bool,
+    pub(super) keep_later: bool,
+    pub(super) resume: bool,
+    pub(super) all_parts: bool,
     pub(super) prune: bool,
-    /// `exact`: prune only the key that is the prefix.
     pub(super) exact: bool,
+    pub(super) glob: bool,
+    pub(super) restore: bool,
+    pub(super) part_of: Option<i64>,
+    pub(super) from: Option<Bytes>,
+    pub(super) before: Option<Bytes>,
+    pub(super) part_bytes: Option<usize>,
 }
 
 impl Query {
@@ -93,6 +110,7 @@ impl Query {
             "since" => self.since = Some(when(name, text()?)?),
             "keys" => self.keys = Some(number(name, text()?, 0, history::LISTED_KEYS_MAX)?),
             "values" => self.values = flag(name, text()?)?,
+            "decode" => self.decode = flag(name, text()?)?,
             "prev" => self.prev = flag(name, text()?)?,
             "prefix" => self.prefix = Some(value.into()),
             "limit" => self.limit = Some(number(name, text()?, 1, LIMIT_MAX)?),
@@ -102,11 +120,20 @@ impl Query {
             "delimiter" => self.delimiter = Some(value.into()),
             "ttl" => self.ttl_s = Some(ttl_s(text()?)?),
             "key" => self.key = Some(value.into()),
-            "previewed" => self.previewed = Some(number(name, text()?, 1, i64::MAX)?),
-            "dry_run" => self.dry_run = flag(name, text()?)?,
-            "force" => self.force = flag(name, text()?)?,
-            "exact" => self.exact = flag(name, text()?)?,
-            "prune" => self.prune = flag(name, text()?)?,
+            "previewed" => self.rewrite.previewed = Some(number(name, text()?, 1, i64::MAX)?),
+            "dry_run" => self.rewrite.dry_run = flag(name, text()?)?,
+            "force" => self.rewrite.force = flag(name, text()?)?,
+            "keep_later" => self.rewrite.keep_later = flag(name, text()?)?,
+            "resume" => self.rewrite.resume = flag(name, text()?)?,
+            "all_parts" => self.rewrite.all_parts = flag(name, text()?)?,
+            "exact" => self.rewrite.exact = flag(name, text()?)?,
+            "prune" => self.rewrite.prune = flag(name, text()?)?,
+            "glob" => self.rewrite.glob = flag(name, text()?)?,
+            "restore" => self.rewrite.restore = flag(name, text()?)?,
+            "part_of" => self.rewrite.part_of = Some(number(name, text()?, 1, i64::MAX)?),
+            "from" => self.rewrite.from = Some(value.into()),
+            "before" => self.rewrite.before = Some(value.into()),
+            "part_bytes" => self.rewrite.part_bytes = Some(number(name, text()?, 1, PART_BYTES_MAX)?),
             // `asks_for_watch` has chosen the handler.
             "watch" => flag(name, text()?).map(drop)?,
             _ => unreachable!("unhandled query parameter: {name}"),
@@ -116,8 +143,8 @@ impl Query {
 
     /// The query with the revision that was current at its time, if it has one.
     pub(super) async fn with_revision(mut self, session: &Session) -> Result<Query, Problem> {
-        if let Some(time) = self.time.take() {
-            self.rev = Some(Box::pin(history::revision_at(session, time)).await?);
+        if let Some(when) = self.time.take().or(self.rev.map(When::Revision)) {
+            self.rev = Some(Box::pin(history::revision_at(session, when)).await?);
         }
         Ok(self)
     }
@@ -126,7 +153,10 @@ impl Query {
     pub(super) async fn first_revision(&self, session: &Session) -> Result<Option<i64>, Problem> {
         match self.time {
             Some(time) => Ok(Some(history::revision_at(session, time).await? + 1)),
-            None => Ok(self.rev),
+            None => match self.rev {
+                Some(revision) => history::first_since(session, When::Revision(revision)).await,
+                None => Ok(None),
+            },
         }
     }
 
@@ -167,9 +197,10 @@ fn when(name: &str, text: &str) -> Result<When, Problem> {
                 .map(|(time, offset)| format!("{time}+{offset}"))?,
         )
     };
-    let when = When::parse(text).or_else(with_plus);
-    when.filter(|when| *when != When::Revision(0))
-        .ok_or_else(|| bad(format!("{name} must be {}", time::FORMS)))
+    match When::read(text, false).or_else(|why| with_plus().ok_or(why)) {
+        Ok(When::Revision(0)) => Err(bad(format!("{name} must be {}", time::FORMS))),
+        when => when.map_err(|why| bad(format!("{name}: {why}"))),
+    }
 }
 
 fn ttl_s(text: &str) -> Result<i64, Problem> {

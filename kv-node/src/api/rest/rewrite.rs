@@ -2,97 +2,237 @@
 
 use axum::{
     Json,
-    body::Body,
+    body::{Body, HttpBody},
     extract::State,
     response::{IntoResponse, Response},
 };
-use http::Request;
-use kv_core::Request as Asked;
-use kv_proto::rewrite::{DUMP_BYTES_MAX, Dump};
+use http::{Request, Uri};
+use kv_core::{Request as Asked, internals::Selector};
+use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Report};
 
-use super::query::Query;
+use super::query::{Query, RewriteQuery};
 use crate::api::{
     body::{self, BodyError},
-    calls::Api,
+    calls::{Api, Consistency},
+    limiting,
     problem::Problem,
-    rewrite::{self, Options, Rewrite},
+    rewrite::{self, Later, Options, Part, REPORTED_KEYS_MAX, Rewrite, mark, upload},
     session::Session,
 };
 
+/// The size of a part, unless the client chooses one. Other writes wait behind it.
+const PART_BYTES: usize = 128 << 10;
+/// An import of up to this size does not wait for a turn to upload, which a client on a slow link can hold for minutes.
+const SMALL_UPLOAD_BYTES: u64 = 1 << 20;
+
+const UNDO: &[&str] = &[
+    "revision",
+    "force",
+    "keep_later",
+    "resume",
+    "all_parts",
+    "dry_run",
+    "previewed",
+    "keys",
+    "part_of",
+    "from",
+    "part_bytes",
+];
+const REVERT: &[&str] = &[
+    "key",
+    "prefix",
+    "glob",
+    "to",
+    "dry_run",
+    "previewed",
+    "keys",
+    "part_of",
+    "from",
+    "part_bytes",
+];
+const IMPORT: &[&str] = &[
+    "prune",
+    "exact",
+    "glob",
+    "restore",
+    "dry_run",
+    "previewed",
+    "keys",
+    "part_of",
+    "from",
+    "before",
+    "part_bytes",
+];
+
 pub(super) async fn serve(State(api): State<Api>, request: Request<Body>) -> Response {
-    let response = run(&api, request).await.unwrap_or_else(Problem::into_response);
+    let response = run(&api, request).await.map(Json).into_response();
     api.metrics().rest(response.status());
     response
 }
 
-async fn run(api: &Api, request: Request<Body>) -> Result<Response, Problem> {
+async fn run(api: &Api, request: Request<Body>) -> Result<Report, Problem> {
     let (head, body) = request.into_parts();
     let session = &api.session_of(&head.headers, &head.extensions);
     // Before anything is read: that can be much.
     session.allow(Asked::User).await?;
-    let missing = |what| Problem::bad_request("bad_query", format!("the query needs {what}"));
-    let (query, _upload);
-    let rewrite = match head.uri.path() {
+    if head.uri.path() == "/v1/import" {
+        return import(session, &head.uri, body).await;
+    }
+    limiting::refuse_body(body, session.deadline()).await?;
+    match head.uri.path() {
         "/v1/undo" => {
-            query = Query::parse(&head.uri, &["revision", "force", "dry_run", "previewed"])?
-                .with_revision(session)
-                .await?;
-            let revision = query.rev.ok_or_else(|| missing("revision"))?;
-            Rewrite::Undo {
-                revision,
-                force: query.force,
-            }
-        }
-        "/v1/revert" => {
-            query = Query::parse(&head.uri, &["key", "prefix", "to", "dry_run", "previewed"])?
-                .with_revision(session)
-                .await?;
-            let key = query.key.clone().xor(query.prefix.clone());
-            Rewrite::Revert {
-                key: key.ok_or_else(|| missing("either key or prefix"))?,
-                is_prefix: query.prefix.is_some(),
-                to: query.rev.ok_or_else(|| missing("to"))?,
-            }
+            undo(
+                session,
+                Query::parse(&head.uri, UNDO)?.with_revision(session).await?,
+            )
+            .await
         }
         _ => {
-            query = Query::parse(&head.uri, &["prune", "exact", "dry_run", "previewed"])?;
-            _upload = api.turn_to_upload().await?;
-            Rewrite::Import {
-                dump: dump(session, body).await?,
-                prune: query.prune,
-                exact: query.exact,
-            }
+            revert(
+                session,
+                Query::parse(&head.uri, REVERT)?.with_revision(session).await?,
+            )
+            .await
         }
-    };
-    let options = Options {
-        dry_run: query.dry_run,
-        previewed: query.previewed,
-    };
-    let _turn = api.turn_to_rewrite().await?;
-    Ok(Json(rewrite::run(session, &rewrite, options).await?).into_response())
+    }
 }
 
-async fn dump(session: &Session, body: Body) -> Result<Dump, Problem> {
+fn bad(why: impl Into<String>) -> Problem {
+    Problem::bad_request("bad_query", why)
+}
+
+async fn in_turn(session: &Session, rewrite: &Rewrite, options: &Options) -> Result<Report, Problem> {
+    let _turn = session.turn_to_rewrite().await?;
+    rewrite::run(session, rewrite, options).await
+}
+
+fn options(
+    Query {
+        keys, rewrite: query, ..
+    }: &Query,
+) -> Result<Options, Problem> {
+    if query.part_of.is_none()
+        && (query.from.is_some() || query.before.is_some() || query.part_bytes.is_some() || query.all_parts)
+    {
+        return Err(bad("from, before, part_bytes and all_parts need part_of"));
+    }
+    let part = query.part_of.map(|_| Part {
+        from: query.from.clone().unwrap_or_default(),
+        before: query.before.clone(),
+        bytes: query.part_bytes.unwrap_or(PART_BYTES),
+    });
+    Ok(Options {
+        dry_run: query.dry_run,
+        previewed: query.previewed,
+        listed: keys.unwrap_or(REPORTED_KEYS_MAX).min(REPORTED_KEYS_MAX),
+        part_of: query.part_of,
+        undone: None,
+        part,
+    })
+}
+
+async fn undo(session: &Session, query: Query) -> Result<Report, Problem> {
+    let revision = query.rev.ok_or_else(|| bad("the query needs revision"))?;
+    let later = match query.rewrite {
+        RewriteQuery {
+            force: true,
+            keep_later: true,
+            ..
+        } => return Err(bad("force and keep_later exclude each other")),
+        RewriteQuery { force: true, .. } => Later::Overwrite,
+        RewriteQuery { keep_later: true, .. } => Later::Keep,
+        RewriteQuery { resume: true, .. } | RewriteQuery { part_of: Some(_), .. } => Later::Resume,
+        _ => Later::Refuse,
+    };
+    let mut options = options(&query)?;
+    match options.part.take_if(|_| query.rewrite.all_parts) {
+        Some(Part { from, .. }) => undo_next_part(session, (revision, later), &from, &options).await,
+        None => in_turn(session, &Rewrite::Undo { revision, later }, &options).await,
+    }
+}
+
+/// Takes back one of the revisions that belong with this one. Here, `from` is a revision.
+async fn undo_next_part(
+    session: &Session,
+    (revision, later): (i64, Later),
+    from: &[u8],
+    options: &Options,
+) -> Result<Report, Problem> {
+    let number = str::from_utf8(from).ok().and_then(|from| from.parse().ok());
+    let from = number
+        .or(from.is_empty().then_some(0))
+        .ok_or_else(|| bad("from must be the next of a report"))?;
+    session.wait_until_readable(Consistency::Linearizable).await?;
+    let (part, next) = session
+        .scan(|| mark::parts(session.node().store(), revision, from))
+        .await?;
+    let options = Options {
+        undone: Some(revision),
+        ..options.clone()
+    };
+    let mut report = in_turn(
+        session,
+        &Rewrite::Undo {
+            revision: part,
+            later,
+        },
+        &options,
+    )
+    .await?;
+    (report.next, report.leaves_other_parts) = (next.map(|next| Data(next.to_string().into())), false);
+    Ok(report)
+}
+
+async fn revert(session: &Session, query: Query) -> Result<Report, Problem> {
+    let text = query.key.clone().xor(query.prefix.clone());
+    let keys = Selector {
+        text: text.ok_or_else(|| bad("the query needs either key or prefix"))?,
+        is_prefix: query.prefix.is_some(),
+        is_glob: query.rewrite.glob,
+    };
+    if keys.is_glob && keys.text.len() > Selector::GLOB_BYTES_MAX {
+        return Err(bad(format!(
+            "a pattern can have up to {} bytes",
+            Selector::GLOB_BYTES_MAX
+        )));
+    }
+    let to = query.rev.ok_or_else(|| bad("the query needs to"))?;
+    in_turn(session, &Rewrite::Revert { keys, to }, &options(&query)?).await
+}
+
+async fn import(session: &Session, uri: &Uri, body: Body) -> Result<Report, Problem> {
+    let query = Query::parse(uri, IMPORT)?;
+    let options = options(&query)?;
+    let import = upload::Import {
+        prune: query.rewrite.prune,
+        is_prefix: !query.rewrite.exact,
+        is_glob: query.rewrite.glob,
+        is_restore: query.rewrite.restore,
+        part: options.part.as_ref(),
+    };
+    let _upload = match body.size_hint().upper() {
+        Some(..=SMALL_UPLOAD_BYTES) => None,
+        _ => Some(session.turn_to_upload().await?),
+    };
     let json = match body::whole(body, DUMP_BYTES_MAX, session.deadline()).await {
         Err(BodyError::TooLarge) => return Err(rewrite::too_large()),
         json => json?,
     };
-    let bad = |why: String| Problem::bad_request("bad_import", why);
-    let parse = || {
-        let text = kv_input::decode(&json).map_err(|error| bad(error.to_string()))?;
-        // serde would also take the fields from an array.
-        if !text.trim_start().starts_with('{') {
-            return Err(bad(
-                "the body must be a JSON object, as `quorate export` writes it".to_owned(),
-            ));
-        }
-        serde_json::from_str::<Dump>(&text).map_err(|error| bad(error.to_string()))
+    // A permission may have been granted through another node.
+    session.wait_until_readable(Consistency::Linearizable).await?;
+    let (caller, node) = (session.caller().await?, session.node());
+    let parse = move || {
+        import.of(upload::parse(
+            node.store(),
+            &caller,
+            &json,
+            node.limits().max_request_bytes,
+        )?)
     };
-    let dump = session.scan(parse).await?;
-    for entry in &dump.keys {
-        session
-            .check_size(entry.key.0.len() + entry.value.0.len())
-            .await?;
-    }
-    Ok(dump)
+    let rewrite = session.scan(parse).await.inspect_err(|problem| {
+        session.account().log("import", None, |line| {
+            (line.outcome, line.error) = ("refused", Some(problem.name()))
+        });
+    })?;
+    in_turn(session, &rewrite, &options).await
 }

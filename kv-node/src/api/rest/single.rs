@@ -33,7 +33,7 @@ const LEASE: HeaderName = HeaderName::from_static("quorate-lease");
 
 /// Reads a key.
 pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Response, Problem> {
-    let query = Query::parse(&head.uri, &["rev", "consistency", "watch"])?;
+    let query = Query::parse(&head.uri, &["rev", "consistency", "watch", "decode"])?;
     let query = query.with_revision(api).await?;
     let range = Range {
         key,
@@ -60,7 +60,11 @@ pub(super) async fn get(api: &Session, key: Bytes, head: &Parts) -> Result<Respo
         header::X_CONTENT_TYPE_OPTIONS,
         HeaderValue::from_static("nosniff"),
     );
-    let mut response = (headers, Body::from(kv.value)).into_response();
+    let decoded = match query.decode {
+        true => api.scan(|| kv_values::internals::decoded(&kv.value)).await,
+        false => None,
+    };
+    let mut response = (headers, decoded.map_or(Body::from(kv.value), Body::from)).into_response();
     claim.pass_on(response.extensions_mut());
     Ok(response)
 }

@@ -12,7 +12,7 @@ use axum::response::{
 };
 use bytes::Bytes;
 use futures::{StreamExt, future::BoxFuture, stream};
-use http::{HeaderMap, request::Parts};
+use http::{HeaderMap, StatusCode, request::Parts};
 use kv_core::{Error, Record, Request, Revision, prefix_end};
 use serde_json::json;
 
@@ -21,7 +21,9 @@ use super::{
     text::{Item, Name},
 };
 use crate::{
-    api::{calls::Consistency, errors::ApiError, problem::Problem, session::Session},
+    api::{
+        calls::Consistency, errors::ApiError, event_source::UNBUFFERED, problem::Problem, session::Session,
+    },
     consensus::read_index::ReadBarrierError,
     watch::{Event, Feed, Filter, Interest, Notification, WatchSpec},
 };
@@ -41,7 +43,8 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     };
     let interest = interest(key, query.prefix.clone().unwrap_or_default());
     // A browser reconnects with its first URL, so the header comes first.
-    let from = match next_after_last_event(&head.headers)? {
+    let resumed = next_after_last_event(&head.headers)?;
+    let from = match resumed {
         None => query
             .first_revision(session)
             .await?
@@ -51,6 +54,10 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     let consistency = query.consistency(&head.headers)?;
     session.wait_until_readable(consistency).await?;
     session.allow(Request::Read(interest.range())).await?;
+    // A watch that waits for a future revision has been given such an ID.
+    if let Some(next) = resumed.filter(|next| Some(next.main) != query.rev) {
+        check_has_happened(session, next).await?;
+    }
     if from.is_some_and(|from| from.main < session.node().store().compacted()) {
         return Err(ApiError::from(Error::Compacted).into());
     }
@@ -87,7 +94,31 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     let messages = stream::iter([first])
         .chain(rest.flatten())
         .map(Ok::<_, Infallible>);
-    Ok(Sse::new(messages.take_until(session.node().stopping().cancelled_owned())).into_response())
+    Ok((
+        UNBUFFERED,
+        Sse::new(messages.take_until(session.node().stopping().cancelled_owned())),
+    )
+        .into_response())
+}
+
+/// Refuses the ID of an event that has not happened here. It is from another history, such as that before a restore, and the watch
+/// would be silent until the revisions have caught up.
+async fn check_has_happened(session: &Session, next: Revision) -> Result<(), Problem> {
+    let last = next.main - i64::from(next.sub == 0);
+    if last > session.node().store().revision() {
+        // This node may only be behind.
+        session.barrier().await?;
+    }
+    match session.node().store().revision() {
+        current if last > current => Err(Problem::new(
+            StatusCode::GONE,
+            "future_event_id",
+            format!(
+                "Last-Event-ID is of revision {last}, but the store is at {current}: it may have been restored. Read the keys again"
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// A key or, if that is empty, a prefix.
@@ -186,7 +217,10 @@ impl Watch {
                     .feed
                     .progress(None)
                     .filter(|revision| *revision >= self.from.main);
-                progress.map(|revision| Message::default().id(revision.to_string()))
+                Some(progress.map_or_else(
+                    || Message::default().comment("waiting"),
+                    |revision| Message::default().id(revision.to_string()),
+                ))
             }
         };
         Some(Box::new(message.into_iter()))

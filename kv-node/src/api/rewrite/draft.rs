@@ -1,257 +1,177 @@
-//! Collects the transaction of a rewrite and its report, key by key.
-
-use std::collections::BTreeSet;
+//! Collects the transaction of a rewrite, key by key and in order.
 
 use bytes::Bytes;
-use http::StatusCode;
 use kv_core::{Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, KeyValue, Op, Put, Txn};
-use kv_proto::rewrite::{Change, Data, OPERATION_BYTES, REWRITE_BYTES_MAX, Report};
+use kv_proto::rewrite::{OPERATION_BYTES, REWRITE_BYTES_MAX};
 
-use crate::api::{errors::ApiError, problem::Problem};
-use crate::node::features::NOT_UPGRADED;
+use super::{error::RewriteError, select::Candidate};
 
-/// Maximum number of keys that a report lists …
-const REPORTED_KEYS_MAX: usize = 100;
-/// … and how much it shows of each key and value.
-const REPORTED_BYTES_MAX: usize = 2 << 10;
-
-/// Why a rewrite has changed nothing.
+/// What must still be true of a key when the transaction is applied.
 #[derive(Debug)]
-pub(super) enum RewriteError {
-    Api(ApiError),
-    /// A key was written at the revision `at`. Without `is_since_undone`, that was after the preview.
-    Changed {
-        key: Bytes,
-        at: i64,
-        is_since_undone: bool,
-    },
-    /// Some key was written while the transaction was on its way.
-    Overtaken,
-    Compacted {
-        oldest: i64,
-    },
-    TooLarge,
-    /// The keys of an import contradict each other or their prefix.
-    BadImport(String),
-    NotUpgraded,
+pub(super) enum Guard {
+    None,
+    /// It has not been written.
+    Revision,
+    /// It has this value and this lease.
+    Value(KeyValue),
+    /// It has a lease, like any key that appears next to it.
+    Leased,
 }
 
-impl<E: Into<ApiError>> From<E> for RewriteError {
-    fn from(error: E) -> RewriteError {
-        RewriteError::Api(error.into())
-    }
-}
+/// A revision, and a key that it has written.
+pub(super) type Written = (i64, Bytes);
 
-impl From<RewriteError> for Problem {
-    fn from(error: RewriteError) -> Problem {
-        let changed = |message| Problem::new(StatusCode::CONFLICT, "changed", message);
-        match error {
-            RewriteError::Api(error) => error.into(),
-            RewriteError::Changed {
-                key,
-                at,
-                is_since_undone,
-            } => {
-                let since = if is_since_undone {
-                    "the revision to undo"
-                } else {
-                    "the preview"
-                };
-                changed(format!(
-                    "key {} has changed since {since}, at revision {at}",
-                    quoted(&key)
-                ))
-            }
-            RewriteError::Overtaken => changed("a key has changed since the preview".to_owned()),
-            RewriteError::Compacted { oldest } => {
-                let message = format!(
-                    "the history that this needs has been compacted: the oldest revision left is {oldest}"
-                );
-                Problem::new(StatusCode::GONE, "history_compacted", message)
-            }
-            RewriteError::TooLarge => too_large(),
-            RewriteError::BadImport(why) => Problem::bad_request("bad_import", why),
-            RewriteError::NotUpgraded => Problem::new(StatusCode::CONFLICT, "not_upgraded", NOT_UPGRADED),
-        }
-    }
-}
-
-/// The error for a rewrite beyond its limit.
-pub(in crate::api) fn too_large() -> Problem {
-    let message = format!(
-        "too much for one revision: its keys and values exceed {} MiB",
-        REWRITE_BYTES_MAX >> 20
-    );
-    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_many_changes", message)
-}
-
-/// A key for a message.
-pub(super) fn quoted(key: &[u8]) -> String {
-    let key = excerpt(key, REPORTED_BYTES_MAX).0;
-    match str::from_utf8(&key) {
-        Ok(text) => format!("{text:?}"),
-        Err(_) => format!("\"{}\"", key.escape_ascii()),
-    }
-}
-
-/// A copy of the beginning of some bytes. Text is not cut within a character.
-pub(in crate::api) fn excerpt(bytes: &[u8], bytes_max: usize) -> Data {
-    let mut end = bytes.len().min(bytes_max);
-    if let Err(error) = str::from_utf8(&bytes[..end])
-        && end < bytes.len()
-        && error.error_len().is_none()
-    {
-        end = error.valid_up_to();
-    }
-    Data(Bytes::copy_from_slice(&bytes[..end]))
-}
-
-/// The keys that a rewrite depends on.
-#[derive(Debug)]
-pub(super) enum Scope {
-    /// All keys of a range, including those that do not exist yet.
-    Range { key: Bytes, range_end: Bytes },
-    /// The keys that are added to the draft.
-    Keys(BTreeSet<Bytes>),
-}
-
-impl Scope {
-    /// Its range, or its first key.
-    pub(super) fn range(&self) -> KeyRange<'_> {
-        match self {
-            Scope::Range { key, range_end } => KeyRange::new(key, range_end),
-            Scope::Keys(keys) => keys.first().map_or(KeyRange::Nothing, |key| KeyRange::One(key)),
-        }
-    }
-
-    pub(super) fn contains(&self, wanted: &[u8]) -> bool {
-        match self {
-            Scope::Range { key, range_end } => KeyRange::new(key, range_end).contains(wanted),
-            Scope::Keys(keys) => keys.contains(wanted),
-        }
-    }
-}
-
-/// What a key should become.
-#[derive(Debug)]
-pub(super) enum Target {
-    Absent,
-    /// Without a lease, the key keeps the one that it has.
-    Value {
-        value: Bytes,
-        lease: Option<i64>,
-    },
-    /// It stays as it is, which is not worth reporting.
-    Same,
-    /// It stays as it is, because the lease of its earlier value has ended.
-    LeftOut,
-}
-
-/// A rewrite in the making.
+/// A transaction in the making.
 #[derive(Debug)]
 pub(super) struct Draft {
     txn: Txn,
-    scope: Scope,
-    report: Report,
     bytes: usize,
+    /// The revision that it was planned at.
+    revision: i64,
+    rest: Option<Rest>,
+    newest: Option<Written>,
+}
+
+/// The part of a guarded range that has no comparison yet. Those of single keys notice deletions, and those of ranges new keys.
+#[derive(Debug)]
+struct Rest {
+    start: Bytes,
+    end: Bytes,
+    /// Whether it begins with keys that have leases.
+    is_leased: bool,
+    /// The last key of it without a lease.
+    last: Option<Bytes>,
 }
 
 impl Draft {
-    /// For keys as they are at `revision`.
-    pub(super) fn new(scope: Scope, revision: i64) -> Draft {
-        let (mut txn, mut report, mut bytes) = (Txn::default(), Report::default(), 0);
-        report.revision = revision;
-        if let Scope::Range { key, range_end } = &scope {
-            // Notices new keys. Deleted ones need a comparison each.
-            txn.compare.push(Compare {
-                key: key.clone(),
-                range_end: range_end.clone(),
-                result: CompareResult::Less,
-                target: CompareTarget::Mod(revision + 1),
-            });
-            bytes = key.len() + range_end.len();
-        }
+    /// For keys as they are at `revision`. The transaction fails if a key appears in `range`.
+    pub(super) fn new(range: Option<(Bytes, Bytes)>, revision: i64) -> Draft {
+        // A single key is a range, too, so that it can be divided in the same way.
+        let rest = range.map(|(start, end)| Rest {
+            end: if end.is_empty() { after(&start) } else { end },
+            start,
+            is_leased: false,
+            last: None,
+        });
         Draft {
-            txn,
-            scope,
-            report,
-            bytes,
+            txn: Txn::default(),
+            bytes: 0,
+            revision,
+            rest,
+            newest: None,
         }
     }
 
-    pub(super) fn scope(&self) -> &Scope {
-        &self.scope
-    }
-
-    /// Adds a key, which is `now` and should become `target`. No key may be added twice.
-    pub(super) fn add(
+    pub(super) fn guard(
         &mut self,
-        key: &[u8],
-        now: Option<&KeyValue>,
-        target: Target,
+        Candidate {
+            key, now, last_write, ..
+        }: &Candidate<'_>,
+        guard: Guard,
     ) -> Result<(), RewriteError> {
-        // A key from the store shares its memory with the value.
-        let key = Bytes::copy_from_slice(key);
-        self.compare(&key, now)?;
-        match (now, target) {
-            (_, Target::Same) | (None, Target::Absent) => {}
-            (_, Target::LeftOut) => {
-                self.report.left_out += 1;
-                self.list("leave_out", &key, now, None);
-            }
-            (Some(_), Target::Absent) => {
-                self.count(key.len())?;
-                self.report.deleted += 1;
-                self.list("delete", &key, now, None);
-                self.txn.success.push(Op::DeleteRange(DeleteRange {
-                    key,
-                    ..DeleteRange::default()
-                }));
-            }
-            (_, Target::Value { value, lease }) => {
-                let lease = lease.or(now.map(|now| now.lease)).unwrap_or(0);
-                if now.is_none_or(|now| now.value != value || now.lease != lease) {
-                    self.put(
-                        Put {
-                            key,
-                            value,
-                            lease,
-                            ..Put::default()
-                        },
-                        now,
-                    )?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn compare(&mut self, key: &Bytes, now: Option<&KeyValue>) -> Result<(), RewriteError> {
         // Also without a comparison. A record is larger than its put, and a standby must fit those of a revision into its log.
         self.count(key.len())?;
-        match &mut self.scope {
-            Scope::Range { .. } if now.is_none() => return Ok(()),
-            Scope::Range { .. } => {}
-            Scope::Keys(keys) => drop(keys.insert(key.clone())),
-        }
-        self.txn.compare.push(Compare {
+        let targets = match guard {
+            Guard::None => return Ok(()),
+            Guard::Leased => return self.begin_leased(),
+            Guard::Revision => {
+                if self.newest.as_ref().is_none_or(|(newest, _)| last_write > newest) {
+                    self.newest = Some((*last_write, key.clone()));
+                }
+                self.pass(key, false)?;
+                let is_covered = now.is_none() && self.rest.is_some();
+                [
+                    Some(CompareTarget::Mod(now.map_or(0, |now| now.at.main))).filter(|_| !is_covered),
+                    None,
+                ]
+            }
+            Guard::Value(kv) => {
+                self.count(key.len() + kv.value.len())?;
+                self.pass(key, true)?;
+                [
+                    Some(CompareTarget::Value(kv.value)),
+                    Some(CompareTarget::Lease(kv.lease)),
+                ]
+            }
+        };
+        let compare = |target| Compare {
             key: key.clone(),
             range_end: Bytes::new(),
             result: CompareResult::Equal,
-            target: CompareTarget::Mod(now.map_or(0, |now| now.mod_revision)),
-        });
+            target,
+        };
+        self.txn
+            .compare
+            .extend(targets.into_iter().flatten().map(compare));
         Ok(())
     }
 
-    fn put(&mut self, put: Put, now: Option<&KeyValue>) -> Result<(), RewriteError> {
-        self.count(put.key.len() + put.value.len())?;
-        let (action, count) = match now {
-            Some(_) => ("update", &mut self.report.updated),
-            None => ("create", &mut self.report.created),
+    /// Begins a stretch of keys with leases right after the previous key. Locks and their like come and go, and none is a conflict.
+    fn begin_leased(&mut self) -> Result<(), RewriteError> {
+        if let Some(last) = self.rest.as_mut().and_then(|rest| rest.last.take()) {
+            self.close(after(&last))?;
+        }
+        self.rest.iter_mut().for_each(|rest| rest.is_leased = true);
+        Ok(())
+    }
+
+    /// Moves on to a key that has a guard of its own. With `is_exempt`, no range contains it.
+    fn pass(&mut self, key: &Bytes, is_exempt: bool) -> Result<(), RewriteError> {
+        // Nothing lies before the start, and as an end, the first of all keys would mean "no end".
+        if self
+            .rest
+            .as_ref()
+            .is_some_and(|rest| (is_exempt || rest.is_leased) && rest.start < key)
+        {
+            self.close(key.clone())?;
+        }
+        match &mut self.rest {
+            Some(rest) if is_exempt => rest.start = after(key),
+            Some(rest) => rest.last = Some(key.clone()),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Adds the comparison for the rest up to `end`.
+    fn close(&mut self, end: Bytes) -> Result<(), RewriteError> {
+        let Some(rest) = &mut self.rest else {
+            return Ok(());
         };
-        *count += 1;
-        self.list(action, &put.key, now, Some(&put.value));
+        let (result, target) = match rest.is_leased {
+            true => (CompareResult::NotEqual, CompareTarget::Lease(0)),
+            false => (CompareResult::Less, CompareTarget::Mod(self.revision + 1)),
+        };
+        let key = std::mem::replace(&mut rest.start, end.clone());
+        (rest.is_leased, rest.last) = (false, None);
+        let range_end = match KeyRange::new(&key, &end) {
+            KeyRange::Nothing => return Ok(()),
+            // A permission for one key covers no range.
+            _ if end == after(&key) => Bytes::new(),
+            _ => end,
+        };
+        let bytes = key.len() + range_end.len();
+        self.txn.compare.push(Compare {
+            key,
+            range_end,
+            result,
+            target,
+        });
+        self.count(bytes)
+    }
+
+    pub(super) fn put(&mut self, put: Put) -> Result<(), RewriteError> {
+        self.count(put.key.len() + put.value.len())?;
         self.txn.success.push(Op::Put(put));
+        Ok(())
+    }
+
+    pub(super) fn delete(&mut self, key: Bytes) -> Result<(), RewriteError> {
+        self.count(key.len())?;
+        self.txn.success.push(Op::DeleteRange(DeleteRange {
+            key,
+            ..DeleteRange::default()
+        }));
         Ok(())
     }
 
@@ -263,23 +183,16 @@ impl Draft {
         }
     }
 
-    fn list(&mut self, action: &str, key: &[u8], now: Option<&KeyValue>, after: Option<&[u8]>) {
-        if self.report.changes.len() == REPORTED_KEYS_MAX {
-            return;
+    /// The transaction, and the key that was written last of those that must not be written again.
+    pub(super) fn finish(mut self) -> Result<(Txn, Option<Written>), RewriteError> {
+        if let Some(end) = self.rest.as_ref().map(|rest| rest.end.clone()) {
+            self.close(end)?;
         }
-        let before = now.map(|now| &now.value[..]);
-        let mut change = Change::default();
-        change.action = action.to_owned();
-        let excerpt = |bytes| excerpt(bytes, REPORTED_BYTES_MAX);
-        (change.key, change.before, change.after) = (excerpt(key), before.map(excerpt), after.map(excerpt));
-        change.cut = [Some(key), before, after]
-            .into_iter()
-            .flatten()
-            .any(|bytes| bytes.len() > REPORTED_BYTES_MAX);
-        self.report.changes.push(change);
+        Ok((self.txn, self.newest))
     }
+}
 
-    pub(super) fn finish(self) -> (Txn, Scope, Report) {
-        (self.txn, self.scope, self.report)
-    }
+/// The key that directly follows this one.
+fn after(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
 }

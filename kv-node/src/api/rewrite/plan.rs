@@ -1,41 +1,53 @@
-//! Finds out what a rewrite has to change. Reads the store at fixed revisions, and holds its lock only for moments.
-
-use std::{
-    cell::Cell,
-    collections::{BTreeMap, BTreeSet},
-};
+//! Decides what becomes of each key of a rewrite.
 
 use bytes::Bytes;
-use kv_core::{Caller, Error, KeyRange, KeyValue, Range, Request, Revision, prefix_end};
-use kv_proto::rewrite::{Dump, OPERATION_BYTES, REWRITE_BYTES_MAX};
-use kv_store::{History, HistoryError, HistoryLimits, Store};
+use kv_core::{Caller, Command, Error, KeyValue, Put, Revision, internals::Trail};
+use kv_proto::rewrite::{Data, REWRITE_BYTES_MAX, Report};
+use kv_store::Store;
 
 use super::{
-    Rewrite,
-    draft::{Draft, RewriteError, Scope, Target, quoted},
+    draft::{Draft, Guard, Written},
+    error::RewriteError,
+    mark,
+    report::{Action, Listed, Reporter},
+    request::{Later, Options, Rewrite},
+    select::{Candidate, Selecting, Source},
 };
 use crate::api::errors::ApiError;
 
-/// Compares the keys, as they are now, with what they should become.
+/// What a rewrite has to do.
+#[derive(Debug)]
+pub(super) struct Planned {
+    pub(super) txn: Command,
+    pub(super) report: Report,
+    /// Of the keys that the transaction depends on, the one that was written last, with its revision.
+    pub(super) newest: Option<Written>,
+}
+
+/// Compares the keys, as they are now, with what they should become. `began` is the revision of an attempt that was overtaken.
 pub(super) fn plan(
     store: &Store,
     caller: &Caller,
     rewrite: &Rewrite,
-    previewed: Option<i64>,
-) -> Result<Draft, RewriteError> {
+    options: &Options,
+    began: Option<i64>,
+) -> Result<Planned, RewriteError> {
     let now = store.revision();
-    let planner = Planner { store, caller, now };
-    let planned = match rewrite {
-        Rewrite::Undo { revision, force } => planner.undo(*revision, *force),
-        Rewrite::Revert { key, is_prefix, to } => planner.revert(key, *is_prefix, *to),
-        Rewrite::Import { dump, prune, exact } => planner.import(dump, *prune, *exact),
+    let selecting = Selecting {
+        store,
+        caller,
+        now,
+        part: options.part.as_ref(),
     };
-    let checked = planned.and_then(|draft| match previewed {
-        Some(previewed) if previewed > now => Err(Error::FutureRevision.into()),
-        Some(previewed) => check_unchanged(store, draft.scope(), previewed).map(|()| draft),
-        None => Ok(draft),
-    });
-    checked.map_err(|error| match error {
+    let planner = Planner {
+        store,
+        rewrite,
+        options,
+        began: began.unwrap_or(now),
+        draft: Draft::new(guarded_range(rewrite).filter(|_| options.part.is_none()), now),
+        reporter: Reporter::new(now, options.listed),
+    };
+    planner.run(&selecting).map_err(|error| match error {
         RewriteError::Api(ApiError::Refused(Error::Compacted)) => RewriteError::Compacted {
             oldest: store.compacted(),
         },
@@ -43,279 +55,255 @@ pub(super) fn plan(
     })
 }
 
-/// Returns an error that names the first key of the scope that was written after a revision.
-pub(super) fn check_unchanged(store: &Store, scope: &Scope, since: i64) -> Result<(), RewriteError> {
-    let (mut through, newest) = (since, store.revision());
-    let is_found = Cell::new(false);
-    let is_first = |key: &[u8]| scope.contains(key) && !is_found.replace(true);
-    while through < newest {
-        let history = history(store, through + 1, is_first, 1 << 16)?;
-        if let Some((at, record)) = history.records.first() {
-            return Err(RewriteError::Changed {
-                key: record.key().clone(),
-                at: at.main,
-                is_since_undone: false,
-            });
-        }
-        through = history.through;
+/// The range in which a new key would have to be deleted, too. Between the keys of a pattern, others come and go all the time.
+fn guarded_range(rewrite: &Rewrite) -> Option<(Bytes, Bytes)> {
+    match rewrite {
+        Rewrite::Revert { keys, .. }
+        | Rewrite::Import {
+            pruned: Some(keys), ..
+        } => keys.is_range().then(|| keys.range()),
+        Rewrite::Undo { .. } | Rewrite::Import { .. } => None,
     }
-    Ok(())
 }
 
-fn history(
-    store: &Store,
-    from: i64,
-    wanted: impl Fn(&[u8]) -> bool,
-    records_max: usize,
-) -> Result<History, RewriteError> {
-    let limits = HistoryLimits {
-        bytes_max: 1,
-        records_max,
-    };
-    store.history(from, wanted, limits).map_err(|error| match error {
-        HistoryError::Compacted(_) => Error::Compacted.into(),
-        HistoryError::StoreFault(fault) => fault.into(),
-    })
+/// What a key should be.
+#[derive(Debug)]
+enum Target {
+    /// It is what it should be, without a look at its value.
+    Same,
+    Absent,
+    /// The lease of its earlier value has ended, and would have taken the key with it. A lock whose holder is gone must not return.
+    Expired,
+    Value {
+        value: Bytes,
+        lease: i64,
+    },
+    /// It has a lease, so no file knows it, and pruning leaves it alone.
+    Spared,
 }
-
-/// The values of keys; `None` for one that does not exist.
-type Values = Box<dyn Iterator<Item = Result<Option<KeyValue>, RewriteError>>>;
 
 struct Planner<'a> {
     store: &'a Store,
-    caller: &'a Caller,
-    /// The revision that counts as the current one.
-    now: i64,
+    rewrite: &'a Rewrite,
+    options: &'a Options,
+    /// A key that was written after this revision has overtaken an attempt.
+    began: i64,
+    draft: Draft,
+    reporter: Reporter,
 }
 
 impl Planner<'_> {
-    fn undo(&self, revision: i64, force: bool) -> Result<Draft, RewriteError> {
-        if revision > self.now {
+    fn run(mut self, selecting: &Selecting<'_>) -> Result<Planned, RewriteError> {
+        let selection = selecting.select(self.rewrite)?;
+        if self
+            .options
+            .previewed
+            .is_some_and(|previewed| previewed > selecting.now)
+        {
             return Err(Error::FutureRevision.into());
         }
-        // Otherwise a conflict would suggest `force`, which cannot help.
-        if revision <= self.store.compacted() {
-            return Err(Error::Compacted.into());
+        let (candidates, oldest) = (&selection.candidates, selecting.oldest_needed(self.rewrite));
+        let mut earlier = self.values(candidates.iter().map(|one| to_read(one).0), oldest)?;
+        let mut current = self.values(candidates.iter().map(|one| to_read(one).1), selecting.now)?;
+        for candidate in candidates {
+            let (of_earlier, of_now) = to_read(candidate);
+            let earlier = of_earlier.and_then(|_| earlier.next()).transpose()?;
+            let current = of_now.and_then(|_| current.next()).transpose()?;
+            let target = self.target(candidate, earlier, current.as_ref());
+            self.add(candidate, current, target)?;
         }
-        let keys = self.written_at(revision)?;
-        // Before any error names a key.
-        keys.iter().try_for_each(|key| self.may_read(key))?;
-        if !force {
-            self.check_not_written_since(&keys, revision)?;
+        let mut report = self.reporter.finish(self.store)?;
+        report.found_no_keys = candidates.is_empty() && self.options.part.is_none();
+        report.next = selection.next.map(Data);
+        if let Rewrite::Undo { revision, .. } = self.rewrite {
+            report.leaves_other_parts =
+                mark::of(self.store, *revision)?.is_some_and(|mark| mark.part_of.is_some());
         }
-        let (earlier, current) = (
-            self.values_at(&keys, revision - 1)?,
-            self.values_at(&keys, self.now)?,
-        );
-        let mut draft = Draft::new(Scope::Keys(BTreeSet::new()), self.now);
-        for (key, (earlier, current)) in keys.iter().zip(earlier.zip(current)) {
-            draft.add(key, current?.as_ref(), self.earlier(earlier?))?;
-        }
-        Ok(draft)
+        let (txn, newest) = self.draft.finish()?;
+        Ok(Planned {
+            txn: Command::Txn(txn),
+            report,
+            newest,
+        })
     }
 
-    fn check_not_written_since(&self, keys: &BTreeSet<Bytes>, revision: i64) -> Result<(), RewriteError> {
-        for key in keys {
-            let last = self.store.with_state(|state| state.last_write(key));
-            if let Some(at) = last.filter(|at| *at > revision) {
-                return Err(RewriteError::Changed {
-                    key: key.clone(),
-                    at,
-                    is_since_undone: true,
-                });
-            }
-        }
-        Ok(())
-    }
-
-    fn written_at(&self, revision: i64) -> Result<BTreeSet<Bytes>, RewriteError> {
-        // One revision can delete all keys of the store.
-        let bytes = Cell::new(0);
-        let fits = |key: &[u8]| {
-            bytes.set(bytes.get() + key.len() + OPERATION_BYTES);
-            bytes.get() <= REWRITE_BYTES_MAX
-        };
-        let records = history(self.store, revision, fits, 1)?.records;
-        if bytes.get() > REWRITE_BYTES_MAX {
-            return Err(RewriteError::TooLarge);
-        }
-        // After a restore, revisions can be missing, and the history continues with a later one.
-        let own = records.iter().filter(|(at, _)| at.main == revision);
-        Ok(own
-            .map(|(_, record)| Bytes::copy_from_slice(record.key()))
-            .collect())
-    }
-
-    fn revert(&self, key: &Bytes, is_prefix: bool, to: i64) -> Result<Draft, RewriteError> {
-        let range = match is_prefix {
-            true => with_prefix(key),
-            false => Range {
-                key: key.clone(),
-                ..Range::default()
-            },
-        };
-        range.validate()?;
-        let earlier = self.scan(&range, to)?;
-        if to > self.now {
-            return Err(Error::FutureRevision.into());
-        }
-        let targets = earlier.map(|kv| kv.map(|kv| (kv.key.clone(), self.earlier(Some(kv)))));
-        self.merge(&range, targets, |_| Target::Absent)
-    }
-
-    fn import(&self, dump: &Dump, prune: bool, exact: bool) -> Result<Draft, RewriteError> {
-        let pruned = match (&dump.prefix, prune) {
-            (None, true) => return Err(RewriteError::BadImport("pruning needs a prefix".to_owned())),
-            (prefix, _) => prefix.as_ref().filter(|_| prune).map(|prefix| &prefix.0),
-        };
-        let mut targets = BTreeMap::new();
-        for entry in &dump.keys {
-            let (key, value) = (&entry.key.0, entry.value.0.clone());
-            let why = if key.is_empty() {
-                "is empty"
-            } else if pruned.is_some_and(|prefix| !key.starts_with(prefix) || (exact && key != prefix)) {
-                "does not begin with the prefix that is pruned"
-            } else if targets
-                .insert(key.clone(), Target::Value { value, lease: None })
-                .is_some()
-            {
-                "occurs twice"
-            } else {
-                continue;
-            };
-            return Err(RewriteError::BadImport(format!("key {} {why}", quoted(key))));
-        }
-        if let Some(prefix) = pruned {
-            // No export contains the keys of leases, such as locks.
-            let surplus = |kv: &KeyValue| {
-                if kv.lease == 0 {
-                    Target::Absent
-                } else {
-                    Target::Same
-                }
-            };
-            let mut range = with_prefix(prefix);
-            if exact {
-                range.range_end.clear();
-            }
-            return self.merge(&range, targets.into_iter().map(Ok), surplus);
-        }
-        let mut draft = Draft::new(Scope::Keys(BTreeSet::new()), self.now);
-        targets.keys().try_for_each(|key| self.may_read(key))?;
-        let current = self.values_at(targets.keys(), self.now)?;
-        for ((key, target), current) in targets.into_iter().zip(current) {
-            draft.add(&key, current?.as_ref(), target)?;
-        }
-        Ok(draft)
-    }
-
-    /// Compares a range with its targets, which are sorted. `surplus` decides on keys that have none.
-    fn merge(
+    fn values<P: Iterator<Item = Option<Revision>>>(
         &self,
-        range: &Range,
-        targets: impl Iterator<Item = Result<(Bytes, Target), RewriteError>>,
-        surplus: impl Fn(&KeyValue) -> Target,
-    ) -> Result<Draft, RewriteError> {
-        let scope = Scope::Range {
-            key: range.key.clone(),
-            range_end: range.range_end.clone(),
-        };
-        let mut draft = Draft::new(scope, self.now);
-        let mut current = self.scan(range, self.now)?;
-        let mut next = current.next().transpose()?;
-        for pair in targets {
-            let (key, target) = pair?;
-            while let Some(kv) = next.take_if(|kv| kv.key < key) {
-                draft.add(&kv.key, Some(&kv), surplus(&kv))?;
-                next = current.next().transpose()?;
-            }
-            let now = next.take_if(|kv| kv.key == key);
-            if now.is_some() {
-                next = current.next().transpose()?;
-            }
-            draft.add(&key, now.as_ref(), target)?;
-        }
-        while let Some(kv) = next {
-            draft.add(&kv.key, Some(&kv), surplus(&kv))?;
-            next = current.next().transpose()?;
-        }
-        Ok(draft)
-    }
-
-    /// The keys of a range at a revision, in order.
-    fn scan(
-        &self,
-        range: &Range,
+        places: P,
         revision: i64,
-    ) -> Result<impl Iterator<Item = Result<KeyValue, RewriteError>> + use<>, RewriteError> {
-        let pieces = self.store.range_pieces_by(
-            self.caller,
-            &Range {
-                revision,
-                ..range.clone()
-            },
-        )?;
-        if pieces.count() > (REWRITE_BYTES_MAX / OPERATION_BYTES) as i64 {
-            return Err(RewriteError::TooLarge);
-        }
-        let kvs = self
-            .store
-            .puts_at(pieces.places().to_vec(), revision, REWRITE_BYTES_MAX)?;
-        Ok(kvs.map(|kv| Ok(kv?)))
-    }
-
-    /// What each of these keys was at a revision.
-    fn values_at<'k>(
-        &self,
-        keys: impl IntoIterator<Item = &'k Bytes>,
-        revision: i64,
-    ) -> Result<Values, RewriteError> {
-        let after = Revision {
-            main: revision + 1,
-            sub: 0,
-        };
-        let place = |key: &Bytes| self.store.with_state(|state| state.previous(key, after));
-        let places: Vec<_> = keys.into_iter().map(place).collect();
-        // Afterwards, because a compacted value looks like one that did not exist.
-        if self.store.compacted() > revision {
-            return Err(Error::Compacted.into());
-        }
-        let existing = places.iter().flatten().copied().collect();
-        let mut kvs = self.store.puts_at(existing, revision, REWRITE_BYTES_MAX)?;
-        let value = move |place: Option<Revision>| Ok(place.and_then(|_| kvs.next()).transpose()?);
-        Ok(Box::new(places.into_iter().map(value)))
-    }
-
-    /// The target for a key that should be as it was. A lock whose holder is gone must not return.
-    fn earlier(&self, was: Option<KeyValue>) -> Target {
-        match was {
-            None => Target::Absent,
-            Some(kv) if kv.lease != 0 && self.store.with_state(|state| state.lease(kv.lease).is_none()) => {
-                Target::LeftOut
-            }
-            Some(kv) => Target::Value {
-                value: kv.value,
-                lease: Some(kv.lease),
-            },
-        }
-    }
-
-    fn may_read(&self, key: &[u8]) -> Result<(), RewriteError> {
+    ) -> Result<impl Iterator<Item = Result<KeyValue, kv_store::ReadError>> + use<P>, RewriteError> {
         Ok(self
             .store
-            .authorize(self.caller, Request::Read(KeyRange::One(key)))?)
+            .puts_at(places.flatten().collect(), revision, REWRITE_BYTES_MAX)?)
+    }
+
+    fn target(
+        &self,
+        candidate: &Candidate<'_>,
+        earlier: Option<KeyValue>,
+        current: Option<&KeyValue>,
+    ) -> Target {
+        let held = current.map_or(0, |kv| kv.lease);
+        let (value, lease) = match (candidate.source, earlier) {
+            (Source::Earlier(None), _) => return Target::Absent,
+            (Source::Earlier(Some(_)), None) => return Target::Same,
+            (Source::Earlier(_), Some(kv)) => (kv.value, kv.lease),
+            (Source::Given(entry), _) => (entry.value.clone(), entry.lease.unwrap_or(held)),
+            (Source::Surplus, _) if held == 0 => return Target::Absent,
+            (Source::Surplus, _) => return Target::Spared,
+        };
+        match (self.has_ended(lease), candidate.source) {
+            (false, _) => Target::Value { value, lease },
+            (true, Source::Given(_)) if held != 0 => Target::Spared,
+            (true, _) => Target::Expired,
+        }
+    }
+
+    fn has_ended(&self, lease: i64) -> bool {
+        lease != 0 && self.store.with_state(|state| state.lease(lease).is_none())
+    }
+
+    fn add(
+        &mut self,
+        candidate: &Candidate<'_>,
+        current: Option<KeyValue>,
+        target: Target,
+    ) -> Result<(), RewriteError> {
+        let is_reached = match &target {
+            Target::Same | Target::Spared => true,
+            Target::Absent | Target::Expired => candidate.now.is_none(),
+            Target::Value { value, lease } => current
+                .as_ref()
+                .is_some_and(|kv| kv.value == value && kv.lease == *lease),
+        };
+        let later = self.later_change(candidate)?;
+        self.check_conflict(candidate, later, is_reached)?;
+        let listed = |action, after| Listed {
+            action,
+            key: candidate.key.clone(),
+            before: candidate.now.map(|now| now.at),
+            after,
+            later: later.map(|_| candidate.last_write),
+        };
+        if is_reached {
+            if matches!(target, Target::Expired) {
+                self.reporter.add(Listed {
+                    later: None,
+                    ..listed(Action::LeaveOut, None)
+                });
+            }
+            let guard = self.guard_of_unchanged(candidate, current, &target);
+            return self.draft.guard(candidate, guard);
+        }
+        if later == Some(Later::Keep) {
+            self.reporter.add(listed(Action::Keep, None));
+            return Ok(());
+        }
+        self.draft.guard(candidate, Guard::Revision)?;
+        let key = candidate.key.clone();
+        let Target::Value { value, lease } = target else {
+            self.reporter.add(listed(Action::Delete, None));
+            return self.draft.delete(key);
+        };
+        let action = candidate.now.map_or(Action::Create, |_| Action::Update);
+        self.reporter.add(listed(action, Some(value.clone())));
+        self.draft.put(Put {
+            key,
+            value,
+            lease,
+            ..Put::default()
+        })
+    }
+
+    /// What to do about it, if a key was written after the revision to undo.
+    fn later_change(&self, candidate: &Candidate<'_>) -> Result<Option<Later>, RewriteError> {
+        let &Rewrite::Undo { revision, later } = self.rewrite else {
+            return Ok(None);
+        };
+        if candidate.last_write <= revision {
+            return Ok(None);
+        }
+        // If the revision has given the key a lease, the end of that lease is a part of the mistake.
+        let mistake = self.store.with_state(|state| {
+            let trail = Trail::of(state, &candidate.key);
+            let writes = trail.writes_through(candidate.last_write) - trail.writes_through(revision);
+            trail
+                .at(revision)
+                .filter(|_| writes == 1 && candidate.now.is_none())
+        });
+        let mistake = mistake
+            .map(|stored| self.store.put_at(stored.at))
+            .transpose()?
+            .flatten();
+        Ok((!mistake.is_some_and(|kv| self.has_ended(kv.lease))).then_some(later))
+    }
+
+    fn check_conflict(
+        &self,
+        candidate: &Candidate<'_>,
+        later: Option<Later>,
+        is_reached: bool,
+    ) -> Result<(), RewriteError> {
+        let is_since_undone = later == Some(Later::Refuse) || (later == Some(Later::Resume) && !is_reached);
+        let is_written = !is_reached && later != Some(Later::Keep);
+        let is_unseen = is_written
+            && self
+                .options
+                .previewed
+                .is_some_and(|previewed| candidate.last_write > previewed);
+        if !is_since_undone && !is_unseen {
+            return Ok(());
+        }
+        let (key, at) = (candidate.key.clone(), candidate.last_write);
+        Err(match (self.rewrite, mark::of(self.store, at)?) {
+            (Rewrite::Undo { revision, .. }, Some(mark))
+                if is_reached && mark.action == "undo" && mark.revision == Some(*revision) =>
+            {
+                RewriteError::Repeated {
+                    key,
+                    at,
+                    is_part: mark.part_of.is_some(),
+                }
+            }
+            _ => RewriteError::Changed {
+                key,
+                at,
+                is_since_undone,
+            },
+        })
+    }
+
+    /// A key that is not written must not stop the transaction because it is busy, but only if it ceases to be what it should be.
+    fn guard_of_unchanged(
+        &self,
+        candidate: &Candidate<'_>,
+        current: Option<KeyValue>,
+        target: &Target,
+    ) -> Guard {
+        let may_change = self.options.part.is_some()
+            || matches!(
+                self.rewrite,
+                Rewrite::Undo {
+                    later: Later::Keep,
+                    ..
+                }
+            );
+        match (target, current) {
+            _ if may_change => Guard::None,
+            (Target::Spared, _) => Guard::Leased,
+            // Comparing values makes every member read them, so only keys that have proved busy get that.
+            (_, Some(kv)) if candidate.last_write > self.began => Guard::Value(kv),
+            _ => Guard::Revision,
+        }
     }
 }
 
-fn with_prefix(prefix: &Bytes) -> Range {
-    let key = if prefix.is_empty() {
-        Bytes::from_static(&[0])
-    } else {
-        prefix.clone()
-    };
-    Range {
-        key,
-        range_end: prefix_end(prefix),
-        ..Range::default()
+/// The places of the earlier and the current value, as far as the decision depends on them.
+fn to_read(candidate: &Candidate<'_>) -> (Option<Revision>, Option<Revision>) {
+    let now = candidate.now.map(|now| now.at);
+    match candidate.source {
+        Source::Earlier(Some(earlier)) if Some(earlier.at) != now => (Some(earlier.at), now),
+        Source::Earlier(_) => (None, None),
+        Source::Given(_) | Source::Surplus => (None, now),
     }
 }

@@ -41,3 +41,29 @@ async fn nobody_restores_or_sees_keys_without_permission() {
     assert_eq!(undone.json()["deleted"], 1);
     server.stop().await;
 }
+
+#[tokio::test]
+async fn a_caller_without_a_token_is_challenged_and_permissions_come_before_the_rest_of_an_import() {
+    let server = Server::start().await;
+    let (_, alice) = enable(&server).await;
+    for target in ["/v1/import", "/v3/kv/range"] {
+        let refused = server
+            .ask(
+                "POST",
+                target,
+                &[("authorization", "wrong")],
+                r#"{"key": "YQ=="}"#,
+            )
+            .await;
+        assert_eq!(
+            (refused.status, refused.header("www-authenticate")),
+            (401, r#"Bearer realm="quorate""#)
+        );
+    }
+    let import = r#"{"keys": [{"key": "secret", "value": "1"}, this is never parsed"#;
+    let refused = server
+        .ask("POST", "/v1/import", &[("authorization", &alice)], import)
+        .await;
+    assert_eq!(refused.status, 403, "{}", refused.text());
+    server.stop().await;
+}

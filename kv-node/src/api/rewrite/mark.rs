@@ -1,0 +1,95 @@
+//! Marks the revisions that a rewrite has written.
+//!
+//! The mark follows the address of the author, as in `10.0.0.9;undo=1433;part_of=1500`. So it reaches all members, backups, archives and
+//! standbys without a new format, and release 0.1.2 shows it as a part of the address.
+
+use kv_core::{Author, Authorship};
+use kv_proto::history::Mark;
+use kv_store::Store;
+
+use super::{
+    error::RewriteError,
+    request::{Options, Rewrite},
+};
+use crate::api::problem::Problem;
+
+const PART_OF: &str = "part_of";
+/// Authors that are read at a time.
+const AUTHORS_PER_READ: usize = 256;
+
+/// What to append to the address.
+pub(super) fn suffix(rewrite: &Rewrite, options: &Options) -> String {
+    let revision = match rewrite {
+        Rewrite::Undo { revision, .. } | Rewrite::Revert { to: revision, .. } => {
+            format!("={}", options.undone.unwrap_or(*revision))
+        }
+        Rewrite::Import { .. } => String::new(),
+    };
+    let part_of = options
+        .part_of
+        .map_or(String::new(), |revision| format!(";{PART_OF}={revision}"));
+    format!(";{}{revision}{part_of}", rewrite.action())
+}
+
+/// The address of an author, and its mark.
+pub(in crate::api) fn split(stored: &str) -> (&str, Option<Mark>) {
+    let mut fields = stored.split(';');
+    let address = fields.next().unwrap_or_default();
+    let mut fields = fields.map(|field| field.split_once('=').unwrap_or((field, "")));
+    let mark = fields.next().map(|(action, revision)| {
+        let mut mark = Mark::default();
+        (mark.action, mark.revision) = (action.to_owned(), revision.parse().ok());
+        mark.part_of = fields
+            .find(|(name, _)| *name == PART_OF)
+            .and_then(|(_, revision)| revision.parse().ok());
+        mark
+    });
+    (address, mark)
+}
+
+/// The user and the mark of a part. Its addresses are left out, because a client can reach each node in another way.
+fn part(authorship: &Authorship) -> Option<(&str, Mark)> {
+    let Author::Client { user, address } = &authorship.author else {
+        return None;
+    };
+    Some((user, split(address).1.filter(|mark| mark.part_of.is_some())?))
+}
+
+/// The mark of a revision.
+pub(super) fn of(store: &Store, revision: i64) -> Result<Option<Mark>, RewriteError> {
+    Ok(
+        match store.authors(revision..=revision, 1)?.pop().map(|one| one.author) {
+            Some(Author::Client { address, .. }) => split(&address).1,
+            _ => None,
+        },
+    )
+}
+
+/// Of the parts that belong with `revision`, the first one from `from` on, and the one after it. Any other revision is its only part.
+pub(in crate::api) fn parts(store: &Store, revision: i64, from: i64) -> Result<(i64, Option<i64>), Problem> {
+    Ok(find_parts(store, revision, from)?)
+}
+
+fn find_parts(store: &Store, revision: i64, from: i64) -> Result<(i64, Option<i64>), RewriteError> {
+    let named = store.authors(revision..=revision, 1)?.pop();
+    let Some(wanted) = named.as_ref().and_then(part) else {
+        return Ok((revision, None));
+    };
+    let first = from.max(wanted.1.part_of.unwrap_or(0).saturating_add(1));
+    let (mut found, mut next, newest) = (Vec::new(), first, store.revision());
+    while found.len() < 2 && next <= newest {
+        let authors = store.authors(next..=newest, AUTHORS_PER_READ)?;
+        next = authors.last().map_or(newest, |last| last.revision) + 1;
+        found.extend(
+            authors
+                .iter()
+                .filter(|one| part(one).as_ref() == Some(&wanted))
+                .map(|one| one.revision),
+        );
+    }
+    // Afterwards, because compacted parts would only be missing.
+    match store.compacted() {
+        oldest if oldest >= first => Err(RewriteError::Compacted { oldest }),
+        _ => Ok((found.first().copied().unwrap_or(revision), found.get(1).copied())),
+    }
+}

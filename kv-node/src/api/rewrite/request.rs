@@ -1,0 +1,94 @@
+//! What a caller asks of a rewrite.
+
+use bytes::Bytes;
+use kv_core::internals::Selector;
+
+use super::error::quoted;
+
+/// What keys should become.
+#[derive(Debug)]
+pub(in crate::api) enum Rewrite {
+    /// The keys of this revision become what they were before it.
+    Undo { revision: i64, later: Later },
+    /// These keys become what they were at a revision.
+    Revert { keys: Selector, to: i64 },
+    /// The keys get these values. Other keys of `pruned` are deleted, unless they have a lease.
+    Import {
+        /// Ordered by key, and without duplicates.
+        entries: Vec<Entry>,
+        pruned: Option<Selector>,
+        /// Whether they are what the keys were in a backup or an archive.
+        is_restore: bool,
+    },
+}
+
+/// What an undo does with a key that has been written since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::api) enum Later {
+    Refuse,
+    /// Like `Refuse`, unless the key already is what it should be: an earlier attempt may have written it.
+    Resume,
+    Keep,
+    Overwrite,
+}
+
+impl Rewrite {
+    /// Its name in the audit log and the history.
+    pub(super) fn action(&self) -> &'static str {
+        match self {
+            Rewrite::Undo { .. } => "undo",
+            Rewrite::Revert { .. } | Rewrite::Import { is_restore: true, .. } => "revert",
+            Rewrite::Import { .. } => "import",
+        }
+    }
+
+    /// What it is about, for the audit log. A refusal can come before the keys are known.
+    pub(super) fn subject(&self) -> String {
+        match self {
+            Rewrite::Undo { revision, .. } => format!("revision {revision}"),
+            Rewrite::Revert { keys, to } => {
+                let kind = match (keys.is_range(), keys.is_prefix) {
+                    (false, _) => "pattern",
+                    (true, true) => "prefix",
+                    (true, false) => "key",
+                };
+                format!("{kind} {} to revision {to}", quoted(&keys.text))
+            }
+            Rewrite::Import { entries, .. } => format!("{} keys", entries.len()),
+        }
+    }
+}
+
+/// How to run a rewrite.
+#[derive(Debug, Clone, Default)]
+pub(in crate::api) struct Options {
+    /// Only report what would change.
+    pub(in crate::api) dry_run: bool,
+    /// The revision of a preview. Nothing is changed if a key that would be written has been written since.
+    pub(in crate::api) previewed: Option<i64>,
+    /// How many keys the report lists, besides those with a later change.
+    pub(in crate::api) listed: usize,
+    /// The same for all parts of one rewrite, see [`kv_proto::history::Mark::part_of`].
+    pub(in crate::api) part_of: Option<i64>,
+    /// The revision that the mark names, if the undo of one part stands for that of all.
+    pub(in crate::api) undone: Option<i64>,
+    /// Only some of the keys.
+    pub(in crate::api) part: Option<Part>,
+}
+
+/// The keys of one part: from `from` on, until `before` or about `bytes` of their old and new values.
+#[derive(Debug, Clone, Default)]
+pub(in crate::api) struct Part {
+    pub(in crate::api) from: Bytes,
+    pub(in crate::api) before: Option<Bytes>,
+    pub(in crate::api) bytes: usize,
+}
+
+/// A key of an import.
+#[derive(Debug)]
+pub(in crate::api) struct Entry {
+    pub(super) key: Bytes,
+    pub(super) value: Bytes,
+    /// Without one, the key keeps the lease that it has.
+    pub(super) lease: Option<i64>,
+}

@@ -1,0 +1,202 @@
+//! Reads the body of an import. As values in memory, small keys take ten times the size of their JSON. So a first pass, which keeps
+//! nothing, checks the caller's permissions and the limits.
+
+use std::{borrow::Cow, fmt};
+
+use kv_core::{Caller, KeyRange, Request, internals::Selector};
+use kv_proto::rewrite::{self, Dump, OPERATION_BYTES, REWRITE_BYTES_MAX};
+use kv_store::Store;
+use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+
+use super::{
+    error::{quoted, too_large},
+    request::{Entry, Part, Rewrite},
+};
+use crate::api::{errors::ApiError, problem::Problem};
+
+/// What the query says about the body.
+pub(in crate::api) struct Import<'a> {
+    pub(in crate::api) prune: bool,
+    pub(in crate::api) is_prefix: bool,
+    pub(in crate::api) is_glob: bool,
+    pub(in crate::api) is_restore: bool,
+    pub(in crate::api) part: Option<&'a Part>,
+}
+
+fn bad(why: impl ToString) -> Problem {
+    Problem::bad_request("bad_import", why.to_string())
+}
+
+/// Parses a body, if the caller may read its keys and they fit. `entry_bytes_max` is the limit for a key with its value.
+pub(in crate::api) fn parse(
+    store: &Store,
+    caller: &Caller,
+    body: &[u8],
+    entry_bytes_max: usize,
+) -> Result<Dump, Problem> {
+    let text = match str::from_utf8(body) {
+        Ok(text) => Cow::Borrowed(text.strip_prefix('\u{feff}').unwrap_or(text)),
+        Err(_) => Cow::Owned(kv_input::decode(body).map_err(bad)?),
+    };
+    // serde would also take the fields from an array.
+    if !text.trim_start().starts_with('{') {
+        return Err(bad(
+            "the body must be a JSON object, as `quorate export` writes it",
+        ));
+    }
+    let mut check = Check {
+        store,
+        caller,
+        entry_bytes_max,
+        keys: 0,
+        bytes: 0,
+        refusal: None,
+    };
+    let checked = (&mut check).deserialize(&mut serde_json::Deserializer::from_str(&text));
+    checked.map_err(|error| check.refusal.unwrap_or_else(|| bad(error)))?;
+    serde_json::from_str(&text).map_err(bad)
+}
+
+impl Import<'_> {
+    /// The rewrite that a dump stands for.
+    pub(in crate::api) fn of(&self, dump: Dump) -> Result<Rewrite, Problem> {
+        let pruned = match (dump.prefix, self.prune) {
+            (None, true) => return Err(bad("pruning needs a prefix")),
+            (prefix, _) => prefix.filter(|_| self.prune).map(|text| Selector {
+                text: text.0,
+                is_prefix: self.is_prefix,
+                is_glob: self.is_glob,
+            }),
+        };
+        if pruned
+            .as_ref()
+            .is_some_and(|keys| keys.is_glob && keys.text.len() > Selector::GLOB_BYTES_MAX)
+        {
+            return Err(bad(format!(
+                "a pattern can have up to {} bytes",
+                Selector::GLOB_BYTES_MAX
+            )));
+        }
+        let lease = self.is_restore.then_some(0);
+        let entries = dump.keys.into_iter().map(|entry| Entry {
+            key: entry.key.0,
+            value: entry.value.0,
+            lease,
+        });
+        let mut entries: Vec<Entry> = entries.collect();
+        entries.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        for (at, Entry { key, .. }) in entries.iter().enumerate() {
+            let is_repeated = at > 0 && entries[at - 1].key == key;
+            if let Some(why) = self
+                .fault_of(key, pruned.as_ref())
+                .or(is_repeated.then_some("occurs twice"))
+            {
+                return Err(bad(format!("key {} {why}", quoted(key))));
+            }
+        }
+        for leased in dump.leases {
+            let at = entries
+                .binary_search_by(|entry| entry.key.cmp(&leased.key.0))
+                .ok()
+                .filter(|_| self.is_restore);
+            let at =
+                at.ok_or_else(|| bad("`leases` needs `restore`, and may name only keys of the import"))?;
+            entries[at].lease = Some(leased.lease);
+        }
+        Ok(Rewrite::Import {
+            entries,
+            pruned,
+            is_restore: self.is_restore,
+        })
+    }
+
+    fn fault_of(&self, key: &[u8], pruned: Option<&Selector>) -> Option<&'static str> {
+        let is_outside =
+            |part: &Part| key < part.from || part.before.as_ref().is_some_and(|before| key >= before);
+        if key.is_empty() {
+            Some("is empty")
+        } else if pruned.is_some_and(|pruned| !pruned.contains(key)) {
+            Some("does not begin with the prefix that is pruned")
+        } else {
+            self.part
+                .is_some_and(is_outside)
+                .then_some("is outside of this part")
+        }
+    }
+}
+
+/// The first pass. It visits both the object and its list of keys.
+struct Check<'a> {
+    store: &'a Store,
+    caller: &'a Caller,
+    entry_bytes_max: usize,
+    keys: usize,
+    /// What the transaction takes at least.
+    bytes: usize,
+    refusal: Option<Problem>,
+}
+
+impl Check<'_> {
+    fn admit(&mut self, rewrite::Entry { key, value }: &rewrite::Entry) -> Result<(), Problem> {
+        let (key, value) = (&key.0, &value.0);
+        let is_new = self.store.with_state(|state| {
+            state.authorize(self.caller, Request::Read(KeyRange::One(key)))?;
+            Ok::<_, ApiError>(state.created(key).is_none())
+        })?;
+        if key.len() + value.len() > self.entry_bytes_max {
+            return Err(ApiError::RequestTooLarge.into());
+        }
+        self.keys += 1;
+        self.bytes += key.len() + OPERATION_BYTES;
+        if is_new {
+            self.bytes += key.len() + value.len() + OPERATION_BYTES;
+        }
+        if self.bytes > REWRITE_BYTES_MAX {
+            Err(too_large())
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for &mut Check<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for &mut Check<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of keys")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        let mut leases = 0;
+        while let Some(name) = fields.next_key::<String>()? {
+            match name.as_str() {
+                "keys" => fields.next_value_seed(&mut *self)?,
+                "leases" => leases += fields.next_value::<Vec<IgnoredAny>>()?.len(),
+                _ => fields.next_value::<IgnoredAny>().map(drop)?,
+            }
+        }
+        if leases > self.keys {
+            Err(de::Error::custom("there are more leases than keys"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
+        while let Some(entry) = entries.next_element()? {
+            self.refusal = self.admit(&entry).err();
+            if self.refusal.is_some() {
+                return Err(de::Error::custom("refused"));
+            }
+        }
+        Ok(())
+    }
+}
