@@ -11,7 +11,7 @@ use kv_proto::{
 };
 
 use super::*;
-use crate::common::POLL;
+use crate::common::{POLL, until_ready};
 
 /// How the timeline mentions a backup.
 const TAKEN: &str = "A backup of revision";
@@ -25,7 +25,7 @@ async fn backup(machine: &Machine) -> Vec<u8> {
     let mut parts = client.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     let (mut file, mut remaining) = (Vec::new(), Vec::new());
     while let Some(part) = parts.message().await.unwrap() {
-        assert_eq!(part.version, "3.5.0");
+        assert_eq!(part.version, "3.7.0");
         file.extend_from_slice(&part.blob);
         remaining.push(part.remaining_bytes);
     }
@@ -155,6 +155,8 @@ async fn members_that_do_not_have_the_same_backup_refuse_each_other() {
     std::fs::remove_dir_all(&new[2].dir).unwrap();
     restore(&file, &new[2]);
     let third = start(new[2].config("n2", static_list(&new))).await;
+    // Until a member has announced itself, the others cannot know that it had any data.
+    until_ready(&new[2].client).await;
     assert_eq!(third.get("a").await.unwrap(), "1");
     third.stop().await;
     std::fs::remove_dir_all(&new[2].dir).unwrap();

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kv_node::Change;
+use kv_node::{Change, ProposeError};
 
 use super::{
     switches::{Passage, Switches, port},
@@ -22,7 +22,7 @@ async fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
         .behind(&switches)
         .with_settings(|_, settings| settings.autopilot.reap_after = None);
     let nodes = launcher.found().await;
-    nodes[0].put("a", "1").await;
+    put_during_elections(&nodes[0], "first").await;
     let all_announced = || {
         nodes[0]
             .node
@@ -62,7 +62,7 @@ async fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
         });
         until("another leader", || leader_of(&nodes, Some(leader)).is_some()).await;
         let other = leader_of(&nodes, Some(leader)).unwrap();
-        nodes[other].put("a", &format!("{round}")).await;
+        put_during_elections(&nodes[other], &round.to_string()).await;
         switches.heal();
         let outcome = asked.await.unwrap();
         println!(
@@ -93,6 +93,21 @@ async fn a_leader_cut_off_in_the_middle_of_a_change_leaves_one_membership() {
         }
     }
     stop_all(nodes).await;
+}
+
+/// With five voters, the first candidate to lead can still be replaced by another. The outcome of a write is then unknown.
+async fn put_during_elections(up: &Up, value: &str) {
+    let put = kv_core::Command::Put(kv_core::Put {
+        key: "a".into(),
+        value: value.to_owned().into(),
+        ..kv_core::Put::default()
+    });
+    let give_up = Instant::now() + DEADLINE;
+    while let Err(error) = up.node.propose(put.clone(), give_up).await {
+        let is_election = matches!(error, ProposeError::NoLeader | ProposeError::LeaderLost);
+        assert!(is_election && Instant::now() < give_up, "{value}: {error}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// Number of values of 1 MiB in the snapshot.
