@@ -5,6 +5,7 @@ use std::{path::PathBuf, time::Duration};
 
 use crate::{
     api::Browsers,
+    api::EtcdVersion,
     cli::{Args, ConfigError, settings::Settings, unsupported_wal_dir},
     cluster::succession::DEFAULT_PRIORITY,
     cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
@@ -109,6 +110,8 @@ impl From<Config> for Settings {
             auth: config.auth,
             browsers: config.browsers,
             leader_priority: DEFAULT_PRIORITY,
+            ipv4_only: false,
+            etcd_version: EtcdVersion::default(),
             wal_dir: None,
             audit: None,
             copies: CopyOptions::default(),
@@ -175,6 +178,8 @@ impl Args {
             self.audit.options().map(|_| "--audit-log"),
             self.copies.first_given(),
             (self.leader_priority != DEFAULT_PRIORITY).then_some("--leader-priority"),
+            self.ipv4_only.then_some("--ipv4-only"),
+            (self.etcd_version != EtcdVersion::default()).then_some("--etcd-version"),
             self.compatibility.release().map(|_| "--compatible-with"),
         ];
         match given.into_iter().flatten().next() {

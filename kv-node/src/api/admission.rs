@@ -1,7 +1,8 @@
 //! Keeps clients away from a node until it has caught up, so that they use the other members.
 //!
-//! etcd accepts no connections until then. A node does, because it answers probes and tells its state. So it turns away
-//! single calls, before they are executed, in the way that makes each kind of client try another member. The
+//! etcd accepts no connections until then. A node does, because it answers probes and tells its state. gRPC's libraries only get brief visits
+//! ([`Door`]), and calls that they would not repeat after an error are sent back unprocessed. Other calls are turned away
+//! before they are executed, in the way that makes each kind of client try another member. The
 //! error depends on the client: etcd's Go client repeats a write after only one text, and our earlier releases after others.
 
 use std::{sync::Arc, time::Duration};
@@ -12,22 +13,25 @@ use http::{
     header::{CONTENT_TYPE, USER_AGENT},
 };
 use kv_proto::Method;
+use kv_serve::internals::Door;
 use tokio::{
     sync::{SetOnce, watch},
     time::{Instant, timeout},
 };
+use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use super::{
-    ClientPort, event_source, gateway, probes,
+    ClientPort, event_source, gateway,
+    large_responses::admission::time_left,
+    probes,
     starting::{self, Client, Obstacle},
 };
 use crate::node::Node;
 
-/// How long a call waits if its client would try again. A client with further endpoints loses no more than this. etcd's Go
-/// client gives up after 100 attempts, 25 ms apart: with a single endpoint, this makes them last longer than a request may take.
+/// How long a call waits if its client would try again, and may have further endpoints.
 const BRIEF_WAIT: Duration = Duration::from_millis(50);
-/// How long other gRPC calls wait until Raft runs. A restarted node needs less, unless its store is large.
+/// How long other gRPC calls wait for the node, because it may be the only endpoint of their client. A restarted node needs less, unless its store is large.
 const START_WAIT: Duration = Duration::from_secs(2);
 
 /// Answers on the client port until the node serves clients. Clones share the state.
@@ -35,6 +39,7 @@ const START_WAIT: Duration = Duration::from_secs(2);
 pub(crate) struct Admission {
     starting: Router,
     started: Arc<SetOnce<(Node, ClientPort)>>,
+    opened: CancellationToken,
 }
 
 /// What a request needs from the node.
@@ -111,18 +116,49 @@ fn client_of(headers: &HeaderMap) -> Client {
     }
 }
 
+/// How long a call waits before it is sent back unprocessed. `None` if it gets a response or an error instead.
+fn patience(path: &str, headers: &HeaderMap, node: Option<&Node>) -> Option<Duration> {
+    let need = Need::of(path);
+    if need == Need::Node || node.is_some_and(|node| need.is_met_by(node)) {
+        return None;
+    }
+    match client_of(headers) {
+        // It repeats all other calls after an error, and more often than once, which helps while all members are starting.
+        Client::EtcdGo => (Method::of_path(path) == Some(Method::RangeStream)).then_some(Duration::ZERO),
+        // The second attempt needs time, too.
+        Client::Grpc => Some(time_left(headers).map_or(START_WAIT, |left| START_WAIT.min(left / 4))),
+        Client::Quorate | Client::Http => None,
+    }
+}
+
 impl Admission {
     /// `progress` describes what the node is waiting for.
     pub(crate) fn new(progress: watch::Receiver<String>) -> Admission {
         Admission {
             starting: starting::router(progress),
             started: Arc::default(),
+            opened: CancellationToken::new(),
         }
     }
 
     /// From now on, `port` answers the requests that do not need a node that has caught up. Can only be called once.
     pub(crate) fn start(&self, node: Node, port: ClientPort) {
         assert!(self.started.set((node, port)).is_ok(), "a node starts once");
+    }
+
+    /// Lets in the clients that wait at the door. The node serves them from now on.
+    pub(crate) fn open(&self) {
+        self.opened.cancel();
+    }
+
+    /// What holds back clients until [`Admission::open`].
+    pub(crate) fn door(&self) -> Door {
+        // The node counts the connections that pass this door, so the door must not keep it alive.
+        let started = Arc::downgrade(&self.started);
+        Door::new(self.opened.clone(), move |uri, headers| {
+            let started = started.upgrade()?;
+            patience(uri.path(), headers, started.get().map(|(node, _)| node))
+        })
     }
 
     /// The service.
@@ -196,6 +232,30 @@ mod tests {
             ("/metrics", Need::Node),
         ] {
             assert_eq!(Need::of(path), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn calls_are_sent_back_if_their_client_would_not_repeat_them() {
+        let (grpc, agent) = (("content-type", "application/grpc"), ("user-agent", "grpc"));
+        let go = [grpc, agent, ("client-api-version", "3.7")];
+        let hurried = [grpc, agent, ("grpc-timeout", "2S")];
+        for (method, headers, expected) in [
+            (Method::RangeStream, &go[..], Some(Duration::ZERO)),
+            (Method::Put, &go, None),
+            (Method::Put, &[grpc], None),
+            (Method::Put, &[grpc, agent], Some(START_WAIT)),
+            (Method::Watch, &[grpc, agent], Some(START_WAIT)),
+            (Method::MemberList, &hurried, Some(Duration::from_millis(500))),
+            (Method::Snapshot, &[grpc, agent], None),
+        ] {
+            let header = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
+            let headers: HeaderMap = headers.iter().map(header).collect();
+            assert_eq!(
+                patience(method.path(), &headers, None),
+                expected,
+                "{method:?} {headers:?}"
+            );
         }
     }
 

@@ -17,6 +17,7 @@
 //! | `session`, `calls` | the only path from a service to the data: authenticates the caller, checks the request, makes reads linearizable |
 //! | `accounting` | tells the audit log and the counts of busy clients about requests |
 //! | `guard`, `browsers` | who may call which method, and from which web pages |
+//! | `limiting` | refuses writes with a condition that their route would ignore |
 //! | `large_responses` | fairness between clients that request large responses |
 //! | `cluster`, `console` | the state of the whole cluster, and the web page that shows it |
 //! | `openapi` | `/openapi.json`, which describes the HTTP routes |
@@ -45,6 +46,7 @@ mod guard;
 mod health;
 mod history;
 mod large_responses;
+mod limiting;
 mod metrics;
 mod openapi;
 #[cfg(feature = "planted")]
@@ -63,7 +65,7 @@ pub(crate) use admission::Admission;
 pub use browsers::Browsers;
 pub(crate) use browsers::{OriginError, is_probe};
 use server::switch::Front;
-pub(crate) use version::ETCD_VERSION;
+pub(crate) use version::{EtcdVersion, Likeness, version_route};
 
 /// The service of a client port.
 pub type ClientPort = Front<etcd::KvEndpoint>;
@@ -72,15 +74,16 @@ pub type ClientPort = Front<etcd::KvEndpoint>;
 /// allows the console to call the control port of `quorate demo`.
 ///
 /// Unknown gRPC methods get UNIMPLEMENTED, unknown paths a 404 that lists the existing ones.
-pub(crate) fn client_port(node: Node, overview: Overview, is_demo: bool) -> ClientPort {
+pub(crate) fn client_port(node: Node, overview: Overview, likeness: Likeness, is_demo: bool) -> ClientPort {
     crate::telemetry::metrics::install();
-    let api = calls::Api::new(node);
+    let api = calls::Api::new(node, likeness);
     let http = probes::router()
         .merge(rest::router())
         .merge(autopilot::router())
         .merge(standby::router())
         .with_state(api.clone())
         .merge(cluster::router(api.clone(), overview))
+        .route_layer(axum::middleware::from_fn(limiting::guard))
         .merge(openapi::router())
         .merge(console::router(is_demo))
         .method_not_allowed_fallback(problem::wrong_method);

@@ -5,7 +5,7 @@
 //! | `/health` | etcd's `{"health":"true","reason":""}`: 200 when a linearizable read succeeds, else 503; with `?serializable=true` a local read is enough |
 //! | `/livez` | 200 `ok` while the process works, else 503: it needs a restart |
 //! | `/readyz` | 200 `ok` if requests can be served, else 503 and the result of each check |
-//! | `/version` | etcd's `etcdserver` and `etcdcluster`, and `quorate` |
+//! | `/version` | etcd's `etcdserver`, `etcdcluster` and `storage`, and `quorate` |
 //! | `/metrics` | metrics in Prometheus text format |
 //!
 //! `/livez` and `/readyz` list their checks, as `[+]name ok` or `[-]name failed: why`, if one has failed or with
@@ -28,7 +28,6 @@ use super::{
     calls::{Api, Consistency},
     errors::{ApiError, Executed},
     problem::Problem,
-    version::{ETCD_CLUSTER_VERSION, ETCD_VERSION},
 };
 use crate::cluster::{control::CLIENT_PORT, status::Check};
 
@@ -54,6 +53,9 @@ const PATHS: [&str; 19] = [
     "/version",
     "gRPC: etcdserverpb.{KV,Watch,Lease,Cluster,Maintenance,Auth}, v3lockpb.Lock, v3electionpb.Election",
 ];
+
+/// The check of etcd that a member votes.
+const NON_LEARNER: &str = "non_learner";
 
 /// The operational endpoints.
 pub(super) fn router() -> Router<Api> {
@@ -192,7 +194,19 @@ pub(super) async fn live(api: &Api) -> Vec<Check> {
 
 /// Whether requests can be served.
 async fn readyz(State(api): State<Api>, name: Option<Path<String>>, uri: Uri) -> Response {
-    answer(ready(&api).await, name, &uri)
+    let checks = match name.as_deref().map(String::as_str) {
+        // Unlike those of etcd, learners serve clients. So this check is only made on request.
+        Some(NON_LEARNER) => vec![Check {
+            name: NON_LEARNER,
+            failure: api
+                .node()
+                .status()
+                .is_learner
+                .then(|| "it is a learner".to_owned()),
+        }],
+        _ => ready(&api).await,
+    };
+    answer(checks, name, &uri)
 }
 
 /// The node's own checks, and reads.
@@ -282,13 +296,8 @@ fn report(checks: Vec<Check>, verbose: bool) -> Response {
     (status, text).into_response()
 }
 
-async fn version() -> Response {
-    Json(json!({
-        "etcdserver": ETCD_VERSION,
-        "etcdcluster": ETCD_CLUSTER_VERSION,
-        "quorate": env!("CARGO_PKG_VERSION"),
-    }))
-    .into_response()
+async fn version(State(api): State<Api>) -> Response {
+    api.version().page().into_response()
 }
 
 async fn metrics(State(api): State<Api>) -> Response {

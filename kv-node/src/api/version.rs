@@ -1,23 +1,77 @@
-//! The release of etcd that this API corresponds to.
+//! The release of etcd that a node presents itself as.
 
-/// The version of etcd whose API this is. Clients derive features from it (Kubernetes requests watch progress from
-/// 3.5.13 on, and kubeadm demands 3.5.24), and its parts must be plain numbers. Raise it only after matching what etcd's change
-/// log lists for clients.
-pub(crate) const ETCD_VERSION: &str = "3.5.33";
-/// The cluster version in etcd's sense: without the patch level.
-pub(super) const ETCD_CLUSTER_VERSION: &str = "3.5.0";
+use axum::{Json, response::IntoResponse};
+use serde_json::json;
+
+/// A release of etcd. Clients derive features from it: Kubernetes requests watch progress from 3.5.13 on, and kubeadm demands 3.5.24.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum EtcdVersion {
+    /// Report 3.5.33
+    #[value(name = "3.5", alias = "3.5.33")]
+    Earlier,
+    /// Report 3.7.1
+    #[default]
+    #[value(name = "3.7", alias = "3.7.1")]
+    Current,
+}
+
+impl EtcdVersion {
+    /// Its parts must be plain numbers. Raise it only after matching what etcd's change log lists for clients.
+    pub(crate) fn server(self) -> &'static str {
+        match self {
+            EtcdVersion::Earlier => "3.5.33",
+            EtcdVersion::Current => "3.7.1",
+        }
+    }
+
+    pub(super) fn minor(self) -> &'static str {
+        let (minor, _patch) = self.server().rsplit_once('.').expect("a version has three parts");
+        minor
+    }
+
+    /// The version of the cluster and of its storage, which etcd gives without the patch level.
+    pub(super) fn cluster(self) -> String {
+        format!("{}.0", self.minor())
+    }
+
+    /// The response of `/version`.
+    pub(super) fn page(self) -> impl IntoResponse {
+        Json(json!({
+            "etcdserver": self.server(),
+            "etcdcluster": self.cluster(),
+            "storage": self.cluster(),
+            "quorate": env!("CARGO_PKG_VERSION"),
+        }))
+    }
+}
+
+/// What a node tells about itself in etcd's terms.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Likeness {
+    pub(crate) version: EtcdVersion,
+    /// etcd's feature `InitialCorruptCheck`.
+    pub(crate) checks_at_start: bool,
+}
+
+/// `/version` for the peer port, where etcd has it too.
+pub(crate) fn version_route(version: EtcdVersion) -> axum::Router {
+    axum::Router::new().route("/version", axum::routing::get(async move || version.page()))
+}
 
 #[cfg(test)]
 mod tests {
+    use clap::ValueEnum;
+
     use super::*;
 
     #[test]
-    fn versions_are_plain_numbers() {
-        for version in [ETCD_VERSION, ETCD_CLUSTER_VERSION] {
-            let parts: Vec<u32> = version.split('.').map(|part| part.parse().unwrap()).collect();
-            assert_eq!(parts.len(), 3);
+    fn versions_are_plain_numbers_that_kubeadm_accepts() {
+        for version in EtcdVersion::value_variants() {
+            let parts = version.server().split('.');
+            let parts: Vec<u32> = parts.map(|part| part.parse().unwrap()).collect();
+            assert!(parts.len() == 3 && parts >= vec![3, 5, 24], "{parts:?}");
+            assert_eq!(EtcdVersion::from_str(version.minor(), false), Ok(*version));
+            assert_eq!(EtcdVersion::from_str(version.server(), false), Ok(*version));
         }
-        let patch: u32 = ETCD_VERSION.rsplit('.').next().unwrap().parse().unwrap();
-        assert!(ETCD_VERSION.starts_with("3.5.") && patch >= 24);
     }
 }

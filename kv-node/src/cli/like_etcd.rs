@@ -12,7 +12,7 @@ use clap::{Arg, ArgAction, Command};
 use kv_process::settings;
 
 /// Flags that etcd does not have. A configuration file does not replace them, and `--join` can be repeated.
-const OWN: [&str; 29] = [
+const OWN: [&str; 31] = [
     "archive",
     "archive-retention",
     "audit-log",
@@ -25,6 +25,8 @@ const OWN: [&str; 29] = [
     "compatible-with",
     "demo",
     "encrypt-to",
+    "etcd-version",
+    "ipv4-only",
     "join",
     "leader-priority",
     "leave-on-terminate",
@@ -65,7 +67,7 @@ pub fn version() -> String {
     let own = env!("CARGO_PKG_VERSION");
     format!(
         "etcd Version: {}\nQuorate Version: {own}\n",
-        crate::api::ETCD_VERSION
+        crate::api::EtcdVersion::default().server()
     )
 }
 

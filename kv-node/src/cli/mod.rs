@@ -31,7 +31,7 @@ use kv_tls::address::Address;
 use tracing::level_filters::LevelFilter;
 
 use crate::{
-    api::Browsers,
+    api::{Browsers, EtcdVersion},
     cluster::succession::DEFAULT_PRIORITY,
     cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
     data_dir::{
@@ -108,6 +108,17 @@ pub struct Args {
         value_delimiter = ','
     )]
     pub listen_metrics_urls: Vec<String>,
+    /// Accept only IPv4 at 0.0.0.0, which otherwise includes IPv6, as in etcd
+    #[arg(long, env = "QUORATE_IPV4_ONLY")]
+    pub(crate) ipv4_only: bool,
+    /// Release of etcd that the node reports to clients; its behaviour is the same with both
+    #[arg(
+        long,
+        env = "QUORATE_ETCD_VERSION",
+        value_name = "VERSION",
+        default_value = "3.7"
+    )]
+    pub(crate) etcd_version: EtcdVersion,
     /// Additional URLs to listen on for clients, as in etcd
     #[arg(long, hide = true, value_delimiter = ',')]
     pub listen_client_http_urls: Vec<String>,
@@ -486,6 +497,8 @@ impl Args {
             heartbeat_interval_ms: self.heartbeat_interval,
             election_timeout_ms: self.election_timeout,
             leader_priority: self.leader_priority,
+            ipv4_only: self.ipv4_only,
+            etcd_version: self.etcd_version,
             snapshot_count: self.snapshot_count.max(SNAPSHOT_COUNT_MIN),
             log_bytes_max: LOG_BYTES_MAX,
             watch_progress_interval: self.watch_progress_notify_interval,

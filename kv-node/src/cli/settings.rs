@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use crate::{
     api::Browsers,
+    api::EtcdVersion,
     cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
     consensus::peer::names::Names,
     data_dir::last_start::LastStart,
@@ -67,6 +68,10 @@ pub struct Settings {
     pub election_timeout_ms: u64,
     /// The healthy voter with the highest priority leads.
     pub leader_priority: u8,
+    /// Whether `0.0.0.0` leaves out IPv6.
+    pub ipv4_only: bool,
+    /// The release of etcd that the node reports.
+    pub etcd_version: EtcdVersion,
     /// Number of log entries between two snapshots.
     pub snapshot_count: u64,
     /// Limit of the log on disk, even if it has few entries. The log of a small store is purged long before.

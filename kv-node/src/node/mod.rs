@@ -44,6 +44,7 @@ use crate::{
         raft::{
             Raft, handover,
             leader::{LeaderContact, Leadership},
+            roles::Roles,
         },
         read_index::ReadIndex,
         write::propose::Proposer,
@@ -425,7 +426,9 @@ impl Node {
 
     /// Number of voting members.
     pub fn voters(&self) -> usize {
-        self.inner.raft.voter_ids().count()
+        // `Raft::voter_ids` would copy all members, and each write asks for this.
+        let metrics = self.inner.raft.metrics();
+        metrics.borrow_watched().membership_config.voter_ids().count()
     }
 
     /// Changes the membership, and waits until this node has applied the change, unless it is the one being removed.
@@ -512,12 +515,22 @@ impl Node {
 
     /// Resolves when the node can no longer run, with the reason.
     pub async fn failed(&self) -> String {
-        let mut metrics = self.inner.raft.metrics();
+        let metrics = self.inner.raft.metrics();
+        let fatal = || {
+            metrics
+                .borrow_watched()
+                .running_state
+                .as_ref()
+                .err()
+                .map(ToString::to_string)
+        };
+        // Unlike the metrics, these do not change with each entry. They end when Raft does.
+        let mut roles = Roles::of(&self.inner.raft);
         let mut refused = self.inner.refused.subscribe();
         let mut look = tokio::time::interval(STORE_CHECK_INTERVAL);
         loop {
-            if let Err(fatal) = &metrics.borrow_watched().running_state {
-                return fatal.to_string();
+            if let Some(why) = fatal() {
+                return why;
             }
             match &*refused.borrow_and_update() {
                 Some(Refused::Never(why)) => return format!("the cluster refuses this node: {why}"),
@@ -525,8 +538,8 @@ impl Node {
                 None => {}
             }
             tokio::select! {
-                changed = metrics.changed() => if changed.is_err() {
-                    return "raft has stopped".to_owned();
+                changed = roles.changed() => if changed.is_err() {
+                    return fatal().unwrap_or_else(|| "raft has stopped".to_owned());
                 },
                 _ = refused.changed() => {}
                 _ = look.tick() => if let Some(why) = self.storage_failure() {

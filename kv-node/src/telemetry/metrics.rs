@@ -18,7 +18,7 @@ use metrics::{
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use parking_lot::Mutex;
 
-use super::{leases, operations, scrub};
+use super::{durations, leases, operations, scrub};
 
 /// How often samples are merged into the buckets of their histograms, so that they do not accumulate if the metrics
 /// are never scraped.
@@ -34,6 +34,9 @@ const DURATION_BUCKETS: [f64; 17] = [
 const TTL_BUCKETS: [f64; 24] = doubled_from(1.0);
 /// Upper bounds for round trips between members, in seconds: etcd's, up to 3.3 s.
 const ROUND_TRIP_BUCKETS: [f64; 16] = doubled_from(0.000_1);
+
+/// Upper bounds for reads of the store, in seconds: etcd's, up to 52 s.
+const RANGE_BUCKETS: [f64; 20] = doubled_from(0.000_1);
 
 /// Upper bounds for the duration of gRPC calls, in seconds: etcd's, which are the defaults of Prometheus' library for Go.
 const CALL_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
@@ -77,15 +80,19 @@ static PROCESS: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 /// installed its own recorder, that one stays, and `/metrics` does not show its metrics.
 pub(crate) fn install() {
     PROCESS.get_or_init(|| {
-        let recorder = PrometheusBuilder::new()
-            .set_buckets_for_metric(Matcher::Suffix("_duration_seconds".into()), &DURATION_BUCKETS)
-            .and_then(|builder| {
-                builder.set_buckets_for_metric(Matcher::Full(leases::TTL.into()), &TTL_BUCKETS)
+        let buckets: [(_, &[f64]); 6] = [
+            (Matcher::Suffix("_duration_seconds".into()), &DURATION_BUCKETS),
+            (Matcher::Full(durations::PER_EVENT.into()), &DURATION_BUCKETS),
+            (Matcher::Full(durations::RANGE.into()), &RANGE_BUCKETS),
+            (Matcher::Full(leases::TTL.into()), &TTL_BUCKETS),
+            (Matcher::Full(ROUND_TRIP.into()), &ROUND_TRIP_BUCKETS),
+            (Matcher::Full(CALLS.into()), &CALL_BUCKETS),
+        ];
+        let mut buckets = buckets.into_iter();
+        let recorder = buckets
+            .try_fold(PrometheusBuilder::new(), |builder, (metrics, bounds)| {
+                builder.set_buckets_for_metric(metrics, bounds)
             })
-            .and_then(|builder| {
-                builder.set_buckets_for_metric(Matcher::Full(ROUND_TRIP.into()), &ROUND_TRIP_BUCKETS)
-            })
-            .and_then(|builder| builder.set_buckets_for_metric(Matcher::Full(CALLS.into()), &CALL_BUCKETS))
             .expect("there are buckets")
             .build_recorder();
         let handle = recorder.handle();
@@ -151,6 +158,8 @@ fn describe_process() {
     );
     super::audit::describe();
     super::copies::describe();
+    durations::describe();
+    std::sync::LazyLock::force(&durations::WATCHES);
     leases::describe();
     operations::describe();
     scrub::describe();

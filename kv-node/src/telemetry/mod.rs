@@ -18,6 +18,7 @@
 pub(crate) mod audit;
 pub(crate) mod copies;
 pub(crate) mod damage;
+pub(crate) mod durations;
 pub(crate) mod findings;
 pub(crate) mod instruments;
 pub(crate) mod leases;

@@ -58,6 +58,8 @@ fn every_flag_of_etcd_is_known() {
         .lines()
         .filter_map(|line| line.trim().strip_prefix("--"))
         .filter_map(|flag| flag.split(' ').next())
+        // The last line of a description in etcd 3.7.
+        .filter(|flag| !flag.ends_with(')'))
         .collect();
     assert!(flags.len() > 80, "{help}");
     let node = kv_node::cli::Args::augment_args(clap::Command::new("kv-node"));

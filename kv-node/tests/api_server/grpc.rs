@@ -400,9 +400,9 @@ async fn status_and_members() {
     assert!(status.raft_term > 0 && status.db_size > 0 && status.db_size_in_use > 0);
     assert_eq!(
         (status.db_size_quota, status.storage_version.as_str()),
-        (1 << 30, "3.5.0")
+        (1 << 30, "3.7.0")
     );
-    assert!(status.version.starts_with("3.5."));
+    assert!(status.version.starts_with("3.7."));
     for linearizable in [true, false] {
         let request = pb::MemberListRequest { linearizable };
         let list = server.cluster().member_list(request).await.unwrap().into_inner();

@@ -34,8 +34,12 @@ async fn a_node_that_can_serve() {
     let version = server.get("/version").await.json();
     assert_eq!(
         (&version["etcdserver"], &version["etcdcluster"]),
-        (&json!("3.5.33"), &json!("3.5.0"))
+        (&json!("3.7.1"), &json!("3.7.0"))
     );
+    assert_eq!(version["storage"], version["etcdcluster"]);
+    let status = server.ask("POST", "/v3/maintenance/status", &[], "{}").await;
+    assert_eq!(status.json()["downgradeInfo"], json!({}));
+    assert_eq!(server.get("/readyz/non_learner").await.status, 200);
     assert_eq!(version["quorate"], env!("CARGO_PKG_VERSION"));
     let head = server.ask("HEAD", "/health", &[], "").await;
     assert_eq!((head.status, head.body.len()), (200, 0));

@@ -116,11 +116,12 @@ async fn refuses_what_is_not_known_before_the_end() {
         ..all()
     };
     let unsorted = (
-        Code::InvalidArgument,
-        "etcdserver: invalid sort option".to_owned(),
+        Code::Unimplemented,
+        "RangeStream does not support custom sort orders".to_owned(),
     );
     assert_eq!(refusal(by(SortOrder::Descend, SortTarget::Key)).await, unsorted);
     assert_eq!(refusal(by(SortOrder::Ascend, SortTarget::Value)).await, unsorted);
+    assert_eq!(refusal(by(SortOrder::None, SortTarget::Value)).await, unsorted);
     let empty = (
         Code::InvalidArgument,
         "etcdserver: key is not provided".to_owned(),

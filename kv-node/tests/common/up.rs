@@ -93,7 +93,15 @@ impl Up {
     }
 
     pub(crate) async fn get(&self, key: &str) -> Option<Bytes> {
-        self.node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
+        let give_up = Instant::now() + DEADLINE;
+        while let Err(error) = self.node.read_barrier(give_up).await {
+            // As in `ask`.
+            assert!(
+                error == kv_node::ReadBarrierError::NoLeader && Instant::now() < give_up,
+                "{error}"
+            );
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         let range = Range {
             key: Bytes::copy_from_slice(key.as_bytes()),
             ..Range::default()

@@ -9,6 +9,7 @@
 use std::{
     path::PathBuf,
     process::{Child, Command, Stdio},
+    sync::LazyLock,
     time::Duration,
 };
 
@@ -40,6 +41,17 @@ pub fn is_here() -> bool {
     };
     let programs = ["etcd", "etcdctl", "etcdutl"];
     need.is_met(programs.iter().all(|program| dir().join(program).exists()))
+}
+
+/// Whether the installed etcd is release 3.`minor`, or a later one.
+#[must_use]
+pub fn is_at_least(minor: u32) -> bool {
+    static INSTALLED: LazyLock<u32> = LazyLock::new(|| {
+        let output = Command::new(dir().join("etcd")).arg("--version").output();
+        let text = String::from_utf8(output.unwrap().stdout).unwrap();
+        text.split('.').nth(1).unwrap().parse().unwrap()
+    });
+    *INSTALLED >= minor
 }
 
 /// A running etcd of one node. Killed when dropped.

@@ -1,7 +1,8 @@
 //! etcd's Auth service: users, roles, and tokens for passwords.
 
 use kv_core::{
-    AuthCommand, Command, PasswordHash, Permission, PermissionKind, PermissionRange, Request as Asked, Secret,
+    AuthCommand, AuthError, Command, PasswordHash, Permission, PermissionKind, PermissionRange,
+    Request as Asked, Secret,
 };
 use kv_proto::{
     Method, authpb,
@@ -16,7 +17,7 @@ use crate::{
         errors::{ApiError, Executed},
         session::Session,
     },
-    security::auth::Source,
+    security::auth::{Source, given_hash},
 };
 
 /// The service.
@@ -88,10 +89,12 @@ impl AuthService {
 
     async fn auth_status(
         &self,
-        session: &Session,
+        _session: &Session,
         _request: pb::AuthStatusRequest,
     ) -> Result<pb::AuthStatusResponse, ApiError> {
-        let header = self.authorize(session, Asked::Admin).await?;
+        // As in etcd 3.7, anybody may ask, to find out whether they have to log in.
+        self.0.barrier().await?;
+        let header = Some(self.0.header(self.0.node().store().revision()));
         let status = |auth: &kv_core::Auth| (auth.is_enabled(), auth.revision());
         let (enabled, auth_revision) = self.0.node().store().auth(status);
         Ok(pb::AuthStatusResponse {
@@ -188,10 +191,12 @@ impl AuthService {
         request: pb::AuthUserChangePasswordRequest,
     ) -> Result<pb::AuthUserChangePasswordResponse, ApiError> {
         self.authorize(session, Asked::Admin).await?;
-        let command = AuthCommand::UserChangePassword {
-            name: request.name,
-            password: self.hash(session, request.password).await?,
+        let password = match request.password.is_empty() && !request.hashed_password.is_empty() {
+            true => Some(given_hash(&request.hashed_password).ok_or(AuthError::InvalidManagement)?),
+            false => self.hash(session, request.password).await?,
         };
+        let name = request.name;
+        let command = AuthCommand::UserChangePassword { name, password };
         let header = self.change(session, command).await?;
         Ok(pb::AuthUserChangePasswordResponse { header })
     }

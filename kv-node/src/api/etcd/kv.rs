@@ -18,6 +18,7 @@ use crate::{
             ResponseBytes,
             admission::{Claim, Encoding},
         },
+        metrics::Call,
         session::Session,
     },
     security::auth::Source,
@@ -75,6 +76,7 @@ impl KvService {
         &self,
         session: &Session,
         claim: &mut Claim,
+        call: &mut Call<'_>,
         request: pb::TxnRequest,
     ) -> Result<pb::TxnResponse, ApiError> {
         let size = request.encoded_len();
@@ -82,6 +84,7 @@ impl KvService {
         let txn = convert::txn(request)?;
         // As in etcd, the size limit only applies to transactions that go through the log.
         let (revision, response) = if txn.is_read_only() {
+            call.only_reads();
             session.read_txn(claim, txn, consistency).await?
         } else {
             session.check_size(size).await?;
@@ -169,11 +172,13 @@ impl Kv for KvService {
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        let call = self.0.metrics().call(Method::Txn);
+        let mut call = self.0.metrics().call(Method::Txn);
         let session = self.0.session(&request);
         let mut claim = claim(&session, &request);
-        let response = call.end(self.txn(&session, &mut claim, request.into_inner()).await)?;
-        Ok(sized(response, claim))
+        let result = self
+            .txn(&session, &mut claim, &mut call, request.into_inner())
+            .await;
+        Ok(sized(call.end(result)?, claim))
     }
 
     async fn compact(

@@ -16,6 +16,7 @@ use kv_core::{Alarm, AlarmChange, AlarmKind, Command, Request as Asked};
 use kv_proto::{
     Method,
     etcdserverpb::{self as pb, maintenance_server::Maintenance},
+    internals::NO_DOWNGRADE,
 };
 use kv_store::{Store, StoreFault, internals};
 use tokio::sync::Semaphore;
@@ -26,7 +27,6 @@ use crate::{
         calls::Api,
         errors::{ApiError, UpkeepError},
         session::Session,
-        version::{ETCD_CLUSTER_VERSION, ETCD_VERSION},
     },
     format::types::ProposeError,
     node::maintenance::backup,
@@ -53,7 +53,7 @@ impl MaintenanceService {
         }
         pb::StatusResponse {
             header: Some(self.0.header(status.revision)),
-            version: ETCD_VERSION.into(),
+            version: self.0.version().server().into(),
             // etcdctl 3.6 divides by this.
             db_size,
             leader: status.leader.unwrap_or(0),
@@ -63,7 +63,7 @@ impl MaintenanceService {
             errors,
             db_size_in_use: signed(status.db_used_bytes),
             is_learner: status.is_learner,
-            storage_version: ETCD_CLUSTER_VERSION.into(),
+            storage_version: self.0.version().cluster(),
             db_size_quota: signed(status.quota_bytes),
         }
     }
@@ -131,6 +131,7 @@ impl MaintenanceService {
 impl MaintenanceService {
     /// Erases compacted values from all files, and returns their space to the disk. Requests are served in the meantime.
     async fn defragment(&self) -> Result<pb::DefragmentResponse, ApiError> {
+        let _in_flight = self.0.metrics().defragmentation();
         self.0.node().inner.space.make_room().await;
         // A follower may not have applied the compaction that its caller has just made. Without a quorum, it erases what it knows of.
         if self.0.node().status().leader.is_some() {
@@ -233,6 +234,7 @@ impl MaintenanceService {
         self.0.node().inner.space.make_room().await;
         let header = self.0.header(self.0.node().store().revision());
         let node = self.0.node().clone();
+        let version = self.0.version();
         let was_seeding = node.is_seeding();
         let whole = Arc::new(AtomicBool::new(false));
         let is_whole = whole.clone();
@@ -253,7 +255,7 @@ impl MaintenanceService {
                     header: Some(header),
                     remaining_bytes,
                     blob: bytes,
-                    version: ETCD_CLUSTER_VERSION.into(),
+                    version: version.cluster(),
                 })
             });
         // A client that has read nothing for too long gets no more, and not all of them notice that the end is missing.
@@ -291,7 +293,9 @@ impl Maintenance for MaintenanceService {
         _request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let call = self.0.metrics().call(Method::Status);
-        call.end(Ok(self.status()))
+        let mut response = call.end(Ok(self.status()))?;
+        response.extensions_mut().insert(NO_DOWNGRADE);
+        Ok(response)
     }
 
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {

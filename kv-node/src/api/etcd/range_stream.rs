@@ -5,7 +5,7 @@
 //! etcd's error for that.
 
 use futures::Stream;
-use kv_core::{Error, Range, SortOrder, SortTarget};
+use kv_core::{Range, SortOrder, SortTarget};
 use kv_proto::etcdserverpb as pb;
 use kv_store::RangePieces;
 use tonic::Status;
@@ -29,14 +29,12 @@ pub(super) async fn pieces(
     consistency: Consistency,
 ) -> Result<impl Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send + use<>, ApiError> {
     range.validate()?;
-    // Any other order is only known after reading everything.
-    let by_key = range.sort_target == SortTarget::Key && range.sort_order != SortOrder::Descend;
-    if range.sort_order != SortOrder::None && !by_key {
-        return Err(Error::InvalidSortOption.into());
+    // Any other order is only known after reading everything. As in `Range`, a target alone asks for one.
+    if range.sort_target != SortTarget::Key || range.sort_order == SortOrder::Descend {
+        return Err(ApiError::SortedStream);
     }
     let range = Range {
         sort_order: SortOrder::None,
-        sort_target: SortTarget::Key,
         ..range
     };
     // A piece ends with the value that fills it.

@@ -13,7 +13,10 @@ use serde_json::json;
 use tonic::{Code, Status};
 
 use super::{call::Answers, json};
-use crate::{api::calls::Api, security::auth::Source};
+use crate::{
+    api::{calls::Api, event_source::UNBUFFERED, problem::challenge},
+    security::auth::Source,
+};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -42,7 +45,13 @@ pub(in crate::api) fn failure(status: &Status) -> Response {
 
 fn problem(status: StatusCode, code: Code, message: &str) -> Response {
     let body = json!({"error": message, "code": code as i32, "message": message});
-    (status, [(header::CONTENT_TYPE, JSON)], body.to_string()).into_response()
+    (
+        status,
+        challenge(status),
+        [(header::CONTENT_TYPE, JSON)],
+        body.to_string(),
+    )
+        .into_response()
 }
 
 /// The response to a path that is not in the table.
@@ -91,7 +100,12 @@ pub(super) async fn stream(mut answers: Answers) -> Result<Response, Status> {
             Err(status) => Some((Ok(error_line(&status)), None)),
         }
     });
-    Ok(([(header::CONTENT_TYPE, JSON)], Body::from_stream(lines)).into_response())
+    Ok((
+        UNBUFFERED,
+        [(header::CONTENT_TYPE, JSON)],
+        Body::from_stream(lines),
+    )
+        .into_response())
 }
 
 fn result_line(message: &DynamicMessage) -> Result<Vec<u8>, Status> {

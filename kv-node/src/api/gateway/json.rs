@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tonic::Status;
 
-use crate::runtime::blocking::block_in_place;
+use crate::{api::limiting, runtime::blocking::block_in_place};
 
 /// Larger messages are converted on a thread that serves no other request.
 const LARGE_BYTES: usize = 256 << 10;
@@ -43,6 +43,13 @@ fn parse(desc: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, Status>
     let mut value = Value::deserialize(&mut json).map_err(invalid)?;
     if value.is_null() {
         return Ok(DynamicMessage::new(desc));
+    }
+    let asks_for_dry_run = |(name, value): (&String, &Value)| limiting::is_dry_run(name) && *value != false;
+    if value
+        .as_object()
+        .is_some_and(|fields| fields.iter().any(asks_for_dry_run))
+    {
+        return Err(Status::invalid_argument(limiting::unsupported("a dry run")));
     }
     drop_unknown(&desc, &mut value);
     let strictly = DeserializeOptions::new().deny_unknown_fields(true);

@@ -6,7 +6,7 @@
 //!
 //! | | |
 //! | --- | --- |
-//! | request | a JSON object with any content type; an empty body means `{}`. Field names are those of the .proto files or in camel case; unknown fields are ignored. Bytes are base64, 64-bit integers are strings or numbers, enums are names or numbers |
+//! | request | a JSON object with any content type; an empty body means `{}`. Field names are those of the .proto files or in camel case; unknown fields are ignored, except `dry_run`. Bytes are base64, 64-bit integers are strings or numbers, enums are names or numbers |
 //! | response | a JSON object with the field names of the .proto files; 64-bit integers are strings, enums are names, and zeros are omitted |
 //! | error | `{"error": text, "code": gRPC code, "message": text}` with the HTTP status of [`answer::http_status`] |
 //! | stream of requests | objects one after the other; the end of the body ends the stream of requests, but not the responses |
@@ -40,6 +40,7 @@ use self::{
 use super::{
     body::{self, BodyError},
     calls::Api,
+    limiting,
 };
 use crate::{
     api::server::{SMALL_BYTES, SocketCall},
@@ -92,7 +93,9 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request<Body>) -> R
     let Some(method) = method else {
         return answer::no_such_path(path);
     };
-    let response = if handshake::is_asked(request.headers()) {
+    let response = if let Some(why) = limiting::refusal(&request) {
+        Err(Status::invalid_argument(why))
+    } else if handshake::is_asked(request.headers()) {
         gateway.open_socket(method, &request)
     } else if request.method() == Method::POST {
         gateway.answer_post(method, request).await

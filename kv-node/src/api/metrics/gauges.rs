@@ -3,7 +3,7 @@
 use kv_core::AlarmKind;
 use metrics::{Gauge, describe_counter, describe_gauge, gauge};
 
-use super::{process, watch};
+use super::{alarms, process, watch};
 use crate::node::Node;
 
 /// Handles for these metrics.
@@ -60,8 +60,8 @@ impl Gauges {
             keys: gauge!("etcd_debugging_mvcc_keys_total"),
             autopilot_healthy: gauge!("quorate_autopilot_healthy"),
             failure_tolerance: gauge!("quorate_autopilot_failure_tolerance"),
-            alarms: [(AlarmKind::NoSpace, "NOSPACE"), (AlarmKind::Corrupt, "CORRUPT")]
-                .map(|(kind, name)| (kind, gauge!("quorate_alarms", "alarm" => name))),
+            alarms: [AlarmKind::NoSpace, AlarmKind::Corrupt]
+                .map(|kind| (kind, gauge!("quorate_alarms", "alarm" => alarms::name(kind)))),
             process: process::ProcessGauges::new(),
             watch: watch::Gauges::new(),
         }
@@ -128,6 +128,14 @@ pub(super) fn describe() {
     describe_gauge!(
         "etcd_cluster_version",
         "Version of etcd whose features all members support."
+    );
+    describe_gauge!(
+        "etcd_server_feature_enabled",
+        "For each of etcd's feature gates, 1 if this node behaves as with the gate on, else 0."
+    );
+    describe_gauge!(
+        "etcd_disk_defrag_inflight",
+        "Defragmentations in progress. They do not block requests."
     );
     describe_gauge!("quorate_version", "Version of Quorate.");
     describe_counter!(

@@ -7,7 +7,10 @@ use kv_proto::Method;
 use metrics::{Counter, Histogram, counter};
 use tonic::{Code, Status};
 
-use crate::api::{calls::Api, errors::ApiError};
+use crate::{
+    api::{calls::Api, errors::ApiError},
+    telemetry::durations::Requests,
+};
 
 /// The names of the gRPC codes in the Go implementation, ordered by number.
 const CODES: [&str; 17] = [
@@ -36,17 +39,21 @@ pub(in crate::api) fn code_name(code: Code) -> &'static str {
 }
 
 /// The counters of all methods.
-pub(super) struct Methods(Vec<MethodCounters>);
+pub(super) struct Methods {
+    counters: Vec<MethodCounters>,
+    read_only_txns: Requests,
+}
 
 impl Methods {
     /// Registers the counters with the value zero. `durations` returns the histogram for a method, if its calls are measured.
     pub(super) fn new(durations: impl Fn(Method) -> Option<Histogram>) -> Methods {
         let methods = Method::ALL.iter().copied();
-        Methods(
-            methods
+        Methods {
+            counters: methods
                 .map(|method| MethodCounters::new(method, durations(method)))
                 .collect(),
-        )
+            read_only_txns: Requests::read_only_txn(),
+        }
     }
 
     /// Counts a call as started. Its code is `Canceled` unless [`Call::end`] is called: when a client goes away,
@@ -54,14 +61,16 @@ impl Methods {
     pub(super) fn start(&self, method: Method) -> Call<'_> {
         let method = self.of(method);
         Call {
+            methods: self,
             method,
+            requests: method.requests.as_ref(),
             code: Code::Cancelled,
             started: method.start(),
         }
     }
 
     fn of(&self, method: Method) -> &MethodCounters {
-        &self.0[method as usize]
+        &self.counters[method as usize]
     }
 }
 
@@ -69,10 +78,12 @@ struct MethodCounters {
     started: Counter,
     handled: [Counter; CODES.len()],
     durations: Option<Histogram>,
+    requests: Option<Requests>,
 }
 
 impl MethodCounters {
     fn new(method: Method, durations: Option<Histogram>) -> MethodCounters {
+        let requests = Requests::of(method);
         let (service, method, kind) = (method.service(), method.name(), method.kind().name());
         let started = counter!(
             "grpc_server_started_total",
@@ -89,18 +100,19 @@ impl MethodCounters {
             started,
             handled,
             durations,
+            requests,
         }
     }
 
-    /// Counts a call as started. Returns the time, if calls are measured.
-    fn start(&self) -> Option<Instant> {
+    /// Counts a call as started. Returns the time.
+    fn start(&self) -> Instant {
         self.started.increment(1);
-        self.durations.as_ref().map(|_| Instant::now())
+        Instant::now()
     }
 
-    fn end(&self, code: Code, started: Option<Instant>) {
+    fn end(&self, code: Code, started: Instant) {
         self.handled[code as usize].increment(1);
-        if let (Some(durations), Some(started)) = (&self.durations, started) {
+        if let Some(durations) = &self.durations {
             durations.record(started.elapsed());
         }
     }
@@ -108,12 +120,19 @@ impl MethodCounters {
 
 /// A gRPC call in progress.
 pub(in crate::api) struct Call<'a> {
+    methods: &'a Methods,
     method: &'a MethodCounters,
+    requests: Option<&'a Requests>,
     code: Code,
-    started: Option<Instant>,
+    started: Instant,
 }
 
 impl Call<'_> {
+    /// Measures the call as a transaction that only reads.
+    pub(in crate::api) fn only_reads(&mut self) {
+        self.requests = Some(&self.methods.read_only_txns);
+    }
+
     /// Converts the result to a response and records its code.
     pub(in crate::api) fn end<T>(
         mut self,
@@ -128,6 +147,9 @@ impl Call<'_> {
 impl Drop for Call<'_> {
     fn drop(&mut self) {
         self.method.end(self.code, self.started);
+        if let Some(requests) = self.requests {
+            requests.record(self.started, self.code == Code::Ok);
+        }
     }
 }
 
@@ -135,7 +157,7 @@ impl Drop for Call<'_> {
 pub(in crate::api) struct StreamCall {
     api: Api,
     method: Method,
-    started: Option<Instant>,
+    started: Instant,
 }
 
 impl StreamCall {

@@ -4,29 +4,36 @@
 //! whole process are in [`crate::telemetry::metrics`] and are appended to every page. Each name belongs to only one of the
 //! two.
 //!
-//! Counting a call takes two atomic additions, because the handles are created at startup.
+//! Counting a call takes no lock, because the handles are created once.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use kv_proto::Method;
 use metrics::{Counter, Gauge, counter, describe_gauge, gauge};
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
+mod alarms;
 mod gauges;
 mod methods;
 mod process;
 mod watch;
 
-use crate::{api::version::ETCD_VERSION, node::Node, telemetry::metrics as process_metrics};
+use crate::{api::version::Likeness, node::Node, telemetry::metrics as process_metrics};
+use alarms::Alarms;
 use gauges::Gauges;
-use methods::{Call, Methods};
-pub(super) use methods::{StreamCall, code_name, counted};
+use methods::Methods;
+pub(super) use methods::{Call, StreamCall, code_name, counted};
 
 const WAITING_FOR_MEMORY: &str = "quorate_requests_waiting_for_memory";
 
 /// One node's metrics.
 pub(super) struct Metrics {
-    handle: PrometheusHandle,
+    recorder: Arc<PrometheusRecorder>,
+    alarms: Alarms,
+    defragmentations: Gauge,
     methods: Methods,
     rest: [Counter; 4],
     gauges: Gauges,
@@ -42,12 +49,11 @@ pub(super) struct Metrics {
 
 impl Metrics {
     /// Registers all metrics with the value zero.
-    pub(super) fn new(node: &Node) -> Metrics {
+    pub(super) fn new(node: &Node, likeness: Likeness) -> Metrics {
         // Histograms are metrics of the process, which merges their samples regularly.
         let durations: Vec<_> = Method::ALL.iter().copied().map(process_metrics::calls).collect();
-        let recorder = PrometheusBuilder::new().build_recorder();
-        let handle = recorder.handle();
-        metrics::with_local_recorder(&recorder, || {
+        let recorder = Arc::new(PrometheusBuilder::new().build_recorder());
+        metrics::with_local_recorder(&*recorder, || {
             gauges::describe();
             describe_gauge!(
                 WAITING_FOR_MEMORY,
@@ -55,13 +61,14 @@ impl Metrics {
             );
             let id = format!("{:x}", node.identity().member_id);
             gauge!("etcd_server_id", "server_id" => id).set(1.0);
-            gauge!("etcd_server_version", "server_version" => ETCD_VERSION).set(1.0);
-            gauge!("etcd_cluster_version", "cluster_version" => "3.5").set(1.0);
+            show(likeness);
             gauge!("quorate_version", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
             let start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             gauge!("process_start_time_seconds").set(start.as_secs_f64());
             Metrics {
-                handle,
+                recorder: recorder.clone(),
+                alarms: Alarms::default(),
+                defragmentations: gauge!("etcd_disk_defrag_inflight"),
                 methods: Methods::new(|method| durations[method as usize].clone()),
                 rest: ["2xx", "3xx", "4xx", "5xx"]
                     .map(|class| counter!("quorate_rest_requests_total", "code" => class)),
@@ -85,11 +92,46 @@ impl Metrics {
         self.rest[class.clamp(2, 5) - 2].increment(1);
     }
 
+    /// Counts a defragmentation until the result is dropped.
+    pub(super) fn defragmentation(&self) -> InFlight<'_> {
+        self.defragmentations.increment(1);
+        InFlight(&self.defragmentations)
+    }
+
     /// Renders the page.
     pub(super) fn render(&self, node: &Node) -> String {
         self.gauges.set(node);
-        let mut page = self.handle.render();
+        metrics::with_local_recorder(&*self.recorder, || self.alarms.set(&node.alarms()));
+        let mut page = self.recorder.handle().render();
         page.push_str(&process_metrics::render());
         page
+    }
+}
+
+/// Work that a gauge counts.
+pub(super) struct InFlight<'a>(&'a Gauge);
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.0.decrement(1);
+    }
+}
+
+/// Registers etcd's version and feature gates.
+fn show(likeness: Likeness) {
+    gauge!("etcd_server_version", "server_version" => likeness.version.server()).set(1.0);
+    gauge!("etcd_cluster_version", "cluster_version" => likeness.version.minor()).set(1.0);
+    for (name, stage, is_on) in [
+        ("CompactHashCheck", "ALPHA", false),
+        ("FastLeaseKeepAlive", "BETA", true),
+        ("InitialCorruptCheck", "ALPHA", likeness.checks_at_start),
+        ("LeaseCheckpoint", "ALPHA", false),
+        ("LeaseCheckpointPersist", "ALPHA", false),
+        ("PriorityRequest", "ALPHA", false),
+        ("SetMemberLocalAddr", "ALPHA", false),
+        ("StopGRPCServiceOnDefrag", "ALPHA", false),
+        ("TxnModeWriteWithSharedBuffer", "BETA", false),
+    ] {
+        gauge!("etcd_server_feature_enabled", "name" => name, "stage" => stage).set(u8::from(is_on));
     }
 }

@@ -19,7 +19,7 @@ mod websocket;
 use std::{
     convert::Infallible,
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::Path,
     time::Duration,
 };
@@ -187,12 +187,40 @@ pub(crate) async fn listen(place: &Listen, flag: &'static str) -> Result<Vec<Lis
     Ok(listeners.into_iter().map(Listener::Tcp).collect())
 }
 
+/// As in etcd, `0.0.0.0` means all addresses, including those of IPv6. They get a socket of their own, so that clients of IPv4 keep
+/// their addresses, and a machine without IPv6 loses nothing. `None` for any other address.
+pub(crate) fn ipv6_beside(listener: &Listener, flag: &'static str) -> Option<Listener> {
+    let Listener::Tcp(listener) = listener else {
+        return None;
+    };
+    let ipv4 = listener
+        .local_addr()
+        .ok()
+        .filter(|address| address.ip() == Ipv4Addr::UNSPECIFIED)?;
+    let address = SocketAddr::from((Ipv6Addr::UNSPECIFIED, ipv4.port()));
+    let bound = TcpSocket::new_v6().and_then(|socket| {
+        socket2::SockRef::from(&socket).set_only_v6(true)?;
+        listen_at(socket, address)
+    });
+    match &bound {
+        Ok(_) => tracing::info!("{flag}: {ipv4} also accepts IPv6, at {address}; --ipv4-only prevents that"),
+        Err(error) => {
+            tracing::info!("{flag}: {ipv4} accepts only IPv4, because {address} cannot be used: {error}")
+        }
+    }
+    bound.ok().map(Listener::Tcp)
+}
+
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()
     } else {
         TcpSocket::new_v6()
     }?;
+    listen_at(socket, address)
+}
+
+fn listen_at(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)

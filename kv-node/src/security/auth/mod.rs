@@ -22,7 +22,7 @@ use kv_store::Store;
 pub(crate) use jwt::{Jwt, JwtError};
 pub(crate) use options::TokenOptionsError;
 pub use options::{AuthOptions, TokenKind};
-pub(crate) use passwords::{PasswordError, Passwords};
+pub(crate) use passwords::{PasswordError, Passwords, given_hash};
 pub(crate) use simple::Uses;
 pub(crate) use source::{ConnectionInfo, Source};
 

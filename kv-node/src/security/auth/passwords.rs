@@ -186,6 +186,14 @@ fn unknown(bcrypt_cost: Option<u32>) -> PasswordHash {
     hash(&password, bcrypt_cost).unwrap_or(PasswordHash(String::new()))
 }
 
+/// A hash of bcrypt in base64, as clients of etcd give it. Anything else would lock its user out.
+pub(crate) fn given_hash(encoded: &str) -> Option<PasswordHash> {
+    use base64::{Engine, engine::general_purpose::STANDARD};
+    let hash = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
+    hash.parse::<bcrypt::HashParts>().ok()?;
+    Some(PasswordHash(hash))
+}
+
 /// Whether bcrypt distinguishes the password from all others. It repeats a short one after a zero byte, so `a` and
 /// `a\0a` have the same hash.
 fn is_distinct(password: &str) -> bool {

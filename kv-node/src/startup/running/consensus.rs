@@ -93,7 +93,13 @@ impl Running {
         let heard = LeaderContact::now();
         let (_, election) = self.settings.timing();
         let leadership = Leadership::new(&raft, heard.clone(), election);
-        let read_index = ReadIndex::start(raft.clone(), leadership.clone(), network.clone(), applied_rx);
+        let read_index = ReadIndex::start(
+            raft.clone(),
+            wal.clone(),
+            leadership.clone(),
+            network.clone(),
+            applied_rx,
+        );
         let proposer = Proposer::new(
             raft.clone(),
             leadership.clone(),

@@ -185,7 +185,7 @@ async fn run_once(
             return Ok(Ended::Asked);
         }
     };
-    // In a separate task, because every log entry wakes it, and this thread should not be woken that often.
+    // In a separate task, so that its regular checks do not wake this thread.
     let watched = node.clone();
     let failed = tokio::spawn(async move { watched.failed().await });
     let failure = tokio::select! {
@@ -351,15 +351,23 @@ impl Running {
         settings.tls.load_own(&mut tls, &settings.data_dir)?;
         let mut backup = Backup::find(&settings.data_dir)?;
         let hash = backup.as_mut().map(Backup::check).transpose()?;
-        let peer_ports = listen_all(&settings.listen_peer, &tls.peer, "--listen-peer-urls").await?;
-        let client_ports = listen_all(&settings.listen_client, &tls.client, "--listen-client-urls").await?;
-        let metrics_ports =
+        let mut peer_ports = listen_all(&settings.listen_peer, &tls.peer, "--listen-peer-urls").await?;
+        let mut client_ports =
+            listen_all(&settings.listen_client, &tls.client, "--listen-client-urls").await?;
+        let mut metrics_ports =
             listen_all(&settings.listen_metrics, &tls.client, "--listen-metrics-urls").await?;
+        // Last, because a flag may name an address of IPv6 with one of these ports.
+        if !settings.ipv4_only {
+            add_ipv6(&mut peer_ports, "--listen-peer-urls");
+            add_ipv6(&mut client_ports, "--listen-client-urls");
+            add_ipv6(&mut metrics_ports, "--listen-metrics-urls");
+        }
         let mut running = Running::with(settings, audit, dir, hash, tls)?;
         running.backup = backup;
         let for_members = Bounds::for_members();
         let for_clients = Bounds::for_clients(kv_serve::raise_open_files());
         running.connections = Some(for_clients.clients().clone());
+        kv_serve::internals::put_behind(for_clients.clients(), running.admission.door());
         let for_probes = Bounds::for_probes();
         for (port, security) in peer_ports {
             running.peer_servers.spawn(server::serve(
@@ -436,6 +444,7 @@ impl Running {
                 control
                     .add_to(lender.add_to(Calls::while_starting()))
                     .router()
+                    .merge(api::version_route(settings.etcd_version))
                     .fallback(async || control::starting().into_http::<axum::body::Body>()),
             ),
             clients: Port::new(admission.router()),
@@ -553,6 +562,14 @@ impl Running {
         self.serve(&node, around, identity.joining);
         Ok(node)
     }
+}
+
+fn add_ipv6(ports: &mut Vec<(Listener, Security)>, flag: &'static str) {
+    let beside = |(listener, security): &(Listener, Security)| {
+        Some((server::ipv6_beside(listener, flag)?, security.clone()))
+    };
+    let added: Vec<_> = ports.iter().filter_map(beside).collect();
+    ports.extend(added);
 }
 
 async fn listen_all(

@@ -5,7 +5,7 @@
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::{
-    api::{ClientPort, server::switch::Port},
+    api::{Admission, ClientPort, server::switch::Port},
     consensus::raft::Raft,
     consensus::raft::roles::Roles,
     format::types::MemberRole,
@@ -13,7 +13,13 @@ use crate::{
 };
 
 /// Waits for that, and then lets `service` answer all requests to `port`.
-pub(super) async fn open(node: Node, client_urls: Vec<String>, port: Port<ClientPort>, service: ClientPort) {
+pub(super) async fn open(
+    node: Node,
+    client_urls: Vec<String>,
+    port: Port<ClientPort>,
+    service: ClientPort,
+    admission: Admission,
+) {
     let inner = &node.inner;
     let mut metrics = Roles::of(&inner.raft);
     loop {
@@ -29,7 +35,9 @@ pub(super) async fn open(node: Node, client_urls: Vec<String>, port: Port<Client
     }
     port.set(service);
     inner.serves.send_replace(true);
-    tracing::info!("caught up: ready for clients");
+    admission.open();
+    // Test harnesses wait for the second half, which etcd logs.
+    tracing::info!("caught up: ready for clients (ready to serve client requests)");
 }
 
 fn is_full_member(raft: &Raft, client_urls: &[String]) -> bool {

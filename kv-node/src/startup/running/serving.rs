@@ -75,6 +75,7 @@ impl Running {
         let peer = PeerService {
             raft: inner.raft.clone(),
             store: inner.store.clone(),
+            hub: inner.hub.clone(),
             proposer: inner.proposer.clone(),
             read_index: inner.read_index.clone(),
             heard: inner.heard.clone(),
@@ -100,7 +101,10 @@ impl Running {
         self.peers.set(Front {
             path: "/quorate.peer.v1.Peer/",
             grpc: peer.into_server(cluster_id, member_id),
-            rest: calls.router().merge(faults.clone().unwrap_or_default()),
+            rest: calls
+                .router()
+                .merge(api::version_route(self.settings.etcd_version))
+                .merge(faults.clone().unwrap_or_default()),
         });
         let (transfers, stop) = (network.transfers().clone(), self.stop_peers.clone());
         inner.background.spawn(async move {
@@ -252,11 +256,21 @@ impl Running {
             node,
             copies::remember_members(inner.raft.clone(), network, self.local.clone()),
         );
-        let service = api::client_port(node.clone(), overview, faults.is_some());
+        let likeness = api::Likeness {
+            version: self.settings.etcd_version,
+            checks_at_start: checks.at_start,
+        };
+        let service = api::client_port(node.clone(), overview, likeness, faults.is_some());
         self.admission.start(node.clone(), service.clone());
         self.background(
             node,
-            opening::open(node.clone(), client_urls, self.clients.clone(), service),
+            opening::open(
+                node.clone(),
+                client_urls,
+                self.clients.clone(),
+                service,
+                self.admission.clone(),
+            ),
         );
         self.background(node, service_manager::inform(node.clone()));
         tracing::info!(

@@ -38,10 +38,8 @@ async fn users_and_roles_are_for_administrators_but_ones_own() {
         refusal(auth.auth_disable(with(&alice, AuthDisableRequest {})).await),
         denied()
     );
-    assert_eq!(
-        refusal(auth.auth_status(with(&alice, AuthStatusRequest {})).await),
-        denied()
-    );
+    let without_login = auth.auth_status(AuthStatusRequest {}).await.unwrap();
+    assert!(without_login.into_inner().enabled);
     let own = auth
         .user_get(with(&alice, get("alice")))
         .await
@@ -186,6 +184,34 @@ async fn who_has_no_password_cannot_log_in_with_one() {
         let (code, _) = refusal(login(&server, name, password).await);
         assert_eq!(code, Code::InvalidArgument, "{name}");
     }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_password_can_be_changed_to_a_hash() {
+    let server = Server::start().await;
+    let mut auth = server.auth();
+    auth.user_add(user("root", "old")).await.unwrap();
+    auth.user_grant_role(user_role("root", "root")).await.unwrap();
+    let change = |hashed_password: &str| AuthUserChangePasswordRequest {
+        name: "root".into(),
+        password: String::new(),
+        hashed_password: hashed_password.into(),
+    };
+    // The hash of "new".
+    auth.user_change_password(change(
+        "JDJiJDA0JGFiY2RlZmdoaWprbG1ub3BxcnN0dXVzZjk2ZWVVUUxnUVdSNzJSQmVzdklFOENqT0pOTTlP",
+    ))
+    .await
+    .unwrap();
+    for no_hash in ["new", "bmV3"] {
+        let (code, _) = refusal(auth.user_change_password(change(no_hash)).await);
+        assert_eq!(code, Code::InvalidArgument);
+    }
+    auth.auth_enable(kv_proto::etcdserverpb::AuthEnableRequest {})
+        .await
+        .unwrap();
+    login(&server, "root", "new").await.unwrap();
     server.stop().await;
 }
 

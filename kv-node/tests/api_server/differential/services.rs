@@ -140,10 +140,15 @@ pub(super) fn users() -> BoxedStrategy<Asked> {
         }
         request
     });
+    // Earlier releases give the status only to root, as they do the list.
+    let status = match quorate_oracle::is_at_least(7) {
+        true => Method::AuthStatus,
+        false => Method::UserList,
+    };
     let accounts = prop_oneof![
         1 => asked(Method::AuthEnable, nothing()),
         1 => asked(Method::AuthDisable, nothing()),
-        1 => asked(Method::AuthStatus, nothing()),
+        1 => asked(status, nothing()),
         4 => asked(Method::Authenticate, with_password()),
         2 => asked(Method::UserAdd, with_password()),
         1 => Just((Method::UserAdd, json!({"name": "w", "options": {"no_password": true}}))),

@@ -151,7 +151,11 @@ impl Side {
             Via::Json => &answer["json"][0],
         };
         self.learn(step, first);
-        relative(step.method, answer, self.base)
+        let mut answer = relative(step.method, answer, self.base);
+        if quorate_oracle::is_at_least(7) {
+            mask_changes_of_3_7(step, &mut answer);
+        }
+        answer
     }
 
     /// The responses to a stream of requests.
@@ -291,6 +295,38 @@ fn relative(method: Method, mut value: Value, base: Base) -> Value {
     });
     arrange(&mut value);
     value
+}
+
+/// If a write has several of these errors, etcd 3.7 does not name the same one as 3.5 and Quorate.
+const RIVAL_ERRORS: [&str; 4] = [
+    "etcdserver: key not found",
+    "etcdserver: requested lease not found",
+    "etcdserver: mvcc: required revision is a future revision",
+    "etcdserver: mvcc: required revision has been compacted",
+];
+
+/// Masks what the comparison with 3.5 covers, and 3.7 does differently.
+fn mask_changes_of_3_7(step: &Step, answer: &mut Value) {
+    let text = answer.to_string();
+    if matches!(step.method, Method::Put | Method::Txn)
+        && RIVAL_ERRORS.iter().any(|error| text.contains(error))
+    {
+        *answer = RIVAL_ERRORS.as_slice().into();
+    }
+    if step.request.to_string().contains(r#""keys_only":true"#) {
+        remove_leases_of_bare_keys(answer);
+    }
+}
+
+fn remove_leases_of_bare_keys(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(remove_leases_of_bare_keys),
+        Value::Object(fields) if !fields.contains_key("value") => {
+            fields.remove("lease");
+            fields.values_mut().for_each(remove_leases_of_bare_keys);
+        }
+        _ => {}
+    }
 }
 
 /// Masks the remaining time of leases and the IDs of members, and sorts lists without a defined order.

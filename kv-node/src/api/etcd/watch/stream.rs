@@ -7,6 +7,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     future::pending,
     pin::Pin,
+    time::Instant,
 };
 
 use futures::{FutureExt, Stream, StreamExt, future::BoxFuture};
@@ -35,6 +36,7 @@ use crate::{
         session::Session,
     },
     consensus::read_index::ReadBarrierError,
+    telemetry::durations::WATCHES,
     watch::{Feed, Filter, Interest, Notification, WatchKey, WatchSpec},
 };
 
@@ -139,16 +141,26 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
     pub(super) async fn next(&mut self) -> Option<Result<Batch, Status>> {
         let mut is_late = false;
         while self.answers.is_empty() && !self.ended {
-            match self.wait().await {
-                Happened::Request(request) => self.take_requests(request).await,
+            let happened = self.wait().await;
+            let began = Instant::now();
+            match happened {
+                Happened::Request(request) => {
+                    self.take_requests(request).await;
+                    WATCHES.control.record(began.elapsed());
+                }
                 Happened::Notified(Ok(notifications)) => {
                     for notification in notifications {
                         self.queue_notification(notification);
                     }
                     is_late = self.feed.is_late();
                     self.answer_progress_request();
+                    let events = self.answers.iter().map(|answer| answer.events.len());
+                    WATCHES.delivered(began, events.sum());
                 }
-                Happened::ReportDue => self.report_progress(),
+                Happened::ReportDue => {
+                    self.report_progress();
+                    WATCHES.progress.record(began.elapsed());
+                }
                 Happened::Notified(Err(fault)) => self.end(ApiError::from(fault).into()),
                 Happened::Ending(why) => self.end(why.into()),
             }

@@ -1,0 +1,117 @@
+//! How long requests, reads of the store and the work for watches take, with etcd's names.
+
+use std::{
+    sync::{LazyLock, OnceLock},
+    time::Instant,
+};
+
+use kv_proto::{Method, Service};
+use metrics::{Histogram, describe_histogram, histogram};
+
+const REQUEST: &str = "etcd_server_request_duration_seconds";
+pub(super) const RANGE: &str = "etcd_server_range_duration_seconds";
+const EVENTS: &str = "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds";
+pub(super) const PER_EVENT: &str =
+    "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds";
+const CONTROL: &str = "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds";
+const PROGRESS: &str = "etcd_debugging_server_watch_send_loop_progress_duration_seconds";
+
+/// Registers the descriptions for `/metrics`.
+pub(super) fn describe() {
+    describe_histogram!(
+        REQUEST,
+        "Duration of calls about keys, leases, alarms and users, over gRPC and the JSON gateway."
+    );
+    describe_histogram!(
+        RANGE,
+        "Duration of reading a range from the store, without the wait for the leader."
+    );
+    describe_histogram!(
+        EVENTS,
+        "Duration of turning a batch of events into responses of a watch stream, without encoding and sending them."
+    );
+    describe_histogram!(
+        PER_EVENT,
+        "Duration of such a batch, divided by the number of its events."
+    );
+    describe_histogram!(
+        CONTROL,
+        "Duration of serving a batch of requests that create or cancel watches, or ask for progress."
+    );
+    describe_histogram!(
+        PROGRESS,
+        "Duration of making the periodic progress reports of a watch stream."
+    );
+}
+
+/// The durations of one type of request. As in etcd, a series appears with its first sample.
+pub(crate) struct Requests {
+    name: String,
+    by_success: [OnceLock<Histogram>; 2],
+}
+
+impl Requests {
+    /// `None` for methods that etcd does not measure.
+    pub(crate) fn of(method: Method) -> Option<Requests> {
+        let name = method.name();
+        let name = match method {
+            Method::Range | Method::Put | Method::DeleteRange | Method::Txn => name.to_owned(),
+            Method::LeaseGrant | Method::LeaseRevoke | Method::Alarm => name.to_owned(),
+            Method::Compact => "Compaction".to_owned(),
+            _ if Service::of_path(method.path()) != Some(Service::Auth) => return None,
+            _ if name.starts_with("Auth") => name.to_owned(),
+            _ => format!("Auth{name}"),
+        };
+        Some(Requests::named(name))
+    }
+
+    pub(crate) fn read_only_txn() -> Requests {
+        Requests::named("ReadonlyTxn".to_owned())
+    }
+
+    fn named(name: String) -> Requests {
+        let by_success = Default::default();
+        Requests { name, by_success }
+    }
+
+    pub(crate) fn record(&self, began: Instant, success: bool) {
+        let register = || histogram!(REQUEST, "type" => self.name.clone(), "success" => success.to_string());
+        let series = self.by_success[usize::from(success)].get_or_init(register);
+        series.record(began.elapsed());
+    }
+}
+
+/// Records a read of the store.
+pub(crate) fn range(began: Instant, success: bool) {
+    static BY_SUCCESS: [OnceLock<Histogram>; 2] = [const { OnceLock::new() }; 2];
+    let register = || histogram!(RANGE, "success" => success.to_string());
+    let series = BY_SUCCESS[usize::from(success)].get_or_init(register);
+    series.record(began.elapsed());
+}
+
+/// The durations of the work of watch streams.
+pub(crate) struct Watches {
+    events: Histogram,
+    per_event: Histogram,
+    pub(crate) control: Histogram,
+    pub(crate) progress: Histogram,
+}
+
+/// The recorder must be installed before the first use.
+pub(crate) static WATCHES: LazyLock<Watches> = LazyLock::new(|| Watches {
+    events: histogram!(EVENTS),
+    per_event: histogram!(PER_EVENT),
+    control: histogram!(CONTROL),
+    progress: histogram!(PROGRESS),
+});
+
+impl Watches {
+    /// Records a batch with this many events.
+    pub(crate) fn delivered(&self, began: Instant, events: usize) {
+        if events > 0 {
+            let seconds = began.elapsed().as_secs_f64();
+            self.events.record(seconds);
+            self.per_event.record(seconds / events as f64);
+        }
+    }
+}
