@@ -35,9 +35,10 @@ its latency is the time from when a put was sent until a watcher received the ev
 are never written. The keys are deleted afterwards.";
 
 const LEASE_HELP: &str = "\
-Sends all grants first, then the renewals, on one stream per client. The leases are revoked afterwards.";
+Sends all grants first, then the renewals, on one stream per client. The leases are revoked afterwards.
+Ctrl-C ends the load and prints the results so far.";
 
-const CLEANUP: &str = "\
+pub(crate) const CLEANUP: &str = "\
 The keys stay in the store unless --clean is set. To delete them later:
   kv-client del quorate-bench/ --prefix
 Ctrl-C ends the load and prints the results so far.

@@ -1,7 +1,7 @@
 //! `bench lease`: measures how many leases can be granted and renewed, and how quickly.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::channel::mpsc;
@@ -14,8 +14,9 @@ use tonic::Status;
 use super::args::LeaseBenchArgs;
 use super::load::{Latencies, Results, within};
 use super::report::{Sheet, row};
-use super::run::{PROGRESS_INTERVAL, bar, connect, verdict};
+use super::run::{PROGRESS_INTERVAL, bar, connect, on_interrupt, verdict};
 use crate::{Exit, Failure, Global, WriteOut, print};
+use kv_client::Client;
 use kv_client::internals::Auth;
 use kv_client::internals::{Channel, Connection};
 
@@ -29,6 +30,7 @@ struct Worker {
 }
 
 struct Shared {
+    client: Client,
     auth: Auth,
     request_timeout: Duration,
     ttl_s: i64,
@@ -36,18 +38,30 @@ struct Shared {
     next: AtomicU64,
     grants: u64,
     renewals: u64,
+    is_interrupted: AtomicBool,
+}
+
+impl Shared {
+    /// Whether another one of `total` operations is to begin.
+    fn goes_on(&self, total: u64) -> bool {
+        self.next.fetch_add(1, Ordering::Relaxed) < total && !self.is_interrupted.load(Ordering::Relaxed)
+    }
 }
 
 pub(super) async fn run(global: &Global, args: &LeaseBenchArgs) -> Result<Exit, Failure> {
     let connections = connect(global, args.conns).await?;
     let shared = Arc::new(Shared {
+        client: global.connect(global.config())?,
         auth: Auth::new(global.config().credentials),
         request_timeout: global.command_timeout,
         ttl_s: args.ttl,
         next: AtomicU64::new(0),
         grants: args.total,
         renewals: args.keepalives,
+        is_interrupted: AtomicBool::new(false),
     });
+    let stopped = shared.clone();
+    let _listening = on_interrupt(move || stopped.is_interrupted.store(true, Ordering::Relaxed))?;
     let worker = |connection: &Arc<Connection>| Worker {
         connection: connection.clone(),
         shared: shared.clone(),
@@ -119,6 +133,15 @@ where
     (started.elapsed(), done)
 }
 
+/// Revokes a lease through whichever server works, unless it is gone already.
+pub(super) async fn revoke_anywhere(client: &Client, id: i64, results: &mut Results) {
+    if let Err(error) = Box::pin(client.lease_revoke(id)).await
+        && !error.to_string().contains("lease not found")
+    {
+        results.count_errors("lease not revoked, it stays until it expires", 1);
+    }
+}
+
 /// Merges the latencies of all workers, and resets them.
 fn taken(workers: &mut [Worker]) -> Latencies {
     let mut all = Latencies::new();
@@ -130,7 +153,7 @@ fn taken(workers: &mut [Worker]) -> Latencies {
 
 impl Worker {
     async fn grant(mut self) -> Worker {
-        while self.shared.next.fetch_add(1, Ordering::Relaxed) < self.shared.grants {
+        while self.shared.goes_on(self.shared.grants) {
             let request = LeaseGrantRequest {
                 ttl: self.shared.ttl_s,
                 id: 0,
@@ -168,7 +191,7 @@ impl Worker {
             }
         };
         let mut number = 0;
-        while self.shared.next.fetch_add(1, Ordering::Relaxed) < self.shared.renewals {
+        while self.shared.goes_on(self.shared.renewals) {
             if number > 0 {
                 let id = self.ids[number % self.ids.len()];
                 started = Instant::now();
@@ -203,8 +226,8 @@ impl Worker {
                     .lease_revoke(LeaseRevokeRequest { id })
                     .await
             };
-            if let Err(error) = within(self.shared.request_timeout, answer).await {
-                self.results.count_errors(error.kind(), 1);
+            if within(self.shared.request_timeout, answer).await.is_err() {
+                revoke_anywhere(&self.shared.client, id, &mut self.results).await;
             }
         }
         self

@@ -15,9 +15,10 @@ use kv_proto::etcdserverpb::{
 };
 use rand::RngExt;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::Status;
 
 use kv_client::internals::Auth;
-use kv_client::internals::Connection;
+use kv_client::internals::{Channel, Connection};
 use kv_client::internals::{Failure, Kind};
 
 /// The largest latency that a histogram can hold, in microseconds. Larger ones count as this.
@@ -42,16 +43,25 @@ pub(super) struct Plan {
     pub(super) request_timeout: Duration,
     pub(super) pace: Pace,
     pub(super) order: KeyOrder,
-    /// Whether a write only creates a key, and changes nothing if it exists.
-    pub(super) creates: bool,
+    pub(super) write: Write,
     pub(super) auth: Auth,
 }
 
 impl Plan {
     /// Whether the load fills the store. Then every key must be written, and a single error ends it.
     fn fills(&self) -> bool {
-        !self.creates && matches!(self.order, KeyOrder::From(_))
+        self.write == Write::Put && matches!(self.order, KeyOrder::From(_))
     }
+}
+
+/// How a key is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Write {
+    Put,
+    /// Only if it does not exist.
+    Create,
+    /// After a read, and only if it has not changed since. Otherwise that is repeated with its new revision.
+    Update,
 }
 
 /// Which key a request is for.
@@ -316,12 +326,11 @@ async fn request(plan: &Plan, connection: &Connection, key: Bytes, is_write: boo
         },
         ..Default::default()
     };
-    if !is_write {
-        kv.range(read).await.map(|answer| answer.get_ref().count)
-    } else if plan.creates {
-        kv.txn(create(read, write)).await.map(|_| 1)
-    } else {
-        kv.put(write).await.map(|_| 1)
+    match is_write.then_some(plan.write) {
+        None => kv.range(read).await.map(|answer| answer.get_ref().count),
+        Some(Write::Put) => kv.put(write).await.map(|_| 1),
+        Some(Write::Create) => kv.txn(if_unchanged(0, read, write)).await.map(|_| 1),
+        Some(Write::Update) => Box::pin(update(kv, read, write)).await.map(|()| 1),
     }
     .map_err(|status| {
         let failure = Failure::from(status);
@@ -331,8 +340,22 @@ async fn request(plan: &Plan, connection: &Connection, key: Bytes, is_write: boo
     })
 }
 
-/// A transaction that writes a key if it does not exist, and reads it otherwise.
-fn create(read: RangeRequest, write: PutRequest) -> TxnRequest {
+async fn update(mut kv: KvClient<Channel>, read: RangeRequest, write: PutRequest) -> Result<(), Status> {
+    loop {
+        let found = kv.range(read.clone()).await?.into_inner().kvs;
+        let revision = found.first().map_or(0, |found| found.mod_revision);
+        let txn = TxnRequest {
+            failure: Vec::new(),
+            ..if_unchanged(revision, read.clone(), write.clone())
+        };
+        if kv.txn(txn).await?.get_ref().succeeded {
+            return Ok(());
+        }
+    }
+}
+
+/// A transaction that writes a key if it was last changed at this revision, and reads it otherwise. 0 means that it does not exist.
+fn if_unchanged(revision: i64, read: RangeRequest, write: PutRequest) -> TxnRequest {
     let operation = |request| RequestOp {
         request: Some(request),
     };
@@ -340,7 +363,7 @@ fn create(read: RangeRequest, write: PutRequest) -> TxnRequest {
         compare: vec![Compare {
             key: write.key.clone(),
             target: CompareTarget::Mod.into(),
-            target_union: Some(TargetUnion::ModRevision(0)),
+            target_union: Some(TargetUnion::ModRevision(revision)),
             ..Default::default()
         }],
         success: vec![operation(request_op::Request::RequestPut(write))],

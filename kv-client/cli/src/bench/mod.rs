@@ -1,4 +1,4 @@
-//! A load generator for any etcd v3 endpoint: `bench put|range|mixed|watch|lease|kube`.
+//! A load generator for any etcd v3 endpoint: `bench put|create|update|range|mixed|watch|lease|lock|kube`.
 //!
 //! It is designed to share a machine with the servers that it measures, so it uses little CPU: there are no
 //! locks or retries in the path of a request, values are created in advance, and each client has its own
@@ -8,13 +8,16 @@ mod args;
 mod kube;
 mod lease;
 mod load;
+mod lock;
 mod report;
 mod run;
 mod watch;
 
+pub(crate) use args::CLEANUP;
 pub use args::{
     BenchArgs, BenchCommand, LeaseBenchArgs, MixedArgs, RangeBenchArgs, ReadArgs, WatchBenchArgs,
 };
 pub use kube::KubeArgs;
 pub(crate) use kube::run as run_kube;
-pub(crate) use run::{Demand, Performance, perform, run};
+pub(crate) use lock::{LockBenchArgs, run as run_lock};
+pub(crate) use run::{Demand, Performance, perform, run, run_update};

@@ -12,108 +12,144 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::args::{BenchArgs, BenchCommand};
-use super::load::{self, KeyOrder, Keys, Pace, Plan, Results, Values};
+use super::load::{self, KeyOrder, Keys, Pace, Plan, Results, Values, Write};
 use super::report::Report;
 use super::{lease, watch};
 use crate::unoptimized::BUILD_WARNING;
 use crate::{Consistency, Exit, Failure, Global, Interrupts, WriteOut, print};
+use kv_client::Error;
 use kv_client::internals::Auth;
 use kv_client::internals::Endpoint;
 use kv_client::internals::{Connection, Dialer};
-use kv_client::{Client, Error};
 
 /// How often the progress bar is updated.
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of concurrent writes while the store is filled.
 const FILL_CLIENTS: u32 = 128;
 
+/// A load of single keys.
+struct Load<'a> {
+    name: &'static str,
+    args: &'a BenchArgs,
+    consistency: Consistency,
+    write_percent: u8,
+    write: Write,
+}
+
 /// Runs one load and prints its report.
 pub(crate) async fn run(global: &Global, command: &BenchCommand) -> Result<Exit, Failure> {
     warn_if_unoptimized();
-    let (name, args, consistency, write_percent) = match command {
-        BenchCommand::Put(args) => ("put", args, Consistency::Linearizable, 100),
-        BenchCommand::Create(args) => ("create", args, Consistency::Linearizable, 100),
-        BenchCommand::Range(args) => ("range", &args.common, args.read.consistency, 0),
-        BenchCommand::Mixed(args) => ("mixed", &args.common, args.read.consistency, args.write_percent),
+    let load = match command {
+        BenchCommand::Put(args) => Load::of_writes("put", args, Write::Put),
+        BenchCommand::Create(args) => Load::of_writes("create", args, Write::Create),
+        BenchCommand::Range(args) => Load {
+            consistency: args.read.consistency,
+            write_percent: 0,
+            ..Load::of_writes("range", &args.common, Write::Put)
+        },
+        BenchCommand::Mixed(args) => Load {
+            consistency: args.read.consistency,
+            write_percent: args.write_percent,
+            ..Load::of_writes("mixed", &args.common, Write::Put)
+        },
         BenchCommand::Watch(args) => return Box::pin(watch::run(global, args)).await,
         BenchCommand::Lease(args) => return Box::pin(lease::run(global, args)).await,
     };
-    let serializable = consistency == Consistency::Serializable;
-    let plan = |pace, writes_percent: u8, order, creates| -> Result<Arc<Plan>, Failure> {
+    load.run(global).await
+}
+
+/// Runs `bench update`.
+pub(crate) async fn run_update(global: &Global, args: &BenchArgs) -> Result<Exit, Failure> {
+    warn_if_unoptimized();
+    Load::of_writes("update", args, Write::Update).run(global).await
+}
+
+impl<'a> Load<'a> {
+    fn of_writes(name: &'static str, args: &'a BenchArgs, write: Write) -> Load<'a> {
+        Load {
+            name,
+            args,
+            consistency: Consistency::Linearizable,
+            write_percent: 100,
+            write,
+        }
+    }
+
+    fn plan(&self, global: &Global, pace: Pace, order: KeyOrder) -> Result<Arc<Plan>, Failure> {
         Ok(Arc::new(Plan {
-            writes_per_10_000: u32::from(writes_percent) * 100,
-            serializable,
-            keys: keys(args)?,
-            values: Values::new(args.value_size as usize),
+            writes_per_10_000: u32::from(self.write_percent) * 100,
+            serializable: self.consistency == Consistency::Serializable,
+            keys: keys(self.args)?,
+            values: Values::new(self.args.value_size as usize),
             request_timeout: global.command_timeout,
             pace,
             order,
-            creates,
+            write: self.write,
             auth: Auth::new(global.config().credentials),
         }))
-    };
-    keys(args)?;
-    let connections = connect(global, args.conns).await?;
-    if args.fill {
-        let plan = plan(
-            Pace::start(args.key_count, None, None),
-            100,
-            KeyOrder::From(0),
-            false,
-        )?;
-        let (_, filled) = run_clients(
-            &plan,
-            &connections,
-            FILL_CLIENTS,
-            bar("fill", Some(args.key_count)),
-        )
-        .await;
-        if let Some(kind) = filled.errors.keys().next() {
-            return Err(Failure::new(
+    }
+
+    async fn fill(&self, global: &Global, connections: &[Arc<Connection>]) -> Result<(), Failure> {
+        let count = self.args.key_count;
+        let puts = Load::of_writes("fill", self.args, Write::Put);
+        let plan = puts.plan(global, Pace::start(count, None, None), KeyOrder::From(0))?;
+        let (_, filled) = run_clients(&plan, connections, FILL_CLIENTS, bar(puts.name, Some(count))).await;
+        match filled.errors.keys().next() {
+            Some(kind) => Err(Failure::new(
                 Exit::Other,
-                format!("cannot write all {} keys: {kind}", args.key_count),
+                format!("cannot write all {count} keys: {kind}"),
                 "check the servers with the status command",
-            ));
+            )),
+            None => Ok(()),
         }
     }
-    let creates = matches!(command, BenchCommand::Create(_));
-    let order = match creates {
-        // The keys of earlier loads exist.
-        true => KeyOrder::From(rand::random_range(0..u64::MAX / 2)),
-        false => KeyOrder::Random,
-    };
-    let bar = bar(name, args.duration.is_none().then_some(args.total));
-    // Creating the plan starts the clock.
-    let plan = plan(
-        Pace::start(args.total, args.duration, args.rate),
-        write_percent,
-        order,
-        creates,
-    )?;
-    // If the load is interrupted, the results so far are reported.
-    let mut interrupts = Interrupts::listen()?;
-    let stopped = plan.clone();
-    let stop = tokio::spawn(async move {
+
+    async fn run(&self, global: &Global) -> Result<Exit, Failure> {
+        let args = self.args;
+        keys(args)?;
+        let connections = connect(global, args.conns).await?;
+        if args.fill {
+            self.fill(global, &connections).await?;
+        }
+        let creates = self.write == Write::Create;
+        let order = match creates {
+            // The keys of earlier loads exist.
+            true => KeyOrder::From(rand::random_range(0..u64::MAX / 2)),
+            false => KeyOrder::Random,
+        };
+        let bar = bar(self.name, args.duration.is_none().then_some(args.total));
+        // Creating the plan starts the clock.
+        let plan = self.plan(global, Pace::start(args.total, args.duration, args.rate), order)?;
+        let stopped = plan.clone();
+        let listening = on_interrupt(move || stopped.pace.stop())?;
+        let (elapsed, results) = run_clients(&plan, &connections, args.clients, bar).await;
+        drop(listening);
+        if args.clean {
+            if let KeyOrder::From(first) = plan.order {
+                clean(global, &plan.keys, first, plan.pace.begun()).await?;
+            }
+            if args.fill || !creates {
+                clean(global, &plan.keys, 0, args.key_count).await?;
+            }
+        }
+        let report = Report::new(self.name, plan.serializable, args, elapsed, &results);
+        match global.write_out.unwrap_or(WriteOut::Table) {
+            WriteOut::Json => print(report.json())?,
+            WriteOut::Table => print(report.table())?,
+            WriteOut::Simple | WriteOut::Fields | WriteOut::Protobuf => print(report.lines())?,
+        }
+        verdict(report.is_total_failure())
+    }
+}
+
+/// Calls `stop` after Ctrl-C, so that the results so far are reported, unless the result has been dropped.
+pub(super) fn on_interrupt(stop: impl FnOnce() + Send + 'static) -> Result<JoinSet<()>, Failure> {
+    let (mut interrupts, mut listening) = (Interrupts::listen()?, JoinSet::new());
+    listening.spawn(async move {
         interrupts.next().await;
-        stopped.pace.stop();
+        stop();
     });
-    let (elapsed, results) = run_clients(&plan, &connections, args.clients, bar).await;
-    stop.abort();
-    if args.clean {
-        if let KeyOrder::From(first) = plan.order {
-            clean(global, &plan.keys, first, plan.pace.begun()).await?;
-        }
-        if args.fill || !creates {
-            clean(global, &plan.keys, 0, args.key_count).await?;
-        }
-    }
-    let report = Report::new(name, serializable, args, elapsed, &results);
-    match global.write_out.unwrap_or(WriteOut::Table) {
-        WriteOut::Json => print(report.json())?,
-        WriteOut::Table => print(report.table())?,
-        WriteOut::Simple | WriteOut::Fields | WriteOut::Protobuf => print(report.lines())?,
-    }
-    verdict(report.is_total_failure())
+    Ok(listening)
 }
 
 pub(super) fn warn_if_unoptimized() {
@@ -174,7 +210,7 @@ pub(crate) async fn perform(global: &Global, demand: &Demand) -> Result<Performa
         request_timeout: global.command_timeout,
         pace: Pace::start(total, Some(demand.duration), Some(demand.rate)),
         order: KeyOrder::Random,
-        creates: false,
+        write: Write::Put,
         auth: Auth::new(global.config().credentials),
     });
     let bar = bar("check", Some(total));
@@ -201,7 +237,7 @@ fn keys(args: &BenchArgs) -> Result<Keys, Failure> {
 /// Opens all connections before the clock starts. Fails if one cannot be opened, because the load would not
 /// be the requested one.
 pub(super) async fn connect(global: &Global, count: u32) -> Result<Vec<Arc<Connection>>, Failure> {
-    let dialer = Dialer::new(&global.config())?;
+    let dialer = Dialer::new(&global.config())?.with(global.transport.options());
     let mut connections = Vec::new();
     for text in global.endpoints.iter().cycle().take(count as usize) {
         let connection = Connection::new(Endpoint::parse(text)?, &dialer);
@@ -228,12 +264,20 @@ async fn run_clients(
     clients: u32,
     bar: ProgressBar,
 ) -> (Duration, Results) {
-    let started = Instant::now();
     let done = Arc::new(AtomicU64::new(0));
-    let mut running = JoinSet::new();
-    for connection in connections.iter().cycle().take(clients as usize) {
-        running.spawn(load::client(plan.clone(), connection.clone(), done.clone()));
-    }
+    let client = |connection: &Arc<Connection>| load::client(plan.clone(), connection.clone(), done.clone());
+    let running = connections.iter().cycle().take(clients as usize).map(client);
+    collect(running, &done, bar).await
+}
+
+/// Runs clients, and shows how many requests they have `done`.
+pub(super) async fn collect(
+    clients: impl Iterator<Item: Future<Output = Results> + Send + 'static>,
+    done: &AtomicU64,
+    bar: ProgressBar,
+) -> (Duration, Results) {
+    let started = Instant::now();
+    let mut running: JoinSet<Results> = clients.collect();
     let mut results = Results::new();
     let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
     loop {
@@ -275,7 +319,7 @@ pub(super) fn bar(name: &'static str, total: Option<u64>) -> ProgressBar {
 
 /// Deletes `count` keys that the load has written, starting with this number. Their prefix may also be that of real data.
 pub(super) async fn clean(global: &Global, keys: &Keys, first: u64, count: u64) -> Result<(), Failure> {
-    let client = Client::new(global.config())?;
+    let client = global.connect(global.config())?;
     for (key, range_end) in keys.ranges(first, count) {
         let request = DeleteRangeRequest {
             key,

@@ -108,7 +108,7 @@ pub(super) fn clients(global: &Global, count: u32) -> Result<Vec<Client>, Failur
         let mut endpoints = config.endpoints.clone();
         let first = number % endpoints.len().max(1);
         endpoints.rotate_left(first);
-        Ok(Client::new(Config {
+        Ok(global.connect(Config {
             endpoints,
             ..config.clone()
         })?)

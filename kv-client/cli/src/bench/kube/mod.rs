@@ -34,7 +34,7 @@ pub(crate) async fn run(global: &Global, args: &KubeArgs) -> Result<Exit, Failur
         ));
     }
     warn_if_unoptimized();
-    let client = Client::new(global.config())?;
+    let client = global.connect(global.config())?;
     let mut load = Load {
         global,
         args,

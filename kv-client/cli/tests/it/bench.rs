@@ -1,0 +1,68 @@
+//! The loads in which clients compete, against a real etcd.
+
+use quorate_oracle::Etcd;
+use serde_json::{Value, json};
+
+use crate::commands::{ok, ours};
+
+async fn json_of(etcd: &Etcd, arguments: &str) -> Value {
+    let line = format!("-w json --command-timeout 60s {arguments}");
+    serde_json::from_str(&ok(etcd, &line.split(' ').collect::<Vec<_>>()).await).unwrap()
+}
+
+async fn leases(etcd: &Etcd) -> usize {
+    let listed = json_of(etcd, "lease list").await;
+    listed["leases"].as_array().map_or(0, Vec::len)
+}
+
+#[tokio::test]
+async fn each_update_writes_once_although_all_want_the_same_key() {
+    let Some(etcd) = Etcd::start().await else { return };
+    let report = json_of(&etcd, "bench update --clients 4 --key-count 1 --total 30").await;
+    assert_eq!(
+        json!([report["rows"][0]["ops"], report["errors"]]),
+        json!([30, {}])
+    );
+    let found = json_of(&etcd, "get quorate-bench/ --prefix").await;
+    assert_eq!(found["kvs"][0]["version"], 30);
+}
+
+#[tokio::test]
+async fn each_turn_with_the_lock_is_two_writes_and_nothing_stays() {
+    let Some(etcd) = Etcd::start().await else { return };
+    let report = json_of(&etcd, "bench lock --clients 4 --total 30").await;
+    assert_eq!(
+        json!([report["rows"][0]["ops"], report["errors"]]),
+        json!([30, {}])
+    );
+    let found = json_of(&etcd, "get quorate-bench --prefix").await;
+    assert_eq!(found["header"]["revision"], 1 + 2 * 30);
+    assert!(found["kvs"].as_array().is_none_or(Vec::is_empty), "{found}");
+    assert_eq!(leases(&etcd).await, 0);
+}
+
+#[tokio::test]
+async fn interrupted_renewals_are_reported_and_their_leases_revoked() {
+    let Some(etcd) = Etcd::start().await else { return };
+    let line = "-w json --command-timeout 60s bench lease --clients 2 --total 4 --keepalives 1000000000000";
+    let mut command = ours(&etcd, &line.split(' ').collect::<Vec<_>>());
+    let child = command.stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let granted = async { while leases(&etcd).await < 4 {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), granted)
+        .await
+        .unwrap();
+    let pid = child.id().unwrap().to_string();
+    let signalled = tokio::process::Command::new("kill")
+        .args(["-INT", &pid])
+        .status()
+        .await;
+    assert!(signalled.unwrap().success());
+    let output = child.wait_with_output().await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(
+        json!([report["rows"][0]["ops"], report["errors"]]),
+        json!([4, {}])
+    );
+    assert_eq!(leases(&etcd).await, 0);
+}
