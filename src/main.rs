@@ -68,7 +68,7 @@ fn worker_threads(command: &OwnCommand) -> Option<usize> {
 async fn execute(invocation: Invocation) -> anyhow::Result<ExitCode> {
     match invocation {
         Invocation::Client(line) => {
-            log(kv_process::log_filter_of_env(LevelFilter::ERROR));
+            log(kv_process::log_filter_of_env(line.log_level()));
             Ok(if cli::is_etcdctl() {
                 line.run_as_etcdctl().await
             } else {

@@ -41,7 +41,7 @@ pub(crate) async fn announce(
     WithClient { args, mut global }: WithClient<announce::Args>,
 ) -> anyhow::Result<ExitCode> {
     let announcer = Announcer::new(args).map_err(|error| Usage(error.into()))?;
-    let client = match global.client() {
+    let client = match global.client().await {
         Ok(client) => client,
         Err(exit) => return Ok(exit.into()),
     };
@@ -57,7 +57,7 @@ pub(crate) async fn list(WithClient { args, mut global }: WithClient<ProbeArgs>)
         return Err(Usage(anyhow!("--write-out: this command supports table and json")).into());
     }
     let probe = Probe::new(args).map_err(|error| Usage(error.into()))?;
-    let client = match global.client() {
+    let client = match global.client().await {
         Ok(client) => client,
         Err(exit) => return Ok(exit.into()),
     };

@@ -10,15 +10,15 @@ use kv_client::When;
 use super::accounts::{AuthCommand, RoleCommand, UserCommand};
 use super::archive::ArchiveCommand;
 use super::autopilot::ClusterCommand;
-use super::bench::{BenchCommand, KubeArgs};
+use super::bench::{self, BenchArgs, BenchCommand, KubeArgs, LockBenchArgs};
 use super::check::CheckCommand;
 use super::endpoints::{EndpointArgs, HEALTH_HELP};
 use super::global::Global;
 use super::history::HistoryArgs;
-use super::key_args::{DelArgs, GetArgs, LsArgs, PutArgs, TxnArgs};
+use super::key_args::{DelArgs, GetArgs, GetExtra, LsArgs, PutArgs, TxnArgs};
 use super::lease::LeaseCommand;
 use super::lock::{ElectArgs, LOCK_HELP, LockArgs};
-use super::members::{AlarmCommand, DEFRAG_HELP, MemberCommand, parse_member};
+use super::members::{AlarmCommand, DEFRAG_HELP, MemberAction, parse_member};
 use super::migrate::{MIGRATE_HELP, MigrateArgs};
 use super::recover::RecoverArgs;
 use super::rewrite::RewriteCommand;
@@ -48,7 +48,12 @@ pub(crate) enum Action {
     /// Print a key, or a range of keys
     #[command(after_help = "Exit code 3 if a single KEY does not exist. An empty range is not an error.")]
     #[command(mut_arg("rev", |rev| rev.visible_alias("at")))]
-    Get(RevOrTime<GetArgs>),
+    Get {
+        #[command(flatten)]
+        get: RevOrTime<GetArgs>,
+        #[command(flatten)]
+        extra: GetExtra,
+    },
     /// Write a key
     #[command(after_help = PUT_HELP, visible_alias = "set")]
     Put {
@@ -68,6 +73,9 @@ pub(crate) enum Action {
         /// Only show what would be deleted
         #[arg(long)]
         dry_run: bool,
+        /// Has no effect; without it, etcdctl waits 2 s before it deletes up to RANGE_END
+        #[arg(long, hide_short_help = true)]
+        range: bool,
     },
     /// Run a transaction read from standard input
     #[command(after_help = TXN_HELP)]
@@ -110,7 +118,7 @@ pub(crate) enum Action {
     Elect(ElectArgs),
     /// List, add, remove and change members
     #[command(subcommand)]
-    Member(MemberCommand),
+    Member(MemberAction),
     /// Show autopilot's state and decisions
     #[command(subcommand)]
     Cluster(ClusterCommand),
@@ -193,6 +201,10 @@ pub(crate) enum EndpointAction {
 pub(crate) enum BenchAction {
     #[command(flatten)]
     Basic(BenchCommand),
+    /// Read random keys, and write each unless it has changed since; after a conflict, both are repeated
+    #[command(after_help = bench::CLEANUP)]
+    Update(BenchArgs),
+    Lock(LockBenchArgs),
     Kube(KubeArgs),
 }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, path::Path};
 
 use futures::future::join_all;
-use kv_client::{Client, Config, Error, internals::document};
+use kv_client::{Config, Error, internals::document};
 use kv_process::words::count;
 use serde_json::{Value, json};
 
@@ -86,7 +86,7 @@ impl Session {
                 ..self.config.clone()
             };
             let seen = async {
-                let client = Client::new(config)?;
+                let client = self.global.connect(config)?;
                 let cluster = document(&client, "v1/cluster").await?;
                 // An earlier release has none.
                 let evidence = document(&client, "v1/cluster/evidence").await.unwrap_or_default();

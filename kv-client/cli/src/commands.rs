@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write};
 
 use bytes::Bytes;
 use kv_process::errln;
-use kv_proto::etcdserverpb::{CompactionRequest, request_op::Request};
+use kv_proto::etcdserverpb::{CompactionRequest, RangeResponse, request_op::Request};
 
 use super::{
     exit::{Exit, Failure},
@@ -12,14 +12,14 @@ use super::{
     forms::Forms,
     global::{Global, WriteOut},
     json,
-    key_args::{DelArgs, GetArgs, PutArgs, TxnArgs},
+    key_args::{Consistency, DelArgs, GetArgs, GetExtra, PutArgs, RangeArgs, TxnArgs},
     lines::{self, INPUT_BYTES_MAX, SharedStdin},
     output::{self, RangeView, print},
     program::NODE_PROGRAM,
     rights::Needs,
     script, text,
 };
-use kv_client::{Client, Config, Error};
+use kv_client::{Client, Config, Error, internals::range_streamed};
 
 /// The exit code of a command, or why it failed.
 pub(super) type Outcome = Result<Exit, Failure>;
@@ -28,6 +28,7 @@ pub(super) type Outcome = Result<Exit, Failure>;
 pub(super) struct Session {
     pub(super) client: Client,
     pub(super) config: Config,
+    pub(super) global: Global,
     pub(super) endpoints: Vec<String>,
     pub(super) write_out: Option<WriteOut>,
 }
@@ -36,7 +37,8 @@ impl Session {
     pub(super) fn new(global: &Global) -> Result<Session, Failure> {
         let config = global.config();
         Ok(Session {
-            client: Client::new(config.clone())?,
+            client: global.connect(config.clone())?,
+            global: global.clone(),
             config,
             endpoints: global.endpoints.clone(),
             write_out: global.write_out,
@@ -50,29 +52,45 @@ impl Session {
 
     /// Prints a response in the selected format, or in this one if none is selected.
     pub(super) fn show_or(&self, default: WriteOut, forms: Forms<'_>) -> Outcome {
-        print(forms.shown(self.write_out.unwrap_or(default)))?;
+        print(forms.shown(self.write_out.unwrap_or(default), self.global.notation()))?;
         Ok(Exit::Ok)
     }
 
-    pub(super) async fn get(&self, args: &GetArgs) -> Outcome {
-        let range = &args.range;
+    async fn read(&self, range: &RangeArgs, extra: GetExtra) -> Result<RangeResponse, Failure> {
+        let request = extra.revisions.filter(range.request());
+        let request = request.map_err(|why| Failure::usage(why, "swap them, or omit one"))?;
+        let answer = match extra.stream {
+            true => range_streamed(&self.client, request).await,
+            false => self.client.range(request).await,
+        };
+        let mut answer = answer.map_err(|error| unread(error, range.consistency))?;
+        for kv in answer.kvs.iter_mut().filter(|_| extra.decode) {
+            if let Some(lines) = kv_values::internals::decoded(&kv.value) {
+                kv.value = lines.trim_end().to_owned().into();
+            }
+        }
+        Ok(answer)
+    }
+
+    pub(super) async fn get(&self, args: &GetArgs, extra: GetExtra) -> Outcome {
+        let (range, notation) = (&args.range, self.global.notation());
         if args.print_value_only && !matches!(self.write_out, None | Some(WriteOut::Simple)) {
             return Err(Failure::usage(
                 "--print-value-only works only with -w simple",
                 "omit one of them",
             ));
         }
-        let answer = self.client.range(range.request()).await.map_err(unread)?;
+        let answer = self.read(range, extra).await?;
         let view = RangeView {
             keys_only: range.keys_only,
             count_only: range.count_only,
         };
-        if args.print_value_only && !std::io::stdout().is_terminal() {
+        if args.print_value_only && !self.global.hex && !std::io::stdout().is_terminal() {
             print(output::raw_values(&answer))?;
         } else if args.print_value_only {
-            print(output::readable_values(&answer))?;
+            print(output::readable_values(&answer, notation))?;
         } else {
-            let forms = Forms::new(|| json::range(&answer), || output::range(&answer, view))
+            let forms = Forms::new(|| json::range(&answer), || output::range(&answer, view, notation))
                 .fields(|| fields::range(&answer))
                 .protobuf(&answer);
             self.show(if range.count_only {
@@ -109,9 +127,12 @@ impl Session {
         let answer = self
             .with_lease_hint(args.lease, answer.map_err(Failure::from))
             .await?;
-        let forms = Forms::new(|| json::put(&answer), || output::put(&answer))
-            .fields(|| fields::put(&answer))
-            .protobuf(&answer);
+        let forms = Forms::new(
+            || json::put(&answer),
+            || output::put(&answer, self.global.notation()),
+        )
+        .fields(|| fields::put(&answer))
+        .protobuf(&answer);
         self.show(if args.prev_kv {
             forms.table(|| output::kv_table(answer.prev_kv.as_slice()))
         } else {
@@ -121,9 +142,12 @@ impl Session {
 
     pub(super) async fn del(&self, args: &DelArgs) -> Outcome {
         let answer = self.client.delete_range(args.request()).await?;
-        let forms = Forms::new(|| json::del(&answer), || output::del(&answer))
-            .fields(|| fields::del(&answer))
-            .protobuf(&answer);
+        let forms = Forms::new(
+            || json::del(&answer),
+            || output::del(&answer, self.global.notation()),
+        )
+        .fields(|| fields::del(&answer))
+        .protobuf(&answer);
         let shown = self.show(if args.prev_kv {
             forms.table(|| output::kv_table(&answer.prev_kvs))
         } else {
@@ -163,9 +187,12 @@ impl Session {
             &script.failure_views
         };
         self.show(
-            Forms::new(|| json::txn(&answer), || output::txn(&answer, views))
-                .fields(|| fields::txn(&answer))
-                .protobuf(&answer),
+            Forms::new(
+                || json::txn(&answer),
+                || output::txn(&answer, views, self.global.notation()),
+            )
+            .fields(|| fields::txn(&answer))
+            .protobuf(&answer),
         )?;
         Ok(if answer.succeeded {
             Exit::Ok
@@ -185,12 +212,17 @@ impl Session {
 }
 
 /// The failure of a read, with a hint about flags of `get` that can help.
-fn unread(error: Error) -> Failure {
+fn unread(error: Error, consistency: Consistency) -> Failure {
     let mut failure = Failure::from(error.clone());
     let flags = match &error {
-        _ if failure.is_of_quorum() => "; --consistency s needs no quorum",
-        Error::Rejected { message, .. } if message.contains("revision") => {
+        _ if failure.is_of_quorum() && consistency == Consistency::Linearizable => {
+            "; --consistency s needs no quorum"
+        }
+        Error::Rejected { message, .. } if message.contains("required revision") => {
             "; omit --rev to read the current revision"
+        }
+        Error::Rejected { message, .. } if message.contains("decoded message length") => {
+            "; raise --max-recv-bytes, or read fewer keys with --limit"
         }
         _ => "",
     };

@@ -19,7 +19,10 @@ use crate::args::{Action, BenchAction, Cli, EndpointAction};
 use crate::exit::Exit;
 use crate::global::{Global, GlobalArgs};
 use crate::help::named;
+use crate::key_args::{Consistency, GetExtra};
+use crate::members::MemberAction;
 use crate::parse::matches;
+use crate::transport::TransportArgs;
 use crate::when::RevOrTime;
 
 /// Converts between [`Command`] and [`Action`]. Each side of a row is both a pattern and an expression, so the directions cannot disagree.
@@ -41,10 +44,10 @@ macro_rules! equivalents {
 }
 
 equivalents! {
-    [Get(args)] = [Get(RevOrTime { args, time: None })]
+    [Get(args)] = [Get { get: RevOrTime { args, time: None }, extra: GetExtra::NONE }]
     [Put(args)] = [Put { args, ttl_s: None }]
     [Ls(args)] = [Ls(args)]
-    [Del(args)] = [Del { args, dry_run: false }]
+    [Del(args)] = [Del { args, dry_run: false, range: false }]
     [Txn(args)] = [Txn(args)]
     [Compact(CompactArgs { revision, physical })]
         = [Compact { revision: When::Revision(revision), physical }]
@@ -58,7 +61,7 @@ equivalents! {
     [Lease(command)] = [Lease(command)]
     [Lock(args)] = [Lock(args)]
     [Elect(args)] = [Elect(args)]
-    [Member(command)] = [Member(command)]
+    [Member(command)] = [Member(MemberAction { command, consistency: Consistency::Linearizable })]
     [Cluster(command)] = [Cluster(command)]
     [MoveLeader { id }] = [MoveLeader { id }]
     [Defrag(args)] = [Defrag(args)]
@@ -77,12 +80,25 @@ equivalents! {
 }
 
 fn global_of(released: GlobalArgs) -> Global {
-    Global { released }
+    Global {
+        released,
+        hex: false,
+        debug: false,
+        transport: TransportArgs::default(),
+    }
 }
 
 /// The command line in public fields, if those can express all of it.
 fn with_public_fields(cli: Cli) -> Option<CommandLine> {
-    let Global { released: global } = cli.global;
+    let Global {
+        released: global,
+        hex,
+        debug,
+        transport,
+    } = cli.global;
+    if hex || debug || transport != TransportArgs::default() {
+        return None;
+    }
     let command = match cli.action {
         Some(Action::Bench(BenchAction::Kube(args))) => return Some(CommandLine::BenchKube(global, args)),
         Some(action) => Some(command_of(action)?),
@@ -164,7 +180,7 @@ pub fn run(args: Args) -> LocalBoxFuture<'static, ExitCode> {
 /// The exit code. The reason has been printed.
 pub fn client(global: &mut GlobalArgs) -> Result<Client, Exit> {
     let mut all = global_of(global.clone());
-    let client = all.client();
+    let client = all.client_at_endpoints();
     // The caller keeps the password that was typed.
     *global = all.released;
     client

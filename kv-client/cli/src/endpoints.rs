@@ -14,12 +14,12 @@ use super::{
     exit::{Exit, Failure},
     fields::Fields,
     forms::Forms,
-    global::WriteOut,
+    global::{Global, WriteOut},
     hints::connection_hint,
     json,
     output::{self, NoResponse, table},
 };
-use kv_client::{Client, Config, Error};
+use kv_client::{Config, Error};
 
 /// The endpoints to ask.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -79,9 +79,9 @@ impl Session {
     }
 
     pub(super) async fn health(&self, args: EndpointArgs) -> Outcome {
-        let config = &self.config;
+        let global = &self.global;
         let answers = ask(&self.endpoints(args).await?, |endpoint| async move {
-            healthy(config, endpoint).await
+            healthy(global, endpoint).await
         })
         .await;
         let cells = |answer: &Answer<String>| {
@@ -202,10 +202,10 @@ fn answered<T>(answers: &[Answer<T>], add: impl Fn(Fields, &str, &T) -> Fields) 
 /// Checks whether an endpoint can serve linearizable reads, and how long that takes. A permission error
 /// counts as healthy, because the member has to consult the quorum to return it. As in etcdctl, a member of a cluster with an
 /// alarm is unhealthy: it answers reads, but rejects writes.
-async fn healthy(config: &Config, endpoint: String) -> Result<String, Error> {
+async fn healthy(global: &Global, endpoint: String) -> Result<String, Error> {
     let config = Config {
         endpoints: vec![endpoint],
-        ..config.clone()
+        ..global.config()
     };
     let request = RangeRequest {
         key: "health".into(),
@@ -213,7 +213,7 @@ async fn healthy(config: &Config, endpoint: String) -> Result<String, Error> {
     };
     let denied = Code::PermissionDenied;
     let is_denied = |error: &Error| matches!(error, Error::Rejected { code, .. } if *code == denied);
-    let client = Client::new(config)?;
+    let client = global.connect(config)?;
     let started = Instant::now();
     if let Err(error) = client.range(request).await
         && !is_denied(&error)
@@ -243,7 +243,7 @@ impl Session {
             request_timeout: self.config.request_timeout.min(USABLE_WITHIN),
             ..self.config.clone()
         };
-        let (Ok(client), [_, _, ..]) = (Client::new(config), &self.endpoints[..]) else {
+        let (Ok(client), [_, _, ..]) = (self.global.connect(config), &self.endpoints[..]) else {
             return Vec::new();
         };
         let client = &client;

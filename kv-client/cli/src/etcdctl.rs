@@ -4,21 +4,31 @@
 use std::process::ExitCode;
 
 use crate::args::{Action, Cli};
+use crate::members::MemberAction;
 use crate::when::RevOrTime;
 use crate::{Exit, LeaseCommand, MemberCommand, SnapshotCommand, WriteOut};
 
 impl Cli {
     /// Like [`Cli::run`], as etcdctl would.
     pub async fn run_as_etcdctl(mut self) -> ExitCode {
-        if let Some(Action::Member(MemberCommand::List) | Action::Snapshot(SnapshotCommand::Status { .. })) =
-            self.action
+        if let Some(
+            Action::Member(MemberAction {
+                command: MemberCommand::List,
+                ..
+            })
+            | Action::Snapshot(SnapshotCommand::Status { .. }),
+        ) = self.action
         {
             self.global.released.write_out.get_or_insert(WriteOut::Simple);
         }
         // For etcdctl, these are answers. `etcdctl get KEY` is a common probe, although the key does not exist.
         let no_failure = match self.action {
             Some(
-                Action::Get(RevOrTime { time: None, .. }) | Action::Lease(LeaseCommand::TimeToLive { .. }),
+                Action::Get {
+                    get: RevOrTime { time: None, .. },
+                    ..
+                }
+                | Action::Lease(LeaseCommand::TimeToLive { .. }),
             ) => Exit::NotFound,
             Some(Action::Txn(_)) => Exit::CompareFailed,
             _ => Exit::Ok,

@@ -123,7 +123,7 @@ impl From<Error> for Failure {
             Error::OutcomeUnknown { .. } => Failure::new(
                 Exit::OutcomeUnknown,
                 format!("outcome unknown: {what}"),
-                "it may or may not have been executed; check the current state before you try again",
+                "it may or may not have been executed; check the current state before you try again. On a slow link, --command-timeout allows more time",
             ),
             Error::Compacted { .. } => Failure::new(
                 Exit::Other,

@@ -1,6 +1,7 @@
 //! `-w fields`: one line per field, with etcdctl's names and order.
 
 use std::fmt::{Display, Write};
+use std::ops::Range;
 
 use kv_process::plain::Plain;
 use kv_proto::authpb::Permission;
@@ -11,11 +12,15 @@ use kv_proto::etcdserverpb::{
 };
 use kv_proto::mvccpb::KeyValue;
 
-use super::text::quoted;
+use super::text::{Notation, quoted};
 
 /// Lines of the form `"Name" : value`.
 #[derive(Debug, Default)]
-pub(super) struct Fields(String);
+pub(super) struct Fields {
+    text: String,
+    /// Where the text has IDs, and their hexadecimal forms.
+    ids: Vec<(Range<usize>, String)>,
+}
 
 impl Fields {
     /// Starts with the fields of a header, as most responses do.
@@ -25,8 +30,8 @@ impl Fields {
 
     fn header(self, header: Option<&ResponseHeader>) -> Fields {
         let header = header.copied().unwrap_or_default();
-        self.plain("ClusterID", header.cluster_id)
-            .plain("MemberID", header.member_id)
+        self.member("ClusterID", header.cluster_id)
+            .member("MemberID", header.member_id)
             .plain("Revision", header.revision)
             .plain("RaftTerm", header.raft_term)
     }
@@ -34,7 +39,7 @@ impl Fields {
     /// A number or a word.
     pub(super) fn plain(mut self, name: &str, value: impl Display) -> Fields {
         // Writing to a string cannot fail.
-        let _ = writeln!(self.0, "\"{name}\" : {}", Plain(value));
+        let _ = writeln!(self.text, "\"{name}\" : {}", Plain(value));
         self
     }
 
@@ -54,12 +59,38 @@ impl Fields {
 
     /// Adds the empty line that ends an item.
     pub(super) fn end(mut self) -> Fields {
-        self.0.push('\n');
+        self.text.push('\n');
         self
     }
 
-    pub(super) fn into_string(self) -> String {
-        self.0
+    /// The ID of a cluster or a member.
+    fn member(self, name: &str, id: u64) -> Fields {
+        self.id(name, id.to_string(), format!("{id:x}"))
+    }
+
+    /// The ID of a lease.
+    pub(super) fn lease(self, name: &str, id: i64) -> Fields {
+        self.id(name, id.to_string(), format!("{id:016x}"))
+    }
+
+    fn id(self, name: &str, decimal: String, hex: String) -> Fields {
+        let mut fields = self.plain(name, &decimal);
+        let line_end = fields.text.len() - 1;
+        fields.ids.push((line_end - decimal.len()..line_end, hex));
+        fields
+    }
+
+    pub(super) fn written(self, notation: Notation) -> String {
+        if notation == Notation::Usual {
+            return self.text;
+        }
+        let mut written = String::new();
+        let mut copied = 0;
+        for (place, hex) in self.ids {
+            written.extend([&self.text[copied..place.start], &hex]);
+            copied = place.end;
+        }
+        written + &self.text[copied..]
     }
 
     /// The fields of a key-value pair, whose names start with `prefix`.
@@ -70,7 +101,7 @@ impl Fields {
             .plain(&name("ModRevision"), kv.mod_revision)
             .plain(&name("Version"), kv.version)
             .quoted(&name("Value"), &kv.value)
-            .plain(&name("Lease"), kv.lease)
+            .lease(&name("Lease"), kv.lease)
     }
 
     fn previous<'a>(self, kvs: impl IntoIterator<Item = &'a KeyValue>) -> Fields {
@@ -167,7 +198,7 @@ pub(super) fn watch(answer: &WatchResponse) -> Fields {
 pub(super) fn members(header: Option<&ResponseHeader>, members: &[Member]) -> Fields {
     Fields::of(header).each(members, |fields, member| {
         fields
-            .plain("ID", member.id)
+            .member("ID", member.id)
             .quoted("Name", member.name.as_bytes())
             .each(&member.peer_ur_ls, |fields, url| {
                 fields.quoted("PeerURL", url.as_bytes())
@@ -184,7 +215,7 @@ pub(super) fn alarms(answer: &AlarmResponse) -> Fields {
     Fields::of(answer.header.as_ref()).each(&answer.alarms, |fields, alarm| {
         let kind = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
         fields
-            .plain("MemberID", alarm.member_id)
+            .member("MemberID", alarm.member_id)
             .plain("AlarmType", kind)
             .end()
     })
@@ -205,10 +236,10 @@ pub(super) fn role(header: Option<&ResponseHeader>, permissions: &[Permission]) 
 
 pub(super) fn roles(header: Option<&ResponseHeader>, names: &[String]) -> Fields {
     let mut fields = Fields::of(header);
-    fields.0.push_str("\"Roles\" :");
+    fields.text.push_str("\"Roles\" :");
     for name in names {
-        fields.0.push(' ');
-        fields.0.push_str(&quoted(name.as_bytes()));
+        fields.text.push(' ');
+        fields.text.push_str(&quoted(name.as_bytes()));
     }
     fields.end()
 }

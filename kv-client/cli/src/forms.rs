@@ -7,6 +7,7 @@ use super::{
     fields::Fields,
     global::WriteOut,
     json::{self, Json},
+    text::Notation,
 };
 
 type Form<'a, T> = Box<dyn FnOnce() -> T + 'a>;
@@ -58,13 +59,15 @@ impl<'a> Forms<'a> {
     }
 
     /// Builds the response in one format.
-    pub(super) fn shown(self, write_out: WriteOut) -> Vec<u8> {
+    pub(super) fn shown(self, write_out: WriteOut, notation: Notation) -> Vec<u8> {
         let lines = self.lines;
         let text = match write_out {
             WriteOut::Simple => lines(),
-            WriteOut::Json => json::line(&(self.json)()),
+            WriteOut::Json => json::line(&(self.json)().written(notation)),
             WriteOut::Table => self.table.unwrap_or(lines)(),
-            WriteOut::Fields => self.fields.map_or_else(lines, |fields| fields().into_string()),
+            WriteOut::Fields => self
+                .fields
+                .map_or_else(lines, |fields| fields().written(notation)),
             WriteOut::Protobuf => match self.protobuf {
                 Some(message) => return message(),
                 None => lines(),

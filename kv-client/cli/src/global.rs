@@ -7,15 +7,27 @@ use clap::ValueEnum;
 
 use super::exit::Failure;
 use super::password;
+use super::text::Notation;
 use super::tls::TlsArgs;
+use super::transport::TransportArgs;
 use super::values::parse_duration;
-use kv_client::{Config, Credentials};
+use kv_client::{Client, Config, Credentials, Error, internals::client_with};
 
 /// All global flags. A new one is a field here, because [`GlobalArgs`] is released and cannot grow.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Global {
     #[command(flatten)]
     pub(crate) released: GlobalArgs,
+    /// Print keys and values as \x6b\x31, and IDs in hexadecimal, where etcdctl does
+    #[arg(long, global = true, hide_short_help = true, env = "ETCDCTL_HEX")]
+    #[arg(help_heading = "Connection and output")]
+    pub(crate) hex: bool,
+    /// Log connections and their frames to standard error
+    #[arg(long, global = true, hide_short_help = true, env = "ETCDCTL_DEBUG")]
+    #[arg(help_heading = "Connection and output")]
+    pub(crate) debug: bool,
+    #[command(flatten)]
+    pub(crate) transport: TransportArgs,
 }
 
 /// Commands need not know in which of the two structs a flag is.
@@ -28,10 +40,32 @@ impl Deref for Global {
 }
 
 impl Global {
+    /// The configuration of the client. As in etcdctl, a token replaces the user.
+    pub(crate) fn config(&self) -> Config {
+        let mut config = self.released.config();
+        config.credentials.take_if(|_| self.transport.has_token());
+        config
+    }
+
+    /// A client with this configuration, and with the flags that a configuration lacks.
+    pub(crate) fn connect(&self, config: Config) -> Result<Client, Error> {
+        client_with(config, self.transport.options())
+    }
+
+    pub(crate) fn notation(&self) -> Notation {
+        if self.hex { Notation::Hex } else { Notation::Usual }
+    }
+
+    /// Finds the endpoints, and prompts for a missing password.
+    pub(crate) async fn complete(&mut self) -> Result<(), Failure> {
+        self.released.endpoints = self.transport.endpoints(&self.endpoints).await?;
+        self.ask_password()
+    }
+
     /// Prompts for the password if there is a user without one.
     pub(crate) fn ask_password(&mut self) -> Result<(), Failure> {
         match &self.user {
-            Some(user) if self.password.is_none() && !user.contains(':') => {
+            Some(user) if self.password.is_none() && !user.contains(':') && !self.transport.has_token() => {
                 self.released.password = Some(password::ask(&format!("Password of {user}: "))?);
             }
             _ => {}

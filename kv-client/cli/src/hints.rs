@@ -74,14 +74,34 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
 
 /// What to do about a rejected request, depending on etcd's message.
 pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
-    const HINTS: [(&str, &str); 28] = [
+    const HINTS: [(&str, &str); 35] = [
         (
             "it runs etcd or an older release",
             "this command needs a server that runs this release of Quorate",
         ),
         (
             "since the revision to undo",
-            "nothing was changed; --force overwrites the later changes",
+            "nothing was changed; --keep-later undoes the rest and leaves such keys alone, and --force overwrites them",
+        ),
+        (
+            "a part of the same undo",
+            "nothing was changed; if that undo was interrupted, --in-parts continues it",
+        ),
+        (
+            "is the same undo",
+            "nothing was changed; this revision has been undone already",
+        ),
+        (
+            "if that is a time since 1970",
+            "a number without @ or a unit is a revision",
+        ),
+        (
+            "keeps being written",
+            "nothing was changed; stop the program that writes it, or leave that key out",
+        ),
+        (
+            "unknown query parameter",
+            "nothing was changed; this needs a later release of Quorate on the nodes",
         ),
         (
             "has changed since the preview",
@@ -89,12 +109,14 @@ pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
         ),
         (
             "too much for one revision",
-            "nothing was changed; revert or import a part at a time, by longer prefixes",
+            "nothing was changed; run the command again, which then offers --in-parts",
         ),
         (
             "a member runs an older release",
             "nothing was changed; finish the upgrade of all members first, and start them without --compatible-with",
         ),
+        ("--max-request-bytes is", "nothing was sent; raise that limit"),
+        ("RangeStream does not support", "omit --stream"),
         ("key is not provided", "use a key that is not empty"),
         (
             "request is too large",
@@ -108,7 +130,7 @@ pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
         ("duplicate key", "write each key only once in a transaction"),
         (
             "the history that this needs",
-            "an undo needs the revision before its own; if the cluster has an archive, `revert --from URL` goes back further",
+            "an undo needs the revision before its own; `revert --from` reads earlier values from an archive or a backup",
         ),
         (
             "is in the future",

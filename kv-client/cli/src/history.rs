@@ -10,12 +10,12 @@ use kv_process::{
 };
 use kv_proto::{
     history::{History, Revision},
-    rewrite::{Change, Data},
+    rewrite::Change,
 };
-use similar::TextDiff;
 
 use crate::{
     commands::{Outcome, Session},
+    difference,
     exit::{Exit, Failure},
     global::WriteOut,
     output::print,
@@ -30,8 +30,6 @@ Only administrators see addresses. `undo REVISION` takes a revision back.";
 
 /// Revisions that are requested at a time.
 const PAGE_REVISIONS: usize = 1000;
-/// Lines around a difference.
-const CONTEXT_LINES: usize = 2;
 
 /// Show who changed a key, and when
 #[derive(Clone, Debug, clap::Parser)]
@@ -162,20 +160,22 @@ fn shown(history: &History, with_diff: bool, time: fn(u64) -> String) -> String 
     for (one, head) in history.revisions.iter().zip(&heads) {
         let keys = one.created + one.updated + one.deleted;
         let is_single = keys == 1 && one.changes.len() == 1;
-        out += &row(
-            head,
-            &if is_single {
-                named(&one.changes[0])
-            } else {
-                counted(one)
-            },
-        );
+        let what = if is_single {
+            named(&one.changes[0])
+        } else {
+            counted(one)
+        };
+        let mark = one
+            .rewrite
+            .as_ref()
+            .map_or(String::new(), |mark| format!(" ({})", plain(mark)));
+        out += &row(head, &(what + &mark));
         for change in &one.changes {
             if !is_single {
                 out += &format!("{indent}{}\n", named(change));
             }
             if with_diff {
-                out.extend(diff(change).lines().map(|line| format!("{indent}  {line}\n")));
+                out += &difference::indented(change, &format!("{indent}  "));
             }
         }
         if !one.changes.is_empty() && keys > one.changes.len() {
@@ -186,7 +186,11 @@ fn shown(history: &History, with_diff: bool, time: fn(u64) -> String) -> String 
 }
 
 fn named(change: &Change) -> String {
-    format!("{}d {}", plain(&change.action), text::key(&change.key.0))
+    let object = change
+        .object
+        .as_ref()
+        .map_or(String::new(), |object| format!(": {object}"));
+    plain(format!("{}d {}{object}", change.action, text::key(&change.key.0)))
 }
 
 fn counted(revision: &Revision) -> String {
@@ -201,40 +205,6 @@ fn counted(revision: &Revision) -> String {
             .map(|(keys, verb)| format!("{verb} {}", count(*keys, "key")))
             .collect::<Vec<_>>(),
     )
-}
-
-/// The lines that differ, as in a unified diff.
-fn diff(change: &Change) -> String {
-    let lines = |value: &Option<Data>| {
-        let text = value.as_ref().map(|value| text::value(&value.0));
-        text.map_or(String::new(), |text| {
-            format!("{}\n", text.strip_suffix('\n').unwrap_or(&text))
-        })
-    };
-    let (before, after) = (lines(&change.before), lines(&change.after));
-    let diff = TextDiff::from_lines(&before, &after);
-    let mut out = String::new();
-    for (at, hunk) in diff
-        .unified_diff()
-        .context_radius(CONTEXT_LINES)
-        .iter_hunks()
-        .enumerate()
-    {
-        if at > 0 {
-            out += "…\n";
-        }
-        out.extend(
-            hunk.iter_changes()
-                .map(|line| format!("{} {}", line.tag(), line.value())),
-        );
-    }
-    out + match (change.action.as_str(), &change.before) {
-        _ if change.cut => "(too long: at most the beginning is compared)\n",
-        ("update" | "delete", None) => "(the value before is compacted)\n",
-        _ if change.before == change.after => "(the same value)\n",
-        _ if before == after => "(only the line feed at the end differs)\n",
-        _ => "",
-    }
 }
 
 #[cfg(test)]

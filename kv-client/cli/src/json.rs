@@ -12,7 +12,7 @@ use kv_proto::mvccpb::{Event, KeyValue};
 use serde::ser::{SerializeMap, SerializeSeq};
 use serde::{Serialize, Serializer};
 
-use super::text::base64;
+use super::text::{Notation, base64};
 
 /// A JSON value whose fields keep their order.
 #[derive(Clone, Debug, PartialEq)]
@@ -27,6 +27,34 @@ pub(super) enum Json {
 }
 
 impl Json {
+    /// As in etcdctl, `--hex` only changes the responses about members.
+    pub(super) fn written(mut self, notation: Notation) -> Json {
+        if let Json::Object(fields) = &self
+            && notation == Notation::Hex
+            && fields.iter().any(|(name, _)| *name == "members")
+        {
+            self.write_ids_in_hex();
+        }
+        self
+    }
+
+    fn write_ids_in_hex(&mut self) {
+        match self {
+            Json::List(items) => items.iter_mut().for_each(Json::write_ids_in_hex),
+            Json::Object(fields) => {
+                for (name, value) in fields {
+                    match (*name, &*value) {
+                        ("ID" | "cluster_id" | "member_id", Json::Uint(id)) => {
+                            *value = Json::Text(format!("{id:x}"))
+                        }
+                        _ => value.write_ids_in_hex(),
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Whether etcdctl omits a field with this value.
     fn is_zero(&self) -> bool {
         match self {
@@ -234,6 +262,8 @@ fn status_answer(answer: &StatusResponse) -> Json {
         ("errors", answer.errors.as_slice().into()),
         ("dbSizeInUse", answer.db_size_in_use.into()),
         ("isLearner", answer.is_learner.into()),
+        ("storageVersion", answer.storage_version.as_str().into()),
+        ("dbSizeQuota", answer.db_size_quota.into()),
     ])
 }
 

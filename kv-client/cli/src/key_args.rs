@@ -16,6 +16,53 @@ pub struct GetArgs {
     pub print_value_only: bool,
 }
 
+/// The arguments of `get` that the released [`GetArgs`] lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Args)]
+pub(crate) struct GetExtra {
+    /// Show objects of Kubernetes with a line for each field
+    #[arg(long)]
+    pub(crate) decode: bool,
+    /// Read the keys in pieces (RangeStream), which needs less memory on the server; only in the order of the keys
+    #[arg(long)]
+    pub(crate) stream: bool,
+    #[command(flatten)]
+    pub(crate) revisions: RevisionArgs,
+}
+
+impl GetExtra {
+    pub(crate) const NONE: GetExtra = GetExtra {
+        decode: false,
+        stream: false,
+        revisions: RevisionArgs {
+            min_mod_rev: 0,
+            max_mod_rev: 0,
+            min_create_rev: 0,
+            max_create_rev: 0,
+        },
+    };
+}
+
+/// Filters of a read. 0 means none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Args)]
+pub(crate) struct RevisionArgs {
+    /// Only keys that were last changed at this revision or later
+    #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
+    #[arg(value_parser = parse_not_negative, allow_negative_numbers = true)]
+    pub(crate) min_mod_rev: i64,
+    /// Only keys that were last changed at this revision or earlier
+    #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
+    #[arg(value_parser = parse_not_negative, allow_negative_numbers = true)]
+    pub(crate) max_mod_rev: i64,
+    /// Only keys that were created at this revision or later
+    #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
+    #[arg(value_parser = parse_not_negative, allow_negative_numbers = true)]
+    pub(crate) min_create_rev: i64,
+    /// Only keys that were created at this revision or earlier
+    #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
+    #[arg(value_parser = parse_not_negative, allow_negative_numbers = true)]
+    pub(crate) max_create_rev: i64,
+}
+
 /// Arguments of `ls`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct LsArgs {

@@ -147,7 +147,7 @@ impl Session {
         self.show(
             Forms::new(json, lines)
                 .table(row)
-                .fields(|| Fields::of(header).plain("ID", answer.id).plain("TTL", answer.ttl))
+                .fields(|| Fields::of(header).lease("ID", answer.id).plain("TTL", answer.ttl))
                 .protobuf_of_header(header),
         )
     }
@@ -173,7 +173,7 @@ impl Session {
         };
         let fields = || {
             Fields::of(answer.header.as_ref())
-                .plain("ID", answer.id)
+                .lease("ID", answer.id)
                 .plain("TTL", answer.ttl)
                 .plain("GrantedTTL", answer.granted_ttl)
                 .each(&answer.keys, |fields, key| fields.quoted("Key", key))
@@ -228,7 +228,7 @@ impl Session {
         };
         let fields = || {
             Fields::of(answer.header.as_ref())
-                .each(&answer.leases, |fields, lease| fields.plain("ID", lease.id))
+                .each(&answer.leases, |fields, lease| fields.lease("ID", lease.id))
         };
         self.show(
             Forms::new(json, lines)
@@ -273,7 +273,7 @@ impl Session {
         let lines = || format!("lease {} keepalived with TTL({ttl})\n", id16(id));
         self.show(
             Forms::new(json, lines)
-                .fields(|| Fields::of(header).plain("ID", id).plain("TTL", ttl))
+                .fields(|| Fields::of(header).lease("ID", id).plain("TTL", ttl))
                 .protobuf_of_header(header),
         )
     }

@@ -153,10 +153,13 @@ impl Session {
             ..Default::default()
         };
         self.show(
-            Forms::new(|| json::range(answer), || output::range(answer, view))
-                .table(|| kv_table(&answer.kvs))
-                .fields(|| fields::range(answer))
-                .protobuf(answer),
+            Forms::new(
+                || json::range(answer),
+                || output::range(answer, view, self.global.notation()),
+            )
+            .table(|| kv_table(&answer.kvs))
+            .fields(|| fields::range(answer))
+            .protobuf(answer),
         )
     }
 }

@@ -5,14 +5,12 @@ use std::process::ExitCode;
 
 use kv_cli::internals::Cli;
 use kv_process::errln;
-use tracing::level_filters::LevelFilter;
 
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();
     let line =
         Cli::read("kv-client", env!("CARGO_PKG_VERSION"), &arguments).unwrap_or_else(|error| error.exit());
-    // Logs nothing unless RUST_LOG is set.
-    kv_process::log(kv_process::log_filter_of_env(LevelFilter::ERROR));
+    kv_process::log(kv_process::log_filter_of_env(line.log_level()));
     kv_process::run(None, line.run()).unwrap_or_else(|error| {
         errln!("error: cannot start the runtime: {error}");
         ExitCode::FAILURE

@@ -1,6 +1,6 @@
 //! `member`, `move-leader`, `defrag` and `alarm`: membership and maintenance.
 
-use clap::Subcommand;
+use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use kv_process::{errln, numbers, plain::Plain, settings, shell};
 use kv_proto::etcdserverpb::alarm_request::AlarmAction;
 use kv_proto::etcdserverpb::{
@@ -16,6 +16,7 @@ use super::{
     forms::Forms,
     global::WriteOut,
     json,
+    key_args::Consistency,
     output::{member_lines, member_table, print, table},
     text,
 };
@@ -72,6 +73,58 @@ pub enum MemberCommand {
     },
 }
 
+/// [`MemberCommand`], which is released and cannot grow, with the flag of `member list`.
+#[derive(Clone, Debug)]
+pub(crate) struct MemberAction {
+    pub(crate) command: MemberCommand,
+    pub(crate) consistency: Consistency,
+}
+
+#[derive(Args)]
+struct ListArgs {
+    /// Return the latest list (l), or that of one node (s), which may be out of date but needs no quorum
+    #[arg(long, default_value = "l")]
+    consistency: Consistency,
+}
+
+impl Subcommand for MemberAction {
+    fn augment_subcommands(command: Command) -> Command {
+        MemberCommand::augment_subcommands(command).mut_subcommands(with_list_args)
+    }
+
+    fn augment_subcommands_for_update(command: Command) -> Command {
+        MemberCommand::augment_subcommands_for_update(command).mut_subcommands(with_list_args)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        MemberCommand::has_subcommand(name)
+    }
+}
+
+fn with_list_args(command: Command) -> Command {
+    match command.get_name() {
+        "list" => ListArgs::augment_args(command),
+        _ => command,
+    }
+}
+
+impl FromArgMatches for MemberAction {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let list = matches.subcommand_matches("list").map(ListArgs::from_arg_matches);
+        Ok(MemberAction {
+            command: MemberCommand::from_arg_matches(matches)?,
+            consistency: list
+                .transpose()?
+                .map_or(Consistency::Linearizable, |list| list.consistency),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = MemberAction::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
 /// Commands about alarms.
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub enum AlarmCommand {
@@ -88,9 +141,9 @@ pub(super) fn parse_member(text: &str) -> Result<u64, String> {
 }
 
 impl Session {
-    pub(super) async fn member(&self, command: &MemberCommand) -> Outcome {
-        let outcome = self.member_call(command).await;
-        match *command {
+    pub(super) async fn member(&self, action: &MemberAction) -> Outcome {
+        let outcome = self.member_call(action).await;
+        match action.command {
             MemberCommand::List | MemberCommand::Add { .. } => outcome,
             MemberCommand::Remove { id }
             | MemberCommand::Update { id, .. }
@@ -113,10 +166,17 @@ impl Session {
         outcome
     }
 
-    async fn member_call(&self, command: &MemberCommand) -> Outcome {
-        match command {
+    async fn member_call(&self, action: &MemberAction) -> Outcome {
+        match &action.command {
             MemberCommand::List => {
-                let answer = self.client.member_list(true).await?;
+                let is_linearizable = action.consistency == Consistency::Linearizable;
+                let answer = self.client.member_list(is_linearizable).await.map_err(|error| {
+                    let mut failure = Failure::from(error);
+                    if is_linearizable && failure.is_of_quorum() {
+                        failure.hint += "; --consistency s needs no quorum";
+                    }
+                    failure
+                })?;
                 self.members(&answer)
             }
             MemberCommand::Add {

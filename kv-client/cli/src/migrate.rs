@@ -116,6 +116,7 @@ struct Migration {
     source: Source,
     /// The configuration of the client for the new cluster.
     config: Config,
+    global: Global,
     client: Client,
     standby: Standby,
     /// The compacted revision of the source, as far as it was copied.
@@ -134,7 +135,7 @@ impl Migration {
         let mut config = global.config();
         // The new cluster has no users of its own, but those of etcd once they are copied.
         config.credentials = source.credentials();
-        let client = Client::new(config.clone())?;
+        let client = global.connect(config.clone())?;
         let standby = client.standby().await.map_err(|error| {
             let failure = of_new_cluster(error);
             match args.abandon {
@@ -145,6 +146,7 @@ impl Migration {
         let mut migration = Migration {
             source,
             config,
+            global: global.clone(),
             client,
             standby,
             compacted: 0,
@@ -360,7 +362,7 @@ impl Migration {
         .await?;
         // From now on, the new cluster has the passwords of etcd.
         self.config.credentials = self.source.credentials();
-        self.client = Client::new(self.config.clone())?;
+        self.client = self.global.connect(self.config.clone())?;
         Ok(())
     }
 

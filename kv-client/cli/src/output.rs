@@ -1,5 +1,7 @@
 //! Responses as lines and as tables.
 
+use std::io::IsTerminal;
+
 use comfy_table::{ContentArrangement, Table, presets};
 use kv_process::plain::{Plain, plain};
 use kv_proto::etcdserverpb::response_op::Response as Op;
@@ -9,7 +11,7 @@ use kv_proto::etcdserverpb::{
 use kv_proto::mvccpb::KeyValue;
 
 use super::exit::{Exit, Failure};
-use super::text;
+use super::text::{self, Notation};
 
 /// An empty table with these headings. It is as wide as its content, so that cells are not cut off in pipes.
 pub(crate) fn table<const N: usize>(headings: [&str; N]) -> Table {
@@ -22,10 +24,10 @@ pub(crate) fn table<const N: usize>(headings: [&str; N]) -> Table {
 }
 
 /// Appends key and value, each on its own line.
-pub(super) fn push_kv(out: &mut String, kv: &KeyValue) {
-    out.push_str(&text::key(&kv.key));
+pub(super) fn push_kv(out: &mut String, kv: &KeyValue, notation: Notation) {
+    out.push_str(&notation.key(&kv.key));
     out.push('\n');
-    out.push_str(&text::value(&kv.value));
+    out.push_str(&notation.value(&kv.value));
     out.push('\n');
 }
 
@@ -36,17 +38,17 @@ pub(super) struct RangeView {
     pub(super) count_only: bool,
 }
 
-pub(super) fn range(answer: &RangeResponse, view: RangeView) -> String {
+pub(super) fn range(answer: &RangeResponse, view: RangeView, notation: Notation) -> String {
     if view.count_only {
         return format!("{}\n", answer.count);
     }
     let mut out = String::new();
     for kv in &answer.kvs {
         if view.keys_only {
-            out.push_str(&text::key(&kv.key));
+            out.push_str(&notation.key(&kv.key));
             out.push('\n');
         } else {
-            push_kv(&mut out, kv);
+            push_kv(&mut out, kv, notation);
         }
     }
     out
@@ -62,11 +64,11 @@ pub(super) fn raw_values(answer: &RangeResponse) -> Vec<u8> {
     out
 }
 
-pub(super) fn readable_values(answer: &RangeResponse) -> String {
+pub(super) fn readable_values(answer: &RangeResponse, notation: Notation) -> String {
     answer
         .kvs
         .iter()
-        .map(|kv| format!("{}\n", text::value(&kv.value)))
+        .map(|kv| format!("{}\n", notation.value(&kv.value)))
         .collect()
 }
 
@@ -80,7 +82,7 @@ pub(super) fn kv_table(kvs: &[KeyValue]) -> String {
         };
         table.add_row([
             text::key(&kv.key).into_owned(),
-            text::value(&kv.value).into_owned(),
+            text::value(&kv.value).replace("\r\n", "\n"),
             kv.version.to_string(),
             kv.create_revision.to_string(),
             kv.mod_revision.to_string(),
@@ -90,22 +92,25 @@ pub(super) fn kv_table(kvs: &[KeyValue]) -> String {
     format!("{table}\n")
 }
 
-pub(super) fn put(answer: &PutResponse) -> String {
+pub(super) fn put(answer: &PutResponse, notation: Notation) -> String {
     let mut out = "OK\n".to_owned();
     if let Some(kv) = &answer.prev_kv {
-        push_kv(&mut out, kv);
+        push_kv(&mut out, kv, notation);
     }
     out
 }
 
-pub(super) fn del(answer: &DeleteRangeResponse) -> String {
+pub(super) fn del(answer: &DeleteRangeResponse, notation: Notation) -> String {
     let mut out = format!("{}\n", answer.deleted);
-    answer.prev_kvs.iter().for_each(|kv| push_kv(&mut out, kv));
+    answer
+        .prev_kvs
+        .iter()
+        .for_each(|kv| push_kv(&mut out, kv, notation));
     out
 }
 
 /// The branch that was run, then the response of each of its requests after an empty line, as in etcdctl.
-pub(super) fn txn(answer: &TxnResponse, views: &[RangeView]) -> String {
+pub(super) fn txn(answer: &TxnResponse, views: &[RangeView], notation: Notation) -> String {
     let mut out = if answer.succeeded {
         "SUCCESS\n"
     } else {
@@ -114,17 +119,21 @@ pub(super) fn txn(answer: &TxnResponse, views: &[RangeView]) -> String {
     .to_owned();
     for (index, op) in answer.responses.iter().enumerate() {
         out.push('\n');
-        out.push_str(&op_answer(op, views.get(index).copied().unwrap_or_default()));
+        out.push_str(&op_answer(
+            op,
+            views.get(index).copied().unwrap_or_default(),
+            notation,
+        ));
     }
     out
 }
 
-fn op_answer(op: &ResponseOp, view: RangeView) -> String {
+fn op_answer(op: &ResponseOp, view: RangeView, notation: Notation) -> String {
     match &op.response {
-        Some(Op::ResponseRange(answer)) => range(answer, view),
-        Some(Op::ResponsePut(answer)) => put(answer),
-        Some(Op::ResponseDeleteRange(answer)) => del(answer),
-        Some(Op::ResponseTxn(answer)) => txn(answer, &[]),
+        Some(Op::ResponseRange(answer)) => range(answer, view, notation),
+        Some(Op::ResponsePut(answer)) => put(answer, notation),
+        Some(Op::ResponseDeleteRange(answer)) => del(answer, notation),
+        Some(Op::ResponseTxn(answer)) => txn(answer, &[], notation),
         None => String::new(),
     }
 }
@@ -220,7 +229,12 @@ pub(super) fn member_lines(members: &[Member]) -> String {
 
 /// Writes to standard output. It is not an error if the reader closes it early, as in `| head`.
 pub(crate) fn print(out: impl AsRef<[u8]>) -> Result<(), Failure> {
-    kv_process::output::print(out).map_err(|error| {
+    // Keys and values can change the direction of the text around them. Programs get the exact bytes.
+    let text = str::from_utf8(out.as_ref())
+        .ok()
+        .filter(|text| !text.is_ascii() && std::io::stdout().is_terminal());
+    let escaped = text.map(kv_process::plain::json);
+    kv_process::output::print(escaped.as_ref().map_or(out.as_ref(), String::as_bytes)).map_err(|error| {
         let what = format!("cannot write to standard output: {error}");
         Failure::new(
             Exit::Other,

@@ -8,6 +8,7 @@ use kv_proto::mvccpb::KeyValue;
 
 use super::{RangeView, kv_table, range, status_lines, status_table, txn};
 use crate::json;
+use crate::text::Notation;
 
 fn kv(key: &'static [u8], value: &'static [u8], lease: i64) -> KeyValue {
     let (key, value) = (key.into(), value.into());
@@ -46,7 +47,7 @@ fn some_keys() -> RangeResponse {
 #[test]
 fn a_range() {
     let answer = some_keys();
-    let show = |view| range(&answer, view);
+    let show = |view| range(&answer, view, Notation::Usual);
     assert_eq!(
         show(RangeView::default()),
         "grüße\ntwo\nlines\nbase64:/w==\nbase64:AAE=\n"
@@ -98,7 +99,10 @@ fn a_txn() {
             count_only: false,
         },
     ];
-    assert_eq!(txn(&answer, &views), "SUCCESS\n\nOK\n\ngrüße\nbase64:/w==\n");
+    assert_eq!(
+        txn(&answer, &views, Notation::Usual),
+        "SUCCESS\n\nOK\n\ngrüße\nbase64:/w==\n"
+    );
     let responses = vec![op(Response::ResponsePut(PutResponse {
         header: Some(ResponseHeader::default()),
         prev_kv: None,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kv_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
-use super::key_args::{Consistency, DelArgs, Order, PutArgs, RangeArgs, SortBy};
+use super::key_args::{Consistency, DelArgs, Order, PutArgs, RangeArgs, RevisionArgs, SortBy};
 use kv_client::{internals::ZERO, prefix_end};
 
 /// `key` and `range_end` of a request. An empty key with `--prefix` or `--from-key` means every key, as in etcdctl.
@@ -58,6 +58,29 @@ impl RangeArgs {
             count_only: self.count_only,
             ..Default::default()
         }
+    }
+}
+
+impl RevisionArgs {
+    /// The request with these filters, or why no key can pass them.
+    pub(crate) fn filter(self, request: RangeRequest) -> Result<RangeRequest, String> {
+        for (kind, min, max) in [
+            ("mod", self.min_mod_rev, self.max_mod_rev),
+            ("create", self.min_create_rev, self.max_create_rev),
+        ] {
+            if max > 0 && min > max {
+                return Err(format!(
+                    "--min-{kind}-rev {min} is greater than --max-{kind}-rev {max}"
+                ));
+            }
+        }
+        Ok(RangeRequest {
+            min_mod_revision: self.min_mod_rev,
+            max_mod_revision: self.max_mod_rev,
+            min_create_revision: self.min_create_rev,
+            max_create_revision: self.max_create_rev,
+            ..request
+        })
     }
 }
 

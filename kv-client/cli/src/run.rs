@@ -7,6 +7,7 @@ use futures::future::LocalBoxFuture;
 use kv_client::{Client, Error};
 use kv_process::errln;
 use kv_proto::{authpb::permission::Type, etcdserverpb::request_op::Request};
+use tracing::level_filters::LevelFilter;
 
 use super::{
     accounts::{AuthCommand, UserCommand},
@@ -16,6 +17,7 @@ use super::{
     commands::{Outcome, Session},
     exit::{Exit, Failure},
     global::{Global, WriteOut},
+    key_args::GetExtra,
     lease::LeaseCommand,
     members::MemberCommand,
     migrate, output,
@@ -35,6 +37,15 @@ impl Cli {
     pub fn run(self) -> LocalBoxFuture<'static, ExitCode> {
         Box::pin(async { report(self).await.into() })
     }
+
+    /// What to log unless `RUST_LOG` is set.
+    #[must_use]
+    pub fn log_level(&self) -> LevelFilter {
+        match self.global.debug {
+            true => LevelFilter::DEBUG,
+            false => LevelFilter::ERROR,
+        }
+    }
 }
 
 /// Prints the completion script of any command line.
@@ -49,7 +60,7 @@ pub fn print_completion(shell: clap_complete::Shell, mut command: clap::Command)
 /// Runs a command and prints its error, if any.
 fn report(Cli { mut global, action }: Cli) -> LocalBoxFuture<'static, Exit> {
     Box::pin(async move {
-        let outcome = match global.ask_password() {
+        let outcome = match global.complete().await {
             Ok(()) => dispatch(&global, action.as_ref()).await,
             Err(failure) => Err(failure),
         };
@@ -69,10 +80,12 @@ fn report(Cli { mut global, action }: Cli) -> LocalBoxFuture<'static, Exit> {
 /// What a command needs that has been denied. `None` if the command has said so itself, or it depends on the data.
 async fn missing_right(global: &Global, action: &Action) -> Option<String> {
     let needs = match action {
-        Action::Get(get) => Needs::of(&Request::RequestRange(get.args.range.request())),
+        Action::Get { get, .. } => Needs::of(&Request::RequestRange(get.args.range.request())),
         Action::Ls(args) => Needs::of(&Request::RequestRange(args.get().range.request())),
         Action::Put { args, .. } => Needs::of(&Request::RequestPut(args.request(Default::default()))),
-        Action::Del { args, dry_run: false } => Needs::of(&Request::RequestDeleteRange(args.request())),
+        Action::Del {
+            args, dry_run: false, ..
+        } => Needs::of(&Request::RequestDeleteRange(args.request())),
         Action::Watch(RevOrTime { args, .. }) => {
             let keys = bounds(
                 args.key.as_ref()?,
@@ -88,10 +101,19 @@ async fn missing_right(global: &Global, action: &Action) -> Option<String> {
         Action::Lease(_) => {
             return Some("renewing or revoking a lease needs write permission for all its keys, and listing needs read permission".to_owned());
         }
-        Action::Del { .. } | Action::History(_) => {
+        Action::Del {
+            args, dry_run: true, ..
+        } => {
+            let delete = args.request();
+            Needs::of_keys(Type::Readwrite, (delete.key, delete.range_end))
+        }
+        Action::History(_) => {
             return Some("this needs read permission for all the keys in question".to_owned());
         }
-        Action::Txn(_) | Action::Rewrite(_) | Action::Bench(_) | Action::Check(_) => return None,
+        Action::Rewrite(_) => {
+            return Some("this needs read permission for all the keys in question, and write permission for those that change".to_owned());
+        }
+        Action::Txn(_) | Action::Bench(_) | Action::Check(_) => return None,
         _ => return Some("this needs the role root; as root: user grant-role NAME root".to_owned()),
     };
     Some(Box::pin(needs.hint(global.config())).await)
@@ -103,9 +125,15 @@ impl Global {
     ///
     /// # Errors
     /// The exit code. The reason has been printed.
-    pub fn client(&mut self) -> Result<Client, Exit> {
+    pub async fn client(&mut self) -> Result<Client, Exit> {
+        self.complete().await.map_err(|failure| explain(self, failure))?;
+        self.client_at_endpoints()
+    }
+
+    /// The same without the flags that change the endpoints.
+    pub(crate) fn client_at_endpoints(&mut self) -> Result<Client, Exit> {
         self.ask_password().map_err(|failure| explain(self, failure))?;
-        Client::new(self.config()).map_err(|error| self.report(error))
+        self.connect(self.config()).map_err(|error| self.report(error))
     }
 
     /// Prints an error with a hint, and returns its exit code.
@@ -142,13 +170,15 @@ async fn dispatch(global: &Global, command: Option<&Action>) -> Outcome {
         }
         Some(Action::Version) => {
             output::print(format!(
-                "version: {}\nAPI version: 3.5\n",
+                "version: {}\nAPI version: 3.7\n",
                 env!("CARGO_PKG_VERSION")
             ))?;
             Ok(Exit::Ok)
         }
         Some(Action::Recover(args)) => recover::run(args).await,
         Some(Action::Bench(BenchAction::Kube(args))) => Box::pin(bench::run_kube(global, args)).await,
+        Some(Action::Bench(BenchAction::Update(args))) => Box::pin(bench::run_update(global, args)).await,
+        Some(Action::Bench(BenchAction::Lock(args))) => Box::pin(bench::run_lock(global, args)).await,
         Some(Action::Bench(BenchAction::Basic(command))) => bench::run(global, command).await,
         Some(Action::Check(command)) => check::run(global, command).await,
         Some(Action::Snapshot(command)) => Box::pin(snapshot::run(global, command)).await,
@@ -161,17 +191,25 @@ async fn dispatch(global: &Global, command: Option<&Action>) -> Outcome {
 async fn in_session(global: &Global, command: &Action) -> Outcome {
     let session = Session::new(global)?;
     match command {
-        Action::Get(RevOrTime { args, time }) => {
+        Action::Get {
+            get: RevOrTime { args, time },
+            extra,
+        } => {
+            session.check_is_no_time(args.range.rev).await?;
             let mut args = args.clone();
             if let Some(time) = time {
                 args.range.rev = session.revision_at(*time).await?;
             }
-            session.get(&args).await
+            session.get(&args, *extra).await
         }
         Action::Put { args, ttl_s } => session.put(args, *ttl_s).await,
-        Action::Ls(args) => session.get(&args.get()).await,
-        Action::Del { args, dry_run: true } => session.preview_del(args).await,
-        Action::Del { args, dry_run: false } => session.del(args).await,
+        Action::Ls(args) => session.get(&args.get(), GetExtra::NONE).await,
+        Action::Del {
+            args, dry_run: true, ..
+        } => session.preview_del(args).await,
+        Action::Del {
+            args, dry_run: false, ..
+        } => session.del(args).await,
         Action::Txn(args) => session.txn(*args).await,
         Action::Compact { revision, physical } => {
             session
@@ -185,6 +223,7 @@ async fn in_session(global: &Global, command: &Action) -> Outcome {
         Action::Top(args) => Box::pin(session.top(*args)).await,
         Action::Endpoint(command) => endpoint(&session, *command).await,
         Action::Watch(RevOrTime { args, time }) => {
+            session.check_is_no_time(args.rev).await?;
             let mut args = args.clone();
             if let Some(time) = time {
                 args.rev = session.revision_at(*time).await? + 1;
@@ -194,7 +233,7 @@ async fn in_session(global: &Global, command: &Action) -> Outcome {
         Action::Lease(command) => session.lease(*command).await,
         Action::Lock(args) => Box::pin(session.lock(args)).await,
         Action::Elect(args) => Box::pin(session.elect(args)).await,
-        Action::Member(command) => session.member(command).await,
+        Action::Member(member) => session.member(member).await,
         Action::Cluster(command) => session.cluster(*command).await,
         Action::MoveLeader { id } => session.move_leader(*id).await,
         Action::Defrag(args) => session.defrag(*args).await,
@@ -242,7 +281,7 @@ fn check_form(write_out: Option<WriteOut>, command: &Action) -> Result<(), Failu
 
 fn lacks_fields(command: &Action) -> bool {
     match command {
-        Action::Member(command) => !matches!(command, MemberCommand::List),
+        Action::Member(member) => !matches!(member.command, MemberCommand::List),
         Action::User(UserCommand::Get { detail, .. }) => !detail,
         Action::User(UserCommand::List) | Action::Auth(AuthCommand::Status) | Action::MoveLeader { .. } => {
             true

@@ -17,6 +17,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use kv_backup::BackupError;
 
 use super::{
+    archive::ReadFlags,
     commands::Outcome,
     exit::{Exit, Failure},
     global::Global,
@@ -53,6 +54,17 @@ pub(super) async fn run(global: &Global, command: &SnapshotCommand) -> Outcome {
         SnapshotCommand::Status { file } => status::run(global, file).await,
         SnapshotCommand::Restore(args) => restore::run(args).await,
     }
+}
+
+/// The backup in a file or at a URL, decrypted and unpacked, but not checked yet. `None` for a URL without an object, such as that of an
+/// archive.
+pub(super) async fn plain_file(file: &Path, read: &ReadFlags) -> Result<Option<File>, Failure> {
+    let source = match remote::open(file, read, &std::env::temp_dir()).await? {
+        remote::Place::Local => source::Source::open(file)?,
+        remote::Place::Copy(copy) => source::Source::of(Ok(copy), file)?,
+        remote::Place::Archive(_) => return Ok(None),
+    };
+    source.into_plain_file().map(Some)
 }
 
 /// Shows how many bytes a step has dealt with, if somebody can see it.

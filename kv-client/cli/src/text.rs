@@ -11,15 +11,43 @@ use serde_json::Value;
 /// The prefix of base64 text.
 const MARK: &str = "base64:";
 
+/// How keys, values and IDs are printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Notation {
+    Usual,
+    /// etcdctl's `--hex`.
+    Hex,
+}
+
+impl Notation {
+    pub(crate) fn key(self, bytes: &[u8]) -> Cow<'_, str> {
+        match self {
+            Notation::Usual => key(bytes),
+            Notation::Hex => bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect(),
+        }
+    }
+
+    pub(crate) fn value(self, bytes: &[u8]) -> Cow<'_, str> {
+        match self {
+            Notation::Usual => value(bytes),
+            Notation::Hex => self.key(bytes),
+        }
+    }
+}
+
 /// A key on one line: unchanged if it is UTF-8 without control characters, otherwise as base64 with a prefix.
 /// A terminal would interpret control characters.
 pub(crate) fn key(bytes: &[u8]) -> Cow<'_, str> {
     readable(bytes, |c| c.is_control())
 }
 
-/// A value. Unlike a key, it may contain newlines and tabs.
+/// A value. Unlike a key, it may contain tabs, and line ends of either kind. A carriage return alone would hide what is before it.
 pub(crate) fn value(bytes: &[u8]) -> Cow<'_, str> {
-    readable(bytes, |c| c.is_control() && c != '\n' && c != '\t')
+    let mut after_returns = bytes.split(|byte| *byte == b'\r').skip(1);
+    let is_crlf = after_returns.all(|rest| rest.starts_with(b"\n"));
+    readable(bytes, |c| {
+        c.is_control() && c != '\n' && c != '\t' && !(c == '\r' && is_crlf)
+    })
 }
 
 fn readable(bytes: &[u8], is_unfit: impl Fn(char) -> bool) -> Cow<'_, str> {
@@ -122,6 +150,8 @@ mod tests {
             assert_eq!(value(text.as_bytes()), text);
         }
         assert_eq!(value(b"two\n\tlines"), "two\n\tlines");
+        assert_eq!(value(b"two\r\nlines\r\n"), "two\r\nlines\r\n");
+        assert_eq!(value(b"a\rb"), "base64:YQ1i");
     }
 
     #[test]

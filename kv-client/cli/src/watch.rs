@@ -161,7 +161,13 @@ impl Session {
             events,
             ..Default::default()
         };
-        let lines = || answer.events.iter().map(event_lines).collect();
+        let lines = || {
+            answer
+                .events
+                .iter()
+                .map(|event| event_lines(event, self.global.notation()))
+                .collect()
+        };
         let forms = forms(&answer, lines).table(|| events_table(&answer.events));
         self.show(forms).map(drop)
     }
@@ -242,10 +248,12 @@ fn name(event: &Event) -> &'static str {
     }
 }
 
-fn event_lines(event: &Event) -> String {
+fn event_lines(event: &Event, notation: text::Notation) -> String {
     let mut out = format!("{}\n", name(event));
     let both = [&event.prev_kv, &event.kv];
-    both.into_iter().flatten().for_each(|kv| push_kv(&mut out, kv));
+    both.into_iter()
+        .flatten()
+        .for_each(|kv| push_kv(&mut out, kv, notation));
     out
 }
 

@@ -5,7 +5,11 @@ use std::fmt::Display;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use kv_client::When;
 
-use crate::{commands::Session, exit::Failure, when_text::parse_or_zero};
+use crate::{
+    commands::Session,
+    exit::{Exit, Failure},
+    when_text::parse_or_zero,
+};
 
 /// The help of an argument with a revision that also accepts a time.
 pub(crate) fn or_time(help: impl Display) -> String {
@@ -24,6 +28,8 @@ pub(crate) struct RevOrTime<A> {
 }
 
 const REV: &str = "rev";
+/// How far behind the node that is asked for its revision can be.
+const LAG_REVISIONS_MAX: i64 = 1_000_000;
 
 impl<A: Args> Args for RevOrTime<A> {
     fn augment_args(command: Command) -> Command {
@@ -70,7 +76,7 @@ impl Session {
     /// The revision that was current at a time. A revision stands for itself, also with etcd.
     pub(crate) async fn revision_at(&self, when: When) -> Result<i64, Failure> {
         match when {
-            When::Revision(revision) => Ok(revision),
+            When::Revision(revision) => self.check_is_no_time(revision).await.map(|()| revision),
             time => {
                 let revision = self.client.revision_at(time).await?.revision;
                 if revision == kv_core::State::FIRST_REVISION {
@@ -78,6 +84,27 @@ impl Session {
                 }
                 Ok(revision)
             }
+        }
+    }
+
+    /// Refuses the output of `date +%s` in place of a revision, for which a watch would wait for ever.
+    pub(crate) async fn check_is_no_time(&self, revision: i64) -> Result<(), Failure> {
+        let Some(why) = kv_process::time::mistaken_for_revision(revision) else {
+            return Ok(());
+        };
+        // Any user may ask for this, also of etcd.
+        let asked = self
+            .endpoints
+            .iter()
+            .map(|endpoint| Box::pin(self.client.status(endpoint)));
+        let header = futures::future::select_ok(asked).await?.0.header;
+        match header.is_some_and(|header| revision - header.revision > LAG_REVISIONS_MAX) {
+            true => Err(Failure::new(
+                Exit::Other,
+                why,
+                "a number without @ or a unit is a revision",
+            )),
+            false => Ok(()),
         }
     }
 }

@@ -7,14 +7,12 @@ use kv_process::time;
 
 /// Reads a revision, which may be 0, or a time.
 pub(crate) fn parse_or_zero(text: &str) -> Result<When, String> {
-    match time::When::parse_local(text) {
-        Some(time::When::Revision(revision)) => Ok(When::Revision(revision)),
-        Some(time::When::At(unix_ms)) => {
-            Ok(When::At(SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)))
-        }
-        Some(time::When::Ago(ago)) => Ok(When::Ago(ago)),
+    match time::When::read(text, true) {
+        Ok(time::When::Revision(revision)) => Ok(When::Revision(revision)),
+        Ok(time::When::At(unix_ms)) => Ok(When::At(SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms))),
+        Ok(time::When::Ago(ago)) => Ok(When::Ago(ago)),
         _ if text.parse::<i64>().is_ok() => Err("must not be negative".to_owned()),
-        _ => Err(format!("expected {}", time::FORMS)),
+        other => Err(other.err().unwrap_or_else(|| format!("expected {}", time::FORMS))),
     }
 }
 

@@ -4,18 +4,17 @@ mod own;
 mod source;
 mod verify;
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::path::PathBuf;
 
-use bytes::Bytes;
 use kv_archive::{Reached, Span, Timeline};
-use kv_client::{Client, Rewrite, When};
-use kv_core::Record;
-use kv_process::{errln, plain::Plain, time, words::count};
-use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Dump, Entry};
+use kv_process::{errln, plain::Plain, time};
 use serde_json::json;
 
-pub(crate) use self::source::{ReadFlags, Steps};
 use self::verify::Drill;
+pub(crate) use self::{
+    own::read_own,
+    source::{ReadFlags, Steps},
+};
 use crate::{
     commands::Outcome,
     exit::{Exit, Failure},
@@ -108,7 +107,7 @@ pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
     .run(&timeline.backups[first..])
     .await?;
     if *against_cluster {
-        let client = Client::new(global.config())?;
+        let client = global.connect(global.config())?;
         verify::compare_with_cluster(&client, timeline, reached.revision, contents).await?;
     }
     print(format!("Timeline {} can be restored.\n", timeline.number))?;
@@ -226,56 +225,4 @@ fn origin(timeline: &Timeline, listed: &[(Vec<Span>, Timeline)]) -> String {
         ))
     });
     found.unwrap_or_default()
-}
-
-/// The import that makes a key or a prefix what it is at a point of an archive.
-pub(crate) async fn revert(
-    client: &Client,
-    url: &str,
-    read: &ReadFlags,
-    (key, is_prefix): (&Bytes, bool),
-    to: When,
-) -> Result<Rewrite, Failure> {
-    let restored = own::read_own(client, url, read, to).await?;
-    let (mut found, mut bytes) = (BTreeMap::new(), 0);
-    for record in restored.records() {
-        let (_, record) = record?;
-        if !record.key().starts_with(key) || (!is_prefix && record.key() != key) {
-            continue;
-        }
-        // Copies, because a record shares its memory with a page of the backup.
-        let own = Bytes::copy_from_slice(record.key());
-        let replaced = match &record {
-            Record::Put(kv) => {
-                bytes += own.len() + kv.value.len();
-                found.insert(own, (Bytes::copy_from_slice(&kv.value), kv.lease))
-            }
-            Record::Delete { .. } => found.remove(&own),
-        };
-        bytes -= replaced.map_or(0, |(value, _)| record.key().len() + value.len());
-        if bytes > 4 * DUMP_BYTES_MAX {
-            let hint =
-                "nothing was changed; revert a part at a time, by longer prefixes, or restore a new cluster";
-            return Err(Failure::usage("too much for one revision", hint));
-        }
-    }
-    errln!("Read {} from the archive", restored.reached);
-    let leased = found.values().filter(|(_, lease)| *lease != 0).count();
-    if leased > 0 {
-        errln!("note: {} with a lease left out", count(leased, "key"));
-    }
-    found.retain(|_, (_, lease)| *lease == 0);
-    if !is_prefix {
-        return Ok(Rewrite::import_key(
-            key.clone(),
-            found.pop_first().map(|(_, (value, _))| value),
-        ));
-    }
-    let mut dump = Dump::default();
-    dump.prefix = Some(Data(key.clone()));
-    dump.keys.extend(found.into_iter().map(|(key, (value, _))| Entry {
-        key: Data(key),
-        value: Data(value),
-    }));
-    Ok(Rewrite::import(&dump, true))
 }

@@ -9,7 +9,7 @@ use crate::exit::{Exit, Failure};
 const HINT: &str = "nothing was changed; to take values from another history, name its timeline with --timeline: `archive list URL` shows them";
 
 /// Another history has other values at the same revisions and times, so it is read only if `--timeline` names it.
-pub(super) async fn read_own(
+pub(crate) async fn read_own(
     client: &Client,
     url: &str,
     read: &ReadFlags,

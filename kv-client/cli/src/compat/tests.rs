@@ -11,6 +11,7 @@ const RELEASED: &str = "\
 
 const ADDED: &str = "\
     del a --dry-run; put a b --ttl 5s; get k --at 10m; watch k --rev 10m; compact 1h; endpoint hashkv --rev 1h; history k; undo 3; \
+    get k --hex; get k --stream; get k --min-mod-rev 2; del a z --range; member list --consistency s; get k --max-recv-bytes 9; \
     status --report f; archive list folder; standby promote";
 
 fn words(line: &str) -> Vec<OsString> {

@@ -43,7 +43,7 @@ impl Source {
                 .or(config.credentials.clone()),
             ..config
         };
-        let client = Client::new(config.clone())?;
+        let client = global.connect(config.clone())?;
         let listed = client.member_list(true).await.map_err(of_etcd)?;
         Ok(Source {
             client,

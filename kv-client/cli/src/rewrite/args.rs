@@ -9,11 +9,12 @@ use crate::{archive::ReadFlags, values::bytes_parser, when_text};
 
 const UNDO_HELP: &str = "\
 Shows what would change, and asks. The result is one new revision, which can be undone in turn. Nothing happens if one of the keys \
-has changed since. Keys whose lease has ended are left out. `history KEY` lists the revisions of a key.";
+has changed since, unless --keep-later or --force is given. A value whose lease has ended does not return. `history KEY` lists the \
+revisions of a key.";
 
 const REVERT_HELP: &str = "\
 Shows what would change, and asks. The result is one new revision, which can be undone. Keys that did not exist at that revision are \
-deleted, and keys whose lease has ended are left out.";
+deleted, and so are those whose lease of that time has ended.";
 
 const EXPORT_HELP: &str = "\
 Each key has a line of its own. Text is written as text, anything else as {\"base64\": \"…\"}. Keys with a lease are left out.";
@@ -34,29 +35,18 @@ pub(crate) enum RewriteCommand {
         /// Also overwrite keys that have changed since
         #[arg(long)]
         force: bool,
+        /// Leave keys that have changed since as they are, and undo the rest
+        #[arg(long, conflicts_with = "force")]
+        keep_later: bool,
+        /// If the revision was written with --in-parts: take back all those parts
+        #[arg(long)]
+        all_parts: bool,
         #[command(flatten)]
         consent: Consent,
     },
     /// Make a key, or all keys with a prefix, what they were at a revision or time
     #[command(after_help = REVERT_HELP)]
-    Revert {
-        /// The key
-        #[arg(value_parser = bytes_parser())]
-        key: Bytes,
-        /// All keys that begin with KEY
-        #[arg(long)]
-        prefix: bool,
-        /// The revision to go back to; or a time, such as 10m (ago) or 2026-03-01T14:30:00Z
-        #[arg(long, value_name = "REVISION|TIME", value_parser = when_text::parse, allow_negative_numbers = true)]
-        to: When,
-        /// Read the keys from this archive, which also has what the cluster has compacted
-        #[arg(long, value_name = "URL")]
-        from: Option<String>,
-        #[command(flatten)]
-        read: ReadFlags,
-        #[command(flatten)]
-        consent: Consent,
-    },
+    Revert(RevertArgs),
     /// Print all keys with a prefix as JSON that can be edited and imported
     #[command(after_help = EXPORT_HELP)]
     Export {
@@ -83,7 +73,32 @@ pub(crate) enum RewriteCommand {
     },
 }
 
-// Whether to ask.
+// The arguments of `revert`.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct RevertArgs {
+    /// The key
+    #[arg(value_parser = bytes_parser())]
+    pub(super) key: Bytes,
+    /// All keys that begin with KEY
+    #[arg(long)]
+    pub(super) prefix: bool,
+    /// In KEY, * stands for any bytes, including slashes
+    #[arg(long)]
+    pub(super) glob: bool,
+    /// The revision to go back to; or a time, such as 10m (ago) or 2026-03-01T14:30:00Z. A backup needs none
+    #[arg(long, value_name = "REVISION|TIME", value_parser = when_text::parse, allow_negative_numbers = true)]
+    #[arg(required_unless_present = "from")]
+    pub(super) to: Option<When>,
+    /// Read the keys from this archive, or from this backup of Quorate or etcd
+    #[arg(long, value_name = "URL|FILE")]
+    pub(super) from: Option<String>,
+    #[command(flatten)]
+    pub(super) read: ReadFlags,
+    #[command(flatten)]
+    pub(super) consent: Consent,
+}
+
+// What the user agrees to.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Consent {
     /// Do not ask
@@ -92,4 +107,7 @@ pub(crate) struct Consent {
     /// Only show what would change
     #[arg(long)]
     pub(super) dry_run: bool,
+    /// Use several revisions if one is not enough; also continues a run that was interrupted
+    #[arg(long)]
+    pub(super) in_parts: bool,
 }

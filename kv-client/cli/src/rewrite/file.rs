@@ -1,73 +1,192 @@
-//! The files of `export` and `import`.
+//! The files of `import`. A large one is read as a stream.
 
-use std::{collections::HashSet, fmt, marker::PhantomData};
+use std::{
+    fmt,
+    io::{self, BufReader, Read},
+    marker::PhantomData,
+    path::Path,
+};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use kv_proto::rewrite::{Data, Dump, Entry};
+use encoding_rs_io::DecodeReaderBytesBuilder;
+use kv_core::internals::Selector;
+use kv_proto::rewrite::{DUMP_BYTES_MAX, Data, Entry};
 use serde::{
     Deserialize, Deserializer,
     de::{self, IgnoredAny, SeqAccess, Visitor},
 };
 use serde_json::{Value, json};
 
-use crate::text;
+use super::{job::Job, show::warn_of_leased, spool::Spool};
+use crate::{exit::Failure, lines::SharedStdin, snapshot::progress, text};
 
-/// A dump with a line for each key, so that differences between two are easy to read.
-pub(super) fn write(dump: &Dump) -> String {
-    let line = |entry: &Entry| {
-        format!(
-            "\n    {{\"key\": {}, \"value\": {}}}",
-            json!(entry.key),
-            json!(entry.value)
-        )
-    };
-    let lines: Vec<String> = dump.keys.iter().map(line).collect();
-    let (prefix, revision) = (json!(dump.prefix), json!(dump.revision));
-    format!(
-        "{{\n  \"prefix\": {prefix},\n  \"revision\": {revision},\n  \"keys\": [{}\n  ]\n}}\n",
-        lines.join(",")
-    )
-}
+const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
+/// So much of a file stays in memory, so that errors in it can be explained.
+const HEAD_BYTES: usize = 8 << 20;
 
 /// The contents of a file.
-#[derive(Debug, Default, PartialEq)]
-pub(super) struct Contents {
-    pub(super) dump: Dump,
+#[derive(Debug, Default)]
+struct Contents {
+    spool: Spool,
+    prefix: Option<Data>,
     /// Number of keys that are left out, because they had a lease.
-    pub(super) leased: usize,
+    leased: usize,
     /// Whether the file has only the first keys of a range.
-    pub(super) is_partial: bool,
+    is_partial: bool,
 }
 
-/// Reads the JSON of `export`, `etcdctl get -w json` or `consul kv export`.
-pub(super) fn read(text: &str) -> Result<Contents, String> {
+/// The job that imports a file; `-` is standard input.
+pub(super) fn import(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result<Job, Failure> {
+    let bad = |why: &str, hint: &str| {
+        Failure::usage(
+            format!("{}: {why}", path.display()),
+            format!("nothing was changed; {hint}"),
+        )
+    };
+    let hint = "import reads the JSON of `export`, `etcdctl get -w json` and `consul kv export`";
+    let progress = progress("reading");
+    progress.set_length(path.metadata().map_or(0, |file| file.len()));
+    let mut input: Box<dyn Read> = match path == Path::new("-") {
+        true if SharedStdin::has_commands() => {
+            return Err(bad("standard input has the commands", "name a file"));
+        }
+        true => Box::new(io::stdin().lock()),
+        false => Box::new(
+            progress.wrap_read(std::fs::File::open(path).map_err(|error| bad(&error.to_string(), hint))?),
+        ),
+    };
+    let mut head = Vec::new();
+    let begun = input.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head);
+    begun.map_err(|error| bad(&error.to_string(), hint))?;
+    if head.starts_with(GZIP_MAGIC) {
+        return Err(bad("it is compressed", "unpack it with gunzip"));
+    }
+    let (contents, text) = read_all(&head, input).map_err(|why| bad(&why, hint))?;
+    drop(progress);
+    let prefix = prefix.cloned().or(contents.prefix.map(|prefix| prefix.0));
+    let pruned = match prefix.filter(|_| prune) {
+        None if prune => return Err(bad("it names no prefix to prune", "pass --prefix")),
+        Some(_) if contents.is_partial => {
+            return Err(bad(
+                "it has only the first keys of its range",
+                "read them without --limit, or do not prune",
+            ));
+        }
+        prefix => prefix.map(|text| Selector {
+            text,
+            is_prefix: true,
+            is_glob: false,
+        }),
+    };
+    if let Some(why) = pruned
+        .as_ref()
+        .and_then(|pruned| key_outside(pruned, &contents.spool, &text))
+    {
+        return Err(bad(&why, "correct the key, or do not prune"));
+    }
+    warn_of_leased(contents.leased);
+    Ok(Job::Import {
+        spool: contents.spool,
+        pruned,
+        is_restore: false,
+    })
+}
+
+/// The node refuses such a key as well, but cannot name its line.
+fn key_outside(pruned: &Selector, spool: &Spool, text: &str) -> Option<String> {
+    let key = spool.keys().find(|key| !pruned.contains(key))?;
+    let line = line_of(text, &Data(Bytes::copy_from_slice(key))).map(|line| format!(" at line {line}"));
+    Some(format!(
+        "key {}{} does not begin with the prefix that is pruned, {}",
+        text::quoted(key),
+        line.unwrap_or_default(),
+        text::quoted(&pruned.text)
+    ))
+}
+
+/// Also returns the text of the head.
+fn read_all(head: &[u8], rest: impl Read) -> Result<(Contents, String), String> {
+    if head.len() < HEAD_BYTES {
+        let text = kv_input::decode(head).map_err(|error| error.to_string())?;
+        return Ok((read(text.as_bytes(), &text)?, text));
+    }
+    let mut decoder = DecodeReaderBytesBuilder::new();
+    decoder.utf8_passthru(true).strip_bom(true);
+    let mut text = Vec::new();
+    decoder
+        .build(head)
+        .read_to_end(&mut text)
+        .map_err(|error| error.to_string())?;
+    let text = String::from_utf8_lossy(&text).into_owned();
+    let limited = Limited {
+        input: decoder.build(head.chain(rest)),
+        bytes: 0,
+        is_in_string: false,
+        is_escaped: false,
+    };
+    Ok((read(BufReader::new(limited), &text)?, text))
+}
+
+/// Fails if a single key with its value is longer than any request, because the parser keeps all of it.
+struct Limited<R> {
+    input: R,
+    /// Since the end of the last object.
+    bytes: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl<R: Read> Read for Limited<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.input.read(buffer)?;
+        for byte in &buffer[..length] {
+            self.bytes += 1;
+            match byte {
+                _ if self.is_escaped => self.is_escaped = false,
+                b'\\' => self.is_escaped = true,
+                b'"' => self.is_in_string = !self.is_in_string,
+                b'}' if !self.is_in_string => self.bytes = 0,
+                _ => {}
+            }
+        }
+        match self.bytes > DUMP_BYTES_MAX {
+            true => Err(io::Error::other(format!(
+                "a key with its value is larger than the limit of {} MiB",
+                DUMP_BYTES_MAX >> 20
+            ))),
+            false => Ok(length),
+        }
+    }
+}
+
+/// Reads the JSON of `export`, `etcdctl get -w json` or `consul kv export`. `text` is its beginning.
+fn read(input: impl Read, text: &str) -> Result<Contents, String> {
     let why = |error: serde_json::Error| explain(&error, text);
     match text.trim_start().chars().next() {
         None => return Err("it is empty".to_owned()),
-        Some('[') => return Ok(serde_json::from_str::<Rows<ConsulRow>>(text).map_err(why)?.0),
+        Some('[') => {
+            return Ok(serde_json::from_reader::<_, Rows<ConsulRow>>(input)
+                .map_err(why)?
+                .0);
+        }
         Some(_) => {}
     }
-    let file: File = serde_json::from_str(text).map_err(why)?;
+    let file: File = serde_json::from_reader(input).map_err(why)?;
     let mut contents = match (file.keys, file.kvs) {
         (Some(_), Some(_)) => return Err("it has both `keys` and `kvs`".to_owned()),
         (Some(own), None) => own.0,
-        (None, Some(Rows(of_etcd, _))) => {
-            let keys = &of_etcd.dump.keys;
-            if !keys.is_empty() && keys.iter().all(|entry| entry.value.0.is_empty()) {
-                return Err(
-                    "it has no values, as after --keys-only; if they really are empty, use `export`"
-                        .to_owned(),
-                );
-            }
-            of_etcd
+        (None, Some(Rows(of_etcd, _))) if of_etcd.spool.has_only_empty_values() => {
+            return Err(
+                "it has no values, as after --keys-only; if they really are empty, use `export`".to_owned(),
+            );
         }
+        (None, Some(Rows(of_etcd, _))) => of_etcd,
         // etcdctl leaves out an empty list.
         (None, None) if file.header.is_some() && file.count.unwrap_or(0) == 0 => Contents::default(),
         (None, None) => return Err("it has no `keys`".to_owned()),
     };
-    (contents.dump.prefix, contents.dump.revision) = (file.prefix, file.revision);
-    contents.is_partial = file.more;
+    (contents.prefix, contents.is_partial) = (file.prefix, file.more);
     Ok(contents)
 }
 
@@ -94,7 +213,7 @@ fn explain(error: &serde_json::Error, text: &str) -> String {
 }
 
 /// The first line of a file that has this key, as text or in base64.
-pub(super) fn line_of(text: &str, key: &Data) -> Option<usize> {
+fn line_of(text: &str, key: &Data) -> Option<usize> {
     let forms = [json!(key), json!(STANDARD.encode(&key.0))].map(|form| form.to_string());
     let has_key = |line: &str| forms.iter().any(|form| line.contains(form));
     Some(text.lines().position(has_key)? + 1)
@@ -105,7 +224,8 @@ pub(super) fn line_of(text: &str, key: &Data) -> Option<usize> {
 #[serde(deny_unknown_fields, expecting = "an object with `keys`")]
 struct File {
     prefix: Option<Data>,
-    revision: Option<i64>,
+    #[serde(rename = "revision")]
+    _revision: Option<i64>,
     keys: Option<Rows<Entry>>,
     header: Option<IgnoredAny>,
     kvs: Option<Rows<EtcdRow>>,
@@ -195,7 +315,6 @@ impl<'de, R: Row + Deserialize<'de>> Visitor<'de> for Rows<R> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut rows: A) -> Result<Self, A::Error> {
-        let mut seen = HashSet::new();
         while let Some(row) = rows.next_element::<R>()? {
             let Some(entry) = row.entry() else {
                 self.0.leased += 1;
@@ -204,13 +323,17 @@ impl<'de, R: Row + Deserialize<'de>> Visitor<'de> for Rows<R> {
             if entry.key.0.is_empty() {
                 return Err(de::Error::custom("an empty key"));
             }
-            if !seen.insert(entry.key.0.clone()) {
+            if !self
+                .0
+                .spool
+                .insert(&entry.key.0, &entry.value.0, 0)
+                .map_err(de::Error::custom)?
+            {
                 return Err(de::Error::custom(format!(
                     "key {} occurs twice",
                     text::quoted(&entry.key.0)
                 )));
             }
-            self.0.dump.keys.push(entry);
         }
         Ok(self)
     }
@@ -220,11 +343,27 @@ impl<'de, R: Row + Deserialize<'de>> Visitor<'de> for Rows<R> {
 mod tests {
     use proptest::{prelude::*, test_runner::RngSeed};
 
-    use super::*;
+    use super::{super::export, *};
+
+    fn read(text: &str) -> Result<Contents, String> {
+        read_all(text.as_bytes(), io::empty()).map(|(contents, _)| contents)
+    }
+
+    fn pairs_of(contents: &Contents) -> Vec<(Bytes, Bytes)> {
+        let keys = contents.spool.dump(&[], usize::MAX).unwrap().0.keys.into_iter();
+        keys.map(|entry| (entry.key.0, entry.value.0)).collect()
+    }
 
     fn pairs(text: &str) -> Vec<(Bytes, Bytes)> {
-        let keys = read(text).unwrap().dump.keys.into_iter();
-        keys.map(|entry| (entry.key.0, entry.value.0)).collect()
+        pairs_of(&read(text).unwrap())
+    }
+
+    fn exported(keys: &[(Bytes, Bytes)]) -> String {
+        let lines = keys
+            .iter()
+            .enumerate()
+            .map(|(at, (key, value))| export::line(at == 0, Data(key.clone()), Data(value.clone())));
+        export::beginning(b"", 7) + &lines.collect::<String>() + export::END
     }
 
     fn bytes() -> impl Strategy<Value = Vec<u8>> {
@@ -239,15 +378,35 @@ mod tests {
 
         #[test]
         fn an_export_reads_back_and_is_safe_for_a_terminal(keys in prop::collection::btree_map(bytes(), bytes(), 0..8)) {
-            let mut dump = Dump::default();
-            (dump.prefix, dump.revision) = (Some(Data::default()), Some(7));
-            dump.keys = keys.into_iter().map(|(key, value)| Entry { key: Data(key.into()), value: Data(value.into()) }).collect();
-            let text = write(&dump);
+            let keys: Vec<_> = keys.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+            let text = exported(&keys);
             prop_assert!(!text.contains(|c: char| c.is_control() && c != '\n'));
-            prop_assert_eq!(text.lines().count(), 6 + dump.keys.len());
-            prop_assert_eq!(&read(&text).unwrap().dump, &dump);
-            prop_assert_eq!(&read(&text.replace('\n', "\r\n")).unwrap().dump, &dump);
+            prop_assert_eq!(text.lines().count(), 6 + keys.len());
+            prop_assert_eq!(&pairs(&text), &keys);
+            prop_assert_eq!(&pairs(&text.replace('\n', "\r\n")), &keys);
+            prop_assert!(read(text.strip_suffix(export::END).unwrap()).is_err());
         }
+    }
+
+    #[test]
+    fn a_large_file_is_read_in_any_encoding_and_an_endless_value_is_refused() {
+        let keys: Vec<_> = (0..9)
+            .map(|n| (format!("k{n}").into(), "é}".repeat(HEAD_BYTES / 24).into()))
+            .collect();
+        let marked = format!("\u{feff}{}", exported(&keys));
+        let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [marked.as_bytes(), &utf16] {
+            let (head, rest) = bytes.split_at(HEAD_BYTES);
+            assert!(pairs_of(&read_all(head, rest).unwrap().0) == keys);
+        }
+        let mut endless = Limited {
+            input: b"\"".chain(io::repeat(b'}')),
+            bytes: 0,
+            is_in_string: false,
+            is_escaped: false,
+        };
+        let error = io::copy(&mut endless, &mut io::sink()).unwrap_err();
+        assert!(error.to_string().contains("limit of 48 MiB"), "{error}");
     }
 
     #[test]

@@ -1,19 +1,94 @@
-//! The report of a rewrite as text.
+//! The report of a rewrite, or of all its parts, as text.
 
-use kv_process::words::{count, list};
+use kv_process::{
+    errln,
+    plain::plain,
+    words::{count, list},
+};
 use kv_proto::rewrite::{Change, Report};
+use serde::Serialize;
 
-use crate::text;
+use crate::{difference, text};
 
-/// How much of a value is shown, in bytes …
+/// How much of a value is shown on the line of its key, in bytes.
 const SHOWN_BYTES_MAX: usize = 60;
-/// … and how much of that comes before the first difference.
-const CONTEXT_BYTES: usize = 15;
+/// Keys that are listed, as many as in the report of a node.
+const LISTED_KEYS_MAX: usize = 100;
 
-/// A line for each listed key.
+/// The reports of all parts together.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Total {
+    /// Its revision is the last one that was written, or else the first one that was looked at.
+    #[serde(flatten)]
+    pub(super) report: Report,
+    /// Only for a job in parts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) revisions: Option<Revisions>,
+    /// Parts that were sent again, although they may have been written.
+    #[serde(skip)]
+    pub(super) unanswered: usize,
+}
+
+/// The revisions that the parts have written. Those of other clients lie between them.
+#[derive(Debug, Serialize)]
+pub(super) struct Revisions {
+    pub(super) first: i64,
+    pub(super) last: i64,
+    pub(super) count: usize,
+}
+
+impl From<Report> for Total {
+    fn from(report: Report) -> Total {
+        Total {
+            report,
+            ..Total::default()
+        }
+    }
+}
+
+impl Total {
+    pub(super) fn add(&mut self, mut part: Report) {
+        let (all, revision) = (&mut self.report, part.revision);
+        if part.applied {
+            let written = self.revisions.get_or_insert(Revisions {
+                first: revision,
+                last: revision,
+                count: 0,
+            });
+            (written.last, written.count) = (revision, written.count + 1);
+        }
+        if part.applied || all.revision == 0 {
+            (all.revision, all.applied) = (revision, part.applied);
+        }
+        all.created += part.created;
+        all.updated += part.updated;
+        all.deleted += part.deleted;
+        all.left_out += part.left_out;
+        all.kept += part.kept;
+        all.overwritten += part.overwritten;
+        all.bytes += part.bytes;
+        all.leaves_other_parts |= part.leaves_other_parts;
+        all.changes.append(&mut part.changes);
+        all.changes.sort_by_key(|change| change.later.is_none());
+        all.changes.truncate(LISTED_KEYS_MAX);
+    }
+
+    /// How many more keys it would list.
+    pub(super) fn unlisted_room(&self) -> usize {
+        LISTED_KEYS_MAX - self.report.changes.len()
+    }
+}
+
+pub(super) fn warn_of_leased(keys: usize) {
+    if keys > 0 {
+        errln!("note: {} with a lease left out", count(keys, "key"));
+    }
+}
+
+/// A line for each listed key, and below it the difference of long values.
 pub(super) fn changes(report: &Report) -> String {
     let mut lines: String = report.changes.iter().map(line).collect();
-    let unlisted = (report.changed() + report.left_out).saturating_sub(report.changes.len());
+    let unlisted = (report.changed() + report.left_out + report.kept).saturating_sub(report.changes.len());
     if unlisted > 0 {
         lines += &format!("… and {unlisted} more\n");
     }
@@ -21,51 +96,56 @@ pub(super) fn changes(report: &Report) -> String {
 }
 
 fn line(change: &Change) -> String {
-    let key = text::key(&change.key.0);
-    match (&change.before, &change.after) {
-        _ if change.action == "leave_out" => format!("! {key}: left out, because its lease has ended\n"),
-        (None, Some(after)) => format!("+ {key} = {}\n", part(&after.0, 0)),
-        (Some(before), Some(after)) if before == after => match change.cut {
-            true => format!("~ {key}: a long value, whose beginning stays the same\n"),
-            false => format!("~ {key}: only its lease changes\n"),
-        },
-        (Some(before), Some(after)) => {
-            let same = before.0.iter().zip(&after.0).take_while(|(a, b)| a == b).count();
-            let is_long = before.0.len().max(after.0.len()) > SHOWN_BYTES_MAX;
-            let start = if is_long {
-                same.saturating_sub(CONTEXT_BYTES)
-            } else {
-                0
-            };
+    let key = plain(text::key(&change.key.0));
+    let lost = change.later.map_or(String::new(), |later| {
+        format!(" (overwrites the change of revision {later})")
+    });
+    let object = change.object.as_ref().map(plain);
+    let named = object
+        .as_ref()
+        .map_or(String::new(), |object| format!(": {object}"));
+    let is_short = |value: &[u8]| value.len() <= SHOWN_BYTES_MAX && !value.trim_ascii_end().contains(&b'\n');
+    match (change.action.as_str(), &change.before, &change.after) {
+        ("leave_out", ..) => format!("! {key}: left out, because its lease has ended\n"),
+        ("keep", ..) => format!(
+            "= {key}: keeps the change of revision {}\n",
+            change.later.unwrap_or(0)
+        ),
+        (_, _, None) => format!("- {key}{named}{lost}\n"),
+        (_, None, Some(after)) => format!(
+            "+ {key} = {}{lost}\n",
+            object.unwrap_or_else(|| beginning(&after.0))
+        ),
+        (_, before, after) if before == after && !change.cut => {
+            format!("~ {key}: only its lease changes{lost}\n")
+        }
+        (_, Some(before), Some(after)) if is_short(&before.0) && is_short(&after.0) => {
             format!(
-                "~ {key}: {} -> {}\n",
-                part(&before.0, start),
-                part(&after.0, start)
+                "~ {key}: {} -> {}{lost}\n",
+                text::quoted(&before.0),
+                text::quoted(&after.0)
             )
         }
-        (_, None) => format!("- {key}\n"),
+        _ => format!("~ {key}{named}{lost}\n{}", difference::indented(change, "    ")),
     }
 }
 
-/// A part of a value, in quotes, that does not begin or end within a character.
-fn part(value: &[u8], start: usize) -> String {
+/// The beginning of a value, in quotes, that does not end within a character.
+fn beginning(value: &[u8]) -> String {
     let is_boundary = |at: &usize| value.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80);
-    let boundary = |at: usize| (at.saturating_sub(3)..=at).rfind(is_boundary).unwrap_or(at);
-    let (start, end) = (
-        boundary(start),
-        boundary(value.len().min(start + SHOWN_BYTES_MAX)),
-    );
-    let dots = |is_cut| if is_cut { "…" } else { "" };
-    format!(
-        "{}{}{}",
-        dots(start > 0),
-        text::quoted(&value[start..end]),
-        dots(end < value.len())
-    )
+    let longest = value.len().min(SHOWN_BYTES_MAX);
+    let end = (longest.saturating_sub(3)..=longest)
+        .rfind(is_boundary)
+        .unwrap_or(longest);
+    text::quoted(&value[..end]) + if end < value.len() { "…" } else { "" }
 }
 
 /// One line with the numbers.
-pub(super) fn summary(report: &Report) -> String {
+pub(super) fn summary(
+    Total {
+        report, revisions, ..
+    }: &Total,
+) -> String {
     let kinds = [
         (report.created, "created"),
         (report.updated, "updated"),
@@ -76,42 +156,81 @@ pub(super) fn summary(report: &Report) -> String {
     let parts: Vec<String> = parts
         .map(|(keys, verb)| format!("{} {would}{verb}", count(*keys, "key")))
         .collect();
-    let left_out = match report.left_out {
-        0 => String::new(),
-        keys => format!("; {} left out", count(keys, "key")),
+    let remarks = [
+        (report.overwritten, "later change", format!("{would}overwritten")),
+        (report.kept, "later change", "kept".to_owned()),
+        (report.left_out, "key", "left out".to_owned()),
+    ];
+    let remarks = remarks.iter().filter(|(keys, ..)| *keys > 0);
+    let remarks: String = remarks
+        .map(|(keys, noun, what)| format!("; {} {what}", count(*keys, noun)))
+        .collect();
+    let when = match revisions {
+        Some(Revisions {
+            first,
+            last,
+            count: count @ 2..,
+        }) => format!(" in {count} revisions from {first} to {last}"),
+        _ if report.applied => format!(" in revision {}", report.revision),
+        _ => String::new(),
     };
-    match (report.changed(), report.applied) {
-        (0, _) => format!("nothing to change{left_out}\n"),
-        (_, true) => format!("{} in revision {}{left_out}\n", list(&parts), report.revision),
-        (_, false) => format!("{}{left_out}\n", list(&parts)),
+    match report.changed() {
+        0 => format!("nothing to change{remarks}\n"),
+        _ => format!("{}{when}{remarks}\n", list(&parts)),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    fn report(fields: serde_json::Value) -> Report {
+        let mut report = json!(Report::default());
+        report
+            .as_object_mut()
+            .unwrap()
+            .extend(fields.as_object().unwrap().clone());
+        serde_json::from_value(report).unwrap()
+    }
 
     #[test]
     fn a_line_shows_where_values_differ_and_no_control_characters() {
-        let long = |middle| format!("{}{middle}{}", "ä".repeat(50), "z".repeat(50));
-        let report = serde_json::json!({
-            "revision": 9, "applied": false, "created": 2, "updated": 1, "deleted": 1, "left_out": 1,
+        let report = report(json!({
+            "created": 2, "updated": 1, "deleted": 1, "left_out": 1,
             "changes": [
-                {"action": "create", "key": "a", "after": "\u{1b}[2J"},
-                {"action": "update", "key": "b", "before": long("old"), "after": long("new")},
+                {"action": "create", "key": "a\u{202e}", "after": "\u{1b}[2J"},
+                {"action": "update", "key": "b", "before": "1\r\nold\r\n", "after": "1\r\nnew\r\n"},
                 {"action": "delete", "key": "c\n", "before": "1"},
                 {"action": "leave_out", "key": "d"},
             ],
-        });
-        let report: Report = serde_json::from_value(report).unwrap();
-        let (before, after) = ("ä".repeat(8), "z".repeat(42));
-        let expected = format!(
-            "+ a = \"\\x1b[2J\"\n~ b: …\"{before}old{after}\"… -> …\"{before}new{after}\"…\n- base64:Ywo=\n\
-             ! d: left out, because its lease has ended\n… and 1 more\n"
-        );
+        }));
+        let expected = "+ a\\u202e = \"\\x1b[2J\"\n~ b\n      1\n    - old\n    + new\n- base64:Ywo=\n\
+             ! d: left out, because its lease has ended\n… and 1 more\n";
         assert_eq!(changes(&report), expected);
         let expected =
             "2 keys would be created, 1 key would be updated and 1 key would be deleted; 1 key left out\n";
-        assert_eq!(summary(&report), expected);
+        assert_eq!(summary(&report.into()), expected);
+    }
+
+    #[test]
+    fn what_a_later_part_overwrites_is_listed_first() {
+        let mut total = Total::default();
+        let created = vec![json!({"action": "create", "key": "a", "after": "1"}); LISTED_KEYS_MAX];
+        total.add(report(
+            json!({"revision": 7, "applied": true, "created": 100, "changes": created}),
+        ));
+        let overwritten = json!({"action": "update", "key": "z", "before": "2", "after": "1", "later": 5});
+        total.add(report(
+            json!({"revision": 9, "applied": true, "updated": 1, "overwritten": 1, "changes": [overwritten]}),
+        ));
+        assert!(
+            changes(&total.report)
+                .starts_with("~ z: \"2\" -> \"1\" (overwrites the change of revision 5)\n+ a")
+        );
+        let expected =
+            "100 keys created and 1 key updated in 2 revisions from 7 to 9; 1 later change overwritten\n";
+        assert_eq!(summary(&total), expected);
     }
 }

@@ -11,7 +11,7 @@ use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, Reque
 
 use super::LineError;
 use crate::{
-    key_args::{DelArgs, PutArgs, RangeArgs},
+    key_args::{DelArgs, PutArgs, RangeArgs, RevisionArgs},
     output::RangeView,
     values::is_typeset_flag,
     words::{self, Words},
@@ -29,6 +29,8 @@ enum RequestLine {
     Get {
         #[command(flatten)]
         args: RangeArgs,
+        #[command(flatten)]
+        revisions: RevisionArgs,
         /// Has no effect in a transaction of etcdctl either.
         #[arg(long = "print-value-only")]
         _print_value_only: bool,
@@ -78,9 +80,9 @@ impl Requests {
         let parsed = matches.and_then(|mut matches| RequestLine::from_arg_matches_mut(&mut matches));
         let mut view = RangeView::default();
         let request = match parsed.map_err(|error| LineError::Argument(message(&error)))? {
-            RequestLine::Get { args, .. } => {
+            RequestLine::Get { args, revisions, .. } => {
                 (view.keys_only, view.count_only) = (args.keys_only, args.count_only);
-                Request::RequestRange(args.request())
+                Request::RequestRange(revisions.filter(args.request()).map_err(LineError::Argument)?)
             }
             RequestLine::Put(args) => {
                 let value = args.value.clone().or(args.ignore_value.then(Bytes::new));

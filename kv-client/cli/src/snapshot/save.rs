@@ -14,7 +14,7 @@ use super::{beside, progress, put_in_place, remote, unreadable, unwritable};
 use crate::{commands::Outcome, exit::Failure, global::Global};
 
 pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
-    let client = Client::new(global.config())?;
+    let client = global.connect(global.config())?;
     let endpoint = global.endpoints.first().map_or("", String::as_str);
     let checked = match remote::url_of(file) {
         Some(url) => save_at(&client, endpoint, url).await?,

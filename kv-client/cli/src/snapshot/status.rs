@@ -10,12 +10,7 @@ use kv_core::Record;
 use kv_process::errln;
 use serde_json::json;
 
-use super::{
-    progress,
-    remote::{self, Place},
-    source::Source,
-    unreadable,
-};
+use super::{plain_file, progress, unreadable};
 use crate::{
     archive::ReadFlags,
     commands::Outcome,
@@ -48,18 +43,13 @@ pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
             .map(Into::into),
         timeline: None,
     };
-    let source = match remote::open(file, &read, &std::env::temp_dir()).await? {
-        Place::Local => Source::open(file)?,
-        Place::Copy(copy) => Source::of(Ok(copy), file)?,
-        Place::Archive(archive) => {
-            return Err(Failure::new(
-                Exit::Other,
-                format!("there is no backup at {archive}"),
-                "for an archive, use `archive list`",
-            ));
-        }
+    let Some(plain) = plain_file(file, &read).await? else {
+        return Err(Failure::new(
+            Exit::Other,
+            format!("there is no backup at {}", file.display()),
+            "for an archive, use `archive list`",
+        ));
     };
-    let plain = source.into_plain_file()?;
     let checked = check(plain, &progress("checking")).map_err(|error| unreadable(file, error))?;
     if !checked.not_for_etcd.is_empty() {
         let users = kv_process::plain::Plain(checked.not_for_etcd.join(", "));
@@ -135,7 +125,7 @@ pub(super) fn show(global: &Global, checked: &Checked) -> Outcome {
                 .plain("Revision", revision)
                 .plain("Keys", keys)
                 .plain("Size", bytes);
-            print(fields.into_string())?;
+            print(fields.written(crate::text::Notation::Usual))?;
         }
         WriteOut::Simple | WriteOut::Protobuf => {
             print(format!("{hash}, {revision}, {keys}, {}\n", size(*bytes)))?;

@@ -1,0 +1,134 @@
+//! `revert --from`: reads keys from an archive or a backup.
+
+use std::path::Path;
+
+use kv_backup::{Backup, etcd::Database};
+use kv_client::{Client, When};
+use kv_core::{Record, internals::Selector};
+use kv_process::{errln, plain::Plain, words::count};
+
+use super::{job::Job, spool::Spool};
+use crate::{
+    archive::{self, ReadFlags},
+    exit::{Exit, Failure},
+    snapshot,
+};
+
+/// The job that makes some keys what they are in an archive at a point, or in a backup.
+pub(super) async fn read(
+    client: &Client,
+    place: &str,
+    read: &ReadFlags,
+    keys: Selector,
+    to: Option<When>,
+) -> Result<Job, Failure> {
+    let (path, mut spool) = (Path::new(place), Spool::default());
+    if path.is_dir() {
+        let hint = "give a file from `snapshot save`, or the URL of an archive, such as file:///PATH";
+        return Err(Failure::usage(format!("{place} is a directory"), hint));
+    }
+    let origin = match (snapshot::plain_file(path, read).await?, to) {
+        (Some(file), _) => {
+            let revision = from_backup(&database(file, path)?, path, &keys, to, &mut spool)?;
+            format!("at revision {revision} of the backup")
+        }
+        (None, Some(to)) => {
+            let restored = archive::read_own(client, place, read, to).await?;
+            for record in restored.records() {
+                follow(&mut spool, &keys, &record?.1)?;
+            }
+            format!("at {} of the archive", restored.reached)
+        }
+        (None, None) => {
+            return Err(Failure::usage(
+                format!("there is no backup at {place}"),
+                "for an archive, say with --to how far to go back",
+            ));
+        }
+    };
+    errln!("Read {} {}", count(spool.keys().len(), "key"), Plain(origin));
+    Ok(Job::Import {
+        spool,
+        pruned: Some(keys),
+        is_restore: true,
+    })
+}
+
+fn database(file: std::fs::File, path: &Path) -> Result<Database<std::fs::File>, Failure> {
+    match Backup::of_file(file).map_err(|error| snapshot::unreadable(path, error))? {
+        Backup::Etcd(database) => Ok(database),
+        Backup::Legacy(_) => Err(Failure::new(
+            Exit::Other,
+            format!(
+                "{} has the format of release 0.1.0, which only a node can read",
+                path.display()
+            ),
+            "nothing was changed; use `snapshot restore`, start a node on the result, and `export` the keys from there",
+        )),
+    }
+}
+
+/// Returns the revision that was read. Nothing is trusted before the whole file has been checked.
+fn from_backup(
+    database: &Database<std::fs::File>,
+    path: &Path,
+    keys: &Selector,
+    to: Option<When>,
+    spool: &mut Spool,
+) -> Result<i64, Failure> {
+    let wanted = match to {
+        Some(When::Revision(revision)) => Some(revision),
+        Some(_) => {
+            return Err(Failure::usage(
+                "a backup is read at a revision, and not at a time",
+                "omit --to for the state in which it was saved",
+            ));
+        }
+        None => None,
+    };
+    let (progress, mut followed) = (snapshot::progress("reading"), Ok(()));
+    progress.set_length(path.metadata().map_or(0, |file| file.len()));
+    let summary = database.check_each(|at, record| {
+        if let Record::Put(kv) = record {
+            progress.inc((kv.key.len() + kv.value.len()) as u64);
+        }
+        if followed.is_ok() && wanted.is_none_or(|wanted| at.main <= wanted) {
+            followed = follow(spool, keys, record);
+        }
+    });
+    let summary = summary.map_err(|error| snapshot::unreadable(path, error))?;
+    followed?;
+    let (revision, oldest) = (wanted.unwrap_or(summary.revision), summary.compacted.max(1));
+    if !(oldest..=summary.revision).contains(&revision) {
+        let what = format!(
+            "{} has the revisions from {oldest} to {}",
+            path.display(),
+            summary.revision
+        );
+        return Err(Failure::new(
+            Exit::Other,
+            what,
+            "nothing was changed; choose one of them, or omit --to for the last",
+        ));
+    }
+    Ok(revision)
+}
+
+/// Applies a record, if its key is wanted.
+fn follow(spool: &mut Spool, keys: &Selector, record: &Record) -> Result<(), Failure> {
+    match record {
+        _ if !keys.contains(record.key()) => {}
+        Record::Delete { key } => spool.remove(key),
+        Record::Put(kv) => {
+            let kept = spool.insert(&kv.key, &kv.value, kv.lease);
+            kept.map_err(|error| {
+                Failure::new(
+                    Exit::Other,
+                    error.to_string(),
+                    "nothing was changed; revert fewer keys, or make room",
+                )
+            })?;
+        }
+    }
+    Ok(())
+}

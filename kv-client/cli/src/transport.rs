@@ -1,0 +1,203 @@
+//! etcdctl's less common flags for connections.
+
+use std::time::Duration;
+
+use clap::ArgAction;
+use kv_client::internals::Options;
+use kv_process::{errln, internals::srv_urls};
+use tonic::codegen::http::HeaderValue;
+
+use super::{
+    exit::{Exit, Failure},
+    values::parse_duration,
+};
+
+/// By default, etcd closes connections that are pinged more often than every 5 s. Its own client raises shorter intervals too.
+const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_secs(6);
+
+/// Flags that only `--help` lists. `None` stands for the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+#[command(next_help_heading = "Connection and output")]
+pub(crate) struct TransportArgs {
+    /// With false, endpoints without a scheme use TLS [default: true]
+    #[arg(long, global = true, hide_short_help = true, value_name = "BOOL")]
+    #[arg(env = "ETCDCTL_INSECURE_TRANSPORT", action = ArgAction::Set)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    insecure_transport: Option<bool>,
+    /// Ping a server that owes a response after this much silence, at least 6s; 0 for never [default: 6s]
+    #[arg(long, global = true, hide_short_help = true, value_name = "TIME")]
+    #[arg(env = "ETCDCTL_KEEPALIVE_TIME", value_parser = parse_duration_or_zero)]
+    keepalive_time: Option<Duration>,
+    /// Close a connection if a ping is not answered within this time [default: 4s]
+    #[arg(long, global = true, hide_short_help = true, value_name = "TIME")]
+    #[arg(env = "ETCDCTL_KEEPALIVE_TIMEOUT", value_parser = parse_duration_or_zero)]
+    keepalive_timeout: Option<Duration>,
+    /// Send no larger gRPC request; 0 leaves the limit to the server
+    #[arg(long, global = true, hide_short_help = true, value_name = "BYTES")]
+    #[arg(env = "ETCDCTL_MAX_REQUEST_BYTES")]
+    max_request_bytes: Option<usize>,
+    /// Accept no larger response to get; 0 for no limit
+    #[arg(long, global = true, hide_short_help = true, value_name = "BYTES")]
+    #[arg(env = "ETCDCTL_MAX_RECV_BYTES")]
+    max_recv_bytes: Option<usize>,
+    /// Token to send instead of logging in with --user
+    #[arg(long, global = true, hide_short_help = true, value_name = "TOKEN")]
+    #[arg(env = "ETCDCTL_AUTH_JWT_TOKEN", hide_env_values = true, value_parser = parse_token)]
+    auth_jwt_token: Option<HeaderValue>,
+    /// Domain whose SRV records (_etcd-client._tcp, _etcd-client-ssl._tcp) replace --endpoints
+    #[arg(
+        short = 'd',
+        long,
+        global = true,
+        hide_short_help = true,
+        value_name = "DOMAIN"
+    )]
+    #[arg(env = "ETCDCTL_DISCOVERY_SRV")]
+    discovery_srv: Option<String>,
+    /// Suffix of those records, as in _etcd-client-NAME._tcp
+    #[arg(long, global = true, hide_short_help = true, value_name = "NAME")]
+    #[arg(env = "ETCDCTL_DISCOVERY_SRV_NAME")]
+    discovery_srv_name: Option<String>,
+    /// With false, only records with TLS count [default: true]
+    #[arg(long, global = true, hide_short_help = true, value_name = "BOOL")]
+    #[arg(env = "ETCDCTL_INSECURE_DISCOVERY", action = ArgAction::Set)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    insecure_discovery: Option<bool>,
+}
+
+fn parse_duration_or_zero(text: &str) -> Result<Duration, String> {
+    match text {
+        "0" | "0s" => Ok(Duration::ZERO),
+        _ => parse_duration(text),
+    }
+}
+
+fn parse_token(text: &str) -> Result<HeaderValue, &'static str> {
+    let mut token = HeaderValue::from_str(text).map_err(|_| "a token has no control characters")?;
+    token.set_sensitive(true);
+    Ok(token)
+}
+
+impl TransportArgs {
+    pub(crate) fn has_token(&self) -> bool {
+        self.auth_jwt_token
+            .as_ref()
+            .is_some_and(|token| !token.is_empty())
+    }
+
+    /// The settings of the client library.
+    pub(crate) fn options(&self) -> Options {
+        let default = Options::default();
+        let limit = |bytes: Option<usize>| bytes.filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
+        let timeout = self.keepalive_timeout.filter(|timeout| !timeout.is_zero());
+        Options {
+            keep_alive_interval: match self.keepalive_time {
+                None => default.keep_alive_interval,
+                Some(Duration::ZERO) => None,
+                Some(interval) => Some(interval.max(KEEP_ALIVE_INTERVAL_MIN)),
+            },
+            keep_alive_timeout: timeout.unwrap_or(default.keep_alive_timeout),
+            request_bytes_max: limit(self.max_request_bytes),
+            range_bytes_max: limit(self.max_recv_bytes),
+            token: self.auth_jwt_token.clone().filter(|_| self.has_token()),
+        }
+    }
+
+    fn domain(&self) -> Option<&str> {
+        self.discovery_srv.as_deref().filter(|domain| !domain.is_empty())
+    }
+
+    /// The endpoints to use in place of those that were `given`.
+    pub(crate) async fn endpoints(&self, given: &[String]) -> Result<Vec<String>, Failure> {
+        let Some(domain) = self.domain() else {
+            return Ok(given.iter().map(|endpoint| self.secured(endpoint)).collect());
+        };
+        let suffix = self.discovery_srv_name.as_deref().unwrap_or_default();
+        let listed = srv_urls("etcd-client", domain, suffix).await;
+        let urls = listed
+            .map_err(|error| error.to_string())
+            .and_then(|urls| self.accepted(urls));
+        urls.map_err(|why| {
+            let what = format!("--discovery-srv {}: {why}", domain.escape_debug());
+            let hint = "nothing was sent; check the domain's SRV records, or use --endpoints instead";
+            Failure::new(Exit::NoQuorum, what, hint)
+        })
+    }
+
+    fn secured(&self, endpoint: &str) -> String {
+        match self.insecure_transport == Some(false) && !endpoint.contains("://") {
+            true => format!("https://{endpoint}"),
+            false => endpoint.to_owned(),
+        }
+    }
+
+    fn accepted(&self, urls: Vec<String>) -> Result<Vec<String>, String> {
+        let is_accepted =
+            |url: &String| self.insecure_discovery != Some(false) || url.starts_with("https://");
+        let (accepted, ignored): (Vec<_>, Vec<_>) = urls.into_iter().partition(is_accepted);
+        for url in &ignored {
+            errln!("warning: {url:?} has no TLS, and --insecure-discovery=false ignores it");
+        }
+        match (&accepted[..], &ignored[..]) {
+            ([], []) => Err("the domain lists no endpoints".to_owned()),
+            ([], _) => Err("the domain lists no endpoints with TLS".to_owned()),
+            _ => Ok(accepted),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+
+    use super::*;
+    use crate::args::Cli;
+
+    fn parsed(flags: &str) -> TransportArgs {
+        let words = format!("q get k {flags}");
+        let words: Vec<_> = words.split_whitespace().map(OsString::from).collect();
+        Cli::read("q", "1", &words).unwrap().global.transport
+    }
+
+    #[tokio::test]
+    async fn only_endpoints_without_a_scheme_are_secured() {
+        let given = ["a:1".to_owned(), "http://b:1".to_owned()];
+        for (flags, first) in [
+            ("", "a:1"),
+            ("--insecure-transport", "a:1"),
+            ("--insecure-transport=false", "https://a:1"),
+            ("--insecure-transport=0", "https://a:1"),
+        ] {
+            let endpoints = parsed(flags).endpoints(&given).await.unwrap();
+            assert_eq!(endpoints, [first, "http://b:1"], "{flags}");
+        }
+    }
+
+    #[test]
+    fn secure_discovery_needs_tls() {
+        let urls = || vec!["http://a:1".to_owned(), "https://b:1".to_owned()];
+        let insecure = parsed("-d example.com.");
+        assert_eq!(insecure.accepted(urls()), Ok(urls()));
+        let secure = parsed("-d example.com. --insecure-discovery=false");
+        assert_eq!(secure.accepted(urls()).unwrap(), ["https://b:1"]);
+        assert!(
+            secure
+                .accepted(urls()[..1].to_vec())
+                .unwrap_err()
+                .ends_with("with TLS")
+        );
+    }
+
+    #[test]
+    fn pings_are_never_more_frequent_than_etcd_tolerates() {
+        for (time, seconds) in [("2s", Some(6)), ("1m", Some(60)), ("0", None)] {
+            let options = parsed(&format!("--keepalive-time {time}")).options();
+            assert_eq!(options.keep_alive_interval, seconds.map(Duration::from_secs));
+        }
+    }
+
+    #[test]
+    fn a_token_is_not_shown() {
+        assert!(!format!("{:?}", parsed("--auth-jwt-token s3cret")).contains("s3cret"));
+    }
+}
