@@ -29,7 +29,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# Storage nodes. Up to five vote.
+# Storage nodes. Up to five vote. 0 stops them, and keeps their volumes.
 replicaCount: 3
 logLevel: info
 # periodic or revision, and how much history to keep. Default: all.
@@ -136,6 +136,15 @@ startFromSnapshot:
   enabled: false
   existingClaim: ""
   snapshotFilename: ""
+
+# Starts a new cluster from an archive. The restore gets the nodes' extraEnvVars… and extraVolumeMounts, for credentials and keys.
+startFromArchive:
+  enabled: false
+  url: ""
+  # A revision, or a time with its zone. `quorate archive list URL` shows what there is.
+  to: ""
+  # Makes watchers read everything again, and compacts the history. Raise it at each further attempt. 0 does neither.
+  bumpRevision: 1000000000
 
 containerPorts:
   client: 2379

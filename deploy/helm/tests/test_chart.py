@@ -1,8 +1,12 @@
 """The chart's refusals, and its scripts on real nodes. scripts/kube/manifests.py installs it in Kubernetes."""
 
+import json
 import re
+import shutil
 import subprocess
+import tempfile
 import unittest
+from pathlib import Path
 
 from kube import programs
 from kube.logs import running
@@ -31,6 +35,8 @@ class Values(unittest.TestCase):
             "extraEnvVars[0].name=ETCD_DATA_DIR": "ETCD_DATA_DIR conflicts",
             "extraEnvVars[1].name=ETCD_ROOT_PASSWORD": "ETCD_ROOT_PASSWORD conflicts",
             "startFromSnapshot.enabled=true": "needs existingClaim",
+            "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=10m": "all nodes restore the same state",
+            "startFromArchive.enabled=true": "excludes startFromSnapshot",
             "webapp.enabled=true": "Set balancer.enabled",
         }
         refusal = install(",".join(causes)).stderr
@@ -41,7 +47,7 @@ class Values(unittest.TestCase):
         self.assertIn("secureTransprot", install("auth.client.secureTransprot=true").stderr)
 
     def test_what_has_no_effect_or_risks_data_is_a_warning(self):
-        notes = install("persistence.enabled=false,defrag.enabled=true").stdout
+        notes = install("persistence.enabled=false,defrag.enabled=true,auth.rbac.rootPassword=x").stdout
         self.assertEqual(re.findall(r"^WARNING: (\S+)", notes, re.MULTILINE), ["persistence.enabled", "defrag"])
 
     def test_the_alerts_are_those_of_the_release_alone(self):
@@ -49,6 +55,44 @@ class Values(unittest.TestCase):
         rules = (ROOT / "deploy/observe/rules.yml").read_text()
         self.assertEqual(rendered.count("- alert:"), rules.count("- alert:"))
         self.assertEqual(rendered.count('cluster="default/quorate"'), len(re.findall(r'job="|cluster:\w+:\w+ ', rules)))
+
+    def test_passwords_are_the_same_at_each_rendering_or_cannot_be_replaced(self):
+        def secret(values):
+            return next(part for part in install(values).stdout.split("\n---\n") if "kind: Secret" in part)
+
+        self.assertEqual(secret("auth.rbac.rootPassword=x"), secret("auth.rbac.rootPassword=x"))
+        self.assertNotIn("immutable", secret("auth.rbac.rootPassword=x"))
+        self.assertIn("\nimmutable: true\n", secret("replicaCount=3"))
+
+    def test_the_restore_from_an_archive_gets_its_point_and_the_credentials_of_the_nodes(self):
+        source = "startFromArchive.enabled=true,startFromArchive.url=s3://b/q,startFromArchive.to=1000000000123"
+        rendered = install(f"{source},extraEnvVarsSecret=s3,extraEnvVars[0].name=AWS_REGION,extraVolumeMounts[0].name=key").stdout
+        prepare, node = rendered.split("initContainers:")[1].split("containers:")
+        for expected in ['TO, value: "1000000000123"', 'BUMP, value: "1000000000"', 'secretRef: {name: "s3"}', "AWS_REGION", "name: key"]:
+            self.assertIn(expected, prepare)
+        self.assertIn("restore.quorate", node)
+
+    def test_at_every_size_the_founders_are_a_majority_and_know_all_pods(self):
+        for size in range(14):
+            rendered = install(f"replicaCount={size}").stdout
+            founders = int(re.search(r'^  count: "(\d+)"', rendered, re.MULTILINE)[1])
+            peers = re.search(r'^  peer-urls: "(.*)"', rendered, re.MULTILINE)[1].split(",")
+            self.assertIn(f"\n  replicas: {size}\n", rendered)
+            self.assertTrue(size <= 2 * founders - 1 <= len(peers), size)
+
+    def test_it_takes_the_values_that_apisix_and_milvus_keep_in_its_section(self):
+        apisix = {"prefix": "/apisix", "timeout": 30, "auth": {"tls": {"enabled": False}}, "service": {"port": 2479}}
+        milvus = {"name": "etcd", "service": {"port": 2479, "peerPort": 2380}, "persistence": {"accessMode": "ReadWriteOncePod"}}
+        milvus["persistence"]["storageClass"] = None
+        parent = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        shutil.copytree(CHART, parent / "charts/quorate")
+        dependency = {"name": "quorate", "alias": "etcd", "version": "*"}
+        (parent / "Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "p", "version": "1.0.0", "dependencies": [dependency]}))
+        for values, mode in [(apisix, "ReadWriteOnce"), (milvus, "ReadWriteOncePod")]:
+            (parent / "values.yaml").write_text(json.dumps({"etcd": values}))
+            done = subprocess.run([programs.helm(), "template", "r", parent], text=True, capture_output=True, check=False)
+            for expected in ['name: "r-etcd-headless"', "port: 2479", f'accessModes: ["{mode}"]']:
+                self.assertIn(expected, done.stdout, done.stderr)
 
     def test_the_chart_has_the_version_of_the_program(self):
         version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[1]
@@ -73,11 +117,11 @@ class Scripts(unittest.TestCase):
     def script(self, name, **env):
         return self.run_program("sh", CHART / f"files/{name}.sh", **env)
 
-    def start_node(self, name, peer_url):
+    def start_node(self, name, peer_url, **more_flags):
         url = self.env["ETCDCTL_ENDPOINTS"] = self.url()
         node = self.processes.add(name)
         flags = {"NAME": name, "DATA_DIR": self.folder / name, "SHARED_DATA_DIR": "true", "JOIN": peer_url, "BOOTSTRAP_EXPECT": 1}
-        flags |= {"LISTEN_CLIENT_URLS": url, "LISTEN_PEER_URLS": peer_url}
+        flags |= {"LISTEN_CLIENT_URLS": url, "LISTEN_PEER_URLS": peer_url} | more_flags
         variables = [f"QUORATE_{flag}={value}" for flag, value in flags.items()]
         node.command = ["/usr/bin/env", f"PATH={self.env['PATH']}", *variables, "sh", CHART / "files/start.sh"]
         node.start()
@@ -120,7 +164,7 @@ class Scripts(unittest.TestCase):
         self.assertTrue(old.exists() and foreign.exists() and backup != older)
 
         volume, peer_url = self.folder / "second", self.url()
-        restore = {"DATA": volume, "SNAPSHOT": backup, "POD": "second", "PEER_URL": peer_url, "MEMBERS": f"second={peer_url}"}
+        restore = {"DATA": volume, "SNAPSHOT": backup, "POD": "q-0", "FOUNDERS": "1", "PEER_URL": peer_url, "MEMBERS": f"q-0={peer_url}"}
         self.assertIn("already runs", self.script("prepare", PROBE_URLS=f"{url}/readyz", **restore).stdout)
         self.assertEqual(list(volume.iterdir()), [])
         for _start_of_the_pod in range(2):
@@ -129,6 +173,58 @@ class Scripts(unittest.TestCase):
         self.start_node("second", peer_url)
         self.assertIn("does not have root's password", self.create_users("that of a new release"))
         self.assertEqual(self.run_program("quorate", "get", "names/ada", **webapp).stdout, "names/ada\nhere\n")
+
+    def test_a_point_of_an_archive_is_restored_with_a_higher_revision(self):
+        def reported(*command):
+            return json.loads(self.run_program("quorate", *command, "-w", "json").stdout)
+
+        def has_archived(revision):
+            archive = reported("status").get("archive") or {}
+            return bool(archive.get("backup_unix_ms")) and archive["revision"] >= revision
+
+        archive = (self.folder / "backups").as_uri()
+        self.start_node("first", self.url(), ARCHIVE=archive)
+        self.processes.wait_until("the archive has a backup", lambda: has_archived(1))
+        early, late = (reported("put", "key", value)["header"]["revision"] for value in ["early", "late"])
+        self.processes.wait_until("the archive has both writes", lambda: has_archived(late))
+        peer_url = self.url()
+        pod = {"DATA": "second", "POD": "q-0", "FOUNDERS": "1", "PEER_URL": peer_url, "MEMBERS": f"q-0={peer_url}"}
+        done = self.script("prepare", SNAPSHOT=archive, TO=str(early), BUMP="1000", PROBE_URLS=f"{self.url()}/readyz", **pod)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.start_node("second", peer_url)
+        self.assertEqual(self.run_program("quorate", "get", "key").stdout, "key\nearly\n")
+        self.assertGreaterEqual(reported("get", "key")["header"]["revision"], early + 1000)
+
+    def test_balancers_and_web_apps_listen_on_the_family_of_their_pod(self):
+        def settings(script, address, **env):
+            return dict(line.split("=", 1) for line in self.script(script, POD_IP=address, **env).stdout.split())
+
+        program = self.folder / "bin/quorate"
+        program.unlink()
+        program.write_text("#!/bin/sh\nenv | sed -n s/^QUORATE_//p\n")
+        program.chmod(0o755)
+        self.assertEqual(settings("web", "10.0.0.5"), {"WEB_ADVERTISE": "http://10.0.0.5:3000"})
+        self.assertEqual(settings("web", "fd00::5"), {"WEB_ADVERTISE": "http://[fd00::5]:3000", "WEB_LISTEN": "[::]:3000"})
+        self.assertEqual(settings("balancer", "10.0.0.5"), {})
+        listens = {"LISTEN_CLIENT": "[::]:2379", "LISTEN_HTTP": "own", "LISTEN_STATS": "[::]:8404"}
+        self.assertEqual(settings("balancer", "fd00::5", QUORATE_LISTEN_HTTP="own"), listens)
+        rendered = install("balancer.enabled=true,webapp.enabled=true").stdout
+        for expected in ["exec quorate balancer", "exec quorate web"]:
+            self.assertRegex(rendered, rf"(?s){expected}\n(?:(?!\n---).)*name: POD_IP")
+
+    def test_only_the_first_pods_may_found_a_cluster(self):
+        def prepare(pod, founders, url):
+            command = ["timeout", "3", "sh", CHART / "files/prepare.sh"] if url is None else ["sh", CHART / "files/prepare.sh"]
+            return self.run_program(*command, DATA="second", POD=pod, FOUNDERS=founders, PROBE_URLS=f"{url or self.url()}/readyz")
+
+        self.assertEqual(prepare("q-2", "3", self.url()).returncode, 0)
+        self.assertEqual(prepare("q-3", "3", None).returncode, 124, "it waits")
+        running_url = self.start_node("first", self.url())
+        self.assertEqual(prepare("q-4", "3", running_url).returncode, 0)
+        for pod, founders in [("q-1", "1"), ("q-5", "3")]:
+            self.assertIn("Raise replicaCount", prepare(pod, founders, running_url).stderr)
+        (self.folder / "second/node-1").mkdir()
+        self.assertEqual(prepare("q-1", "1", self.url()).returncode, 0, "a member that has joined earlier still starts")
 
     def test_a_volume_of_etcd_is_refused(self):
         (self.folder / "first/data/member").mkdir(parents=True)

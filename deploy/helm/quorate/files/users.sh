@@ -3,7 +3,7 @@
 # service leads no client to an open store. All nodes run this at once, so every step can be repeated.
 set -u
 trap 'exit 0' TERM
-export ETCDCTL_COMMAND_TIMEOUT=20s
+export ETCDCTL_DIAL_TIMEOUT=10s ETCDCTL_COMMAND_TIMEOUT=20s
 
 as_root() { ETCDCTL_USER=root ETCDCTL_PASSWORD=$(cat "$PASSWORDS/root") quorate "$@"; }
 

@@ -10,7 +10,7 @@
 
 {{- define "quorate.problems.unsupported" -}}
 {{- if regexMatch "(^|/)etcd$" .Values.image.repository }}
-image.repository: {{ .Values.image.repository }} is an image of etcd. Remove the section image, or name one of Quorate.
+image.repository: {{ .Values.image.repository }} is an image of etcd. Remove the section image, or name one of Quorate. If a parent chart sets it, override registry, repository and tag.
 {{- end }}
 {{- range $key := list "configuration" "existingConfigmap" "command" "args" }}
 {{- if get $.Values $key }}
@@ -56,6 +56,9 @@ auth.{{ $kind }}.secureTransport: it is false, so the other settings for TLS wou
 auth.{{ $kind }}.useAutoTLS: self-signed certificates exclude enableAuthentication, existingSecret and caFilename.
 {{- end }}
 {{- end }}
+{{- if and ($auth.tls).enabled (not $auth.client.secureTransport) }}
+auth.tls.enabled: APISIX would use TLS, and the nodes would not. Set auth.client.secureTransport.
+{{- end }}
 {{- if and $auth.client.useAutoTLS .Values.balancer.enabled }}
 auth.client.useAutoTLS: balancers cannot verify self-signed nodes. Use auth.client.existingSecret.
 {{- end }}
@@ -86,6 +89,14 @@ auth.token.privateKey.existingSecret: {{ .signMethod }} needs your key, because 
 startFromSnapshot: it needs existingClaim and snapshotFilename.
 {{- end }}
 {{- end }}
+{{- if .Values.startFromArchive.enabled }}
+{{- if not (and .Values.startFromArchive.url (regexMatch "^[0-9]+$|^[0-9]{4}-" (include "quorate.archivePoint" .))) }}
+startFromArchive: it needs url, and a revision or a time with its date in to, so that all nodes restore the same state.
+{{- end }}
+{{- if .Values.startFromSnapshot.enabled }}
+startFromArchive: it excludes startFromSnapshot.
+{{- end }}
+{{- end }}
 {{- if and .Values.webapp.enabled (not .Values.balancer.enabled) }}
 webapp.enabled: clients reach web apps only through balancers. Set balancer.enabled.
 {{- end }}
@@ -114,13 +125,19 @@ extraEnvVars: {{ .name }} conflicts with what the chart sets. Remove it, and use
 {{- if eq (get $labels "app.kubernetes.io/instance") $.Release.Name }}
 {{- if eq (get $labels "app.kubernetes.io/component") "etcd" }}
 {{ .metadata.name }} runs etcd, and this upgrade would replace it with an empty store. Install another release, and move the data there.
-{{- else if eq .metadata.name (include "quorate.fullname" $) }}
-{{- $quorum := div (min .spec.replicas 5) 2 | add1 }}
-{{- if lt (int $.Values.replicaCount) $quorum }}
-replicaCount: going from {{ .spec.replicas }} nodes to fewer than {{ $quorum }} would lose the quorum. First remove the members, and scale the StatefulSet with kubectl.
 {{- end }}
 {{- end }}
 {{- end }}
+{{- with include "quorate.shrinking" . | fromYaml }}
+{{- /* Up to five nodes vote, and any of them may be among those that go. */}}
+{{- $least := div (min (int .from) 5 | add -1) 2 | sub (int .from) }}
+{{- if lt (include "quorate.size" $ | int) $least }}
+replicaCount: going from {{ .from }} nodes to fewer than {{ $least }} at once, or within 15 minutes, would lose the quorum if the wrong ones vote. Take smaller steps, or first remove the members and scale the StatefulSet with kubectl.
+{{- end }}
+{{- end }}
+{{- $deletesVolumes := and .Values.persistentVolumeClaimRetentionPolicy.enabled (eq .Values.persistentVolumeClaimRetentionPolicy.whenScaled "Delete") }}
+{{- if and (eq (int .Values.replicaCount) 0) (include "quorate.installedSize" . | int) (or $deletesVolumes (not .Values.persistence.enabled)) }}
+replicaCount: 0 would delete all data, because the volumes do not outlast their pods.
 {{- end }}
 {{- end }}
 {{- end }}
@@ -145,11 +162,16 @@ auth.{{ $kind }}.useAutoTLS encrypts connections, but nobody verifies the certif
 {{- if and $installed $values.auth.rbac.rootPassword (ne $installed (b64enc $values.auth.rbac.rootPassword)) }}
 auth.rbac.rootPassword has changed, but only in the secret. The old one is valid until you run: quorate user passwd root
 {{- end }}
+{{- if and (include "quorate.isOffline" .) $values.auth.rbac.create (not (or $values.auth.rbac.rootPassword $values.auth.rbac.existingSecret)) }}
+auth.rbac: without an API server, each rendering makes new passwords, which the installed secret then refuses. Set existingSecret.
+{{- end }}
 {{- if $values.disasterRecovery.enabled }}
 disasterRecovery saves backups, but never restores one by itself, because that discards later writes.
 {{- end }}
-{{- if $values.startFromSnapshot.enabled }}
-Turn off startFromSnapshot once the cluster runs. Otherwise it returns to that backup if it loses its volumes.
+{{- range $key := list "startFromSnapshot" "startFromArchive" }}
+{{- if (get $values $key).enabled }}
+Turn off {{ $key }} once the cluster runs. Otherwise it returns to that state if it loses its volumes.
+{{- end }}
 {{- end }}
 {{- if or $values.extraEnvVarsCM $values.extraEnvVarsSecret }}
 Variables in extraEnvVarsCM and extraEnvVarsSecret cannot replace those of the chart, and ETCD_ROOT_PASSWORD has no effect.

@@ -99,26 +99,64 @@ nodeAffinity:
     matchLabels: {{- include "quorate.selector" (list . "kv-node") | nindent 6 }}
 {{- end }}
 
+{{- define "quorate.restores" -}}
+{{ if or .Values.startFromSnapshot.enabled .Values.startFromArchive.enabled }}true{{ end }}
+{{- end }}
+
+{{/* A large number would be printed with an exponent. */}}
+{{- define "quorate.archivePoint" -}}
+{{ with .Values.startFromArchive.to }}{{ kindIs "string" . | ternary . (int64 .) }}{{ end }}
+{{- end }}
+
+{{- define "quorate.extraEnvFrom" -}}
+{{- if or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret -}}
+envFrom:
+  {{- with .Values.extraEnvVarsCM }}
+  - configMapRef: {name: {{ tpl . $ | quote }}}
+  {{- end }}
+  {{- with .Values.extraEnvVarsSecret }}
+  - secretRef: {name: {{ tpl . $ | quote }}}
+  {{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "quorate.prepareContainer" -}}
+{{- $archive := .Values.startFromArchive -}}
 name: prepare
 {{ include "quorate.container" (list . dict) }}
 {{ include "quorate.nodeResources" . }}
 {{ include "quorate.script" (list . "prepare") }}
 env:
   - {name: DATA, value: /var/lib/quorate}
+  - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+  - name: FOUNDERS
+    {{ include "quorate.fromMembers" (list . "count") }}
+  - name: PROBE_URLS
+    {{ include "quorate.fromMembers" (list . "probe-urls") }}
   {{- if .Values.startFromSnapshot.enabled }}
   - {name: SNAPSHOT, value: {{ print "/snapshot/" .Values.startFromSnapshot.snapshotFilename | quote }}}
-  - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+  {{- else if $archive.enabled }}
+  - {name: SNAPSHOT, value: {{ quote $archive.url }}}
+  - {name: TO, value: {{ include "quorate.archivePoint" . | quote }}}
+  - {name: BUMP, value: {{ int64 $archive.bumpRevision | quote }}}
+  {{- end }}
+  {{- if include "quorate.restores" . }}
   - {name: PEER_URL, value: {{ include "quorate.url" (list . "$(POD)" "peer") | quote }}}
   - name: MEMBERS
     {{ include "quorate.fromMembers" (list . "members") }}
-  - name: PROBE_URLS
-    {{ include "quorate.fromMembers" (list . "probe-urls") }}
   {{- end }}
+{{- if $archive.enabled }}
+  {{- with .Values.extraEnvVars }}
+  {{- include "quorate.render" (list $ .) | nindent 2 }}
+  {{- end }}
+{{ include "quorate.extraEnvFrom" . }}
+{{- end }}
 volumeMounts:
   - {name: data, mountPath: /var/lib/quorate}
   {{- if .Values.startFromSnapshot.enabled }}
   - {name: snapshot, mountPath: /snapshot, readOnly: true}
+  {{- else if and $archive.enabled .Values.extraVolumeMounts }}
+  {{- include "quorate.render" (list . .Values.extraVolumeMounts) | nindent 2 }}
   {{- end }}
 {{- end }}
 

@@ -31,6 +31,13 @@
 {{ lookup "v1" "Secret" (include "quorate.namespace" (first .)) (index . 1) | dig "data" (index . 2) "" }}
 {{- end }}
 
+{{/* Whether Helm cannot see what is installed, as with `helm template` and Argo CD. Every namespace has this account, and
+that of the release may not exist yet. The service is older than any account, but not everybody may read it. */}}
+{{- define "quorate.isOffline" -}}
+{{- $namespace := include "quorate.namespace" . -}}
+{{ if not (or (lookup "v1" "ServiceAccount" $namespace "default") (lookup "v1" "Service" "default" "kubernetes")) }}true{{ end }}
+{{- end }}
+
 {{/* Takes auth.client or auth.peer. */}}
 {{- define "quorate.hasCertificates" -}}
 {{ if and .secureTransport (not .useAutoTLS) }}true{{ end }}

@@ -1,5 +1,5 @@
 {{- define "quorate.balancerContainer" -}}
-args: [balancer]
+{{ include "quorate.script" (list . "balancer") }}
 ports:
   - {name: client, containerPort: 2379}
   - {name: http, containerPort: 8080}
@@ -7,6 +7,7 @@ ports:
 {{- /* New connections still arrive until every machine knows that this pod is ending. */}}
 lifecycle: {preStop: {exec: {command: [sleep, "3"]}}}
 env:
+  - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
   - name: QUORATE_SEED
     {{ include "quorate.fromMembers" (list . "client-urls") }}
   {{- if .Values.webapp.enabled }}
@@ -18,12 +19,11 @@ env:
 
 {{/* A web app needs no service: it announces its address in the store, where the balancers find it. */}}
 {{- define "quorate.webappContainer" -}}
-args: [web]
+{{ include "quorate.script" (list . "web") }}
 ports:
   - {name: metrics, containerPort: 3000}
 env:
   - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-  - {name: QUORATE_WEB_ADVERTISE, value: "http://$(POD_IP):3000"}
   - {name: QUORATE_WEB_CONSOLE, value: "http{{ if .Values.auth.client.secureTransport }}s{{ end }}://:2379/console/"}
   {{- /* Not the balancers: new ones wait for web apps before they are ready. */}}
   - name: QUORATE_ENDPOINTS

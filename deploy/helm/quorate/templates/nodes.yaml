@@ -1,20 +1,31 @@
 {{- include "quorate.check" . }}
 {{- $name := include "quorate.fullname" . }}
+{{- $size := include "quorate.size" . | int }}
+{{- $founders := min $size 7 }}
 {{- $clients := list }}{{ $peers := list }}{{ $members := list }}{{ $probes := list }}
-{{- range until (int .Values.replicaCount) }}
+{{- range until $size }}
 {{- $pod := printf "%s-%d" $name . }}
 {{- $clients = include "quorate.url" (list $ $pod "client") | append $clients }}
+{{- $members = printf "%s=%s" $pod (include "quorate.url" (list $ $pod "peer")) | append $members }}
+{{- end }}
+{{- /* kubectl can add pods, and a node with an empty volume must find those too. Earlier charts let it add some to a single one. */}}
+{{- range mul $founders 2 | add -1 | max 3 | int | until }}
+{{- $pod := printf "%s-%d" $name . }}
 {{- $peers = include "quorate.url" (list $ $pod "peer") | append $peers }}
-{{- $members = printf "%s=%s" $pod (last $peers) | append $members }}
-{{- $probes = printf "%s/readyz" (include "quorate.url" (list $ $pod "metrics")) | append $probes }}
+{{- $probes = printf "%s/readyz?exclude=standby" (include "quorate.url" (list $ $pod "metrics")) | append $probes }}
 {{- end }}
 # What depends on the number of nodes. In their pods, it would restart them while they are scaled down, which costs the quorum.
 apiVersion: v1
 kind: ConfigMap
 {{ include "quorate.metadata" (dict "root" . "component" "kv-node" "suffix" "-members") }}
 data:
-  {{- /* The limit of --bootstrap-expect. The schema allows fewer than twice as many nodes, so they form one cluster. */}}
-  count: {{ len $peers | min 7 | quote }}
+  {{- /* The first pods found the cluster, up to the limit of --bootstrap-expect. files/prepare.sh keeps the others from that. */}}
+  count: {{ quote $founders }}
+  size: {{ quote $size }}
+  {{- with include "quorate.shrinking" . | fromYaml }}
+  shrunk-from: {{ quote .from }}
+  shrunk-at: {{ quote .at }}
+  {{- end }}
   client-urls: {{ join "," $clients | quote }}
   peer-urls: {{ join "," $peers | quote }}
   members: {{ join "," $members | quote }}
@@ -53,7 +64,7 @@ spec:
         - name: quorate
           {{- include "quorate.container" (list . dict) | nindent 10 }}
           {{- include "quorate.nodeResources" . | nindent 10 }}
-          {{- if .Values.startFromSnapshot.enabled }}
+          {{- if include "quorate.restores" . }}
           {{- include "quorate.script" (list . "start") | nindent 10 }}
           {{- else }}
           args: [node]
@@ -63,15 +74,7 @@ spec:
             {{- with .Values.extraEnvVars }}
             {{- include "quorate.render" (list $ .) | nindent 12 }}
             {{- end }}
-          {{- if or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret }}
-          envFrom:
-            {{- with .Values.extraEnvVarsCM }}
-            - configMapRef: {name: {{ tpl . $ | quote }}}
-            {{- end }}
-            {{- with .Values.extraEnvVarsSecret }}
-            - secretRef: {name: {{ tpl . $ | quote }}}
-            {{- end }}
-          {{- end }}
+          {{- include "quorate.extraEnvFrom" . | nindent 10 }}
           ports:
             {{- range $port, $number := .Values.containerPorts }}
             - {name: {{ $port }}, containerPort: {{ int $number }}}
@@ -119,7 +122,7 @@ spec:
         annotations: {{- include "quorate.merged" (list $ .) | nindent 10 }}
         {{- end }}
       spec:
-        accessModes: {{ toJson .accessModes }}
+        accessModes: {{ empty .accessMode | ternary .accessModes (list .accessMode) | toJson }}
         resources: {requests: {storage: {{ quote .size }}}}
         {{- include "quorate.storageClass" (list $ .storageClass) | nindent 8 }}
         {{- with .selector }}

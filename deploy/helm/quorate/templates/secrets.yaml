@@ -6,11 +6,20 @@ apiVersion: v1
 kind: Secret
 {{- /* The volumes outlast the release, and nobody could log in to their data without the passwords. */}}
 {{ include "quorate.metadata" (dict "root" . "component" "kv-node" "annotations" (dict "helm.sh/resource-policy" "keep")) }}
+{{- if and (include "quorate.isOffline" .) (not $rbac.rootPassword) }}
+# These passwords are new at each rendering, and replacing them would lock out all users. Set auth.rbac.existingSecret instead.
+immutable: true
+{{- else if (lookup "v1" "Secret" (include "quorate.namespace" .) $name).immutable }}
+# Kubernetes refuses to take this back.
+immutable: true
+{{- end }}
 data:
   {{- range $user := list "root" "balancer" "webapp" }}
   {{- $key := include "quorate.passwordKey" (list $ $user) }}
   {{- $given := eq $user "root" | ternary $rbac.rootPassword "" | b64enc }}
-  {{ quote $key }}: {{ $given | default (include "quorate.installed" (list $ $name $key)) | default (randAlphaNum 32 | b64enc) | quote }}
+  {{- /* Derived from root's, so that they are the same at each rendering. */}}
+  {{- $new := empty $rbac.rootPassword | ternary (randAlphaNum 32) (derivePassword 1 "maximum" $rbac.rootPassword $user "quorate" | sha256sum | trunc 32) }}
+  {{ quote $key }}: {{ $given | default (include "quorate.installed" (list $ $name $key)) | default (b64enc $new) | quote }}
   {{- end }}
 {{- end }}
 {{- $key := .Values.auth.token.privateKey }}

@@ -31,7 +31,7 @@ spec:
   selector: {{- include "quorate.selector" (list . "kv-node") | nindent 4 }}
   ports:
     - name: {{ $service.clientPortNameOverride | default "client" | quote }}
-      port: {{ int $service.ports.client }}
+      port: {{ $service.port | default $service.ports.client | int }}
       targetPort: client
       {{- if and (ne $service.type "ClusterIP") $service.nodePorts.client }}
       nodePort: {{ int $service.nodePorts.client }}

@@ -1,0 +1,119 @@
+"""Scenarios with a copy of the cluster: its archive, and a standby."""
+
+import json
+import secrets
+from functools import partial
+
+from launcher import binaries
+from launcher.client import Client
+from launcher.processes import Failure, say
+
+from .gateway import CALL_SECONDS_MAX
+from .release import Release, Values, variables
+from .trial import Trial
+
+BUCKET = "backups"
+ARCHIVE = f"s3://{BUCKET}/quorate"
+S3_PORT = 9000
+
+
+def archive(trial: Trial) -> None:
+    """a release and its volumes are deleted, and another starts from its archive in MinIO"""
+    namespace, access = trial.namespace, _start_s3_server(trial)
+    namespace.kubectl("create", "secret", "generic", "s3", *(f"--from-literal={name}={value}" for name, value in access.items()))
+    values = variables(QUORATE_ARCHIVE=ARCHIVE) | {"extraEnvVarsSecret": "s3"}
+    release = trial.install(trial.release(values))
+    archived = _wait_until_archived(trial, release)
+    say("  deleting the release and its volumes")
+    namespace.helm("uninstall", release.name, "--wait")
+    namespace.kubectl("delete", "pvc", "--all")
+    trial.load.stop()
+    trial.check_history()
+
+    (timeline,) = json.loads(namespace.run(binaries.quorate(), "archive", "list", ARCHIVE, "-w", "json", **access))["timelines"]
+    last, lost = timeline["spans"][-1]["last"]["revision"], trial.history
+    if last < archived:
+        raise Failure(f"the archive ends at revision {last}, but the status had said {archived}")
+    say(f"  the archive ends at revision {last}, and the last acknowledged write has {max(lost.acknowledged.values())}")
+    source = {"startFromArchive": {"enabled": True, "url": ARCHIVE, "to": last}}
+    restored = trial.release(values | source | _passwords_of(release), "quorate-restored")
+    trial.begin_history("restored/")
+    trial.install(restored)
+    found = restored.wait_for("the old keys are read", partial(restored.service().call, "kv/range", lost.all_keys))
+    lost.require_writes(restored.name, found, up_to=last)
+    if min(trial.history.acknowledged.values()) <= max(lost.acknowledged.values()) + 1_000_000:
+        raise Failure("the revision has not jumped, so watchers would trust what they have seen")
+    with trial.step("deleting a pod and its claim, which must not restore again"):
+        pod = restored.pod_names[0]
+        namespace.kubectl("delete", f"pvc/data-{pod}", f"pod/{pod}")
+        restored.wait_until_ready()
+    _wait_until_archived(trial, restored)
+    trial.verify(restored)
+
+
+def standby(trial: Trial) -> None:
+    """a second release follows the first and is promoted, and the first then follows it"""
+    east = trial.install(trial.release(name="quorate-east"))
+    west = trial.release(_passwords_of(east), "quorate-west")
+    west.values |= _following(east, secret=east.name)
+    trial.install(west)
+    _wait_until_following(west)
+    with trial.step("promoting the standby"):
+        west.quorate("standby", "promote")
+    with trial.step("making the old primary the standby"):
+        old = east.uids()
+        east.apply(_following(west, secret=east.name))
+        east.wait_until_ready(gone=old)
+        _wait_until_following(east)
+    trial.verify(west, east)
+
+
+def _passwords_of(release: Release) -> Values:
+    return {"auth": {"rbac": {"existingSecret": release.name}}}
+
+
+def _following(primary: Release, secret: str) -> Values:
+    password = {"name": "ROOT_PASSWORD_OF_PRIMARY", "valueFrom": {"secretKeyRef": {"name": secret, "key": "etcd-root-password"}}}
+    flags = variables(QUORATE_STANDBY_OF=primary.url, QUORATE_STANDBY_USER="root:$(ROOT_PASSWORD_OF_PRIMARY)")
+    return {"extraEnvVars": [password, *flags["extraEnvVars"]]}
+
+
+def _wait_until_following(release: Release) -> None:
+    release.wait_for_status("standby", "follows", lambda report: report["state"] == "following" and report["complete_unix_ms"])
+
+
+def _wait_until_archived(trial: Trial, release: Release) -> int:
+    written = max(list(trial.history.acknowledged.values()))
+    what = f"has archived revision {written}"
+    return int(
+        release.wait_for_status("archive", what, lambda report: report.get("backup_unix_ms") and report["revision"] >= written)["revision"]
+    )
+
+
+def _start_s3_server(trial: Trial) -> dict[str, str]:
+    """Returns the variables with which pods reach it."""
+    objects, address, password = (
+        trial.namespace.folder / "objects",
+        f"{trial.family.url_host(trial.family.machine)}:{S3_PORT}",
+        secrets.token_hex(16),
+    )
+    command = [binaries.minio(), "server", "--quiet", f"--address={address}", f"--certs-dir={trial.namespace.folder / 'minio'}", objects]
+    trial.processes.start(
+        "minio",
+        *command,
+        HOME=str(objects.parent),
+        MINIO_ROOT_USER="quorate",
+        MINIO_ROOT_PASSWORD=password,
+        MINIO_UPDATE="off",
+        MINIO_BROWSER="off",
+    )
+    client = Client(S3_PORT, None, CALL_SECONDS_MAX, trial.family.machine)
+    trial.processes.wait_until("MinIO is ready", lambda: client.call_once("GET", "/minio/health/cluster").is_ok)
+    # On a single drive, a bucket is a directory.
+    (objects / BUCKET).mkdir()
+    return {
+        "AWS_ENDPOINT_URL": f"http://{address}",
+        "AWS_REGION": "us-east-1",
+        "AWS_ACCESS_KEY_ID": "quorate",
+        "AWS_SECRET_ACCESS_KEY": password,
+    }

@@ -1,0 +1,64 @@
+"""Starts Kubernetes on Quorate in a namespace for network and mounts, and runs scenarios in it."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from kube import programs
+from kube.control_plane import ControlPlane
+from kube.kubeadm import Kubeadm
+from kube.logs import running
+from kube.store import Kind, Store
+from launcher import binaries
+from launcher.processes import ROOT, Failure, Processes, exit_on_signals, say
+
+from .namespace import Namespace
+from .network import Network
+from .pods.machine import Machine
+from .scenarios import SCENARIOS
+from .trial import RESULTS, Trial
+
+UNSHARE = ["unshare", "--net", "--mount"]
+
+
+def run(names: list[str], found: dict[str, Path]) -> None:
+    """The scenarios must have one family of addresses. `found` has the variables that name programs."""
+    variables = {name: str(path) for name, path in found.items()} | {"PYTHONPATH": str(ROOT / "scripts")}
+    call = "import sys; from chart_trial.inside import main; main(sys.argv[1:])"
+    child = subprocess.Popen([*UNSHARE, sys.executable, "-B", "-c", call, *names], env=os.environ | variables)
+    try:
+        child.wait()
+    finally:
+        child.terminate()
+        child.wait()
+
+
+def main(names: list[str]) -> None:
+    """Only for `run`, because it changes the network that it finds."""
+    exit_on_signals()
+    family = SCENARIOS[names[0]].family
+    try:
+        with running(f"chart-trial/kubernetes-ipv{family.version}") as processes:
+            network = Network(family, processes)
+            plane = _start_kubernetes(network, processes)
+            machine = Machine(plane, network, processes, RESULTS)
+            machine.start()
+            for name in names:
+                say(f"{name}: {SCENARIOS[name].run.__doc__}")
+                Trial(Namespace(name, plane, machine, processes), family).run(SCENARIOS[name].run)
+    except Failure as failure:
+        sys.exit(f"FAILED: {failure}")
+
+
+def _start_kubernetes(network: Network, processes: Processes) -> ControlPlane:
+    family = network.family
+    say(f"starting Kubernetes {programs.KUBERNETES_VERSION} with IPv{family.version}, on Quorate")
+    network.create()
+    kubeadm = Kubeadm(programs.kubernetes(), processes.folder, processes.reserve_port(), {})
+    kubeadm.write_files()
+    # With one node, a busy machine causes no elections. scripts/kubernetes breaks a store of three.
+    urls = Store(Kind("quorate", "Quorate", [str(binaries.quorate()), "node"], {}), kubeadm, processes, size=1).serve()
+    plane = ControlPlane(kubeadm, processes)
+    plane.start(urls, {"advertise-address": family.machine, "service-cluster-ip-range": family.services})
+    return plane

@@ -1,0 +1,104 @@
+"""Scenarios in which one cluster is changed or loses pods."""
+
+from launcher import binaries
+from launcher.processes import Failure, output_of
+
+from .images import export_earlier
+from .release import Release, variables
+from .trial import Trial
+
+
+def upgrade(trial: Trial) -> None:
+    """from the chart and the image of release 0.1.2 to those of this tree"""
+    trial.has_older_release = True
+    release = trial.release()
+    release.values["image"]["tag"] = "earlier"
+    today, release.chart = release.chart, export_earlier(trial.namespace.folder)
+    members = trial.install(release).wait_for_members()
+    version = output_of([binaries.quorate(), "--version"])
+    if version in _versions(trial, release):
+        raise Failure(f"the earlier image already has {version}")
+    with trial.step("upgrading"):
+        release.chart, old = today, release.uids()
+        release.values["image"]["tag"] = "today"
+        release.apply()
+        release.wait_until_ready(gone=old)
+    if (versions := _versions(trial, release)) != {version}:
+        raise Failure(f"the pods run {versions}, and not {version}")
+    _require_members(release, members)
+    trial.verify(release)
+
+
+def scale(trial: Trial) -> None:
+    """from three nodes to five, back to three, and to five with the old volumes"""
+    # The default would make the run wait for 10 minutes.
+    release = trial.install(trial.release(variables(QUORATE_REAP_AFTER="45s")))
+    first = release.uids()
+    for size, returning in [(5, []), (3, []), (5, ["quorate-3", "quorate-4"])]:
+        # A member that was removed while it was down exits when it learns that, and joins anew at its next start.
+        trial.expected_restarts += [f"quorate of {pod}, after exit code 1" for pod in returning]
+        with trial.step(f"scaling to {size}"):
+            release.apply({"replicaCount": size})
+            release.wait_until_ready()
+            release.wait_for_members()
+        if not first <= release.uids():
+            raise Failure("scaling has restarted one of the first three pods")
+    trial.verify(release)
+
+
+def lost_volume(trial: Trial) -> None:
+    """the first pod loses its volume, and then the second"""
+    release = trial.install(trial.release())
+    for pod in release.pod_names[:2]:
+        before = release.wait_for_members()
+        with trial.step(f"deleting {pod} and its claim"):
+            trial.namespace.kubectl("delete", f"pvc/data-{pod}", f"pod/{pod}")
+            release.wait_until_ready()
+            if release.wait_for_members()[pod] == before[pod]:
+                raise Failure(f"{pod} is the same member, although it has lost its log and its vote")
+    trial.verify(release)
+
+
+def all_pods(trial: Trial) -> None:
+    """all pods are deleted at once, then by force, and then stopped with replicaCount 0"""
+    release = trial.install(trial.release())
+    members = release.wait_for_members()
+    for what, flags in {"deleting all pods": [], "deleting all pods by force": ["--force", "--grace-period=0"]}.items():
+        with trial.step(what):
+            old = release.uids()
+            trial.namespace.kubectl("delete", "pods", "--all", "--wait=false", *flags)
+            release.wait_until_ready(gone=old)
+        _require_members(release, members)
+    with trial.step("scaling to 0, and back"):
+        for size in [0, 3]:
+            release.apply({"replicaCount": size})
+            release.wait_until_ready()
+    _require_members(release, members)
+    trial.verify(release)
+
+
+def no_volumes(trial: Trial) -> None:
+    """without persistence, a pod is deleted, and all are replaced in turn"""
+    release = trial.install(trial.release({"persistence": {"enabled": False}}))
+    with trial.step("deleting the first pod"):
+        trial.namespace.kubectl("delete", "pod", release.pod_names[0])
+        release.wait_until_ready()
+        release.wait_for_members()
+    restart_in_turn(trial, release)
+    trial.verify(release)
+
+
+def restart_in_turn(trial: Trial, release: Release) -> None:
+    with trial.step("a rolling update"):
+        old = release.uids()
+        release.apply({"podAnnotations": {"restarted": "true"}})
+        release.wait_until_ready(gone=old)
+
+
+def _versions(trial: Trial, release: Release) -> set[str]:
+    return {trial.namespace.execute(pod, "quorate", "--version") for pod in release.pod_names}
+
+
+def _require_members(release: Release, expected: dict[str, str]) -> None:
+    if (members := release.wait_for_members()) != expected:
+        raise Failure(f"pods that have kept their volumes are other members now: {members}, instead of {expected}")

@@ -1,0 +1,75 @@
+"""The namespace of a scenario: its volumes, its pods, and kubectl and Helm in it."""
+
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+from kube import programs
+from kube.control_plane import ControlPlane
+from launcher.processes import Failure, Processes
+
+from .pods.docker import DOCKER
+from .pods.machine import Machine
+
+POLL_SECONDS = 0.5
+# Claims that are deleted do not give their volumes back.
+VOLUMES = 10
+
+
+class Namespace:
+    def __init__(self, name: str, plane: ControlPlane, machine: Machine, processes: Processes) -> None:
+        self.machine = machine
+        self.name = name
+        self.processes = processes
+        self.folder = processes.folder / name
+        self._plane = plane
+        self._commands = count()
+
+    def create(self) -> None:
+        # The chart's pods must pass the strictest standard.
+        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+        self._plane.create("/api/v1/namespaces", {"metadata": {"name": self.name, "labels": labels}})
+        anywhere = {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}}
+        for number in range(VOLUMES):
+            # It belongs to root, like a new disk.
+            path = self.folder / f"volume-{number}"
+            (path / "lost+found").mkdir(mode=0o700, parents=True)
+            spec = {
+                "capacity": {"storage": "100Gi"},
+                "accessModes": ["ReadWriteOnce"],
+                "local": {"path": str(path)},
+                "nodeAffinity": anywhere,
+            }
+            self._plane.create("/api/v1/persistentvolumes", {"metadata": {"name": f"{self.name}-{number}"}, "spec": spec})
+
+    def delete(self) -> None:
+        self.kubectl("delete", "namespace", self.name, "--wait=false")
+        self.processes.wait_until(f"{self.name} has no pods", lambda: not self.pods() and not self.machine.runs_pods(), POLL_SECONDS)
+
+    def get(self, path: str, group: str = "/api/v1") -> Any:
+        return self._plane.get(f"{group}/namespaces/{self.name}/{path}")
+
+    def pods(self, labels: str = "") -> list[Any]:
+        return list(self.get(f"pods?labelSelector={labels}")["items"])
+
+    def kubectl(self, *arguments: str | Path) -> str:
+        return self.run(programs.kubernetes() / "kubectl", f"--namespace={self.name}", *arguments)
+
+    def helm(self, *arguments: str | Path) -> str:
+        return self.run(programs.helm(), f"--namespace={self.name}", *arguments)
+
+    def run(self, *command: str | Path, **env: str) -> str:
+        """Runs a program that must succeed, and looks after the others meanwhile."""
+        name = f"{self.name}/command-{next(self._commands)}"
+        process = self.processes.start(name, *command, KUBECONFIG=str(self._plane.kubeconfig), HOME=str(self.folder), **env)
+        process.may_exit = True
+        line = " ".join(map(str, command))
+        self.processes.wait_until(f"{line} ends", process.has_exited)
+        output = process.log.read_text(errors="replace")
+        if process.exit_code != 0:
+            raise Failure(f"{line} failed:\n{output}")
+        return output
+
+    def execute(self, pod: str, *command: str) -> str:
+        """What `kubectl exec` does."""
+        return self.run(DOCKER, "exec", self.machine.container_id(self.name, pod, "quorate"), *command)

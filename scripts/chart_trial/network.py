@@ -1,0 +1,94 @@
+"""The network of the pods, in the namespace of this process: addresses, kube-proxy for services, and CoreDNS."""
+
+import json
+import os
+import shutil
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+from kube import programs
+from launcher.processes import Failure, Processes, output_of
+
+# Like most clusters, it keeps answers for 30 s, including that a name does not exist. No name exists outside the cluster.
+COREDNS = """cluster.local {{
+    bind {address}
+    errors
+    kubernetes cluster.local {{
+        kubeconfig {kubeconfig}
+        ttl 30
+    }}
+    cache 30
+}}
+. {{
+    bind {address}
+    template ANY ANY {{
+        rcode NXDOMAIN
+    }}
+}}
+"""
+
+
+@dataclass(frozen=True)
+class Family:
+    """The addresses of a cluster that has only IPv4, or only IPv6."""
+
+    version: int
+    machine: str
+    pods: str
+    services: str
+    everywhere: str
+
+    def url_host(self, address: str) -> str:
+        return f"[{address}]" if self.version == 6 else address
+
+
+IPV4 = Family(4, "198.51.100.1", "10.244.0.0/16", "10.96.0.0/16", "0.0.0.0/0")
+IPV6 = Family(6, "2001:db8::1", "fd00:10:244::/64", "fd00:10:96::/112", "::/0")
+
+
+class Network:
+    def __init__(self, family: Family, processes: Processes) -> None:
+        self.family = family
+        self._processes = processes
+
+    def create(self) -> None:
+        """The interface leads nowhere. Without its route, a call to a service would fail before it is redirected."""
+        Path("/proc/sys/net/ipv6/conf/default/accept_dad").write_text("0")
+        for command in [
+            "link set lo up",
+            "link add name outer type veth peer name nowhere",
+            "link set nowhere up",
+            "link set outer up",
+            f"address add {self.family.machine} dev outer",
+            f"route add {self.family.services} dev outer",
+        ]:
+            output_of(["ip", f"-{self.family.version}", *command.split()])
+
+    def serve(self, kubeconfig: Path, machine_name: str) -> None:
+        folder, address = self._processes.folder, self.family.machine
+        # Some kernels lack what the newer iptables needs for kube-proxy's rules.
+        (folder / "bin").mkdir()
+        for name in [f"{program}{suffix}" for program in ["iptables", "ip6tables"] for suffix in ["", "-save", "-restore"]]:
+            (folder / "bin" / name).symlink_to(shutil.which("iptables-legacy") or "")
+        flags = [f"--kubeconfig={kubeconfig}", f"--hostname-override={machine_name}", f"--bind-address={address}"]
+        # It would change the size of that table for the whole host, and make itself the last to be killed.
+        flags += ["--conntrack-max-per-core=0", "--oom-score-adj=0", f"--cluster-cidr={self.family.pods}"]
+        self._processes.start("kube-proxy", programs.kubernetes() / "kube-proxy", *flags, PATH=str(folder / "bin"))
+        (folder / "Corefile").write_text(COREDNS.format(address=address, kubeconfig=kubeconfig))
+        self._processes.start("coredns", programs.coredns(), f"-conf={folder / 'Corefile'}")
+        (folder / "resolv.conf").write_text(f"nameserver {address}\n")
+        output_of(["mount", "--bind", folder / "resolv.conf", "/etc/resolv.conf"])
+
+    def connect(self, container: str, pid: int) -> str:
+        """Gives the namespace of a process a new address, and returns that. The interface ends with the namespace."""
+        addresses = {"type": "host-local", "dataDir": str(self._processes.folder / "addresses")}
+        routes = {"ranges": [[{"subnet": self.family.pods}]], "routes": [{"dst": self.family.everywhere}]}
+        request = json.dumps({"cniVersion": "0.4.0", "name": "pods", "type": "ptp", "ipam": addresses | routes})
+        plugins = programs.network_plugins()
+        env = {"CNI_COMMAND": "ADD", "CNI_CONTAINERID": container, "CNI_NETNS": f"/proc/{pid}/ns/net", "CNI_IFNAME": "eth0"}
+        env |= {"CNI_PATH": str(plugins), "PATH": os.environ["PATH"]}
+        done = subprocess.run([plugins / "ptp"], input=request, env=env, text=True, capture_output=True, check=False)
+        if done.returncode != 0:
+            raise Failure(f"cannot connect a pod: {done.stdout}{done.stderr}")
+        return str(json.loads(done.stdout)["ips"][0]["address"]).partition("/")[0]

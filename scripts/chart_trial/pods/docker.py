@@ -1,0 +1,15 @@
+"""Docker's command line."""
+
+import shutil
+import subprocess
+
+from launcher.processes import Failure
+
+DOCKER = shutil.which("docker") or "docker"
+
+
+def docker(*arguments: str) -> str:
+    done = subprocess.run([DOCKER, *arguments], text=True, capture_output=True, check=False)
+    if done.returncode != 0:
+        raise Failure(f"docker {arguments[0]} failed: {done.stderr}")
+    return done.stdout.strip()

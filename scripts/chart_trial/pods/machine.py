@@ -1,0 +1,92 @@
+"""Registers a machine, and starts and ends the pods that Kubernetes gives it."""
+
+import os
+import subprocess
+import threading
+from collections.abc import Callable
+from pathlib import Path
+
+from kube.control_plane import ControlPlane
+from launcher.processes import Failure, Processes
+
+from ..network import Network
+from .api import Api
+from .docker import DOCKER, docker
+from .pod import Pod, Surroundings
+
+NAME = "machine"
+# From the cache of the API server, which only moves forward.
+PODS = f"pods?resourceVersion=0&fieldSelector=spec.nodeName={NAME}"
+POLL_SECONDS = 0.3
+
+
+class Machine:
+    def __init__(self, plane: ControlPlane, network: Network, processes: Processes, logs: Path) -> None:
+        """Logs go to the folder of their namespace in `logs`."""
+        self._label = f"quorate-chart-trial={os.getpid()}"
+        self._plane = plane
+        self._processes = processes
+        run = ["run", "--detach", "--pull=never", "--no-healthcheck", "--log-driver=json-file", f"--label={self._label}"]
+        self._around = Surroundings(Api(plane), network, run, processes.folder / "pods", logs, self._spawn)
+        self._pods: dict[str, tuple[Pod, threading.Thread]] = {}
+        self._errors: list[Exception] = []
+        self._stop = threading.Event()
+
+    def start(self) -> None:
+        resources = {"cpu": "64", "memory": "256Gi", "pods": "1000"}
+        status = {"capacity": resources, "allocatable": resources, "conditions": [{"type": "Ready", "status": "True"}]}
+        addresses = {"addresses": [{"type": "InternalIP", "address": self._around.network.family.machine}]}
+        metadata = {"name": NAME, "labels": {"kubernetes.io/hostname": NAME}}
+        self._plane.create("/api/v1/nodes", {"metadata": metadata, "status": status | addresses})
+        self._around.network.serve(self._plane.kubeconfig, NAME)
+        self._processes.checks.append(self._check)
+        self._processes.cleanups.append(self._remove_containers)
+        self._spawn(self._follow)
+
+    def container_id(self, namespace: str, name: str, container: str) -> str:
+        return [pod for pod in self._pods_of(namespace) if pod.name == name][-1].containers[container].id
+
+    def restarted(self, namespace: str) -> list[str]:
+        """The containers that have ended by themselves or failed a probe, even if their pods are gone."""
+        return [restart for pod in self._pods_of(namespace) for restart in pod.restarts]
+
+    def runs_pods(self) -> bool:
+        return any(thread.is_alive() for _, thread in list(self._pods.values()))
+
+    def _pods_of(self, namespace: str) -> list[Pod]:
+        return [pod for pod, _ in list(self._pods.values()) if pod.namespace == namespace]
+
+    def _follow(self) -> None:
+        while not self._stop.wait(POLL_SECONDS):
+            listed = {pod["metadata"]["uid"]: pod for pod in self._around.api.get(PODS)["items"]}
+            for uid in listed.keys() - self._pods.keys():
+                pod = Pod(listed[uid], self._around)
+                self._pods[uid] = pod, self._spawn(pod.run)
+            for uid, (pod, _) in self._pods.items():
+                # One that is gone was deleted by force. Its successor does not wait for it.
+                grace_seconds = listed[uid]["metadata"].get("deletionGracePeriodSeconds") if uid in listed else 0
+                if grace_seconds is not None:
+                    pod.end(grace_seconds)
+
+    def _spawn(self, work: Callable[[], None]) -> threading.Thread:
+        def guarded() -> None:
+            try:
+                work()
+            except Exception as error:  # noqa: BLE001 - `_check` raises it
+                self._errors.append(error)
+
+        thread = threading.Thread(target=guarded, daemon=True)
+        thread.start()
+        return thread
+
+    def _check(self) -> None:
+        if self._errors:
+            raise Failure(f"cannot run a pod: {self._errors[0]!r}")
+
+    def _remove_containers(self) -> None:
+        self._stop.set()
+        for pod, _ in list(self._pods.values()):
+            pod.end(0)
+        # A pod that was starting may add one more.
+        while containers := docker("ps", "--all", "--quiet", f"--filter=label={self._label}").split():
+            subprocess.run([DOCKER, "rm", "--force", *containers], capture_output=True, check=False)

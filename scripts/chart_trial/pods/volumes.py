@@ -1,0 +1,52 @@
+"""The folders and files that a pod mounts, with the owners and modes that a kubelet gives them."""
+
+import os
+import stat
+from base64 import b64decode
+from pathlib import Path
+from typing import Any
+
+from launcher.processes import Failure
+
+from .api import Api
+
+
+def prepare(volume: Any, pod: Any, folder: Path, api: Api) -> Path:
+    """Returns the folder of a volume. Those that end with the pod are below `folder`."""
+    namespace, path = f"namespaces/{pod['metadata']['namespace']}", folder / volume["name"]
+    match volume:
+        case {"emptyDir": _}:
+            path.mkdir()
+            path.chmod(0o777)
+        case {"secret": secret}:
+            path.mkdir()
+            data = api.get(f"{namespace}/secrets/{secret['secretName']}")["data"]
+            for item in secret["items"]:
+                (path / item["path"]).write_bytes(b64decode(data[item["key"]]))
+                (path / item["path"]).chmod(secret["defaultMode"])
+        case {"persistentVolumeClaim": claim}:
+            name = api.get(f"{namespace}/persistentvolumeclaims/{claim['claimName']}")["spec"]["volumeName"]
+            path = Path(api.get(f"persistentvolumes/{name}")["spec"]["local"]["path"])
+            if claim.get("readOnly"):
+                return path
+        case _:
+            raise Failure(f"this kind of volume is not implemented: {volume}")
+    _give_to_group(path, pod["spec"]["securityContext"]["fsGroup"])
+    return Path(path)
+
+
+def write_name_files(pod: Any, address: str, nameserver: str, folder: Path) -> dict[Path, str]:
+    """Returns where each file is mounted."""
+    spec, services = pod["spec"], f"{pod['metadata']['namespace']}.svc.cluster.local"
+    names = f"{spec['hostname']}.{spec['subdomain']}.{services} {spec['hostname']}" if "subdomain" in spec else pod["metadata"]["name"]
+    (folder / "hosts").write_text(f"127.0.0.1 localhost\n::1 localhost\n{address} {names}\n")
+    (folder / "resolv.conf").write_text(f"search {services} svc.cluster.local cluster.local\nnameserver {nameserver}\noptions ndots:5\n")
+    return {folder / name: f"/etc/{name}" for name in ["hosts", "resolv.conf"]}
+
+
+def _give_to_group(root: Path, group: int) -> None:
+    """The policy is OnRootMismatch."""
+    if root.stat().st_gid != group:
+        for path in [root, *root.rglob("*")]:
+            os.chown(path, -1, group)
+            path.chmod(path.stat().st_mode | (stat.S_ISGID | 0o770 if path.is_dir() else 0o660))

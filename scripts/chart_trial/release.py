@@ -1,0 +1,132 @@
+"""A release of the chart: Helm's commands, its pods, and what its nodes report."""
+
+import json
+import ssl
+from base64 import b64decode
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from kube.manifests import CHART
+from launcher.client import Response
+from launcher.processes import Stuck, say
+
+from .gateway import PORT, Gateway
+from .images import REPOSITORY
+from .namespace import POLL_SECONDS, Namespace
+
+Values = dict[str, Any]
+
+
+def variables(**values: str) -> Values:
+    return {"extraEnvVars": [{"name": name, "value": value} for name, value in values.items()]}
+
+
+class Release:
+    def __init__(self, namespace: Namespace, name: str, values: Values) -> None:
+        """The name must contain `quorate`, so that it is also that of the objects."""
+        self.name = name
+        self.values: Values = {"image": {"repository": REPOSITORY, "tag": "today"}} | values
+        self.chart = CHART
+        self.files: list[Path] = []
+        self.tls: ssl.SSLContext | None = None
+        self._namespace = namespace
+        self._labels = f"app.kubernetes.io/instance={name},app.kubernetes.io/component=kv-node"
+        self._domain = f"{namespace.name}.svc.cluster.local"
+
+    @property
+    def size(self) -> int:
+        return int(self.values.get("replicaCount", 3))
+
+    @property
+    def pod_names(self) -> list[str]:
+        return [f"{self.name}-{number}" for number in range(self.size)]
+
+    @property
+    def password(self) -> str:
+        secret = self.values.get("auth", {}).get("rbac", {}).get("existingSecret", self.name)
+        return b64decode(self._namespace.get(f"secrets/{secret}")["data"]["etcd-root-password"]).decode()
+
+    @property
+    def url(self) -> str:
+        return f"http{'s' if self.tls else ''}://{self.name}.{self._domain}:{PORT}"
+
+    def apply(self, changes: Values | None = None) -> None:
+        """Installs or upgrades it, and does not wait."""
+        self.values |= changes or {}
+        file = self._namespace.folder / f"{self.name}.json"
+        file.write_text(json.dumps(self.values))
+        self._namespace.helm("upgrade", "--install", self.name, self.chart, *(f"--values={values}" for values in [*self.files, file]))
+
+    def service(self, suffix: str = "", *, is_anonymous: bool = False) -> Gateway:
+        return Gateway(f"{self.name}{suffix}.{self._domain}", self.tls, None if is_anonymous else self.password)
+
+    def node(self, pod: str) -> Gateway:
+        return Gateway(f"{pod}.{self.name}-headless.{self._domain}", self.tls, self.password)
+
+    def pods(self) -> list[Any]:
+        return self._namespace.pods(self._labels)
+
+    def uids(self) -> set[str]:
+        return {pod["metadata"]["uid"] for pod in self.pods()}
+
+    def quorate(self, *arguments: str) -> str:
+        """Runs the command line in the first pod, as the chart's notes advise."""
+        return self._namespace.execute(f"{self.name}-0", "quorate", *arguments, f"--user=root:{self.password}")
+
+    def wait_until_ready(self, gone: set[str] | None = None) -> None:
+        """Waits for exactly its pods, of which none may have a UID in `gone`."""
+        shown = ""
+
+        def is_ready() -> bool:
+            nonlocal shown
+            states = {pod["metadata"]["name"]: _state(pod, gone or set()) for pod in self.pods()}
+            if (line := ", ".join(f"{name} {state}" for name, state in states.items()) or "no pods") != shown:
+                say(f"    {(shown := line)}")
+            return states == dict.fromkeys(self.pod_names, "ready")
+
+        # Each pod of a rolling update may wait for the cache of DNS.
+        self._namespace.processes.wait_until(f"{self.name} has {self.size} ready pods", is_ready, POLL_SECONDS, 120 * max(self.size, 2))
+
+    def wait_for(self, what: str, ask: Callable[[], Response], is_true: Callable[[Any], object] = bool) -> Any:
+        """Asks until the answer meets a condition, and returns it."""
+        responses: list[Response] = []
+
+        def is_met() -> bool:
+            responses[:] = [ask()]
+            return responses[0].is_ok and bool(is_true(responses[0].json()))
+
+        try:
+            self._namespace.processes.wait_until(what, is_met, POLL_SECONDS)
+        except Stuck as stuck:
+            raise Stuck(f"{stuck}; the last response was {responses[0].status} {responses[0].text[:3000]}") from None
+        return responses[0].json()
+
+    def wait_for_status(self, field: str, what: str, is_true: Callable[[Any], object]) -> Any:
+        service = self.service()
+        status = self.wait_for(
+            f"{self.name} {what}", lambda: service.get("/v1/cluster"), lambda all: all.get(field) and is_true(all[field])
+        )
+        return status[field]
+
+    def wait_for_members(self) -> dict[str, str]:
+        """Waits until the members are exactly the pods, and all vote. Returns their IDs."""
+
+        def are_the_pods(answer: Any) -> bool:
+            return sorted((member.get("name", ""), "isLearner" in member) for member in answer["members"]) == voters
+
+        voters, service = [(name, False) for name in self.pod_names], self.service()
+        listed = self.wait_for(f"the members are {self.pod_names}, and vote", lambda: service.call("cluster/member/list", {}), are_the_pods)
+        return {member["name"]: member["ID"] for member in listed["members"]}
+
+
+def is_ready(pod: Any) -> bool:
+    return any(condition["type"] == "Ready" and condition["status"] == "True" for condition in pod["status"].get("conditions", []))
+
+
+def _state(pod: Any, gone: set[str]) -> str:
+    if "deletionTimestamp" in pod["metadata"]:
+        return "ending"
+    if pod["metadata"]["uid"] in gone:
+        return "old"
+    return "ready" if is_ready(pod) else "starting"

@@ -1,0 +1,27 @@
+"""The scenarios by name. Each describes itself in its docstring."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from . import copies, installs, lifecycle
+from .network import IPV4, IPV6, Family
+from .trial import Trial
+
+
+@dataclass(frozen=True)
+class Scenario:
+    run: Callable[[Trial], None]
+    family: Family = IPV4
+
+
+SCENARIOS = {
+    "tls": Scenario(installs.tls),
+    "upgrade": Scenario(lifecycle.upgrade),
+    "scale": Scenario(lifecycle.scale),
+    "lost-volume": Scenario(lifecycle.lost_volume),
+    "all-pods": Scenario(lifecycle.all_pods),
+    "no-volumes": Scenario(lifecycle.no_volumes),
+    "archive": Scenario(copies.archive),
+    "standby": Scenario(copies.standby),
+    "ipv6": Scenario(installs.ipv6, IPV6),
+}

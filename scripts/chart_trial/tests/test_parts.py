@@ -1,0 +1,62 @@
+"""The parts of the trial that a passing run does not prove."""
+
+import json
+import unittest
+
+from chart_trial.gateway import encoded
+from chart_trial.history import History
+from chart_trial.pods.variables import environment, expand
+from launcher.client import Response
+from launcher.processes import Failure
+
+
+class Node:
+    host = "quorate-0.quorate-headless"
+
+    def __init__(self, status, answer):
+        self._response = Response(status, json.dumps(answer))
+
+    def log_in(self):
+        return None
+
+    def call(self, _method, _request):
+        return self._response
+
+
+def found(**revisions):
+    pairs = {encoded(f"p/{name}"): revision for name, revision in revisions.items()}
+    return {"kvs": [{"key": key, "value": key, "create_revision": at, "mod_revision": at, "version": 1} for key, at in pairs.items()]}
+
+
+class Writes(unittest.TestCase):
+    def setUp(self):
+        self.history = History("p/")
+        for name, revision in {"a": 2, "b": 3}.items():
+            self.history.put(1, Node(200, {"header": {"revision": revision, "cluster_id": "7"}}), name)
+
+    def test_one_that_is_missing_or_has_moved_is_lost(self):
+        self.history.require_writes("n", found(a=2, b=3))
+        for wrong in [found(a=2), found(a=2, b=4), {}]:
+            with self.assertRaisesRegex(Failure, "acknowledged writes"):
+                self.history.require_writes("n", wrong)
+
+    def test_an_archive_needs_only_those_up_to_its_end(self):
+        self.history.require_writes("n", found(a=2), up_to=2)
+        with self.assertRaises(Failure):
+            self.history.require_writes("n", found(a=2), up_to=3)
+
+    def test_only_the_refusal_of_a_standby_is_certain(self):
+        for message, outcome in {"this cluster is a standby": "failed", "request timed out": "unknown"}.items():
+            self.history.put(1, Node(503, {"message": message}), "c")
+            self.assertEqual(list(self.history.records[-1]["outcome"]), [outcome])
+        self.assertNotIn("p/c", self.history.acknowledged)
+
+
+class Variables(unittest.TestCase):
+    def test_commands_are_expanded_as_in_kubernetes(self):
+        self.assertEqual(expand("$(A) $$(A) $(B) $A $$ ${A}", {"A": "1"}), "1 $(A) $(B) $A $ ${A}")
+
+    def test_a_variable_sees_only_earlier_ones_and_replaces_those_of_a_map(self):
+        variables = [{"name": "A", "value": "$(B)$(C)"}, {"name": "B", "value": "own"}, {"name": "C", "value": "late"}]
+        container = {"envFrom": [{"configMapRef": {"name": "m"}}], "env": variables}
+        self.assertEqual(environment(container, {}, "", lambda _: {"data": {"B": "map"}}), {"A": "map$(C)", "B": "own", "C": "late"})

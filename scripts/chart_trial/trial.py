@@ -1,0 +1,116 @@
+"""One run of a scenario: its load, its steps, and the checks that all scenarios end with."""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+
+from kube.logs import KEPT_LOGS
+from launcher import binaries
+from launcher.processes import Failure, say
+
+from .history import History
+from .load import Load
+from .namespace import Namespace
+from .network import Family
+from .release import Release, Values
+
+RESULTS = KEPT_LOGS / "chart-trial"
+WRITES_PER_STEP_MIN = 30
+
+
+class Trial:
+    def __init__(self, namespace: Namespace, family: Family) -> None:
+        self.family = family
+        self.processes = namespace.processes
+        self.namespace = namespace
+        self.history = History("first/")
+        self.load = Load(self.history)
+        self.has_older_release = False
+        self.expected_restarts: list[str] = []
+        self._results = RESULTS / namespace.name
+        self._steps: list[str] = []
+        self._writes = 0
+
+    def run(self, scenario: Callable[["Trial"], None]) -> None:
+        """Writes the verdict to a file. Raises only what also prevents later scenarios."""
+        self._results.mkdir(parents=True)
+        self.namespace.create()
+        self.processes.checks.append(self._check)
+        try:
+            scenario(self)
+            self._check()
+            verdict = f"PASSED: {self._writes} acknowledged writes"
+        except Failure as failure:
+            verdict = f"FAILED: {failure}"
+        self.processes.checks.remove(self._check)
+        self.load.stop()
+        say(verdict)
+        (self._results / "verdict.txt").write_text("\n".join([verdict, *self._steps, ""]))
+        (self._results / "events.txt").write_text(self.namespace.kubectl("get", "events"))
+        self.namespace.delete()
+
+    def release(self, values: Values | None = None, name: str = "quorate") -> Release:
+        return Release(self.namespace, name, values or {})
+
+    def install(self, release: Release) -> Release:
+        """The clients begin before the pods are ready."""
+        with self.step(f"installing {release.name}"):
+            release.apply()
+            self.load.add_writers(release.service)
+            self.load.add_stranger(release.service(is_anonymous=True))
+            release.wait_until_ready()
+            release.wait_for_members()
+        return release
+
+    @contextmanager
+    def step(self, what: str) -> Iterator[None]:
+        """Ends once writes succeed again, and prints what the clients have noticed."""
+        say(f"  {what}")
+        began = self.history.now()
+        yield
+        goal = len(self.history.acknowledged) + WRITES_PER_STEP_MIN
+        self.processes.wait_until("writes succeed", lambda: len(self.history.acknowledged) >= goal)
+        fault = {"what": what, "start_ns": began, "end_ns": self.history.now()}
+        self.history.faults.append(fault)
+        errors = self.history.errors(fault)
+        noticed = f"longest pause of writes {self.history.longest_pause(fault):.1f} s, {errors.total()} calls failed"
+        say(f"    {noticed}")
+        self._steps += [f"{what}: {noticed}", *(f"  {number} times {error}" for error, number in errors.most_common())]
+
+    def verify(self, *releases: Release) -> None:
+        """Stops the load. The first release is the primary; others are its standbys."""
+        say("  checking")
+        self.load.stop()
+        self.load.check()
+        primary, history = releases[0], self.history
+        for pod in primary.pod_names:
+            found = primary.wait_for(f"{pod} returns all keys", partial(history.read_all, 0, primary.node(pod)))
+            history.require_writes(pod, found)
+        revision = int(found["header"]["revision"])
+        hashes = {}
+        for release in releases:
+            release.wait_for_members()
+            for pod in release.pod_names:
+                hashes[pod] = release.wait_for(f"{pod} has revision {revision}", partial(history.hash, 0, release.node(pod), revision))[
+                    "hash"
+                ]
+        if len(set(hashes.values())) != 1:
+            raise Failure(f"the hashes of revision {revision} differ: {hashes}")
+        self.check_history(len(releases))
+
+    def check_history(self, clusters: int = 1) -> None:
+        if len(self.history.cluster_ids) != clusters:
+            raise Failure(f"expected {clusters} cluster ID(s), but the responses had {sorted(self.history.cluster_ids)}")
+        self.history.check(binaries.quorate(), self._results / f"history-{self.history.prefix}", self.has_older_release)
+        self._writes += len(self.history.acknowledged)
+
+    def begin_history(self, prefix: str) -> None:
+        """For a cluster that does not continue the one before."""
+        self.history = History(prefix)
+        self.load = Load(self.history)
+
+    def _check(self) -> None:
+        self.load.check()
+        if restarted := Counter(self.namespace.machine.restarted(self.namespace.name)) - Counter(self.expected_restarts):
+            raise Failure(f"containers were restarted: {'; '.join(restarted)}")
