@@ -1,18 +1,20 @@
 """A cluster that is loaded by Quorate's command line, and measured."""
 
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from launcher.cluster import Cluster
-from launcher.node import Credentials, Node
+from launcher.node import Credentials, Node, as_words
 from launcher.processes import HOST, Processes, output_of, temporary_processes
 
-from .load import Row, result_of
-from .usage import Usage, cpu_seconds, proc_field
+from .load import Row, in_background
+from .usage import Usage, context_switches, cpu_seconds, proc_field
 
 READY_KEY = "quorate-bench/ready"
+ENDLESS = 1 << 60
 
 
 class MeasuredCluster(Cluster):
@@ -37,11 +39,35 @@ class MeasuredCluster(Cluster):
             (member_id,) = (cells[0] for cells in members if self.nodes[-1].peer_url in cells)
             output_of(self.command("move-leader", member_id))
 
-    def measure(self, load: str, seconds: str) -> Row:
-        """Runs a load. The result also has `cpu_us`, the CPU time of all nodes per operation."""
-        before = self.cpu_seconds()
-        row = result_of(self.command("bench", *load.split(), "--duration", f"{seconds}s"))
-        return row | {"cpu_us": (self.cpu_seconds() - before) * 1e6 / max(row["ops"], 1)}
+    def measure(self, load: str, seconds: str, *, at_leader: bool = False) -> Row:
+        """Runs a load. The result also has `cpu_us` and `switches`, the CPU time and context switches of all nodes per operation."""
+        words = load.split()
+        # It has no duration, and is interrupted instead.
+        is_endless = words[0] == "lease"
+        words += ["--keepalives", str(ENDLESS)] if is_endless else ["--duration", f"{seconds}s"]
+        flags = self._flags_of(self.leader()) if at_leader else self.client_flags()
+        with in_background([str(self._client), "bench", *words, *flags]) as running:
+            if words[0] == "kube":
+                running.skip_phase()
+            cpu_before, switches_before = self.cpu_seconds(), self._context_switches()
+            if is_endless:
+                time.sleep(float(seconds))
+            else:
+                running.child.wait()
+            # Before an endless load cleans up.
+            cpu_seconds_used, switches_after = self.cpu_seconds() - cpu_before, self._context_switches()
+            running.interrupt()
+            row = running.result()
+        operations = max(row["ops"], 1)
+        switches = sum(count - switches_before.get(thread, 0) for thread, count in switches_after.items())
+        return row | {"cpu_us": cpu_seconds_used * 1e6 / operations, "switches": switches / operations}
+
+    @staticmethod
+    def _flags_of(node: Node) -> list[str]:
+        return as_words({"endpoints": node.client_url, **(node.credentials.flags if node.credentials else {})})
+
+    def _context_switches(self) -> dict[str, int]:
+        return {thread: count for pid in self.pids for thread, count in context_switches(pid).items()}
 
     def cpu_seconds(self) -> float:
         return sum(map(cpu_seconds, self.pids))

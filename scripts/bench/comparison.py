@@ -5,6 +5,9 @@ from statistics import median
 
 from .load import Row
 
+# The load that the floor imitates.
+LONE_PUT = "put at the leader, 1"
+
 
 @dataclass
 class Results:
@@ -19,6 +22,21 @@ class Results:
         return sum(row["errors"] for rows in self.loads.values() for row in rows)
 
 
+@dataclass(frozen=True)
+class Ratio:
+    of_medians: float
+    # Those of single rounds.
+    lowest: float
+    highest: float
+
+    @staticmethod
+    def of(other: list[float], this: list[float]) -> "Ratio | None":
+        if not median(other):
+            return None
+        rounds = [ours / theirs for theirs, ours in zip(other, this, strict=True) if theirs]
+        return Ratio(median(this) / median(other), min(rounds), max(rounds))
+
+
 def table(other_title: str, other: Results, this: Results) -> str:
     rounds = len(next(iter(this.loads.values())))
     filled = f"{median(other.filled_mib):.0f} · {median(this.filled_mib):.0f}"
@@ -26,8 +44,8 @@ def table(other_title: str, other: Results, this: Results) -> str:
     memory = f"Memory of the largest node in MB: after 100,000 keys of 256 B {filled}, after all loads {loaded}."
     lines = [
         f"Medians of {rounds} rounds, {other_title} · Quorate:\n",
-        "| load | ops/s | ratio | p50 ms | p99 ms | CPU µs/op | ratio |",
-        "| --- | --- | --- | --- | --- | --- | --- |",
+        "| load | ops/s | ratio | p50 ms | p99 ms | CPU µs/op | ratio | switches/op |",
+        "| --- | --- | --- | --- | --- | --- | --- | --- |",
         *(_line(load, other.loads[load], rows) for load, rows in this.loads.items()),
         f"\n{memory} Errors: {other.errors} · {this.errors}.",
     ]
@@ -36,10 +54,14 @@ def table(other_title: str, other: Results, this: Results) -> str:
 
 def ratio(other: list[float], this: list[float]) -> str:
     """That of the medians, with the lowest and the highest of a round."""
-    if not median(other):
-        return "–"
-    rounds = [ours / theirs for theirs, ours in zip(other, this, strict=True) if theirs]
-    return f"**{median(this) / median(other):.2f}** ({min(rounds):.2f}–{max(rounds):.2f})"
+    found = Ratio.of(other, this)
+    return f"**{found.of_medians:.2f}** ({found.lowest:.2f}–{found.highest:.2f})" if found else "–"
+
+
+def against_floor(floor: list[Row], this: Results) -> str:
+    rates, ours = ([row["ops_per_s"] for row in rows] for rows in (floor, this.loads[LONE_PUT]))
+    cpu_us = median(row["cpu_us"] for row in floor)
+    return f"The floor: {median(rates):,.0f} ops/s, CPU {cpu_us:.0f} µs/op. A lone put at the leader reaches {ratio(rates, ours)} of that."
 
 
 def _line(load: str, other: list[Row], this: list[Row]) -> str:
@@ -57,5 +79,6 @@ def _line(load: str, other: list[Row], this: list[Row]) -> str:
         medians("p99_ms", ".1f"),
         medians("cpu_us", ".0f"),
         ratio(*values("cpu_us")),
+        medians("switches", ".1f"),
     ]
     return f"| {' | '.join(cells)} |"

@@ -13,23 +13,32 @@ from launcher import binaries
 from launcher.node import Credentials, Node, as_words
 from launcher.processes import HOST, ROOT, Failure, output_of, temporary_folder
 
+from .chart import chart
 from .cluster import MeasuredCluster, empty_cluster
 from .command_line import Parser, at_least, decimal, progress, run
-from .comparison import Results, table
-from .load import result_of
+from .comparison import LONE_PUT, Results, against_floor, table
+from .floor import Floor
+from .load import Row, result_of
 
+PODS = 20_000
+POD_UPDATES = "updates of pods under 3 watches, 128"
 LOADS = {
+    LONE_PUT: "put --clients 1",
     "put, 1 client": "put --clients 1",
     "put, 32": "put --clients 32",
     "put, 128": "put --clients 128",
     "put, 512": "put --clients 512",
     "create, 16 clients, 2 kB": "create --clients 16 --value-size 2000",
+    "read, then write if unchanged, 16": "update --clients 16",
+    "one lock, 8": "lock --clients 8",
+    "renewals of leases, 32": "lease --clients 32 --total 32",
     "linearizable range, 1": "range --consistency l --clients 1",
     "linearizable range, 128": "range --consistency l --clients 128",
     "serializable range, 1": "range --consistency s --clients 1",
     "serializable range, 128": "range --consistency s --clients 128",
     "mixed (10 % put), 128": "mixed --write-percent 10 --clients 128",
     "events to 10 watchers, 32 writers": "watch --watchers 10 --writers 32",
+    POD_UPDATES: f"kube update --pods {PODS}",
 }
 # Each cluster has an address of its own, so that both can run at once.
 OTHER_HOST = "127.0.0.2"
@@ -44,6 +53,9 @@ class Side:
     consoles: int = 0
     credentials: Credentials | None = None
     results: Results = field(default_factory=Results)
+    # Measured after each of its lone puts.
+    floor: Floor | None = None
+    floor_rows: list[Row] = field(default_factory=list)
 
 
 def main(description: str) -> int:
@@ -61,13 +73,14 @@ def parse(description: str, words: list[str]) -> Namespace:
     add("--loads", action="append")
     add("--flag", action="append", default=[])
     add("--consoles", type=at_least(0), default=0)
+    add("--chart", type=Path, metavar="FILE")
     for switch in ("--interleave", "--together", "--tls"):
         add(switch, action="store_true")
     args = parser.parse_args(_attach_node_flags(words))
     filters = args.loads or [""]
     args.loads = [name for name in LOADS if any(text in name for text in filters)]
     if not args.loads:
-        parser.error(f'no load contains "{" ".join(filters)}" in its name')
+        parser.error(f'no load contains "{" ".join(filters)}" in its name. There are: {"; ".join(LOADS)}')
     return args
 
 
@@ -89,8 +102,11 @@ def _compare(args: Namespace) -> None:
         title, program = binaries.against(args.against)
         other = Side(title, [str(program), "node"], quorate, OTHER_HOST)
     else:
-        other = Side("etcd", [str(binaries.etcd(version=None))], quorate, OTHER_HOST)
+        program = binaries.etcd(version=None)
+        other = Side(f"etcd {binaries.version_of_etcd(program)}", [str(program)], quorate, OTHER_HOST)
     with temporary_folder("bench") as folder:
+        if LONE_PUT in args.loads and not args.together:
+            this.floor = Floor(folder)
         if args.tls:
             _use_tls([other, this], quorate, folder / "certs")
         if args.interleave or args.together:
@@ -98,6 +114,10 @@ def _compare(args: Namespace) -> None:
         else:
             _in_turn(other, this, args)
     print(table(other.title, other.results, this.results))
+    if this.floor:
+        print(against_floor(this.floor_rows, this.results))
+    if args.chart:
+        args.chart.write_text(chart(other.title, other.results, this.results), encoding="utf-8")
 
 
 def _use_tls(sides: list[Side], quorate: Path, certs: Path) -> None:
@@ -176,6 +196,12 @@ def _console(node: Node) -> list[object]:
 
 
 def _measure(side: Side, cluster: MeasuredCluster, load: str, seconds: str) -> None:
-    row = cluster.measure(LOADS[load], seconds)
+    if load == POD_UPDATES:
+        # Those that exist stay as they are.
+        result_of(cluster.command("bench", "kube", "create", "--pods", PODS, "--watchers", 0))
+    row = cluster.measure(LOADS[load], seconds, at_leader=load == LONE_PUT)
     side.results.loads.setdefault(load, []).append(row)
     progress(f"  {load}: {row['ops_per_s']:,.0f} ops/s, p99 {row['p99_ms']:.1f} ms, CPU {row['cpu_us']:.0f} µs")
+    if side.floor and load == LONE_PUT:
+        side.floor_rows.append(side.floor.measure(seconds))
+        progress(f"  the floor: {side.floor_rows[-1]['ops_per_s']:,.0f} ops/s")

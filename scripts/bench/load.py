@@ -25,10 +25,16 @@ class Load:
         """Ends it early. It still has a result."""
         self.child.send_signal(signal.SIGINT)
 
+    def skip_phase(self) -> None:
+        """Waits for the end of a phase that is not measured."""
+        assert self.child.stdout
+        self.child.stdout.readline()
+
     def result(self) -> Row:
         """Waits for its end."""
-        output, _ = self.child.communicate()
-        if self.child.returncode != 0:
+        assert self.child.stdout
+        output = self.child.stdout.read()
+        if self.child.wait() != 0:
             raise Failure(f"{' '.join(self._command)} failed")
         report = json.loads(output)
         return {**report["rows"][-1], "errors": sum(report["errors"].values())}

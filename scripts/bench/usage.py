@@ -25,6 +25,18 @@ def cpu_seconds(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | 2)
 
 
+def context_switches(pid: int) -> dict[str, int]:
+    """By thread, because the count of one that ends is lost."""
+    counts = {}
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        try:
+            lines = (thread / "status").read_text().splitlines()
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+        counts[thread.name] = sum(int(line.split()[1]) for line in lines if "voluntary_ctxt_switches:" in line)
+    return counts
+
+
 def proc_field(pid: int, file: str, name: str) -> int:
     for line in Path(f"/proc/{pid}/{file}").read_text().splitlines():
         if line.startswith(f"{name}:"):

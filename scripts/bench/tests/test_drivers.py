@@ -3,15 +3,17 @@
 import io
 import unittest
 from contextlib import redirect_stderr
+from xml.etree import ElementTree
 
-from bench import comparison, etcd, failover, growth, replace, web
+from bench import chart, comparison, etcd, failover, growth, replace, web
 from bench.http_load import Sample, parse_wrk
 from bench.load import Row
 from launcher.processes import Failure
 
 
 def row(rate: float = 1000, **changes: float) -> Row:
-    return {"ops": 50, "ops_per_s": rate, "p50_ms": 1, "p99_ms": 8, "p999_ms": 9, "max_ms": 12, "cpu_us": 100, "errors": 0} | changes
+    latencies = {"p50_ms": 1, "p99_ms": 8, "p999_ms": 9, "max_ms": 12}
+    return {"ops": 50, "ops_per_s": rate, "cpu_us": 100, "switches": 20, "errors": 0} | latencies | changes
 
 
 class Comparison(unittest.TestCase):
@@ -37,12 +39,25 @@ class Comparison(unittest.TestCase):
         expected = """\
 Medians of 3 rounds, etcd · Quorate:
 
-| load | ops/s | ratio | p50 ms | p99 ms | CPU µs/op | ratio |
-| --- | --- | --- | --- | --- | --- | --- |
-| put | 2,000 · 4,000 | **2.00** (0.50–4.50) | 1.00 · 1.00 | 8.0 · 8.0 | 100 · 25 | **0.25** (0.25–0.25) |
+| load | ops/s | ratio | p50 ms | p99 ms | CPU µs/op | ratio | switches/op |
+| --- | --- | --- | --- | --- | --- | --- | --- |
+| put | 2,000 · 4,000 | **2.00** (0.50–4.50) | 1.00 · 1.00 | 8.0 · 8.0 | 100 · 25 | **0.25** (0.25–0.25) | 20.0 · 20.0 |
 
 Memory of the largest node in MB: after 100,000 keys of 256 B 30 · 5, after all loads 40 · 6. Errors: 3 · 0."""
         self.assertEqual(comparison.table("etcd", other, this), expected)
+
+    def test_only_the_lone_put_is_compared_with_the_floor(self) -> None:
+        this = comparison.Results({"put": [row(1), row(1)], comparison.LONE_PUT: [row(500), row(1500)]})
+        expected = "The floor: 2,500 ops/s, CPU 100 µs/op. A lone put at the leader reaches **0.40** (0.25–0.50) of that."
+        self.assertEqual(comparison.against_floor([row(2000), row(3000)], this), expected)
+
+    def test_the_bars_of_the_chart_are_as_long_as_the_ratios(self) -> None:
+        other = comparison.Results({"a & b": [row(1000)], "<c>": [row(1000)], "failed": [row(0)]})
+        this = comparison.Results({"a & b": [row(3000)], "<c>": [row(1000)], "failed": [row(1)]})
+        drawn = ElementTree.fromstring(chart.chart("etcd", other, this))
+        _, longer, shorter = (bar.get("width", "") for bar in drawn.iterfind("{*}rect"))
+        self.assertEqual(int(longer), 3 * int(shorter))
+        self.assertEqual([text.text for text in drawn.iterfind("{*}text")][-4:], ["a & b", "3.0 ×", "<c>", "1.0 ×"])
 
     def test_there_is_no_ratio_to_zero(self) -> None:
         self.assertEqual(comparison.ratio([0, 0, 1], [1, 1, 1]), "–")

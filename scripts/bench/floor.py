@@ -1,0 +1,23 @@
+"""The limit for a lone write on this machine, see crates/wal/examples/floor.rs."""
+
+import json
+import subprocess
+from pathlib import Path
+
+from launcher.processes import ROOT, Failure, output_of
+
+from .load import Row
+
+
+class Floor:
+    def __init__(self, folder: Path) -> None:
+        """`folder` has to be on the disk that the nodes use."""
+        self._program = folder / "floor"
+        output_of(["rustc", "--edition=2024", "-O", "-o", self._program, ROOT / "crates/wal/examples/floor.rs"])
+
+    def measure(self, seconds: str) -> Row:
+        done = subprocess.run([self._program, seconds], cwd=self._program.parent, stdout=subprocess.PIPE, check=False)
+        if done.returncode != 0:
+            raise Failure("the floor could not be measured")
+        row: Row = json.loads(done.stdout)
+        return row

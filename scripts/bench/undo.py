@@ -1,0 +1,102 @@
+"""scripts/bench-undo: how long it takes to undo a large deletion, and what that does to other writes."""
+
+import hashlib
+import json
+import os
+import subprocess
+import time
+from argparse import Namespace
+from pathlib import Path
+
+from launcher import binaries
+from launcher.processes import Failure, output_of
+
+from .cluster import MeasuredCluster, empty_cluster
+from .command_line import Parser, at_least, decimal, progress, run
+from .load import Row, in_background, result_of
+
+PREFIX = "quorate-bench/live/"
+VALUE_BYTES = 3000
+POLL_SECONDS = 0.2
+# The lines of an export before its keys, one of which has the revision.
+HEAD_LINES = 3
+
+
+def main(description: str) -> int:
+    parser = Parser(description)
+    add = parser.add_argument
+    add("--mib", type=lambda text: [at_least(1)(size) for size in text.split(",")], default=[256, 1024])
+    add("--rate", type=decimal, default="500")
+    add("--seconds", type=decimal, default="20")
+    add("--kill-leader", action="store_true")
+    add("--import", action="store_true", dest="imports")
+    return run(_measure_all, parser.parse_args())
+
+
+def summary(mib: int, seconds: float, memory_mib: int, before: Row, meanwhile: Row) -> str:
+    return (
+        f"{mib} MiB: {seconds:.1f} s, {mib / seconds:.1f} MiB/s, {memory_mib} MiB of memory; other writes: "
+        f"p50 {before['p50_ms']:.1f} -> {meanwhile['p50_ms']:.1f} ms, p99 {before['p99_ms']:.1f} -> {meanwhile['p99_ms']:.1f} ms "
+        f"({meanwhile['p99_ms'] / before['p99_ms']:.2f} times), max {meanwhile['max_ms']:.0f} ms"
+    )
+
+
+def _measure_all(args: Namespace) -> None:
+    quorate = binaries.quorate()
+    for mib in args.mib:
+        with empty_cluster([str(quorate), "node", f"--quota-backend-bytes={(2048 + 3 * mib) << 20}"], quorate) as cluster:
+            _measure(cluster, mib, args)
+
+
+def _measure(cluster: MeasuredCluster, mib: int, args: Namespace) -> None:
+    keys, file = (mib << 20) // VALUE_BYTES, cluster.processes.folder / "export.json"
+    progress(f"writing {mib} MiB …")
+    fill = f"put --clients 32 --key-count {keys} --value-size {VALUE_BYTES} --fill --total 1 --command-timeout 60s"
+    output_of(cluster.command("bench", *fill.split(), "--prefix", PREFIX))
+    original = _export(cluster, file)
+    mistake = json.loads(output_of(cluster.command("del", PREFIX, "--prefix", "-w", "json")))["header"]["revision"]
+    # Lets the nodes finish background work, such as compressing the values, before the measurement.
+    result_of(_writes(cluster, args.rate, args.seconds))
+    before = result_of(_writes(cluster, args.rate, args.seconds))
+    progress("bringing it back …")
+    command = cluster.command(*(("import", file) if args.imports else ("undo", mistake)), "--yes", "--in-parts")
+    with in_background(_writes(cluster, args.rate, 600 + mib)) as load:
+        seconds, memory_mib = _run(cluster, command, keys // 3 if args.kill_leader else None)
+        load.interrupt()
+        meanwhile = load.result()
+    if _export(cluster, file) != original:
+        raise Failure("the keys differ from the original")
+    print(summary(mib, seconds, memory_mib, before, meanwhile), flush=True)
+
+
+def _writes(cluster: MeasuredCluster, rate: str, seconds: object) -> list[str]:
+    return cluster.command("bench", "put", "--clients", 16, "--rate", rate, "--duration", f"{seconds}s", "--prefix", "quorate-bench/load/")
+
+
+def _export(cluster: MeasuredCluster, file: Path) -> bytes:
+    """Returns the hash of the keys and values."""
+    with file.open("w+b") as out:
+        subprocess.run(cluster.command("export", PREFIX), stdout=out, check=True)
+        # Otherwise the system would write it during the measurement.
+        os.fsync(out.fileno())
+        out.seek(0)
+        for _ in range(HEAD_LINES):
+            out.readline()
+        return hashlib.file_digest(out, "sha256").digest()
+
+
+def _run(cluster: MeasuredCluster, command: list[str], kill_after_keys: int | None) -> tuple[float, int]:
+    """Returns the seconds that the command takes, and the most memory that it has had, in MiB."""
+    started = time.monotonic()
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        if kill_after_keys is not None:
+            while int(output_of(cluster.command("get", PREFIX, "--prefix", "--count-only"))) < kill_after_keys:
+                if process.poll() is not None:
+                    raise Failure("the command has ended before the leader was killed")
+                cluster.processes.sleep(POLL_SECONDS)
+            progress("killing the leader")
+            cluster.leader().process.kill()
+        _, status, usage = os.wait4(process.pid, 0)
+    if status != 0:
+        raise Failure(f"the command has failed with exit code {os.waitstatus_to_exitcode(status)}")
+    return time.monotonic() - started, usage.ru_maxrss // 1024
