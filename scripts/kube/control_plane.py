@@ -34,11 +34,9 @@ class ControlPlane:
     def client(self, timeout_seconds: float | None = CALL_SECONDS_MAX) -> Client:
         return Client(self._kubeadm.api_port, self._tls, timeout_seconds)
 
-    def start(self, store_urls: list[str]) -> None:
-        self._start(
-            "kube-apiserver",
-            {"bind-address": HOST, "etcd-servers": ",".join(store_urls), "etcd-compaction-interval": COMPACTION_INTERVAL},
-        )
+    def start(self, store_urls: list[str], api_flags: dict[str, object] | None = None) -> None:
+        store = {"etcd-servers": ",".join(store_urls), "etcd-compaction-interval": COMPACTION_INTERVAL}
+        self._start("kube-apiserver", {"bind-address": HOST, **store, **(api_flags or {})})
         self.wait_until_ready()
         # These two exit when they cannot renew their leases for 10 s.
         plugins = self._kubeadm.folder / "volume-plugins"

@@ -2,18 +2,21 @@
 
 import argparse
 import math
+import os
+import subprocess
 import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from launcher import binaries
-from launcher.processes import Failure, exit_on_signals, say
+from launcher.processes import ROOT, Failure, exit_on_signals, say
 
 from . import manifests, preflight, programs, shop, trial
 from .faults import FAULTS, Fault
 from .store import Kind
 
 STORES = ["quorate", "balancer", "etcd"]
+PAGE = "docs/how-to/namespace.md"
 
 
 def main(description: str) -> int:
@@ -26,6 +29,9 @@ def main(description: str) -> int:
         elif args.command == "manifests":
             with trial.cluster_on(_kind("quorate"), kubernetes) as cluster:
                 _check_manifests(cluster, kubernetes)
+        elif args.command == "page":
+            with trial.cluster_on(_kind("quorate"), kubernetes) as cluster:
+                _run_page(cluster, kubernetes)
         elif args.command == "preflight":
             preflight.enter(kubernetes, binaries.quorate())
         elif args.command == "up":
@@ -41,7 +47,7 @@ def main(description: str) -> int:
 def _parse(description: str) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("command", nargs="?", default="run", choices=["run", "up", "manifests", "preflight", "install"])
+    add("command", nargs="?", default="run", choices=["run", "up", "manifests", "page", "preflight", "install"])
     add("--short", action="store_true", help="what scripts/test runs; the flags below take precedence")
     add("--stores", type=_some_of(STORES), help="some of quorate,balancer,etcd; balancer is Quorate behind its balancer")
     add("--faults", type=_some_of(FAULTS), help=f"some of {','.join(FAULTS)}")
@@ -99,6 +105,7 @@ def _compare(kinds: list[Kind], kubernetes: Path, faults: list[Fault], pods: int
             with trial.cluster_on(kind, kubernetes) as cluster:
                 columns[kind.title] = trial.run(cluster, faults, pods)
                 if kind.name == "quorate":
+                    _run_page(cluster, kubernetes)
                     _check_manifests(cluster, kubernetes)
     finally:
         # A failure of a later store does not cost the results of the earlier ones.
@@ -111,16 +118,29 @@ def _check_manifests(cluster: trial.Cluster, kubernetes: Path) -> None:
     manifests.check(cluster.plane, cluster.processes, kubernetes)
 
 
+def _variables(cluster: trial.Cluster) -> dict[str, str]:
+    """What kubectl and the command line need to reach the cluster."""
+    pki = cluster.processes.folder / "pki/etcd"
+    return {
+        "KUBECONFIG": str(cluster.plane.kubeconfig),
+        "ETCDCTL_ENDPOINTS": ",".join(node.client_url for node in cluster.store.nodes),
+        "ETCDCTL_CACERT": str(pki / "ca.crt"),
+        "ETCDCTL_CERT": str(pki / "healthcheck-client.crt"),
+        "ETCDCTL_KEY": str(pki / "healthcheck-client.key"),
+    }
+
+
+def _run_page(cluster: trial.Cluster, kubernetes: Path) -> None:
+    say(f"running {PAGE}")
+    programs_first = {"PATH": f"{kubernetes}:{os.environ['PATH']}", "QUORATE_BINARY": cluster.store.kind.node_command[0]}
+    command = [str(ROOT / "scripts/run-pages"), "--here", str(ROOT / PAGE)]
+    if subprocess.run(command, env=os.environ | _variables(cluster) | programs_first, check=False).returncode != 0:
+        raise Failure(f"the commands of {PAGE} have failed")
+
+
 def _keep_running(kind: Kind, kubernetes: Path) -> None:
     with trial.cluster_on(kind, kubernetes) as cluster:
-        pki = cluster.processes.folder / "pki/etcd"
-        variables = {
-            "KUBECONFIG": cluster.plane.kubeconfig,
-            "ETCDCTL_ENDPOINTS": ",".join(node.client_url for node in cluster.store.nodes),
-            "ETCDCTL_CACERT": pki / "ca.crt",
-            "ETCDCTL_CERT": pki / "healthcheck-client.crt",
-            "ETCDCTL_KEY": pki / "healthcheck-client.key",
-        }
-        print("\n".join(f"export {name}={value}" for name, value in variables.items()), flush=True)
+        print("\n".join(f"export {name}={value}" for name, value in _variables(cluster).items()), flush=True)
+        print(f'export PATH="{kubernetes}:$PATH"', flush=True)
         say("running; Ctrl-C stops it, and deletes its data")
         cluster.processes.sleep(math.inf)

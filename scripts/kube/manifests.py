@@ -123,15 +123,23 @@ def _check_chart(namespace: Namespace) -> None:
     namespace.expect_nodes([1, 1, 1])
     namespace.expect_waiting_after_drain()
     before = what_scaling_keeps()
+    # As if Helm had not seen the API server at first.
+    namespace.kubectl("patch", "secret/quorate", "--field-manager=helm", "--type=merge", '--patch={"immutable": true}')
     upgrade(5)
     namespace.expect_nodes([1, 2, 2])
     if what_scaling_keeps() != before:
         raise Failure("scaling the chart restarts its nodes, or changes their passwords")
     namespace.processes.wait_until("balancers, web apps and a backup have pods", has_other_pods, POLL_SECONDS)
-    try:
-        upgrade(2)
-    except Failure as refusal:
-        if "would lose the quorum" not in str(refusal):
-            raise
-    else:
-        raise Failure("the chart was scaled from five nodes to two")
+    # Removed nodes stay members for a while, and stopped ones for good, so a detour does not help.
+    for allowed in [5, 3, 0]:
+        upgrade(allowed)
+        try:
+            upgrade(2)
+        except Failure as refusal:
+            if "would lose the quorum" not in str(refusal):
+                raise
+        else:
+            raise Failure(f"the chart was scaled from five nodes to two, by way of {allowed}")
+    upgrade(3)
+    if what_scaling_keeps() != before:
+        raise Failure("stopping the nodes changes their passwords")

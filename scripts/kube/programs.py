@@ -1,4 +1,4 @@
-"""Installs Kubernetes and Helm."""
+"""Installs Kubernetes, Helm, and what the network of pods needs."""
 
 import shutil
 from pathlib import Path
@@ -7,21 +7,32 @@ from launcher.processes import ROOT, Failure, output_of, say
 
 KUBERNETES_VERSION = "1.34.3"
 HELM_VERSION = "4.2.0"
+CNI_VERSION = "1.3.0"
+COREDNS_VERSION = "1.8.4"
 
 
 def kubernetes() -> Path:
-    """The folder with kubeadm, kubectl and the control plane."""
-    return _from_conda("kubernetes", KUBERNETES_VERSION, ["kubernetes-server", "kubernetes-client"], "kubectl").parent
+    """The folder with kubeadm, kubectl, the control plane and kube-proxy."""
+    return _from_conda("kubernetes", KUBERNETES_VERSION, ["kubernetes-server", "kubernetes-client"], "bin/kubectl").parent
 
 
 def helm() -> Path:
-    return _from_conda("helm", HELM_VERSION, ["kubernetes-helm"], "helm")
+    return _from_conda("helm", HELM_VERSION, ["kubernetes-helm"], "bin/helm")
+
+
+def coredns() -> Path:
+    return _from_conda("coredns", COREDNS_VERSION, ["coredns"], "bin/coredns")
+
+
+def network_plugins() -> Path:
+    """The folder with the plugins of CNI."""
+    return _from_conda("cni", CNI_VERSION, ["cni-plugins"], "lib/cni/ptp").parent
 
 
 def _from_conda(name: str, version: str, packages: list[str], program: str) -> Path:
     prefix = ROOT / f"target/{name}-{version}"
     finished = prefix / "installed"
-    if not finished.exists() or not (prefix / "bin" / program).exists():
+    if not finished.exists() or not (prefix / program).exists():
         if not shutil.which("micromamba"):
             raise Failure(f"micromamba is missing, which installs {name} from conda-forge")
         say(f"installing {name} {version}")
@@ -29,4 +40,4 @@ def _from_conda(name: str, version: str, packages: list[str], program: str) -> P
         pinned = [f"{package}={version}" for package in packages]
         output_of(["micromamba", "create", "--yes", "--quiet", "--prefix", prefix, "-c", "conda-forge", *pinned])
         finished.touch()
-    return prefix / "bin" / program
+    return prefix / program

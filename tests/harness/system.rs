@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use kv_client::Client;
 
-use super::{Browser, Cluster, Launcher, Process, free_ports};
+use super::{Browser, Cluster, Launcher, Process, eventually, free_ports};
 
 /// Timeout for a process to stop after SIGTERM.
 pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(20);
+const CHECKED_WITHIN: Duration = Duration::from_secs(90);
 
 /// A running system. Dropping it ends all processes.
 pub(crate) struct System {
@@ -99,6 +100,12 @@ impl System {
             cluster,
         };
         system.ready().await;
+        // The balancer is ready with its first node, and finds the others with its next checks.
+        let has_all = async || match system.backends("node").await? {
+            (_, usable) if usable == nodes as u64 => Ok(()),
+            (known, usable) => Err(format!("{usable} of {known} usable")),
+        };
+        eventually("the balancer uses all nodes", CHECKED_WITHIN, has_all).await;
         system
     }
 
@@ -141,18 +148,22 @@ impl System {
 
     /// The number of web apps that the balancer knows, and how many of them are usable.
     pub(crate) async fn web_apps(&self) -> Result<(usize, u64), String> {
+        self.backends("web").await
+    }
+
+    async fn backends(&self, kind: &str) -> Result<(usize, u64), String> {
         let stats = Browser::new(url(self.ports.stats())).page("/stats.json").await?.1;
         let stats: serde_json::Value = serde_json::from_str(&stats).map_err(|e| e.to_string())?;
         let pools = stats["pools"].as_array().ok_or("no pools in the stats")?;
-        let web = pools
+        let pool = pools
             .iter()
-            .find(|pool| pool["kind"] == "web")
-            .ok_or("no web apps in the stats")?;
-        let known = web["backends"]
+            .find(|pool| pool["kind"] == kind)
+            .ok_or("no such pool in the stats")?;
+        let known = pool["backends"]
             .as_array()
             .ok_or("no backends in the stats")?
             .len();
-        Ok((known, web["usable"].as_u64().ok_or("no count in the stats")?))
+        Ok((known, pool["usable"].as_u64().ok_or("no count in the stats")?))
     }
 
     /// Shuts down all processes, the nodes last, and starts them again with their data.

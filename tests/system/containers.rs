@@ -6,6 +6,7 @@
 //! Where both a current Compose and 1.29 are installed, the tests share the work between them instead of running twice.
 
 mod chaos;
+mod testcontainers;
 
 use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
@@ -110,6 +111,13 @@ struct Project {
 impl Project {
     /// Builds an image with these binaries, and starts the containers of a folder. None if the test must be skipped.
     fn up(compose: Compose, folder: &'static str, dockerfile: &str, binaries: &[&str]) -> Option<Project> {
+        let project = Project::built(compose, folder, dockerfile, binaries)?;
+        project.compose(&["up", "-d", "--no-build"]);
+        Some(project)
+    }
+
+    /// The same without starting anything.
+    fn built(compose: Compose, folder: &'static str, dockerfile: &str, binaries: &[&str]) -> Option<Project> {
         let need = Need {
             what: "Docker with Compose",
             cure: "install the Debian packages docker.io and docker-compose, and start the daemon",
@@ -133,7 +141,6 @@ impl Project {
             _turn: turn,
         };
         build(&project.image, dockerfile, binaries);
-        project.compose(&["up", "-d", "--no-build"]);
         Some(project)
     }
 

@@ -107,7 +107,7 @@ async fn a_unit_with_variables_and_a_notification() {
     let etcd = dir.path().join("etcd");
     symlink(env!("CARGO_BIN_EXE_quorate"), &etcd).unwrap();
     let version = Command::new(&etcd).arg("--version").output().unwrap();
-    assert!(version.stdout.starts_with(b"etcd Version: 3.5."), "{version:?}");
+    assert!(version.stdout.starts_with(b"etcd Version: 3.7."), "{version:?}");
 
     let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     manager.set_read_timeout(Some(WITHIN)).unwrap();

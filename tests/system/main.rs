@@ -7,6 +7,7 @@
 mod harness;
 
 mod announce;
+mod audit;
 mod chaos;
 mod churn;
 mod clients;
@@ -47,6 +48,8 @@ mod space;
 mod starting;
 mod surface;
 mod tls;
+mod todays_etcd;
 mod traces;
+mod undo;
 mod unoptimized;
 mod upgrade;

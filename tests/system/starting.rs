@@ -6,47 +6,85 @@ use kv_proto::etcdserverpb::PutRequest;
 use quorate_oracle as oracle;
 use tokio::process::Command;
 
-use crate::harness::{Launcher, eventually, free_ports};
+use crate::harness::{Cluster, Launcher, eventually, free_ports};
 
 const WITHIN: Duration = Duration::from_secs(60);
+
+/// Three members. The first one never catches up, because the leader cannot reach it.
+async fn with_a_starting_member() -> Cluster {
+    let mut cluster = Launcher::new(3).prepare();
+    let metrics = format!("{}/metrics", cluster.urls()[0]);
+    cluster.nodes[1].start_again();
+    cluster.nodes[2].start_again();
+    cluster.ready().await;
+    let starting = &mut cluster.nodes[0];
+    let args = &mut starting.program().arguments;
+    let at = args.iter().position(|arg| arg == "--listen-peer-urls").unwrap();
+    args[at + 1] = format!("http://127.0.0.1:{}", free_ports(1));
+    starting.start_again();
+    starting.until_ok(&metrics).await;
+    cluster
+}
+
+/// gRPC's library for Python repeats no call that has failed. With the header of etcd's Go client, a node treats it as that.
+const NEVER_REPEATS: &str = r#"
+import grpc, time
+addresses = [url.removeprefix("http://") for url in sys.argv[1:]]
+channel = grpc.insecure_channel("ipv4:" + ",".join(addresses), [("grpc.lb_policy_name", "round_robin")])
+key = b"\x0a\x01k"
+stream = channel.unary_stream("/etcdserverpb.KV/RangeStream")
+for call in [
+    lambda: list(stream(key, timeout=60, metadata=[("client-api-version", "3.7")])),
+    lambda: channel.unary_unary("/etcdserverpb.KV/Put")(key, timeout=60),
+]:
+    # Long enough for several visits to the member that is starting.
+    end = time.monotonic() + 3
+    while time.monotonic() < end:
+        assert call()
+alone = grpc.insecure_channel(addresses[0])
+assert alone.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=60)
+"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_call_of_a_client_that_never_repeats_one_fails() {
+    let Some(library) = crate::clients::library() else {
+        return;
+    };
+    let cluster = with_a_starting_member().await;
+    let code = format!("import sys; sys.path.insert(0, {library:?})\n{NEVER_REPEATS}");
+    let output = Command::new("python3")
+        .args(["-c", &code])
+        .args(cluster.urls())
+        .output();
+    let output = output.await.unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_use_the_other_members_while_one_is_starting() {
     if !oracle::is_here() {
         return;
     }
-    let mut cluster = Launcher::new(3).prepare();
+    let cluster = with_a_starting_member().await;
     let endpoints = cluster.urls();
-    cluster.nodes[1].start_again();
-    cluster.nodes[2].start_again();
-    cluster.ready().await;
-    // The leader never reaches this node, so it never catches up.
-    let starting = &mut cluster.nodes[0];
-    let args = &mut starting.program().arguments;
-    let at = args.iter().position(|arg| arg == "--listen-peer-urls").unwrap();
-    args[at + 1] = format!("http://127.0.0.1:{}", free_ports(1));
-    starting.start_again();
-    starting.until_ok(&format!("{}/livez", endpoints[0])).await;
-
-    let etcdctl = async |words: &str| {
+    let etcdctl = async |endpoints: &[String], words: &str| {
         let output = Command::new(oracle::dir().join("etcdctl"))
             .args(["--endpoints", &endpoints.join(","), "--command-timeout=60s"])
             .args(words.split(' '))
             .output();
         let output = output.await.unwrap();
         assert!(output.status.success(), "{words}: {output:?}");
-        String::from_utf8(output.stderr).unwrap()
     };
-    // etcdctl takes whichever connection is ready first, and logs each attempt that fails.
-    eventually("a write that was turned away", WITHIN, || async {
-        let logged = etcdctl("put a 1").await;
-        let was_turned_away = logged.contains("there is no connection available");
-        was_turned_away.then_some(()).ok_or(logged)
-    })
-    .await;
-    for words in ["get a", "lease grant 60", "lock door true"] {
-        etcdctl(words).await;
+    for words in ["put a 1", "get a", "lease grant 60", "lock door sleep 1"] {
+        etcdctl(&endpoints, words).await;
     }
+    // Only the member itself can answer these.
+    etcdctl(&endpoints[..1], "endpoint status").await;
+    etcdctl(&endpoints[..1], "endpoint hashkv").await;
 
     let client = cluster.client();
     let put = PutRequest {
@@ -55,5 +93,37 @@ async fn clients_use_the_other_members_while_one_is_starting() {
     };
     for _ in &endpoints {
         client.put(put.clone()).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn all_addresses_include_ipv6_unless_told_otherwise_and_the_log_has_etcds_line() {
+    let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
+    for (flags, accepts_ipv6) in [(&[][..], has_ipv6), (&["--ipv4-only"], false)] {
+        let mut cluster = Launcher::new(1).flags(flags.iter().copied()).prepare();
+        let port = cluster.members[0]
+            .address()
+            .rsplit(':')
+            .next()
+            .unwrap()
+            .to_owned();
+        let node = &mut cluster.nodes[0];
+        let args = &mut node.program().arguments;
+        let at = args.iter().position(|arg| arg == "--listen-client-urls").unwrap();
+        args[at + 1] = format!("http://0.0.0.0:{port}");
+        node.start_again();
+        node.until_ok(&format!("http://127.0.0.1:{port}/readyz")).await;
+        assert_eq!(
+            std::net::TcpStream::connect(format!("[::1]:{port}")).is_ok(),
+            accepts_ipv6,
+            "{flags:?}"
+        );
+        let logs_it = || async {
+            node.log()
+                .contains("ready to serve client requests")
+                .then_some(())
+                .ok_or(node.log())
+        };
+        eventually("etcd's line", WITHIN, logs_it).await;
     }
 }

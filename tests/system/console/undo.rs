@@ -1,6 +1,6 @@
-//! An undo whose request times out.
+//! Undo in the console: with a request that times out, and after later changes.
 
-use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+use kv_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use serde_json::json;
 
 use super::{Console, write_folders};
@@ -62,5 +62,71 @@ async fn an_undo_that_times_out_takes_effect_once_and_is_shown() {
         let kv = client.range(read).await.unwrap().kvs.remove(0);
         assert_eq!((kv.value, kv.mod_revision), (value.into(), deleted_at + 1));
     }
+    console.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn later_changes_are_kept_and_an_object_of_kubernetes_shows_its_fields() {
+    if !quorate_browser::exists() {
+        return;
+    }
+    let console = Console::open(false).await;
+    let (browser, client) = (&console.browser, console.client());
+    let put = async |key: &'static str, value: &'static [u8]| {
+        client
+            .put(PutRequest {
+                key: key.into(),
+                value: value.into(),
+                ..PutRequest::default()
+            })
+            .await
+            .unwrap();
+    };
+    put(
+        "pod",
+        include_bytes!("../../../kv-client/cli/src/bench/kube/samples/web-ready.bin"),
+    )
+    .await;
+    put("port", b"80").await;
+    let all = DeleteRangeRequest {
+        key: "po".into(),
+        range_end: "pp".into(),
+        prev_kv: false,
+    };
+    client.delete_range(all).await.unwrap();
+    put("port", b"81").await;
+    browser.go("about:blank").await;
+    browser.go(&console.url("keys")).await;
+    browser
+        .act(
+            "//ol[@class='revisions']/li[2]//button[.='Undo']",
+            "click",
+            json!({}),
+        )
+        .await;
+    browser.press("Allow changes").await;
+    browser.press("Preview").await;
+    browser
+        .finds("//dialog//p[starts-with(., 'It keeps later changes to 1 key')]")
+        .await;
+    browser
+        .act("//dialog//button[.='Undo']", "click", json!({}))
+        .await;
+    browser
+        .act("//button[@class='key'][.='pod']", "click", json!({}))
+        .await;
+    browser
+        .finds("//pre[@class='kubernetes'][contains(., 'metadata.namespace: shop')]")
+        .await;
+    browser
+        .finds("//ol[@class='revisions']//p[contains(., 'undo of revision')]")
+        .await;
+    let port = client
+        .range(RangeRequest {
+            key: "port".into(),
+            ..RangeRequest::default()
+        })
+        .await;
+    assert_eq!(port.unwrap().kvs[0].value, "81");
     console.end().await;
 }

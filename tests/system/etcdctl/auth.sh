@@ -44,7 +44,6 @@ run etcdctl user get reader --detail
 run etcdctl auth enable
 run etcdctl user grant-role root root
 run etcdctl auth enable
-run etcdctl auth status
 run etcdctl --user=root:secret auth status
 
 run etcdctl get pub/a

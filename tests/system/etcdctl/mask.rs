@@ -5,7 +5,10 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 /// Patterns and their replacements.
-const MASKS: [(&str, &str); 26] = [
+const MASKS: [(&str, &str); 31] = [
+    // The tables of etcdctl 3.7.
+    ("│", "|"),
+    ("[─┌┬┐├┼┤└┴┘]", "-"),
     // Log lines of the client, which contain times and memory addresses.
     (r#"(?m)^\{"level".*\n"#, ""),
     (r"(?m)^20[0-9-]+T[0-9:]+Z\t.*\n", ""),
@@ -42,7 +45,10 @@ const MASKS: [(&str, &str); 26] = [
         "$1<size>",
     ),
     (r#"("hash" ?: ?|"Hash" ?: ?)[0-9]+"#, "$1<hash>"),
-    (r"(?m)^(<url>), [0-9]+$", "$1, <hash>"),
+    (r"(?m)^(<url>), [0-9]+(, [0-9]+)?$", "$1, <hash>$2"),
+    (r"took [0-9.]+(?:µs|ms|s)", "took <time>"),
+    (r"\b[0-9]+%", "<unused>"),
+    (r#"("DBSizeInUse" ?: ?)[0-9]+"#, "$1<size>"),
     (r#"("version" ?: ?"|, )3\.[0-9]+\.[0-9]+"#, "$1<version>"),
     (r"\b[0-9]+(?:\.[0-9]+)? (?:B|kB|MB)\b", "<size>"),
     (r"took = [0-9.]+(?:µs|ms|s)", "took = <time>"),

@@ -12,14 +12,20 @@ move_leader() {
     (unset ETCDCTL_ENDPOINTS; etcdctl --endpoints="$endpoints" move-leader "$@")
 }
 
+# For each member: its ID, whether it leads, and whether it is a learner. Releases have different columns between them.
+roles() {
+    etcdctl endpoint status --cluster | sed -E 's/^[^,]*, ([^,]*), .*, (true|false), (true|false), [0-9].*/\1 \2 \3/'
+}
+count_roles() { roles | cut -d' ' -f2,3 | sort; }
+
 # who true|false: the IDs of the members that are leader, or are not.
 who() {
-    etcdctl endpoint status --cluster | awk -F', ' -v leads="$1" '$5 == leads { print $2 }'
+    roles | awk -v leads="$1" '$2 == leads { print $1 }'
 }
 
 run sh -c 'etcdctl member list | cut -d, -f2,3,6 | sort'
 run etcdctl endpoint health --cluster
-run sh -c "etcdctl endpoint status --cluster | awk -F', ' '{ print \$5, \$6 }' | sort"
+run count_roles
 run sh -c 'etcdctl endpoint status --cluster -w json | grep -o Endpoint'
 run sh -c 'etcdctl endpoint status --cluster -w fields | grep -c ClusterID'
 run etcdctl put a 1

@@ -1,4 +1,4 @@
-//! Checks that all subcommands of etcdctl 3.5.1 have the same output with Quorate as with etcd.
+//! Checks that all subcommands of etcdctl have the same output with Quorate as with etcd.
 //!
 //! Each script in this directory runs against a new etcd, a new node (or three), and the same behind a balancer. The
 //! transcripts must be equal, except for IDs, times, sizes and hashes, which [`mask`] replaces.
@@ -146,7 +146,11 @@ async fn backups_of_etcd_and_quorate_are_interchangeable() {
             expected.contains(", 9, ") || expected.contains(", 10, "),
             "{expected}"
         );
-        assert_eq!(status(Path::new(env!("CARGO_BIN_EXE_quorate")), file), expected);
+        let found = status(Path::new(env!("CARGO_BIN_EXE_quorate")), file);
+        // Later releases count only current keys, and add their version.
+        let columns = if oracle::is_at_least(6) { 2 } else { usize::MAX };
+        let compared = |line: &str| line.split(", ").take(columns).collect::<String>();
+        assert_eq!(compared(&found), compared(&expected));
     }
 }
 

@@ -15,7 +15,7 @@ base64_of() { printf %s "$1" | base64; }
 container
 serve 1
 step "apisix init_etcd"
-has_version() { [[ $(http "${ENDPOINT[1]}/version") == *'"etcdcluster":"3.5.'* ]]; }
+has_version() { [[ $(http "${ENDPOINT[1]}/version") == *'"etcdcluster":"3.'[4-9].* ]]; }
 eventually has_version
 prints '"revision":"2"' call kv/put "{\"key\":\"$(base64_of /apisix/routes/)\",\"value\":\"$(base64_of init_dir)\"}"
 on 1 put /apisix/routes/1 route

@@ -17,7 +17,7 @@ END
 version=$(http "${ENDPOINT[1]}/version" | sed -E 's/.*"etcdserver":"([^"]*)".*/\1/')
 prints "etcd Version: $version" etcd --version
 prints ", $version, " on 1 endpoint status
-is_etcd || [[ $version == 3.5.* && ${version#3.5.} -ge 24 ]] || fail "kubeadm refuses $version"
+is_etcd || printf '%s\n' 3.5.24 "$version" | sort --check --version-sort || fail "kubeadm refuses $version"
 
 stop 1
 [ -s etcd.log ] || fail "the log is empty"

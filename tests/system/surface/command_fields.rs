@@ -35,6 +35,8 @@ const MAINTENANCE: Commands<'static> = &[
     ("check perf", "--duration 100ms"),
     ("bench put", "--total 2 --clients 1 --conns 1"),
     ("bench create", "--total 2 --clients 1 --conns 1"),
+    ("bench update", "--total 2 --clients 1 --conns 1 --key-count 2"),
+    ("bench lock", "--total 2 --clients 1 --conns 1"),
     ("bench range", "--total 2 --clients 1 --conns 1 --key-count 2"),
     ("bench mixed", "--total 2 --clients 1 --conns 1 --key-count 2"),
     ("bench watch", "--total 2 --writers 1 --watchers 1 --conns 1"),

@@ -21,6 +21,7 @@ pub(super) const REST: Requests = &[
     "PUT /v1/kv/b/c 1",
     "GET /v1/kv/a",
     "HEAD /v1/kv/a",
+    "GET /v1/kv/a?decode",
     "GET /v1/kv/a?rev=2&consistency=serializable",
     "GET /v1/kv/missing",
     "GET /v1/kv",
@@ -56,6 +57,12 @@ pub(super) const REST: Requests = &[
     "POST /v1/undo?revision={revision}&previewed={revision}",
     r#"POST /v1/import?prune&exact&dry_run {"prefix": {"base64": "/w=="}, "keys": []}"#,
     r#"POST /v1/import?previewed={revision} {"keys": [{"key": "c/d", "value": "1"}]}"#,
+    "POST /v1/undo?revision=2&keep_later&resume&keys=1&dry_run",
+    "POST /v1/revert?prefix=*&glob&to=1&part_of=1&from=&part_bytes=1",
+    "GET /v1/history?prefix=&limit=1",
+    "POST /v1/undo?revision={revision}&dry_run",
+    "POST /v1/undo?revision={revision}&all_parts&part_of=1",
+    r#"POST /v1/import?restore&part_of=1&before=z&dry_run {"keys": [{"key": "e", "value": "1"}], "leases": [{"key": "e", "lease": 7}]}"#,
 ];
 /// Whether a path of the gateway exists is seen in `rpc`. These are for the fields of some responses.
 pub(super) const GATEWAY: Requests = &[
@@ -84,6 +91,7 @@ pub(super) const PROBES: Requests = &[
     "GET /readyz/leader",
     "GET /readyz/linearizable_read",
     "GET /readyz/log",
+    "GET /readyz/non_learner",
     "GET /readyz/running",
     "GET /readyz/serializable_read",
     "GET /readyz/standby",

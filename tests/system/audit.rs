@@ -1,0 +1,199 @@
+//! With `--audit-reads`, no value leaves a node without a line that covers its key.
+
+use std::{collections::BTreeSet, fs, time::Duration};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use kv_core::KeyRange;
+use kv_proto::rewrite::Data;
+use serde_json::{Value, json};
+
+use crate::harness::{Launcher, eventually};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const KEY: &str = "pay/card";
+const SECRET: &str = "private-value";
+
+/// Requests that return the value, besides those that any route gets. Revision 2 has written it.
+fn requests_for_the_value() -> Vec<(String, Value)> {
+    let (key, all) = (STANDARD.encode(KEY), json!({"key": "AA==", "range_end": "AA=="}));
+    let reads = |key: &str, count| vec![json!({"request_range": {"key": STANDARD.encode(key)}}); count];
+    let late = json!({"success": [{"request_txn": {"success": reads("a", 100)}}, {"request_txn": {"success": ([reads("b", 50), reads(KEY, 1)].concat())}}]});
+    let others: Vec<Value> = (0..50)
+        .map(|n| json!({"key": format!("a/{n}"), "value": "1"}))
+        .collect();
+    let file = json!({"keys": ([others, vec![json!({"key": KEY, "value": "2"})]].concat())});
+    let requests = [
+        ("GET /v1/kv/pay/card", Value::Null),
+        ("GET /v1/kv?prefix=pay/", Value::Null),
+        ("GET /v1/kv?prefix=&watch&rev=2", Value::Null),
+        ("GET /v1/history?prefix=&values", Value::Null),
+        ("GET /v1/cluster/changes?revision=1&index=0", Value::Null),
+        ("POST /v1/undo?revision=2&force&dry_run", Value::Null),
+        ("POST /v1/revert?prefix=*/&glob&to=1&dry_run", Value::Null),
+        ("POST /v1/import?dry_run", file.clone()),
+        ("POST /v3/kv/range", all),
+        ("POST /v3/kv/txn", late),
+        (
+            "POST /v3/watch",
+            json!({"create_request": {"key": key, "start_revision": 2}}),
+        ),
+        (
+            "POST /v3/election/leader",
+            json!({"name": STANDARD.encode("pay")}),
+        ),
+        (
+            "POST /v3/election/observe",
+            json!({"name": STANDARD.encode("pay")}),
+        ),
+        ("PUT /v1/kv/pay/card?prev", json!(1)),
+        ("DELETE /v1/kv/pay/card?prev", Value::Null),
+        ("POST /v1/import", file),
+        ("POST /v3/kv/put", json!({"key": key, "prev_kv": true})),
+        (
+            "POST /v3/kv/deleterange",
+            json!({"key": "cA==", "range_end": "cQ==", "prev_kv": true}),
+        ),
+    ];
+    requests.map(|(line, body)| (line.to_owned(), body)).into()
+}
+
+/// Each route that the node documents, with a body that names the key in all usual ways. So a new route is tried without being listed.
+fn requests_to_all_routes(document: &Value) -> Vec<(String, Value)> {
+    let body = json!({"key": STANDARD.encode(KEY), "prev_kv": true, "keys": true});
+    // These would end the test.
+    let is_harmless = |path: &str| {
+        !["/member/", "/auth/", "/defragment", "/downgrade", "/compaction"]
+            .iter()
+            .any(|part| path.contains(part))
+    };
+    let paths = document["paths"]
+        .as_object()
+        .unwrap()
+        .iter()
+        .filter(|(path, _)| is_harmless(path));
+    let operations = paths.flat_map(|(path, item)| {
+        ["get", "post"]
+            .into_iter()
+            .filter(|method| item.get(method).is_some())
+            .map(move |method| (method, path))
+    });
+    operations
+        .map(|(method, path)| {
+            (
+                format!("{} {}", method.to_uppercase(), path.replace("{key}", KEY)),
+                body.clone(),
+            )
+        })
+        .collect()
+}
+
+/// Whether the response contains the value. A stream is read until the value comes, or the patience ends.
+async fn returns_the_value(url: &str, (line, body): &(String, Value), patience: Duration) -> bool {
+    let (method, target) = line.split_once(' ').unwrap();
+    let request = reqwest::Client::new()
+        .request(method.parse().unwrap(), format!("{url}{target}"))
+        .timeout(patience);
+    let Ok(mut response) = request.body(body.to_string()).send().await else {
+        return false;
+    };
+    // Within a longer text in base64, the value can begin at three offsets.
+    let shifted = (0..3).map(|offset| STANDARD.encode(&SECRET[offset..offset + 9]));
+    let (forms, mut seen) = (Vec::from_iter(shifted.chain([SECRET.to_owned()])), String::new());
+    while let Ok(Some(chunk)) = response.chunk().await {
+        seen += &String::from_utf8_lossy(&chunk);
+        if forms.iter().any(|form| seen.contains(form)) {
+            return true;
+        }
+    }
+    false
+}
+
+fn covers_the_key(line: &Value) -> bool {
+    let bytes = |field: &Value| {
+        serde_json::from_value::<Data>(field.clone())
+            .unwrap_or_default()
+            .0
+    };
+    let names_it = KeyRange::new(&bytes(&line["key"]), &bytes(&line["range_end"])).contains(KEY.as_bytes());
+    names_it
+        || line["action"] == "Snapshot"
+        || line["operations"]
+            .as_array()
+            .is_some_and(|all| all.iter().any(covers_the_key))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_value_that_leaves_a_node_is_covered_by_a_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("audit.log");
+    let flags = [
+        format!("--audit-log={}", file.display()),
+        "--audit-reads".to_owned(),
+        "--max-txn-ops=256".to_owned(),
+    ];
+    let node = Launcher::new(1).in_dir(dir.path()).flags(flags).start().await;
+    let (url, http) = (node.endpoints(), reqwest::Client::new());
+    let document = http
+        .get(format!("{url}/openapi.json"))
+        .send()
+        .await
+        .unwrap()
+        .json()
+        .await
+        .unwrap();
+    let expected = requests_for_the_value()
+        .into_iter()
+        .map(|request| (request, true));
+    let tried = requests_to_all_routes(&document)
+        .into_iter()
+        .map(|request| (request, false));
+    let mut returning = BTreeSet::new();
+    for (number, (request, is_expected)) in expected.chain(tried).enumerate() {
+        let [begin, end] = ["begin", "end"].map(|mark| format!("~{mark}{number}"));
+        http.put(format!("{url}/v1/kv/{KEY}"))
+            .body(SECRET)
+            .send()
+            .await
+            .unwrap()
+            .error_for_status()
+            .unwrap();
+        http.delete(format!("{url}/v1/kv/{begin}")).send().await.unwrap();
+        let is_returned = returns_the_value(
+            &url,
+            &request,
+            if is_expected {
+                WITHIN
+            } else {
+                Duration::from_secs(1)
+            },
+        )
+        .await;
+        assert!(
+            is_returned || !is_expected,
+            "{} does not return the value",
+            request.0
+        );
+        http.delete(format!("{url}/v1/kv/{end}")).send().await.unwrap();
+        let lines = eventually("the last line", WITHIN, || async {
+            let text = fs::read_to_string(&file).map_err(|error| error.to_string())?;
+            let lines: Vec<Value> = text
+                .lines()
+                .filter_map(|line| serde_json::from_str(line).ok())
+                .collect();
+            let is_complete = lines.iter().any(|line| line["key"] == end);
+            is_complete.then_some(lines).ok_or("not yet".to_owned())
+        })
+        .await;
+        let own: Vec<&Value> = lines.iter().skip_while(|line| line["key"] != begin).collect();
+        assert!(
+            !is_returned || own.iter().any(|line| covers_the_key(line)),
+            "{}: {own:?}",
+            request.0
+        );
+        returning.extend(is_returned.then_some(request.0));
+    }
+    assert!(
+        returning.contains("POST /v3/maintenance/snapshot"),
+        "{returning:?}"
+    );
+}

@@ -1,0 +1,27 @@
+//! Runs the test with Testcontainers for Python in docs/operating/docker.md as it is printed there.
+
+use std::process::Command;
+
+use super::{Compose, Project, run};
+use crate::clients::installed;
+
+const PAGE: &str = include_str!("../../../docs/operating/docker.md");
+
+#[test]
+fn testcontainers_waits_for_etcds_line() {
+    let Some(library) = installed("testcontainers==4.15.0") else {
+        return;
+    };
+    let Some(project) = Project::built(Compose::Current, "", "Dockerfile", &["quorate"]) else {
+        return;
+    };
+    let (_, rest) = PAGE.split_once("```python\n").unwrap();
+    let (code, _) = rest.split_once("```").unwrap();
+    let code = code.replace(r#""quorate""#, &format!("{:?}", project.image));
+    let printed = run(Command::new("python3")
+        .args(["-c", &code])
+        .env("PYTHONPATH", library)
+        // Its helper that removes containers would have to be pulled.
+        .env("TESTCONTAINERS_RYUK_DISABLED", "true"));
+    assert_eq!(printed, "hello");
+}

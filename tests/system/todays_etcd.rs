@@ -1,0 +1,242 @@
+//! The answers, metrics and flags of etcdctl that etcd has added since 3.5. The expected values are those of etcd 3.7.1.
+
+use std::process::Stdio;
+
+use serde_json::{Value, json};
+use tokio::{io::AsyncWriteExt, process::Command};
+
+use crate::harness::{Cluster, Launcher};
+
+struct Node {
+    url: String,
+    _cluster: Cluster,
+}
+
+impl Node {
+    async fn start(flags: &[&str]) -> Node {
+        let mut cluster = Launcher::new(1).flags(flags.iter().copied()).prepare();
+        cluster.nodes[0].start_again();
+        cluster.ready().await;
+        let url = cluster.urls().remove(0);
+        Node {
+            url,
+            _cluster: cluster,
+        }
+    }
+
+    /// The output of a command, or its error.
+    async fn run_with(&self, words: &str, input: &str) -> Result<String, String> {
+        let mut child = Command::new(env!("CARGO_BIN_EXE_quorate"))
+            .args(words.split(' '))
+            .args(["--endpoints", &self.url, "--command-timeout=60s"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        child
+            .stdin
+            .take()
+            .unwrap()
+            .write_all(input.as_bytes())
+            .await
+            .unwrap();
+        let output = child.wait_with_output().await.unwrap();
+        match output.status.success() {
+            true => Ok(String::from_utf8(output.stdout).unwrap()),
+            false => Err(String::from_utf8(output.stderr).unwrap()),
+        }
+    }
+
+    async fn ok(&self, words: &str) -> String {
+        self.run_with(words, "").await.expect(words)
+    }
+
+    async fn fails(&self, words: &str, why: &str) {
+        let error = self.run_with(words, "").await.expect_err(words);
+        assert!(error.contains(why), "{words}: {error}");
+    }
+
+    async fn post(&self, path: &str, body: Value) -> Value {
+        let response = http().post(format!("{}/v3/{path}", self.url)).json(&body).send();
+        response.await.unwrap().json().await.unwrap()
+    }
+
+    async fn has_metrics(&self, lines: &[&str]) {
+        let page = get(&self.url, "metrics").await;
+        for line in lines {
+            assert!(page.contains(&format!("\n{line}\n")), "{line}");
+        }
+    }
+}
+
+fn http() -> reqwest::Client {
+    reqwest::Client::builder().no_proxy().build().unwrap()
+}
+
+async fn get(url: &str, path: &str) -> String {
+    let response = http().get(format!("{url}/{path}")).send().await.unwrap();
+    response.error_for_status().unwrap().text().await.unwrap()
+}
+
+#[tokio::test]
+async fn the_version_is_the_same_everywhere() {
+    for (flags, server, minor) in [
+        (&[][..], "3.7.1", "3.7"),
+        (&["--etcd-version=3.5"], "3.5.33", "3.5"),
+    ] {
+        let node = Node::start(flags).await;
+        let members = node.post("cluster/member/list", json!({})).await;
+        let peer_url = members["members"][0]["peerURLs"][0].as_str().unwrap();
+        for url in [&node.url, peer_url] {
+            let version: Value = serde_json::from_str(&get(url, "version").await).unwrap();
+            assert_eq!(version["etcdserver"], server);
+            assert_eq!(version["etcdcluster"], format!("{minor}.0"));
+        }
+        let status = node.post("maintenance/status", json!({})).await;
+        assert_eq!(status["version"], server);
+        assert_eq!(status["storageVersion"], format!("{minor}.0"));
+        node.has_metrics(&[
+            &format!(r#"etcd_server_version{{server_version="{server}"}} 1"#),
+            &format!(r#"etcd_cluster_version{{cluster_version="{minor}"}} 1"#),
+        ])
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn requests_and_alarms_have_metrics() {
+    let node = Node::start(&[]).await;
+    node.ok("put a 1").await;
+    node.fails("put a 1 --lease 77", "lease").await;
+    node.post("kv/txn", json!({"success": [{"request_range": {"key": "YQ=="}}]}))
+        .await;
+    node.fails("get a --rev 77", "future").await;
+    node.ok("defrag").await;
+    let alarm = |action| json!({"action": action, "memberID": "31", "alarm": "CORRUPT"});
+    node.post("maintenance/alarm", alarm("ACTIVATE")).await;
+    node.has_metrics(&[
+        r#"etcd_server_request_duration_seconds_count{type="Put",success="true"} 1"#,
+        r#"etcd_server_request_duration_seconds_count{type="Put",success="false"} 1"#,
+        r#"etcd_server_request_duration_seconds_count{type="ReadonlyTxn",success="true"} 1"#,
+        r#"etcd_server_range_duration_seconds_count{success="false"} 1"#,
+        r#"etcd_debugging_server_alarms{server_id="1f",alarm_type="CORRUPT"} 1"#,
+        r#"etcd_server_feature_enabled{name="InitialCorruptCheck",stage="ALPHA"} 1"#,
+        "etcd_disk_defrag_inflight 0",
+    ])
+    .await;
+    node.post("maintenance/alarm", alarm("DEACTIVATE")).await;
+    node.has_metrics(&[r#"etcd_debugging_server_alarms{server_id="1f",alarm_type="CORRUPT"} 0"#])
+        .await;
+}
+
+#[tokio::test]
+async fn watches_have_metrics() {
+    let node = Node::start(&[]).await;
+    node.ok("put a 1").await;
+    node.ok("put a 2").await;
+    let watch = json!({"create_request": {"key": "YQ==", "start_revision": 1}});
+    let stream = http().post(format!("{}/v3/watch", node.url)).json(&watch).send();
+    let mut stream = stream.await.unwrap();
+    let mut received = String::new();
+    while !received.contains("events") {
+        received += &String::from_utf8_lossy(&stream.chunk().await.unwrap().unwrap());
+    }
+    node.has_metrics(&[
+        "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds_count 1",
+        "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds_count 1",
+        "etcd_debugging_server_watch_send_loop_progress_duration_seconds_count 0",
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn get_filters_streams_and_prints_hex() {
+    let node = Node::start(&[]).await;
+    for words in ["put a 1", "put b 2", "put c 3", "put a 4"] {
+        node.ok(words).await;
+    }
+    for (flags, expected) in [
+        ("--stream", "4\n2\n3\n"),
+        ("--stream --limit 2", "4\n2\n"),
+        ("--min-mod-rev 4", "4\n3\n"),
+        ("--max-mod-rev 3", "2\n"),
+        ("--min-create-rev 3 --max-create-rev 3", "2\n"),
+        ("--max-create-rev 2 --hex", "\\x34\n"),
+    ] {
+        assert_eq!(
+            node.ok(&format!("get a z --print-value-only {flags}")).await,
+            expected,
+            "{flags}"
+        );
+    }
+    let txn = node.run_with("txn --hex", "\nget a z --min-mod-rev 5\n").await;
+    assert_eq!(txn.unwrap(), "SUCCESS\n\n\\x61\n\\x34\n");
+    node.fails("get a --min-mod-rev 3 --max-mod-rev 2", "greater than")
+        .await;
+    node.fails("get a z --stream --sort-by VALUE", "sort").await;
+    assert_eq!(node.ok("del b z --range").await, "2\n");
+
+    let members: Value = serde_json::from_str(&node.ok("member list -w json").await).unwrap();
+    let id = format!("{:x}", members["members"][0]["ID"].as_u64().unwrap());
+    let json = node.ok("member list --consistency s --hex -w json").await;
+    assert!(
+        json.contains(&format!(r#""member_id":"{id}""#)) && json.contains(&format!(r#""ID":"{id}""#)),
+        "{json}"
+    );
+    let fields = node.ok("member list --hex -w fields").await;
+    assert!(fields.contains(&format!("\n\"ID\" : {id}\n")), "{fields}");
+}
+
+#[tokio::test]
+async fn a_stream_of_several_pieces_is_merged() {
+    let node = Node::start(&[]).await;
+    for key in ["a", "b", "c"] {
+        node.run_with(&format!("put {key}"), &key.repeat(600_000))
+            .await
+            .unwrap();
+    }
+    assert!(node.ok("get a z --stream -w json").await == node.ok("get a z -w json").await);
+}
+
+#[tokio::test]
+async fn limits_of_the_client_never_hide_a_write() {
+    let node = Node::start(&[]).await;
+    let value = "v".repeat(200);
+    node.fails(
+        &format!("put a {value} --max-request-bytes 100"),
+        "--max-request-bytes is 100",
+    )
+    .await;
+    node.fails("get a", "not found").await;
+    node.ok(&format!("put a {value} --max-request-bytes 0")).await;
+    node.fails("get a --max-recv-bytes 100", "raise --max-recv-bytes")
+        .await;
+    let deleted = node.ok("del a --prev-kv --max-recv-bytes 100").await;
+    assert_eq!(deleted, format!("1\na\n{value}\n"));
+}
+
+#[tokio::test]
+async fn a_token_replaces_the_login() {
+    let node = Node::start(&["--bcrypt-cost=4"]).await;
+    for words in ["user add root:pw", "user grant-role root root", "auth enable"] {
+        node.ok(words).await;
+    }
+    assert!(node.ok("auth status").await.contains("true"));
+    let login = node
+        .post("auth/authenticate", json!({"name": "root", "password": "pw"}))
+        .await;
+    let flag = format!("--auth-jwt-token {}", login["token"].as_str().unwrap());
+    for words in [
+        "put a 1",
+        "get a --user nobody",
+        "get a --stream",
+        "history a",
+        "endpoint health",
+        "status",
+    ] {
+        node.ok(&format!("{words} {flag}")).await;
+    }
+    node.fails("get a --auth-jwt-token wrong", "invalid auth token")
+        .await;
+}
