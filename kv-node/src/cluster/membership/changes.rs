@@ -111,10 +111,10 @@ impl Membership {
         }
     }
 
-    async fn change_permitted(self, _permit: ChangePermit, change: Change) -> ChangeAnswer {
+    async fn change_permitted(self, permit: ChangePermit, change: Change) -> ChangeAnswer {
         let new_id = rand::random::<u64>().max(1);
         let roster = match change {
-            Change::Promote { id } => self.roster_to_promote(id).await,
+            Change::Promote { id } => self.roster_to_promote(id, permit.read_index).await,
             _ => self.roster(),
         };
         if let Err(refusal) = roster.check(&change, new_id) {
@@ -160,11 +160,10 @@ impl Membership {
         }
     }
 
-    /// The members, among which a learner is only in sync if it has everything that was applied before this call. A few
+    /// The members, among which a learner is only in sync if it has the entry at `read_index`. A few
     /// entries can take a slow learner long, and the promotion would wait for them, as would all writes behind it.
-    async fn roster_to_promote(&self, id: u64) -> Roster {
+    async fn roster_to_promote(&self, id: u64, read_index: u64) -> Roster {
         let metrics = self.raft.metrics();
-        let applied = metrics.borrow_watched().last_applied.map(|last| last.index);
         let (asked, in_flight) = (Instant::now(), IN_FLIGHT_MIN.max(self.leadership.election() / 5));
         loop {
             let mut roster = self.roster();
@@ -172,7 +171,7 @@ impl Membership {
             let Some(learner) = learner.filter(|peer| !peer.is_voting() && peer.member.is_started()) else {
                 return roster;
             };
-            learner.is_in_sync = super::matched(&metrics.borrow_watched(), id) >= applied;
+            learner.is_in_sync = super::matched(&metrics.borrow_watched(), id) >= Some(read_index);
             let patience = if learner.is_in_sync { PATIENCE } else { in_flight };
             if (learner.is_in_sync && learner.answers) || asked.elapsed() >= patience {
                 return roster;

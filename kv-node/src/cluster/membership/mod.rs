@@ -101,7 +101,12 @@ enum Undone {
 }
 
 /// The right to change the membership. While it is held, there are no other changes.
-type ChangePermit = OwnedMutexGuard<()>;
+struct ChangePermit {
+    _turn: OwnedMutexGuard<()>,
+    /// Covers every write that was acknowledged before the permit was requested. openraft's metrics do not: they can report
+    /// an entry as applied only after its client has the response.
+    read_index: u64,
+}
 
 impl Membership {
     /// Creates it for a running node. Clients may add up to `learners_max` learners.
@@ -131,10 +136,10 @@ impl Membership {
     /// Returns the right to change the membership, after earlier changes have been committed and completed.
     /// Returns `None` if this node does not lead with a quorum, or if it takes too long.
     async fn begin(&self) -> Option<ChangePermit> {
-        let permit = self.one_at_a_time.clone().lock_owned().await;
+        let turn = self.one_at_a_time.clone().lock_owned().await;
         // A leader that does not know that it was replaced may have an old membership.
         let confirmed = self.raft.get_read_log_id(ReadPolicy::ReadIndex);
-        unless_closed(&self.raft, confirmed).await?.ok()?;
+        let (read, _) = unless_closed(&self.raft, confirmed).await?.ok()?;
         self.committed().await?;
         if self.is_joint() {
             tracing::info!("finishing a membership change");
@@ -142,7 +147,10 @@ impl Membership {
                 .await
                 .ok()?;
         }
-        Some(permit)
+        Some(ChangePermit {
+            _turn: turn,
+            read_index: read.index(),
+        })
     }
 
     /// On the leader: admits a node, or updates its name and addresses.
