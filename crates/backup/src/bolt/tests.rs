@@ -42,7 +42,8 @@ fn read(file: &[u8]) -> Result<BTreeMap<String, Pairs>, crate::error::BackupErro
             let entry = entry?;
             Ok((entry.key.to_vec(), entry.value.to_vec()))
         });
-        let name = String::from_utf8(bucket.key.to_vec()).expect("a name");
+        // Damage can hit a name, too.
+        let name = String::from_utf8_lossy(&bucket.key).into_owned();
         buckets.insert(name, pairs.collect::<Result<Pairs, crate::error::BackupError>>()?);
     }
     Ok(buckets)
@@ -73,6 +74,23 @@ proptest! {
         file.truncate(cut.index(file.len()));
         let _ = read(&file);
     }
+}
+
+/// Random damage rarely hits the few bytes that describe the others.
+#[test]
+fn damage_to_the_beginning_of_any_page_never_panics() {
+    let mut buckets = leaves(3, 17);
+    buckets.insert("meta".to_owned(), pairs_of(vec![(17, 8); 2]));
+    let mut file = write(&buckets);
+    for at in (0..file.len()).filter(|at| at % write::PAGE_BYTES < 128) {
+        let sound = file[at];
+        for byte in [0, 1, 2, 0x80, 0xff] {
+            file[at] = byte;
+            let _ = read(&file);
+        }
+        file[at] = sound;
+    }
+    assert_eq!(read(&file).unwrap(), buckets);
 }
 
 #[test]
