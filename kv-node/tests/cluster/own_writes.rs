@@ -76,9 +76,12 @@ async fn assert_gives_up(former: &Up, member: &Up) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_removed_or_has_left_does_not_wait_for_entries() {
-    let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 5);
-    let mut nodes = static_cluster(&machines).await;
+    // Both changes need a leader that hears from its voters, also on a busy machine.
+    let launcher = Launcher::new(5).with_settings(|_, settings| {
+        settings.heartbeat_interval_ms = 200;
+        settings.election_timeout_ms = 2000;
+    });
+    let mut nodes = launcher.found().await;
     until("all have announced themselves", || {
         let members = nodes[0].node.members();
         members.iter().all(|member| !member.client_urls.is_empty())
@@ -89,11 +92,13 @@ async fn a_node_that_was_removed_or_has_left_does_not_wait_for_entries() {
     let removal = kv_node::Change::Remove {
         id: removed.node.identity().member_id,
     };
-    nodes[0]
-        .node
-        .change_members(removal, Instant::now() + DEADLINE)
-        .await
-        .unwrap();
+    let give_up = Instant::now() + DEADLINE;
+    while let Err(error) = nodes[0].node.change_members(removal.clone(), give_up).await {
+        // The leader has not heard from enough of the others yet.
+        assert_eq!(error, kv_node::Refusal::Unhealthy.into());
+        assert!(Instant::now() < give_up, "the cluster never became healthy");
+        tokio::time::sleep(common::POLL).await;
+    }
     let why = tokio::time::timeout(DEADLINE, removed.node.failed())
         .await
         .unwrap();
