@@ -18,6 +18,14 @@ jobs:
       - run: cargo run --release --locked -p quorate-sim -- simulate --sites --from $((RUN * 10000)) --seeds 2000 --jobs 4
       - run: cargo run --release --locked -p quorate-sim -- simulate --outage --from $((RUN * 10000)) --seeds 1000 --jobs 4
 
+  properties:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
+      - run: PROPTEST_RNG_SEED=$RUN scripts/test quick
+
   etcd:
     runs-on: ubuntu-24.04
     # Debian, whose archive has the etcd to compare with.
