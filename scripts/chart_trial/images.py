@@ -7,7 +7,7 @@ from pathlib import Path
 
 from launcher.processes import ROOT, Failure, output_of, say, temporary_folder
 
-EARLIER_RELEASE = "0.1.2"
+EARLIER_RELEASE = "0.1.3"
 REPOSITORY = "quorate-chart-trial"
 
 

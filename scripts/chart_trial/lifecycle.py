@@ -9,7 +9,7 @@ from .trial import Trial
 
 
 def upgrade(trial: Trial) -> None:
-    """from the chart and the image of release 0.1.2 to those of this tree"""
+    """from the chart and the image of the latest release to those of this tree"""
     trial.has_older_release = True
     release = trial.release()
     release.values["image"]["tag"] = "earlier"

@@ -48,7 +48,7 @@ def _parse(description: str) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("command", nargs="?", default="run", choices=["run", "up", "manifests", "page", "preflight", "install"])
-    add("--short", action="store_true", help="what scripts/test runs; the flags below take precedence")
+    add("--short", action="store_true", help="Quorate alone, and each fault once; the flags below take precedence")
     add("--stores", type=_some_of(STORES), help="some of quorate,balancer,etcd; balancer is Quorate behind its balancer")
     add("--faults", type=_some_of(FAULTS), help=f"some of {','.join(FAULTS)}")
     add("--rounds", type=_number(100), help="how often each fault happens, except long-pause (default: 3)")
