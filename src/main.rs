@@ -25,7 +25,7 @@ use std::{convert::identity, process::ExitCode};
 use anyhow::Context;
 use kv_cli::internals::BUILD_WARNING;
 use kv_node::cli::LogArgs;
-use kv_process::{child::EXIT_WITH_PARENT, errln, lifeline, log, log_level};
+use kv_process::{child::EXIT_WITH_PARENT, errln, internals::configured_threads, lifeline, log, log_level};
 use tracing_subscriber::filter::LevelFilter;
 
 use cli::{Invocation, OwnCommand, Server};
@@ -35,9 +35,9 @@ fn main() -> ExitCode {
     if let Some(code) = loadbalancer::commands::announce::run_helper() {
         return code;
     }
-    let invocation = cli::parse();
-    let threads = match &invocation {
-        Invocation::Own(command, _) => worker_threads(command),
+    let mut invocation = cli::parse();
+    let threads = match &mut invocation {
+        Invocation::Own(command, warnings) => worker_threads(command, warnings),
         Invocation::Client(_) => None,
     };
     let outcome = kv_process::run(threads, execute(invocation));
@@ -51,7 +51,13 @@ fn main() -> ExitCode {
 
 /// The worker threads of a program, if it does not have one per core. Programs that share their machine with others have fewer,
 /// because more would mostly wake each other up.
-fn worker_threads(command: &OwnCommand) -> Option<usize> {
+fn worker_threads(command: &OwnCommand, warnings: &mut Vec<String>) -> Option<usize> {
+    // Nodes and balancers up to 0.1.3 ignore the variable, so an invalid value must not prevent their start.
+    if matches!(command, OwnCommand::Node(_) | OwnCommand::Balancer(_))
+        && let Err(invalid) = configured_threads()
+    {
+        warnings.push(invalid.warning());
+    }
     match command {
         OwnCommand::Node(_) => Some(kv_node::worker_threads()),
         // Nothing in it blocks, so the main thread can do the work of a single one.

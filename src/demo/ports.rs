@@ -74,11 +74,9 @@ mod tests {
 
     #[test]
     fn a_taken_port_is_named_with_who_wanted_it() {
-        // Outside the range of ephemeral ports, so that the system does not assign it to another process once
-        // it is free.
-        let (port, taken) = (9_000..10_000)
-            .find_map(|port| Some((port, TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?)))
-            .unwrap();
+        // The reservation keeps the system and other tests from taking the port once it is free.
+        let port = kv_process::ports::reserve(1).unwrap();
+        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
         let mut plan = children(&Ports::new(1, None), Path::new("/data"), None);
         plan.truncate(1);
         plan[0].ports = vec![(port, "its clients")];

@@ -36,6 +36,7 @@ pub mod settings;
 pub mod shell;
 mod srv;
 pub mod stop;
+mod threads;
 pub mod time;
 pub mod words;
 
@@ -45,7 +46,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{runtime::Builder, task::JoinHandle};
+use tokio::task::JoinHandle;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
 
@@ -53,6 +54,7 @@ use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::Subscriber
 #[doc(hidden)]
 pub mod internals {
     pub use crate::srv::urls as srv_urls;
+    pub use crate::threads::{InvalidThreads, configured_threads, runtime};
 }
 
 /// The allocator of every program. It is defined here because the crates of the programs are compiled without
@@ -64,21 +66,14 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// cannot block it.
 const LAST_TASKS: Duration = Duration::from_secs(1);
 
-/// Runs a program on a new runtime, by default with one thread per core. Without worker threads, everything runs on the thread that
-/// calls this. A panic ends the process.
+/// Runs a program on a new runtime, by default with as many threads as `TOKIO_WORKER_THREADS` says, or else one per core. Without worker
+/// threads, everything runs on the thread that calls this. A panic ends the process.
 ///
 /// # Errors
-/// If the runtime cannot be created.
+/// If the runtime cannot be created, for example because the variable is invalid.
 pub fn run<T>(worker_threads: Option<usize>, program: impl Future<Output = T>) -> io::Result<T> {
     panics::end_the_process();
-    let mut builder = match worker_threads {
-        Some(0) => Builder::new_current_thread(),
-        _ => Builder::new_multi_thread(),
-    };
-    if let Some(threads @ 1..) = worker_threads {
-        builder.worker_threads(threads);
-    }
-    let runtime = builder.enable_all().build()?;
+    let runtime = threads::runtime(worker_threads)?;
     let outcome = runtime.block_on(program);
     runtime.shutdown_timeout(LAST_TASKS);
     Ok(outcome)

@@ -217,12 +217,14 @@ mod tests {
         let lines = 3 * WAITING_BYTES_MAX / line.len();
         (0..lines).for_each(|_| log.push(&line));
         let lost = lost.load(Ordering::SeqCst) as usize;
-        assert!(lost >= lines / 3, "{lost}");
 
         let closing = std::thread::spawn(move || drop(log));
         let mut written = Vec::new();
         opening.join().unwrap().read_to_end(&mut written).unwrap();
         closing.join().unwrap();
         assert_eq!(written.len(), (lines - lost) * line.len());
+        // One batch was being written and one was waiting. Small batches before them fit into the pipe, which has 16 pages.
+        let pipe_bytes_max = 16 * (64 << 10);
+        assert!(written.len() <= 2 * WAITING_BYTES_MAX + pipe_bytes_max, "{lost}");
     }
 }

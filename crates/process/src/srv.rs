@@ -180,11 +180,21 @@ mod tests {
         response.build_bytes_vec().unwrap()
     }
 
+    /// Binds one port for both protocols. The kernel chooses a port that is free for TCP, but it may be in use for UDP.
+    async fn bind_both() -> (TcpListener, UdpSocket) {
+        loop {
+            let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            match UdpSocket::bind(tcp.local_addr().unwrap()).await {
+                Ok(udp) => return (tcp, udp),
+                Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::AddrInUse),
+            }
+        }
+    }
+
     /// Responds over UDP and TCP on the same port.
     async fn server(truncates: bool) -> SocketAddr {
-        let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (tcp, udp) = bind_both().await;
         let address = tcp.local_addr().unwrap();
-        let udp = UdpSocket::bind(address).await.unwrap();
         tokio::spawn(async move {
             let mut query = [0; DATAGRAM_BYTES];
             loop {

@@ -3,7 +3,7 @@
 use std::fs;
 
 use quorate_surface::{Entries, Kind, check};
-use tokio::net::UnixDatagram;
+use tokio::net::{TcpStream, UnixDatagram};
 use tokio::time::timeout;
 
 use super::WITHIN;
@@ -182,6 +182,41 @@ async fn for_supervisors(node: &Node) -> Entries {
     entries
 }
 
+/// Servers start the requested number of worker threads before they open their ports.
+async fn for_worker_threads(node: &Node) -> Entries {
+    const THREADS: usize = 200;
+    let mut entries = Entries::new();
+    for server in ["node", "balancer"] {
+        let [client, second, third] = [(); 3].map(|()| free_address());
+        let flags = match server {
+            "node" => format!(
+                "--data-dir threads --listen-client-urls http://{client} --listen-peer-urls http://{second}"
+            ),
+            _ => format!(
+                "--seed {} --listen-client {client} --listen-http {second} --listen-stats {third}",
+                node.server.address
+            ),
+        };
+        let run = node.client(&format!("{server} {flags}"));
+        let mut child = run
+            .variable("TOKIO_WORKER_THREADS", &THREADS.to_string())
+            .start()
+            .await;
+        let connect = || async {
+            TcpStream::connect(&client)
+                .await
+                .map_err(|error| error.to_string())
+        };
+        eventually(server, WITHIN, connect).await;
+        let threads = fs::read_dir(format!("/proc/{}/task", child.id().unwrap())).unwrap();
+        if threads.count() > THREADS {
+            entries.insert(format!("TOKIO_WORKER_THREADS is read by {server}"));
+        }
+        child.kill().await.unwrap();
+    }
+    entries
+}
+
 #[tokio::test]
 async fn other_variables_remain() {
     let backups = "--backup-dir {dir} --backup-interval 2s --backup-command 'sh {dir}/script {dir}/backup'";
@@ -191,6 +226,7 @@ async fn other_variables_remain() {
     entries.extend(for_settings_of_traces(&node).await);
     entries.extend(with_complaints(&node).await);
     entries.extend(for_supervisors(&node).await);
+    entries.extend(for_worker_threads(&node).await);
     let log = node.client("get a").variable("RUST_LOG", "debug").text().await;
     entries.extend(
         log.contains("DEBUG")

@@ -1,0 +1,130 @@
+//! The number of worker threads, which `TOKIO_WORKER_THREADS` sets.
+//!
+//! tokio reads this variable only if it is given no number, and panics on an invalid value. Every runtime is therefore given a number.
+
+use std::{env, ffi::OsStr, fmt, io, num::NonZero, thread};
+
+use tokio::runtime::{Builder, Runtime};
+
+use crate::{errln, settings};
+
+const VARIABLE: &str = "TOKIO_WORKER_THREADS";
+/// A larger number is a mistake, and could exhaust the threads or the memory of the machine.
+const THREADS_MAX: usize = 1024;
+/// How much of an invalid value a message repeats.
+const SHOWN_CHARACTERS: usize = 40;
+
+/// A value of `TOKIO_WORKER_THREADS` that cannot be used.
+#[derive(Debug, PartialEq, Eq)]
+pub struct InvalidThreads {
+    value: String,
+    is_too_large: bool,
+}
+
+impl InvalidThreads {
+    /// The message for a program that continues with its default.
+    #[must_use]
+    pub fn warning(&self) -> String {
+        format!("{self}: using the default")
+    }
+}
+
+impl fmt::Display for InvalidThreads {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let value = &self.value;
+        write!(
+            f,
+            "{VARIABLE} must be a whole number from 1 to {THREADS_MAX}, but is {value:?}"
+        )
+    }
+}
+
+impl std::error::Error for InvalidThreads {}
+
+/// The number in `TOKIO_WORKER_THREADS`, or `None` if the variable is missing or empty.
+///
+/// # Errors
+/// If the value is not a number in the accepted range.
+pub fn configured_threads() -> Result<Option<usize>, InvalidThreads> {
+    parse(&env::var_os(VARIABLE).unwrap_or_default())
+}
+
+fn parse(written: &OsStr) -> Result<Option<usize>, InvalidThreads> {
+    let written = written.to_string_lossy();
+    let value = settings::clean(&written);
+    if value.is_empty() {
+        return Ok(None);
+    }
+    match settings::integer(value).and_then(|number| usize::try_from(number).ok()) {
+        Some(threads @ 1..=THREADS_MAX) => Ok(Some(threads)),
+        number => Err(InvalidThreads {
+            value: value.chars().take(SHOWN_CHARACTERS).collect(),
+            is_too_large: number > Some(THREADS_MAX),
+        }),
+    }
+}
+
+/// Creates a runtime. With `Some(0)`, it has no worker threads, and runs everything on the thread that calls `block_on`.
+/// With `None`, it has as many as `TOKIO_WORKER_THREADS` says, or else one per core.
+///
+/// # Errors
+/// If the variable is needed and invalid, or if the runtime cannot be created.
+pub fn runtime(worker_threads: Option<usize>) -> io::Result<Runtime> {
+    let threads = worker_threads.map_or_else(default_threads, Ok)?;
+    if threads == 0 {
+        return Builder::new_current_thread().enable_all().build();
+    }
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(threads).enable_all().build()
+}
+
+fn default_threads() -> io::Result<usize> {
+    let cores = thread::available_parallelism().map_or(1, NonZero::get);
+    match configured_threads() {
+        Ok(threads) => Ok(threads.unwrap_or(cores)),
+        // Releases up to 0.1.3 accept any positive number, so a large one must not prevent a start.
+        Err(invalid) if invalid.is_too_large => {
+            errln!("warning: {}", invalid.warning());
+            Ok(cores)
+        }
+        Err(invalid) => Err(io::Error::new(io::ErrorKind::InvalidInput, invalid)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::ffi::OsStrExt;
+
+    use super::*;
+
+    #[test]
+    fn a_value_is_read_as_env_files_deliver_it() {
+        for (written, threads) in [
+            ("1", Some(1)),
+            ("1024", Some(1024)),
+            ("+4", Some(4)),
+            (" 4\r\n", Some(4)),
+            ("\"4\"", Some(4)),
+            ("", None),
+            (" \r", None),
+            ("''", None),
+        ] {
+            assert_eq!(parse(written.as_ref()), Ok(threads), "{written:?}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_value_is_reported_with_the_variable_and_the_range() {
+        let long = "9".repeat(10_000);
+        for written in ["0", "-1", "four", "2.5", "4 4", "1025", long.as_str()] {
+            let invalid = parse(written.as_ref()).unwrap_err();
+            assert_eq!(invalid.is_too_large, written == "1025", "{written}");
+            let shown = &written[..written.len().min(SHOWN_CHARACTERS)];
+            assert_eq!(
+                invalid.to_string(),
+                format!("TOKIO_WORKER_THREADS must be a whole number from 1 to 1024, but is \"{shown}\"")
+            );
+        }
+        assert!(parse(OsStr::from_bytes(b"4\xff")).is_err());
+    }
+}

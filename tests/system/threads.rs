@@ -1,0 +1,120 @@
+//! `TOKIO_WORKER_THREADS` sets the number of worker threads, and an invalid value is reported.
+//!
+//! tokio's threads for blocking work have the same name as its workers, and a server starts a few of them. So the tests ask for
+//! far more workers than that.
+
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use crate::demo::PORTS;
+use crate::harness::{Cluster, Launcher, Process, eventually, free_ports, runtime_threads};
+
+const VARIABLE: &str = "TOKIO_WORKER_THREADS";
+const COMPLAINT: &str = "TOKIO_WORKER_THREADS must be a whole number from 1 to 1024";
+const MANY: usize = 50;
+const WITHIN: Duration = Duration::from_secs(90);
+
+fn environment(value: &str) -> Vec<(String, String)> {
+    vec![(VARIABLE.to_owned(), value.to_owned())]
+}
+
+/// Starts a node and a balancer with this value of the variable, and waits until both are ready.
+async fn servers(value: &str) -> (Cluster, Process) {
+    let cluster = Launcher::new(1).environment(environment(value)).start().await;
+    let first = free_ports(3);
+    let [client, http, stats] = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", first + offset));
+    let mut balancer = Process::prepared("balancer", cluster.dir(), vec!["balancer".to_owned()]);
+    balancer.add_flags([
+        format!("--seed={}", cluster.addresses()),
+        format!("--listen-client={client}"),
+        format!("--listen-http={http}"),
+        format!("--listen-stats={stats}"),
+    ]);
+    balancer.program().environment = environment(value);
+    balancer.start_again();
+    balancer.until_ok(&format!("http://{stats}/readyz")).await;
+    (cluster, balancer)
+}
+
+/// Polls, because a thread sets its own name after it has started.
+async fn has_many_workers(pid: u32) {
+    eventually("the worker threads", WITHIN, || async {
+        let count = runtime_threads(pid);
+        let is_expected = (MANY..2 * MANY).contains(&count);
+        is_expected.then_some(()).ok_or(format!("{pid} has {count}"))
+    })
+    .await;
+}
+
+/// Runs a command of the client that needs no server.
+fn client(value: &str) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    command.arg("version").env(VARIABLE, value).output().unwrap()
+}
+
+#[tokio::test]
+async fn nodes_and_balancers_have_the_requested_number_of_workers() {
+    for (value, has_many) in [(format!(" {MANY}\r"), true), ("1".to_owned(), false)] {
+        let (cluster, balancer) = servers(&value).await;
+        for server in [&cluster.nodes[0], &balancer] {
+            if has_many {
+                has_many_workers(server.pid()).await;
+            } else {
+                assert!(runtime_threads(server.pid()) < MANY, "{}", server.name);
+            }
+            assert!(!server.log().contains(VARIABLE), "{}", server.log());
+        }
+    }
+}
+
+#[tokio::test]
+async fn nodes_and_balancers_warn_of_an_invalid_value_and_start() {
+    for value in ["0", "many", "1000000"] {
+        let (cluster, balancer) = servers(value).await;
+        let warning = format!("{COMPLAINT}, but is \"{value}\": using the default");
+        for server in [&cluster.nodes[0], &balancer] {
+            eventually("the warning", WITHIN, || async {
+                let log = server.log();
+                log.contains(&warning).then_some(()).ok_or(log)
+            })
+            .await;
+        }
+    }
+}
+
+#[test]
+fn other_commands_refuse_an_invalid_value_but_only_warn_of_a_large_one() {
+    for (value, code, complains) in [
+        ("0", 1, true),
+        ("many", 1, true),
+        ("1000000", 0, true),
+        ("", 0, false),
+        (" 2\r", 0, false),
+    ] {
+        let output = client(value);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{value:?}: {said}");
+        assert_eq!(said.contains(COMPLAINT), complains, "{value:?}: {said}");
+    }
+}
+
+/// `quorate chaos` and the tests start their servers with the same code as the demo.
+#[tokio::test]
+async fn the_demo_passes_the_variable_to_its_servers() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut demo = Process::prepared("demo", dir.path(), vec!["demo".to_owned()]);
+    demo.add_flags(["--nodes=1", "--no-web-apps", "--ephemeral"]);
+    demo.add_flags([format!("--base-port={}", free_ports(PORTS))]);
+    let temporary = ("TMPDIR".to_owned(), dir.path().display().to_string());
+    demo.program().environment = [environment(&MANY.to_string()), vec![temporary]].concat();
+    demo.start_again();
+    let pid = eventually("the node's process ID", WITHIN, || async {
+        let log = demo.log();
+        let (_, after) = log.split_once("(process ").ok_or_else(|| log.clone())?;
+        let (digits, _) = after.split_once([',', ')']).ok_or_else(|| log.clone())?;
+        Ok(digits.parse::<u32>().unwrap())
+    })
+    .await;
+    has_many_workers(pid).await;
+    assert!(demo.terminate(WITHIN).await.success());
+}
