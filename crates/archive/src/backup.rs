@@ -179,7 +179,8 @@ impl Archive {
             position.index,
             rand::random::<u16>()
         );
-        let (bytes, hash) = self.upload(&name, pieces).await?;
+        // Without extended retries, because the leader reports a failure at once.
+        let (bytes, hash) = self.put_parts(&name, pieces).await?;
         let info = BackupInfo {
             name,
             cluster_id: head.header.cluster_id,
@@ -199,7 +200,8 @@ impl Archive {
         Ok(info)
     }
 
-    /// Downloads a full backup to a file without a name in a directory, and checks its hash. `progress` gets the bytes so far.
+    /// Downloads a full backup to a file without a name in a directory, and checks its hash. `progress` gets the bytes so far. Each
+    /// request is retried for 90 s after throttling or a transient error.
     ///
     /// # Errors
     /// [`ArchiveError::Damaged`], and others.
@@ -209,14 +211,15 @@ impl Archive {
         dir: &Path,
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Database<File>, ArchiveError> {
-        if let Some(why) = absence(info, self.size_of(&info.name).await?) {
+        let archive = self.for_transfer()?;
+        if let Some(why) = absence(info, archive.size_of(&info.name).await?) {
             return Err(self.damaged(&info.name, why));
         }
         if info.is_encrypted {
             self.identities.check()?;
         }
         let mut file = scratch_file(dir)?;
-        if self.download(&info.name, info.bytes, &file, progress).await? != info.hash {
+        if archive.download(&info.name, info.bytes, &file, progress).await? != info.hash {
             return Err(self.damaged(&info.name, ALTERED));
         }
         if info.is_encrypted {

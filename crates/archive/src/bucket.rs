@@ -21,8 +21,9 @@ use url::Url;
 
 use crate::{
     ArchiveError, Identities, Recipients,
-    deadline::{after_sending, unless_silent},
+    deadline::Deadline,
     provider::{not_a_url, store_of},
+    retry::Retries,
 };
 
 /// The parts of an upload. S3 allows 10,000, which makes 160 GiB.
@@ -55,6 +56,9 @@ pub struct Archive {
     directory: Option<PathBuf>,
     /// Bytes of all downloads so far.
     received: Arc<AtomicU64>,
+    deadline: Deadline,
+    /// Whether the store is that of a provider, with [`Retries::Brief`].
+    has_brief_retries: bool,
     pub(crate) recipients: Recipients,
     pub(crate) identities: Identities,
 }
@@ -63,6 +67,7 @@ pub struct Archive {
 pub fn replace_store(archive: &mut Archive, store: Arc<dyn ObjectStore>) {
     archive.store = store;
     archive.directory = None;
+    archive.has_brief_retries = false;
 }
 
 impl fmt::Display for Archive {
@@ -92,7 +97,8 @@ impl Archive {
         let root = Path::from_url_path(url.path()).map_err(|error| ArchiveError::Url(error.to_string()))?;
         Ok(Archive {
             directory: url.to_file_path().ok().filter(|_| url.scheme() == "file"),
-            ..Archive::in_store(store_of(&url)?, root, url.as_str())
+            has_brief_retries: url.scheme() != "file",
+            ..Archive::in_store(store_of(&url, Retries::Brief)?, root, url.as_str())
         })
     }
 
@@ -110,6 +116,8 @@ impl Archive {
             url: url.trim_end_matches('/').to_owned(),
             directory: None,
             received: Arc::default(),
+            deadline: Deadline::default(),
+            has_brief_retries: false,
             recipients: Recipients::default(),
             identities: Identities::default(),
         }
@@ -132,6 +140,31 @@ impl Archive {
         Archive { identities, ..self }
     }
 
+    /// Returns a handle that retries each request for 90 s after throttling or a transient error. `warn` receives the cause.
+    #[doc(hidden)]
+    pub fn retrying(&self, warn: fn(&str)) -> Result<Archive, ArchiveError> {
+        if !self.has_brief_retries {
+            return Ok(self.clone());
+        }
+        let url = Url::parse(&self.url).map_err(|_| not_a_url())?;
+        let deadline = Deadline::default();
+        let retries = Retries::Extended {
+            warn,
+            deadline: deadline.clone(),
+        };
+        Ok(Archive {
+            store: store_of(&url, retries)?,
+            deadline,
+            has_brief_retries: false,
+            ..self.clone()
+        })
+    }
+
+    /// Returns a handle with extended retries, so that one failed request does not restart a large transfer.
+    pub(crate) fn for_transfer(&self) -> Result<Archive, ArchiveError> {
+        self.retrying(|why| tracing::warn!("{why}"))
+    }
+
     /// The path of a name below the URL. The empty name is the URL itself.
     fn path(&self, name: &str) -> Path {
         self.root.parts().chain(Path::from(name).parts()).collect()
@@ -152,7 +185,11 @@ impl Archive {
 
     /// The contents of an object, if it exists.
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>, ArchiveError> {
-        match unless_silent(self.store.get(&self.path(name))).await? {
+        match self
+            .deadline
+            .unless_silent(self.store.get(&self.path(name)))
+            .await?
+        {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             found => self.receive(found?).await.map(Some),
         }
@@ -162,12 +199,12 @@ impl Archive {
         let mut bytes = Vec::new();
         // The library would read a file in very small pieces.
         if self.directory.is_some() {
-            let whole = unless_silent(found.bytes()).await??;
+            let whole = self.deadline.unless_silent(found.bytes()).await??;
             self.received.fetch_add(whole.len() as u64, Ordering::Relaxed);
             return Ok(whole);
         }
         let mut pieces = found.into_stream();
-        while let Some(piece) = unless_silent(pieces.try_next()).await?? {
+        while let Some(piece) = self.deadline.unless_silent(pieces.try_next()).await?? {
             self.received.fetch_add(piece.len() as u64, Ordering::Relaxed);
             bytes.extend_from_slice(&piece);
         }
@@ -177,11 +214,13 @@ impl Archive {
     /// Creates an object. Returns false if it exists.
     pub(crate) async fn create(&self, name: &str, bytes: Bytes) -> Result<bool, ArchiveError> {
         let (path, size) = (self.path(name), bytes.len());
-        match after_sending(
-            size,
-            self.store.put_opts(&path, bytes.into(), PutMode::Create.into()),
-        )
-        .await?
+        match self
+            .deadline
+            .after_sending(
+                size,
+                self.store.put_opts(&path, bytes.into(), PutMode::Create.into()),
+            )
+            .await?
         {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
@@ -199,7 +238,9 @@ impl Archive {
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), ArchiveError> {
-        after_sending(bytes.len(), self.store.put(&self.path(name), bytes.into())).await??;
+        self.deadline
+            .after_sending(bytes.len(), self.store.put(&self.path(name), bytes.into()))
+            .await??;
         Ok(())
     }
 
@@ -207,7 +248,7 @@ impl Archive {
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<(), ArchiveError> {
         let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
         let mut deleted = self.store.delete_stream(stream::iter(paths).boxed());
-        while let Some(result) = unless_silent(deleted.next()).await? {
+        while let Some(result) = self.deadline.unless_silent(deleted.next()).await? {
             match result {
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
                 Err(error) => return Err(error.into()),
@@ -221,7 +262,7 @@ impl Archive {
         let (folder, after) = (self.path(folder), self.path(&format!("{folder}/{after}")));
         let mut listed = self.store.list_with_offset(Some(&folder), &after);
         let mut objects = Vec::new();
-        while let Some(object) = unless_silent(listed.try_next()).await?? {
+        while let Some(object) = self.deadline.unless_silent(listed.try_next()).await?? {
             objects.push(object);
         }
         Ok(objects)
@@ -229,7 +270,10 @@ impl Archive {
 
     /// The names of the folders directly below the URL.
     pub(crate) async fn folders(&self) -> Result<Vec<String>, ArchiveError> {
-        let listed = unless_silent(self.store.list_with_delimiter(Some(&self.root))).await??;
+        let listed = self
+            .deadline
+            .unless_silent(self.store.list_with_delimiter(Some(&self.root)))
+            .await??;
         let names = listed.common_prefixes.iter().filter_map(Path::filename);
         Ok(names.map(str::to_owned).collect())
     }
@@ -237,7 +281,10 @@ impl Archive {
     /// The time by the store's clock, in milliseconds since 1970. It writes an empty object to learn that.
     pub(crate) async fn store_time(&self, name: &str) -> Result<u64, ArchiveError> {
         self.put(name, Bytes::new()).await?;
-        let written = unless_silent(self.store.head(&self.path(name))).await??;
+        let written = self
+            .deadline
+            .unless_silent(self.store.head(&self.path(name)))
+            .await??;
         Ok(u64::try_from(written.last_modified.timestamp_millis()).unwrap_or(0))
     }
 
@@ -250,14 +297,14 @@ impl Archive {
         if path.as_ref().is_empty() {
             return Ok(None);
         }
-        match unless_silent(self.store.head(&path)).await? {
+        match self.deadline.unless_silent(self.store.head(&path)).await? {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             found => Ok(Some(found?.size)),
         }
     }
 
     /// Uploads an object of any size, encrypted if there are recipients. It appears only if the stream ends without an error. Returns
-    /// the size and the hash of what was stored.
+    /// the size and the hash of what was stored. Each request is retried for 90 s after throttling or a transient error.
     ///
     /// # Errors
     /// Those of the stream, and [`ArchiveError::Store`].
@@ -266,15 +313,29 @@ impl Archive {
         name: &str,
         pieces: impl Stream<Item = Result<Bytes, ArchiveError>>,
     ) -> Result<(u64, String), ArchiveError> {
-        let mut upload = unless_silent(self.store.put_multipart(&self.path(name))).await??;
+        self.for_transfer()?.put_parts(name, pieces).await
+    }
+
+    /// Like [`Archive::upload`], but with the retries that this archive has for all requests.
+    pub(crate) async fn put_parts(
+        &self,
+        name: &str,
+        pieces: impl Stream<Item = Result<Bytes, ArchiveError>>,
+    ) -> Result<(u64, String), ArchiveError> {
+        let mut upload = self
+            .deadline
+            .unless_silent(self.store.put_multipart(&self.path(name)))
+            .await??;
         let mut hasher = blake3::Hasher::new();
         if let Err(error) = self.send_parts(&mut *upload, &mut hasher, pieces).await {
             // The store may be unreachable. Its own rules remove the parts then.
-            let _ = unless_silent(upload.abort()).await;
+            let _ = self.deadline.unless_silent(upload.abort()).await;
             return Err(error);
         }
         // The store may take minutes to join the parts.
-        after_sending(PART_BYTES, upload.complete()).await??;
+        self.deadline
+            .after_sending(PART_BYTES, upload.complete())
+            .await??;
         Ok((hasher.count(), hasher.finalize().to_string()))
     }
 
@@ -294,10 +355,10 @@ impl Archive {
                 // Some stores insist that all parts but the last have one size.
                 let rest = unsent.split_off(unsent.len().min(PART_BYTES));
                 let part = std::mem::replace(&mut unsent, rest);
-                sending.push(after_sending(
-                    PARTS * part.len(),
-                    upload.put_part(PutPayload::from(part)),
-                ));
+                sending.push(
+                    self.deadline
+                        .after_sending(PARTS * part.len(), upload.put_part(PutPayload::from(part))),
+                );
                 continue;
             }
             let piece = tokio::select! {
@@ -347,8 +408,12 @@ impl Archive {
         let (path, mut hasher) = (&self.path(name), blake3::Hasher::new());
         let part = |start: u64| async move {
             let options = GetOptions::new().with_range(Some(start..bytes.min(start + RANGE_BYTES)));
-            self.receive(unless_silent(self.store.get_opts(path, options)).await??)
-                .await
+            self.receive(
+                self.deadline
+                    .unless_silent(self.store.get_opts(path, options))
+                    .await??,
+            )
+            .await
         };
         let starts = stream::iter((0..bytes).step_by(RANGE_BYTES as usize));
         let mut parts = starts.map(part).buffered(RANGES).boxed();

@@ -2,8 +2,14 @@
 
 use std::io;
 
+use http::StatusCode;
 use kv_backup::BackupError;
 use kv_process::words::with_causes;
+
+// These phrases mark transient errors, because the released variant `Store` has only a text.
+const UNAVAILABLE: &str = "the object store is overloaded or unavailable";
+pub(crate) const SILENT: &str = "the object store has not answered";
+pub(crate) const CONNECTION_LOST: &str = "the connection to the object store is lost";
 
 /// Why an archive cannot be written or read. No message contains a secret.
 #[derive(Debug, thiserror::Error)]
@@ -50,12 +56,42 @@ pub enum ArchiveError {
     Io(#[from] io::Error),
 }
 
+impl ArchiveError {
+    /// Whether the object store or the network has failed, so that the same request may succeed later.
+    #[doc(hidden)]
+    pub fn is_transient(&self) -> bool {
+        let phrases = [UNAVAILABLE, SILENT, CONNECTION_LOST];
+        matches!(self, ArchiveError::Store(text) if phrases.iter().any(|phrase| text.contains(phrase)))
+    }
+}
+
+/// Whether a status means throttling, or a fault of the server that may pass.
+pub(crate) fn is_transient_status(status: StatusCode) -> bool {
+    match status {
+        StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT => true,
+        StatusCode::NOT_IMPLEMENTED | StatusCode::HTTP_VERSION_NOT_SUPPORTED => false,
+        _ => status.is_server_error(),
+    }
+}
+
+/// The status in a message of the library. The type that has it as a field is private.
+fn status_in(text: &str) -> Option<StatusCode> {
+    text.split_once("status code: ")?.1.get(..3)?.parse().ok()
+}
+
 impl From<object_store::Error> for ArchiveError {
     fn from(error: object_store::Error) -> ArchiveError {
         let (own, all) = (error.to_string(), with_causes(&error));
         let element = |name: &str| Some(own.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-        if let Some((code, message)) = element("Code").zip(element("Message")) {
-            return ArchiveError::Store(format!("the object store answers {code}: {message}"));
+        let answer = element("Code")
+            .zip(element("Message"))
+            .map(|(code, message)| format!("{code}: {message}"));
+        if let Some(status) = status_in(&own).filter(|status| is_transient_status(*status)) {
+            let answer = answer.unwrap_or_else(|| status.to_string());
+            return ArchiveError::Store(format!("{UNAVAILABLE}: it answers {answer}"));
+        }
+        if let Some(answer) = answer {
+            return ArchiveError::Store(format!("the object store answers {answer}"));
         }
         // The library repeats its causes, except for the last one, such as a refused connection.
         let last = all.rsplit(": ").next().filter(|last| !own.contains(last));

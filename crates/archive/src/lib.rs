@@ -24,6 +24,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `provider`, `bucket`, `deadline` | URLs and variables; the calls of the object store, and how long they may take |
+//! | `retry` | how long a request is retried |
 //! | `segment`, `encryption` | the bytes of a segment; age |
 //! | `timeline` | which objects there are |
 //! | `choice`, `audit` | which timeline a restore takes; whether its newest point can be restored |
@@ -53,6 +54,7 @@ mod parent;
 mod provider;
 mod reached;
 mod restore;
+mod retry;
 mod segment;
 mod ship;
 mod spool;

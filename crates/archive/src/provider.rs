@@ -3,10 +3,10 @@
 //! The library panics at its first request if a setting does not fit into a URL or a header. That would end one leader after the other,
 //! so all settings are checked here, when a node starts.
 
-use std::{str::FromStr, sync::Arc, time::Duration};
+use std::{str::FromStr, sync::Arc};
 
 use object_store::{
-    Certificate, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig,
+    Certificate, ClientConfigKey, ClientOptions, ObjectStore,
     aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum},
     azure::{AzureConfigKey, MicrosoftAzureBuilder},
     gcp::GoogleCloudStorageBuilder,
@@ -14,7 +14,7 @@ use object_store::{
 };
 use url::Url;
 
-use crate::ArchiveError;
+use crate::{ArchiveError, retry::Retries};
 
 const CA_BUNDLE_BYTES_MAX: usize = 4 << 20;
 /// How a certificate begins in DER.
@@ -26,14 +26,8 @@ pub(crate) fn not_a_url() -> ArchiveError {
     )
 }
 
-pub(crate) fn store_of(url: &Url) -> Result<Arc<dyn ObjectStore>, ArchiveError> {
+pub(crate) fn store_of(url: &Url, retries: Retries) -> Result<Arc<dyn ObjectStore>, ArchiveError> {
     let invalid = |error: object_store::Error| ArchiveError::Url(error.to_string());
-    // Callers try again themselves, and report the error meanwhile.
-    let retry = RetryConfig {
-        max_retries: 3,
-        retry_timeout: Duration::from_secs(30),
-        ..RetryConfig::default()
-    };
     let variables =
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
     // See `deadline`.
@@ -67,7 +61,8 @@ pub(crate) fn store_of(url: &Url) -> Result<Arc<dyn ObjectStore>, ArchiveError> 
             Arc::new(
                 builder
                     .with_url(url.as_str())
-                    .with_retry(retry)
+                    .with_retry(retries.config())
+                    .with_http_connector(retries)
                     .build()
                     .map_err(invalid)?,
             )
@@ -81,7 +76,8 @@ pub(crate) fn store_of(url: &Url) -> Result<Arc<dyn ObjectStore>, ArchiveError> 
             Arc::new(
                 builder
                     .with_url(url.as_str())
-                    .with_retry(retry)
+                    .with_retry(retries.config())
+                    .with_http_connector(retries)
                     .build()
                     .map_err(invalid)?,
             )
@@ -99,7 +95,8 @@ pub(crate) fn store_of(url: &Url) -> Result<Arc<dyn ObjectStore>, ArchiveError> 
             Arc::new(
                 builder
                     .with_url(url.as_str())
-                    .with_retry(retry)
+                    .with_retry(retries.config())
+                    .with_http_connector(retries)
                     .build()
                     .map_err(invalid)?,
             )

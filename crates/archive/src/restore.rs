@@ -10,7 +10,7 @@ use kv_core::{Authorship, Position, Record, Revision, SharedMetadata, internals:
 use self::interval::Interval;
 use crate::{
     Archive, ArchiveError, BackupInfo, Reached, Timeline,
-    log::UNLINKED,
+    log::{UNLINKED, name_of},
     parent::Parent,
     spool::{Spool, blocking},
     times::Times,
@@ -234,8 +234,10 @@ impl Archive {
         let (mut bytes, total) = (0, later.map(|object| object.bytes).sum());
         // An archive that is being written has no end.
         let end = timeline.objects.last().map_or(0, |object| object.last);
-        for _ in after..end {
-            let Some(segment) = log.next().await? else { break };
+        for sequence in after + 1..=end {
+            // The segment was in the listing, so a missing one has been deleted since.
+            let missing = || self.damaged(&name_of(timeline.number, sequence, end), "is missing");
+            let segment = log.next().await?.ok_or_else(missing)?;
             let next = segment.header.reached();
             // A backup that was taken just after a gap bridges it.
             if std::mem::replace(&mut span, segment.header.span) != span

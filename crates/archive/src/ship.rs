@@ -122,7 +122,8 @@ impl Shipper {
             None => match self.attach(cluster).await? {
                 Succession::Continues => Ok(Shipped::Some),
                 Succession::RolledBack if now(cluster).await?.source.is_none() => {
-                    self.last_shared(cluster).await.map(Shipped::RolledBack)
+                    let timeline = self.namesake.expect("it has been compared with one");
+                    self.last_shared(cluster, timeline).await.map(Shipped::RolledBack)
                 }
                 Succession::RolledBack | Succession::Other => self.begin(cluster).await,
             },
@@ -214,8 +215,7 @@ impl Shipper {
     }
 
     /// The last revision that a cluster provably shares with the timeline that it has fallen behind. It may have written others since.
-    async fn last_shared(&self, cluster: &impl Cluster) -> Result<i64, ArchiveError> {
-        let timeline = self.namesake.expect("it has been compared with one");
+    async fn last_shared(&self, cluster: &impl Cluster, timeline: u32) -> Result<i64, ArchiveError> {
         let objects = cover(self.archive.log_objects(timeline, 0).await?).0;
         let mut shared = State::FIRST_REVISION;
         let mut left = &objects[..];
@@ -246,7 +246,7 @@ impl Shipper {
         }
     }
 
-    /// Begins a timeline, unless the cluster is a standby, or a stranger to the archive.
+    /// Begins a timeline, unless the cluster is a standby, is a stranger to the archive, or first needs a new history.
     async fn begin(&mut self, cluster: &impl Cluster) -> Result<Shipped, ArchiveError> {
         if now(cluster).await?.source.is_some() {
             return Ok(Shipped::Nothing);
@@ -255,6 +255,12 @@ impl Shipper {
         cluster.catch_up().await?;
         let first = now(cluster).await?;
         let header = self.header(None, true, &first, cluster);
+        let left = timelines
+            .iter()
+            .filter(|timeline| is_founded_again(&header, timeline));
+        if let Some(timeline) = left.map(|timeline| timeline.number).min() {
+            return self.last_shared(cluster, timeline).await.map(Shipped::RolledBack);
+        }
         if !timelines.is_empty()
             && !timelines
                 .iter()
@@ -365,6 +371,21 @@ fn may_join(cluster: &impl Cluster, own: &Header, other: &Timeline) -> bool {
     }
 }
 
+/// Whether a primary with this first header has founded the history of a timeline for a second time. That happens if all its disks are
+/// put back to before it had a charter: they have the ID of the history, but lack what was written under it.
+fn is_founded_again(own: &Header, other: &Timeline) -> bool {
+    let (Some(writer), Some(history)) = (&own.writer, other.lineage()) else {
+        return false;
+    };
+    let other_writer = other.head.as_ref().and_then(|head| head.writer.as_ref());
+    // Only the founder is a primary before the first promotion. After that, any former standby can be.
+    let is_second_founder = writer.lineage.promotions == 0
+        && other_writer.is_some_and(|other| other.incarnation != writer.incarnation);
+    own.source.is_none()
+        && writer.lineage.id == history.id
+        && (is_second_founder || writer.lineage.since != history.since)
+}
+
 /// Changes that begin a span: nothing but the current position and all metadata.
 async fn now(cluster: &impl Cluster) -> Result<Changes, ArchiveError> {
     let changes = cluster.changes(END).await?;
@@ -378,7 +399,7 @@ enum Succession {
     Continues,
     /// It has written the timeline, but has lost a part of that since.
     RolledBack,
-    /// It is another cluster, or has another history by now.
+    /// The cluster did not write the timeline, has another history by now, or has founded the same history again.
     Other,
 }
 
@@ -400,7 +421,7 @@ async fn succession(cluster: &impl Cluster, header: &Header) -> Result<Successio
     let evidence = compare(cluster, header).await?;
     let end = now(cluster).await?.to;
     let is_same_epoch = Epoch::of(end.revision) <= Epoch::of(header.to.revision);
-    let identity = |writer: &Writer| (writer.incarnation, writer.lineage.id);
+    let identity = |writer: &Writer| (writer.incarnation, writer.lineage.id, writer.lineage.since);
     planted!("compacted-counts-as-same-history" if evidence == Evidence::Lacking && is_same_epoch => return Ok(Succession::Continues));
     let continues = match (cluster.writer(), &header.writer) {
         (Some(own), Some(writer))

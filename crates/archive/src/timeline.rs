@@ -106,6 +106,13 @@ impl Timeline {
         self.whole_from() < self.backups.len() && missing == self.problems.len()
     }
 
+    /// Whether its newest segments are known to be missing, because its last full backup names one that it no longer has.
+    #[doc(hidden)]
+    pub fn has_lost_end(&self) -> bool {
+        let end = self.objects.last().map(|object| object.last);
+        end < self.backups.last().map(|backup| backup.after)
+    }
+
     fn hole_after(&self, sequence: u64) -> Option<(u64, u64)> {
         hole_after(&self.objects, sequence)
     }

@@ -67,6 +67,11 @@ impl<'a> Expiry<'a> {
         let own = timelines
             .iter()
             .find(|timeline| timeline.number == head.timeline)?;
+        // If the archive was emptied, another cluster may have begun a timeline with the same number.
+        let histories = own.lineage().zip(head.header.lineage());
+        if histories.is_some_and(|(stored, written)| stored.id != written.id) {
+            return None;
+        }
         let before_ms = now_ms.saturating_sub(ms(retention));
         let is_old = |backup: &BackupInfo| {
             head.header

@@ -150,6 +150,7 @@ async fn an_archive_that_hangs_stops_no_write_and_reports_its_gap() {
 
     site.destroy();
     assert!(world.run(&format!("archive list {url}")).contains("with gaps"));
+    world.warns(&format!("archive verify {url} --all"), "the archive has a gap");
     let restore = format!("snapshot restore {url} --data-dir {}", world.path("n1"));
     world.fails(
         &format!("{restore} --to {lost}"),
@@ -204,7 +205,9 @@ async fn damage_is_named_with_the_last_point_before_it() {
                 .unwrap();
             world.fails(&restore, &[name, why, reach]);
             world.fails(&format!("archive verify {url}"), &[name, why]);
-            assert!(!fs::exists(world.path("restored")).unwrap());
+            // Only the mark is left that keeps a node from starting there.
+            let mark = PathBuf::from(world.path("restored/restore.quorate.part"));
+            assert_eq!(files("restored"), [mark]);
         }
         fs::write(file, bytes).unwrap();
     }

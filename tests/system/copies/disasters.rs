@@ -206,6 +206,81 @@ async fn a_restore_for_practice_is_read_only_if_it_is_named() {
     world.restores(&url, 7);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_archive_that_has_stopped_does_not_pass_for_current() {
+    let world = World::without_s3();
+    let (url, mut east) = (world.url("archive"), world.site("east", 1));
+    east.start(&format!("--archive={url}")).await;
+    east.has_archived(east.write("first/", 1).await).await;
+    let verify = east.line(&format!("archive verify {url} --against-cluster --max-lag"));
+    let verify = |max_lag: &str| verify.replace("--max-lag", &format!("--max-lag {max_lag}"));
+    // The newest point of an idle cluster may have any age.
+    world.run(&verify("1ms"));
+
+    east.restart_with("").await;
+    let last = east.write("later/", 20).await;
+    world.run(&verify("1h"));
+    let behind = ["the archive is behind", "ends at revision 2,"];
+    world.fails(&verify("1ms"), &behind);
+    let now = kv_process::time::utc(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
+    world.fails(
+        &east.line(&format!("revert later/ --prefix --to {now} --from {url} --yes")),
+        &["the archive reaches only revision 2 "],
+    );
+    world.warns(
+        &format!(
+            "snapshot restore {url} --to {now} --data-dir {}",
+            world.path("new")
+        ),
+        "before the time that was asked for",
+    );
+
+    // Now the cluster no longer knows when the first missing write was made.
+    east.run(&format!("compact {last}"));
+    east.run("put newest 1");
+    east.run(&format!("compact {}", last + 1));
+    world.fails(&verify("2s"), &behind);
+    east.restart_with(&format!("--archive={url}")).await;
+    east.has_archived(last + 1).await;
+    east.write("busy/", 1).await;
+    world.run(&verify("1h"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_that_an_archive_is_known_to_lack_are_reported() {
+    let world = World::without_s3();
+    let (url, mut east) = (world.url("archive"), world.site("east", 1));
+    east.start(&format!("--archive={url}")).await;
+    east.has_archived(east.write("first/", 1).await).await;
+    east.destroy();
+    let restore = |dir: &str| format!("snapshot restore {url} --data-dir {}", world.path(dir));
+    let verify = format!("archive verify {url}");
+    let data_dir = east.cluster.members[0].data_dir.display();
+    world.run(&format!("snapshot restore {url} --data-dir {data_dir}"));
+    east.start("").await;
+    east.has_archived(east.write("later/", 1).await).await;
+    east.kill();
+
+    std::fs::remove_dir_all(world.path("archive/0002/backup")).unwrap();
+    let no_backup = "timeline 2 has succeeded timeline 1, but has no full backup yet";
+    world.fails(&verify, &[no_backup]);
+    world.warns(&restore("without-backup"), no_backup);
+    world.run(&format!("{verify} --timeline 1"));
+
+    std::fs::remove_dir_all(world.path("archive/0002")).unwrap();
+    let forced = r#"{"forced":{"cluster_id":10,"revision":1000000000000}}"#;
+    std::fs::write(world.path("archive/0001/successor"), forced).unwrap();
+    for line in [&verify, &restore("replaced")] {
+        world.warns(line, "cluster a has taken over by force");
+    }
+
+    std::fs::remove_dir_all(world.path("archive/0001/log")).unwrap();
+    let lost_end = "the newest segments of timeline 1 are missing";
+    world.fails(&verify, &[lost_end]);
+    world.warns(&restore("without-segments"), lost_end);
+    world.warns(&format!("archive list {url}"), lost_end);
+}
+
 #[test]
 fn a_list_of_unset_keys_is_refused() {
     let dir = tempfile::tempdir().unwrap();

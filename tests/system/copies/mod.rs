@@ -3,6 +3,7 @@
 mod archive;
 mod disasters;
 mod standby;
+mod throttling;
 
 use std::{
     path::Path,
@@ -89,9 +90,13 @@ impl World {
     }
 
     fn output(&self, line: &str) -> Output {
+        self.output_with(line, self.variables())
+    }
+
+    fn output_with(&self, line: &str, variables: Vec<(String, String)>) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.args(line.split(' ')).args(["--command-timeout", "60s"]);
-        tokio::task::block_in_place(|| command.envs(self.variables()).env("TZ", "UTC").output().unwrap())
+        tokio::task::block_in_place(|| command.envs(variables).env("TZ", "UTC").output().unwrap())
     }
 
     fn run(&self, line: &str) -> String {
@@ -114,12 +119,26 @@ impl World {
         );
     }
 
+    #[track_caller]
+    fn warns(&self, line: &str, words: &str) {
+        let output = self.output(line);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.success() && said.contains(words),
+            "{line}: {words:?} in {said}"
+        );
+    }
+
     /// A cluster that is not started yet.
     fn site(&self, name: &str, size: usize) -> Site<'_> {
+        self.site_with(name, size, self.variables())
+    }
+
+    fn site_with(&self, name: &str, size: usize, variables: Vec<(String, String)>) -> Site<'_> {
         let cluster = Launcher::new(size)
             .named(name)
             .in_dir(self.dir.path())
-            .environment(self.variables())
+            .environment(variables)
             // Commands that meet an election fail, and a busy machine must not cause one.
             .flags(["--election-timeout=3000"])
             .prepare();

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod flaky;
+mod histories;
 mod source;
 mod succession;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_archive::{ArchiveError, Cluster, Digest};
+use kv_archive::{ArchiveError, Cluster, Digest, internals::Writer};
 use kv_backup::etcd;
 use kv_core::{
     AuthCommand, Caller, Changes, Command, DeleteRange, LeaseGrant, LeaseRevoke, Position, Put, Range,
@@ -24,6 +24,8 @@ pub(crate) struct Source {
     pub(crate) store: Store,
     pub(crate) now_ms: u64,
     pub(crate) moments: BTreeMap<i64, Moment>,
+    /// Its identity, if it has a charter.
+    pub(crate) writer: Option<Writer>,
     /// How much is read at a time.
     bytes_max: usize,
     cluster_id: u64,
@@ -43,6 +45,7 @@ impl Source {
             store: Store::in_memory(options).unwrap(),
             now_ms: 1_000_000,
             moments: BTreeMap::new(),
+            writer: None,
             bytes_max,
             cluster_id,
         };
@@ -129,6 +132,10 @@ impl Cluster for Source {
 
     fn is_descendant(&self) -> bool {
         self.cluster_id != 7
+    }
+
+    fn writer(&self) -> Option<Writer> {
+        self.writer.clone()
     }
 
     async fn catch_up(&self) -> Result<(), ArchiveError> {

@@ -22,7 +22,7 @@ impl World {
     }
 
     /// One every 10 ms.
-    fn put_keys(&mut self, count: usize) {
+    pub(crate) fn put_keys(&mut self, count: usize) {
         for _ in 0..count {
             self.source.apply(Command::Put(Put {
                 key: "key".into(),
@@ -31,7 +31,7 @@ impl World {
         }
     }
 
-    async fn ship(&self) -> Shipper {
+    pub(crate) async fn ship(&self) -> Shipper {
         let mut leader = Shipper::new(self.archive.clone());
         while leader.step(&self.source).await.unwrap() != Shipped::All {}
         leader

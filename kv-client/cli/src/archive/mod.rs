@@ -1,26 +1,29 @@
 //! `archive list|verify`, and what other commands read from an archive.
 
+mod lag;
 mod own;
+mod shortfall;
 mod source;
 mod verify;
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use kv_archive::{Reached, Span, Timeline};
 use kv_process::{errln, plain::Plain, time};
 use serde_json::json;
 
-use self::verify::Drill;
+use self::{lag::Due, shortfall::Shortfall, verify::Drill};
 pub(crate) use self::{
     own::read_own,
     source::{ReadFlags, Steps},
 };
 use crate::{
     commands::Outcome,
-    exit::{Exit, Failure},
+    exit::Exit,
     global::{Global, WriteOut},
     output::{print, table},
     text::size,
+    values::parse_duration,
 };
 
 const VERIFY_HELP: &str = "\
@@ -47,6 +50,10 @@ pub(crate) enum ArchiveCommand {
         /// Also compare the newest point with the running cluster at --endpoints
         #[arg(long)]
         against_cluster: bool,
+        /// With --against-cluster: fail if the archive lacks a write that is older than this
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+        #[arg(default_value = "60s", requires = "against_cluster")]
+        max_lag: Duration,
         /// Directory for temporary files [default: $TMPDIR]
         #[arg(long, value_name = "DIR")]
         scratch: Option<PathBuf>,
@@ -56,49 +63,28 @@ pub(crate) enum ArchiveCommand {
 }
 
 pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
-    let (url, all, against_cluster, scratch, read) = match command {
+    let (url, all, max_lag, scratch, read) = match command {
         ArchiveCommand::List { url } => return list(global, url).await,
         ArchiveCommand::Verify {
             url,
             all,
             against_cluster,
+            max_lag,
             scratch,
             read,
-        } => (url, all, against_cluster, scratch, read),
+        } => (url, *all, against_cluster.then_some(*max_lag), scratch, read),
     };
     let archive = &read.open(url)?;
-    let mut timeline = read.timelines(archive).await?.pop().expect("there is one");
-    if let Some(rival) = timeline.rivals().first().filter(|_| read.timeline.is_none()) {
-        let what = format!(
-            "timelines {rival} and {} are of different histories that both went on",
-            timeline.number
-        );
-        return Err(Failure::new(
-            Exit::Other,
-            what,
-            "a restore needs --timeline, and so does this; `archive list URL` shows both",
-        ));
+    let mut timeline = verify::choose_timeline(archive, read).await?;
+    let mut cluster = None;
+    if let Some(max_lag) = max_lag {
+        let client = global.connect(global.config())?;
+        let due = Due::of(&client, max_lag).await?;
+        timeline = due.wait(archive, read, timeline).await?;
+        cluster = Some((client, due));
     }
-    // Damage before a later full backup only costs earlier points.
-    let whole_from = timeline.whole_from();
-    let is_healed = !*all && timeline.is_healed();
-    if !is_healed && !timeline.problems.is_empty() {
-        // Objects that are missing come last, and may have been healed.
-        return Err(timeline.problems.swap_remove(0).into());
-    }
-    for damage in &timeline.problems {
-        errln!(
-            "warning: {}, so only points from {} on are checked",
-            Plain(damage),
-            timeline.backups[whole_from].reached()
-        );
-    }
+    let first = verify::first_backup(&mut timeline, all)?;
     let (timeline, dir) = (&timeline, &scratch.clone().unwrap_or_else(std::env::temp_dir));
-    let first = if *all {
-        0
-    } else {
-        timeline.backups.len().saturating_sub(2).max(whole_from)
-    };
     let (reached, contents) = Drill {
         archive,
         timeline,
@@ -106,9 +92,14 @@ pub(crate) async fn run(global: &Global, command: &ArchiveCommand) -> Outcome {
     }
     .run(&timeline.backups[first..])
     .await?;
-    if *against_cluster {
-        let client = global.connect(global.config())?;
-        verify::compare_with_cluster(&client, timeline, reached.revision, contents).await?;
+    if let Some((client, due)) = &cluster {
+        let header = verify::header_of(client).await?;
+        let explain = |failure| verify::explain_other_cluster(failure, timeline, header.cluster_id);
+        due.check(reached.revision).map_err(explain)?;
+        verify::compare_with_cluster(client, header.revision, reached.revision, contents)
+            .await
+            .map_err(explain)?;
+        due.warn_of_reported_lag(client).await;
     }
     print(format!("Timeline {} can be restored.\n", timeline.number))?;
     Ok(Exit::Ok)
@@ -130,10 +121,18 @@ async fn list(global: &Global, url: &str) -> Outcome {
         Some(WriteOut::Json) => as_json(&listed, default),
         _ => as_table(&listed, default),
     })?;
-    for problem in listed.iter().flat_map(|(_, timeline)| &timeline.problems) {
+    for problem in listed.iter().flat_map(|(_, timeline)| problems_of(timeline)) {
         errln!("warning: {}", Plain(problem));
     }
     Ok(Exit::Ok)
+}
+
+fn problems_of(timeline: &Timeline) -> Vec<String> {
+    let lost_end = timeline.has_lost_end().then_some(Shortfall::LostEnd {
+        timeline: timeline.number,
+    });
+    let damage = timeline.problems.iter().map(ToString::to_string);
+    damage.chain(lost_end.map(|lost| lost.to_string())).collect()
 }
 
 fn as_json(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
@@ -151,7 +150,7 @@ fn as_json(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
             "replaced_by": timeline.replaced_by.map(|id| format!("{id:x}")),
             "bytes": timeline.bytes(),
             "spans": spans.collect::<Vec<_>>(),
-            "problems": timeline.problems.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "problems": problems_of(timeline),
         })
     });
     format!("{}\n", json!({"timelines": timelines.collect::<Vec<_>>()}))

@@ -1,6 +1,8 @@
 //! Reads a point of an archive that is in the past of a running cluster.
 
-use kv_archive::{Restored, Timeline};
+use std::time::{Duration, UNIX_EPOCH};
+
+use kv_archive::{Point, Reached, Restored, Timeline};
 use kv_client::{Client, When};
 
 use super::source::{ReadFlags, point_of, read_from};
@@ -48,7 +50,9 @@ pub(crate) async fn read_own(
         .find(|timeline| timeline.number == restored.timeline)
         .and_then(shared);
     match through.filter(|through| restored.reached.revision > *through) {
-        None => Ok(restored),
+        None => check_not_behind(client, point, restored.reached)
+            .await
+            .map(|()| restored),
         Some(through) => {
             let what = format!(
                 "that point is {} in timeline {}, which this cluster left after revision {through}",
@@ -56,5 +60,26 @@ pub(crate) async fn read_own(
             );
             Err(Failure::new(Exit::Other, what, HINT))
         }
+    }
+}
+
+/// Fails if the cluster has writes up to the wanted time that the archive lacks. Keys would otherwise go back further than was asked for.
+async fn check_not_behind(client: &Client, point: Point, reached: Reached) -> Result<(), Failure> {
+    let unix_ms = match point {
+        Point::Time(unix_ms) if unix_ms > reached.unix_ms => unix_ms,
+        _ => return Ok(()),
+    };
+    let time = When::At(UNIX_EPOCH + Duration::from_millis(unix_ms));
+    match client.revision_at(time).await {
+        Ok(moment) if moment.revision > reached.revision => Err(Failure::new(
+            Exit::Other,
+            format!(
+                "the cluster had revision {} at that time, but the archive reaches only {}",
+                moment.revision, reached
+            ),
+            "nothing was changed; the cluster still has that point, so omit --from",
+        )),
+        // The cluster has usually compacted that time, which is why the archive is read.
+        _ => Ok(()),
     }
 }

@@ -9,8 +9,9 @@ use std::{
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use kv_archive::{Archive, ArchiveError, Identities, Point, Restored, Timeline};
 use kv_client::When;
-use kv_process::{errln, time};
+use kv_process::{errln, plain::Plain, time};
 
+use super::shortfall::{Shortfall, end_of};
 use crate::exit::{Exit, Failure};
 
 /// A time can be so far ahead of this machine's clock. A later one probably has the wrong zone.
@@ -44,6 +45,10 @@ impl From<ArchiveError> for Failure {
             ArchiveError::Io(_) => (
                 Exit::Other,
                 "it needs free space for a full backup and the changes since, twice",
+            ),
+            _ if error.is_transient() => (
+                Exit::Other,
+                "check the object store and the network to it, and try again later",
             ),
             _ => (
                 Exit::Other,
@@ -86,7 +91,8 @@ impl ReadFlags {
     }
 
     pub(crate) fn open(&self, url: &str) -> Result<Archive, Failure> {
-        Ok(Archive::open(url)?.decrypting(self.identities()?))
+        let archive = Archive::open(url)?.retrying(|why| errln!("warning: {}", Plain(why)))?;
+        Ok(archive.decrypting(self.identities()?))
     }
 
     /// The timelines that may be read; at least one.
@@ -132,10 +138,7 @@ pub(super) async fn read_from(
         .await?;
     drop(steps);
     for damage in &restored.skipped {
-        errln!(
-            "warning: {}, so an earlier full backup was used",
-            kv_process::plain::Plain(damage)
-        );
+        errln!("warning: {}, so an earlier full backup was used", Plain(damage));
     }
     if timelines.len() > 1 {
         errln!(
@@ -143,7 +146,29 @@ pub(super) async fn read_from(
             restored.timeline
         );
     }
+    warn_of_later_writes(timelines, point, &restored);
     Ok(restored)
+}
+
+/// Says so if the archive ends before the point that was asked for, or is known to lack writes after its end.
+fn warn_of_later_writes(timelines: &[Timeline], point: Point, restored: &Restored) {
+    let has_ended =
+        |last: &&Timeline| last.number == restored.timeline && end_of(last) <= restored.reached.revision;
+    let Some(timeline) = timelines.last().filter(has_ended) else {
+        return;
+    };
+    match point {
+        Point::Newest => {}
+        Point::Time(unix_ms) if unix_ms > restored.reached.unix_ms => errln!(
+            "warning: timeline {} ends with {}, before the time that was asked for; any writes in between are missing",
+            timeline.number,
+            restored.reached
+        ),
+        _ => return,
+    }
+    for shortfall in Shortfall::all_of(timeline, timelines) {
+        errln!("warning: {shortfall}");
+    }
 }
 
 pub(super) fn point_of(when: Option<When>) -> Result<Point, Failure> {

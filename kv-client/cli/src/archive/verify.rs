@@ -7,10 +7,13 @@ use kv_archive::{Archive, ArchiveError, BackupInfo, Digest, Point, Reached, Time
 use kv_backup::etcd::Database;
 use kv_client::Client;
 use kv_core::{KeyValue, Record};
-use kv_process::words::count;
-use kv_proto::etcdserverpb::RangeRequest;
+use kv_process::{errln, plain::Plain, words::count};
+use kv_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 
-use super::source::Steps;
+use super::{
+    shortfall::Shortfall,
+    source::{ReadFlags, Steps},
+};
 use crate::{
     exit::{Exit, Failure},
     output::print,
@@ -19,8 +22,57 @@ use crate::{
 /// Keys that are read from a cluster at a time.
 const PAGE_KEYS: i64 = 1_000;
 
+const BACKUP_DIFFERS: &str = "do not rely on this archive: save a backup, and begin a new one at another URL";
+/// A cluster that was founded again on empty disks has the same ID as the one that wrote the archive.
+const CLUSTER_DIFFERS: &str = "keep this archive: if the cluster has lost data, it may be the only copy, and `status` says so. Otherwise \
+                               save a backup, and begin a new archive at another URL";
+
 /// The number of keys and their hash.
 type Contents = (usize, u128);
+
+/// The timeline that a restore of the newest point would take. Fails if the archive shows that it lacks later writes.
+pub(super) async fn choose_timeline(archive: &Archive, read: &ReadFlags) -> Result<Timeline, Failure> {
+    let mut timelines = read.timelines(archive).await?;
+    let timeline = timelines.pop().expect("there is one");
+    if let Some(rival) = timeline.rivals().first().filter(|_| read.timeline.is_none()) {
+        let what = format!(
+            "timelines {rival} and {} are of different histories that both went on",
+            timeline.number
+        );
+        let hint = "a restore needs --timeline, and so does this; `archive list URL` shows both";
+        return Err(Failure::new(Exit::Other, what, hint));
+    }
+    for shortfall in Shortfall::all_of(&timeline, &timelines) {
+        if shortfall.is_fault() {
+            let hint = "a running cluster uploads a full backup by itself, and `status` shows what prevents that; `archive list URL` shows what can be restored";
+            return Err(Failure::new(Exit::Other, shortfall.to_string(), hint));
+        }
+        errln!("warning: {shortfall}");
+    }
+    Ok(timeline)
+}
+
+/// The position of the full backup to begin with. Fails if objects are known to be damaged from there on.
+pub(super) fn first_backup(timeline: &mut Timeline, is_all: bool) -> Result<usize, Failure> {
+    // Damage before a later full backup only costs earlier points.
+    let whole_from = timeline.whole_from();
+    let is_healed = !is_all && timeline.is_healed();
+    if !is_healed && !timeline.problems.is_empty() {
+        // Objects that are missing come last, and may have been healed.
+        return Err(timeline.problems.swap_remove(0).into());
+    }
+    for damage in &timeline.problems {
+        errln!(
+            "warning: {}, so only points from {} on are checked",
+            Plain(damage),
+            timeline.backups[whole_from].reached()
+        );
+    }
+    Ok(match is_all {
+        true => 0,
+        false => timeline.backups.len().saturating_sub(2).max(whole_from),
+    })
+}
 
 pub(super) struct Drill<'a> {
     pub(super) archive: &'a Archive,
@@ -38,7 +90,8 @@ impl Drill<'_> {
             let point = next.map_or(Point::Newest, Point::UpTo);
             let (own, reached, contents) = self.restore(backup, point).await?;
             if let Some(expected) = expected {
-                compare(expected, own, &format!("the full backup {}", backup.name))?;
+                let name = format!("the full backup {}", backup.name);
+                compare(expected, own, &name, BACKUP_DIFFERS)?;
             }
             // Otherwise a gap is between them.
             expected = (next == Some(reached.revision)).then_some(contents);
@@ -46,6 +99,12 @@ impl Drill<'_> {
             print(format!(
                 "Restored {reached} from the full backup of revision {from}: {keys}, hash {hash:032x}\n"
             ))?;
+            if let Some(next) = next.filter(|next| *next > reached.revision) {
+                errln!(
+                    "warning: the archive has a gap: no point after revision {} and before revision {next} can be restored",
+                    reached.revision
+                );
+            }
             last = Some((reached, contents));
         }
         last.ok_or_else(|| {
@@ -85,7 +144,7 @@ impl Drill<'_> {
 }
 
 /// Fails unless the restored keys are those of something else.
-fn compare(restored: Contents, other: Contents, name: &str) -> Result<(), Failure> {
+fn compare(restored: Contents, other: Contents, name: &str, hint: &str) -> Result<(), Failure> {
     if restored == other {
         return print(format!("It has the same hash as {name}\n"));
     }
@@ -94,47 +153,50 @@ fn compare(restored: Contents, other: Contents, name: &str) -> Result<(), Failur
         count(other.0, "key"),
         other.1
     );
-    Err(Failure::new(
-        Exit::Other,
-        what,
-        "do not rely on this archive: save a backup, and begin a new one at another URL",
-    ))
+    Err(Failure::new(Exit::Other, what, hint))
 }
 
-/// Fails unless a cluster has the restored keys at that revision. One with another ID can, such as a restored one.
-pub(super) async fn compare_with_cluster(
-    client: &Client,
-    timeline: &Timeline,
-    revision: i64,
-    restored: Contents,
-) -> Result<(), Failure> {
+/// The ID and the current revision of a cluster.
+pub(super) async fn header_of(client: &Client) -> Result<ResponseHeader, Failure> {
     let any_key = RangeRequest {
         key: Bytes::from_static(&[0]),
         count_only: true,
         ..RangeRequest::default()
     };
-    let cluster = client.range(any_key).await?.header.unwrap_or_default();
-    let compared = match cluster.revision < revision {
-        true => Err(Failure::new(
+    Ok(client.range(any_key).await?.header.unwrap_or_default())
+}
+
+/// Fails unless a cluster that is at `current` had the restored keys at that revision. One with another ID can, such as a restored one.
+pub(super) async fn compare_with_cluster(
+    client: &Client,
+    current: i64,
+    revision: i64,
+    restored: Contents,
+) -> Result<(), Failure> {
+    if current < revision {
+        return Err(Failure::new(
             Exit::Other,
-            format!(
-                "the cluster has revision {}, but the archive has {revision}",
-                cluster.revision
-            ),
-            "if the cluster was restored, wait until `status` says that its archive has a revision",
-        )),
-        false => compare(restored, of_cluster(client, revision).await?, "the cluster"),
-    };
-    compared.map_err(|failure| match timeline.cluster_id() {
-        Some(writer) if writer != cluster.cluster_id => Failure {
+            format!("the cluster has revision {current}, but the archive has {revision}"),
+            "if the cluster has lost its data, restore it from this archive, which may be the only copy. If it was restored, wait until \
+             `status` says that its archive has a revision",
+        ));
+    }
+    let contents = of_cluster(client, revision).await?;
+    compare(restored, contents, "the cluster", CLUSTER_DIFFERS)
+}
+
+/// Replaces the hint if another cluster has written the timeline, which is then the likely cause.
+pub(super) fn explain_other_cluster(failure: Failure, timeline: &Timeline, cluster_id: u64) -> Failure {
+    match timeline.cluster_id() {
+        Some(writer) if writer != cluster_id && failure.exit == Exit::Other => Failure {
             hint: format!(
-                "check --endpoints and --timeline: this is cluster {:x}, and timeline {} is of cluster {writer:x}",
-                cluster.cluster_id, timeline.number
+                "check --endpoints and --timeline: this is cluster {cluster_id:x}, and timeline {} is of cluster {writer:x}",
+                timeline.number
             ),
             ..failure
         },
         _ => failure,
-    })
+    }
 }
 
 /// The contents of a cluster at a revision.

@@ -1,0 +1,99 @@
+//! `archive verify --against-cluster`: whether the archive keeps up with the cluster.
+//!
+//! The age of the archive's newest point cannot tell, because an idle cluster uploads nothing. The age of the first write that it lacks can.
+
+use std::time::Duration;
+
+use kv_archive::{Archive, Timeline};
+use kv_client::{Client, When};
+use kv_process::{errln, plain::Plain};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    shortfall::end_of,
+    source::ReadFlags,
+    verify::{choose_timeline, header_of},
+};
+use crate::exit::{Exit, Failure};
+
+/// Time between two looks at an archive that may still catch up.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The revision that an archive must have.
+pub(super) struct Due {
+    revision: i64,
+    max_lag: Duration,
+    asked_at: Instant,
+    /// How long the archive may take from then on.
+    grace: Duration,
+}
+
+impl Due {
+    /// The revision that was current `max_lag` ago, by the cluster's clock.
+    pub(super) async fn of(client: &Client, max_lag: Duration) -> Result<Due, Failure> {
+        let (revision, grace) = match client.revision_at(When::Ago(max_lag)).await {
+            Ok(moment) => (moment.revision, Duration::ZERO),
+            // The time is compacted, unrecorded or ambiguous. Waiting for the current revision needs no recorded time.
+            Err(_) => (header_of(client).await?.revision, max_lag),
+        };
+        Ok(Due {
+            revision,
+            max_lag,
+            asked_at: Instant::now(),
+            grace,
+        })
+    }
+
+    /// Reads a timeline again until it has the revision, or its time is up. `timeline` was read before the cluster was asked.
+    pub(super) async fn wait(
+        &self,
+        archive: &Archive,
+        read: &ReadFlags,
+        mut timeline: Timeline,
+    ) -> Result<Timeline, Failure> {
+        if end_of(&timeline) < self.revision && !self.grace.is_zero() {
+            errln!(
+                "Waiting up to {:?} for revision {} to arrive in the archive",
+                self.grace,
+                self.revision
+            );
+        }
+        while end_of(&timeline) < self.revision {
+            let left = self.grace.saturating_sub(self.asked_at.elapsed());
+            sleep(left.min(POLL_INTERVAL)).await;
+            timeline = choose_timeline(archive, read).await?;
+            if left <= POLL_INTERVAL {
+                break;
+            }
+        }
+        Ok(timeline)
+    }
+
+    /// Fails unless the newest point of the archive includes the revision.
+    pub(super) fn check(&self, reached: i64) -> Result<(), Failure> {
+        if reached >= self.revision {
+            return Ok(());
+        }
+        let what = format!(
+            "the archive is behind: it ends at revision {reached}, but the cluster had revision {} more than {:?} ago",
+            self.revision, self.max_lag
+        );
+        let hint = "`status` shows why, and all members need this URL as --archive; meanwhile, save a backup with `snapshot save`";
+        Err(Failure::new(Exit::Other, what, hint))
+    }
+
+    /// Passes on what the leader reports. Changes of leases, users and roles have no revision, so only the leader can tell that they wait.
+    pub(super) async fn warn_of_reported_lag(&self, client: &Client) {
+        let report = client.cluster_with_copies().await.ok();
+        let Some(archive) = report.and_then(|(_, copies)| copies.archive) else {
+            return;
+        };
+        if Duration::from_millis(archive.lag_ms) > self.max_lag {
+            errln!(
+                "warning: the leader reports a lag of {} s for {}, which may lack changes of leases, users and roles; `status` shows why",
+                archive.lag_ms / 1000,
+                Plain(&archive.url)
+            );
+        }
+    }
+}
