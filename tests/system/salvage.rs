@@ -1,5 +1,7 @@
 //! `quorate salvage` on the directories of real nodes, and clusters that are restored from its backups.
 
+mod incomplete;
+
 use std::{
     collections::BTreeMap,
     fs,

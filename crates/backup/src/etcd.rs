@@ -5,7 +5,8 @@
 //!
 //! A backup is the database, followed by its SHA-256, as `etcdctl snapshot save` writes it.
 
-mod write;
+pub(crate) mod origin;
+pub(crate) mod write;
 
 use std::{collections::BTreeSet, fs::File, io};
 
@@ -38,7 +39,7 @@ const BUCKETS: [&str; 10] = [
     "members_removed",
     "meta",
 ];
-/// Our own bucket, for the authors of revisions. etcd keeps it without looking at it. Its name sorts after the others.
+/// Our own bucket, for the authors of revisions. etcd keeps it without looking at it. Its name sorts after those of etcd.
 const AUTHORS: &str = "quorate_authors";
 /// Later releases of etcd may have more buckets.
 const BUCKETS_MAX: usize = 64;

@@ -16,10 +16,19 @@ mod founder;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 pub mod legacy;
+mod unfinished;
 
 pub use bolt::ReadAt;
 pub use error::{BackupError, Hash};
 pub use founder::Founder;
+pub use unfinished::RESTORE_FILE;
+
+/// For the other crates of Quorate. It changes without notice.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::etcd::{origin::Origin, write::write_with_origin};
+    pub use crate::unfinished::{BeginError, Unfinished};
+}
 
 use std::{
     fs::File,
@@ -29,9 +38,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// The name of the backup file in a data directory that is to be restored from it.
-pub const RESTORE_FILE: &str = "restore.quorate";
-/// The name of the file beside it that contains [`Changes`].
+/// The name of the file beside [`RESTORE_FILE`] that contains [`Changes`].
 const CHANGES_FILE: &str = "restore.quorate.json";
 
 /// A backup in one of the two formats.

@@ -551,7 +551,7 @@ fn not_followed(error: Error) -> Failure {
             format!(
                 "etcd has compacted the history before revision {revision}, which was not copied in time"
             ),
-            "start the new cluster again with empty data directories",
+            "stop the new cluster, move its data directories aside, start it again, and repeat this command",
         ),
         error => error.into(),
     }

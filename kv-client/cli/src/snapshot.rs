@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use kv_backup::BackupError;
+use kv_backup::{Backup, BackupError, internals::Origin};
+use kv_process::{errln, plain::Plain};
 
 use super::{
     archive::ReadFlags,
@@ -57,14 +58,26 @@ pub(super) async fn run(global: &Global, command: &SnapshotCommand) -> Outcome {
 }
 
 /// The backup in a file or at a URL, decrypted and unpacked, but not checked yet. `None` for a URL without an object, such as that of an
-/// archive.
+/// archive. Prints a warning if the backup is marked as incomplete.
 pub(super) async fn plain_file(file: &Path, read: &ReadFlags) -> Result<Option<File>, Failure> {
     let source = match remote::open(file, read, &std::env::temp_dir()).await? {
         remote::Place::Local => source::Source::open(file)?,
         remote::Place::Copy(copy) => source::Source::of(Ok(copy), file)?,
         remote::Place::Archive(_) => return Ok(None),
     };
-    source.into_plain_file().map(Some)
+    let plain = source.into_plain_file()?;
+    // The caller checks the whole file, and explains any damage.
+    if let Ok(Backup::Etcd(database)) = plain.try_clone().map_err(Into::into).and_then(Backup::of_file) {
+        warn_of(&Origin::of(&database).unwrap_or_default());
+    }
+    Ok(Some(plain))
+}
+
+/// Tells the user if a backup is incomplete, or may be behind its cluster.
+fn warn_of(origin: &Origin) {
+    if let Some(warning) = origin.warning() {
+        errln!("warning: {}", Plain(warning));
+    }
 }
 
 /// Shows how many bytes a step has dealt with, if somebody can see it.
@@ -111,11 +124,14 @@ pub(super) fn unreadable(file: &Path, error: BackupError) -> Failure {
     Failure::new(Exit::Other, what, hint)
 }
 
+const UNWRITABLE_HINT: &str = "choose a path with enough free space that this user can write to";
+
 pub(super) fn unwritable(path: &Path, error: &io::Error) -> Failure {
     let what = format!("{} cannot be written: {error}", path.display());
-    Failure::new(
-        Exit::Other,
-        what,
-        "choose a path with enough free space that this user can write to",
-    )
+    Failure::new(Exit::Other, what, UNWRITABLE_HINT)
+}
+
+/// Whether a failure was made by [`unwritable`].
+fn is_unwritable(failure: &Failure) -> bool {
+    failure.hint == UNWRITABLE_HINT
 }

@@ -136,7 +136,6 @@ fn endless_input_and_bombs_do_not_fill_the_disk() {
         (zip(&[&plain]), "longer than the limit"),
         (b"PK\x03\x04".to_vec(), "longer than the limit"),
         (legacy_backup(), "there is data after its end"),
-        (announcing_petabytes(&plain), "are free"),
     ] {
         for command in ["status", "restore"] {
             let input = beginning.as_slice().chain(io::repeat(0));
@@ -144,6 +143,23 @@ fn endless_input_and_bombs_do_not_fill_the_disk() {
             assert_eq!(names(dir), [""; 0]);
         }
     }
+}
+
+#[test]
+fn a_backup_that_does_not_fit_leaves_only_the_mark_of_an_unfinished_restore() {
+    let (beginning, dir) = (announcing_petabytes(&backup()), tempfile::tempdir().unwrap());
+    let dir = dir.path();
+    let input = || beginning.as_slice().chain(io::repeat(0));
+    run(dir, &["snapshot", "status", "/dev/stdin"], input()).assert_refused(1, "are free");
+    assert_eq!(names(dir), [""; 0]);
+    run(
+        dir,
+        &["snapshot", "restore", "/dev/stdin", "--data-dir=new"],
+        input(),
+    )
+    .assert_refused(1, "are free");
+    assert_eq!(names(&dir.join("new")), ["restore.quorate.part"]);
+    assert_eq!(fs::read(dir.join("new/restore.quorate.part")).unwrap(), b"");
 }
 
 /// The first meta page of a database, with 2^40 pages and a matching FNV-1a hash.

@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     APPLIED, AUTHORS, BUCKETS, COMPACTED, DELETED, Lease, REVISION_BYTES, SCHEDULED, StoredRole, StoredUser,
+    origin::{self, Origin},
 };
 use crate::{
     bolt::{Layout, Outline},
@@ -60,30 +61,48 @@ where
     I: Iterator<Item = Result<(Revision, Record), E>>,
     A: Iterator<Item = Result<Vec<Authorship>, E>>,
 {
-    let small = state.buckets();
+    write_with_origin(state, &Origin::default(), records, authors, send)
+}
+
+/// Like [`write_with_authors`], and records the source of the backup.
+///
+/// # Errors
+/// Those of the records and authors.
+pub fn write_with_origin<I, A, E>(
+    state: &State,
+    origin: &Origin,
+    records: impl Fn() -> I,
+    authors: impl Fn() -> A,
+    send: &mut impl FnMut(Vec<u8>, u64) -> bool,
+) -> Result<(), E>
+where
+    I: Iterator<Item = Result<(Revision, Record), E>>,
+    A: Iterator<Item = Result<Vec<Authorship>, E>>,
+{
+    let mut small = state.buckets();
+    small.push((origin::BUCKET, origin.entries()));
     let small = |name: &'static str| {
         let bucket = small.iter().filter(move |(bucket, _)| *bucket == name);
         bucket.flat_map(|(_, entries)| entries)
     };
     let authors = || authors().map(|group| group.map(|group| authors_entry(&group)));
     let mut outlines = Vec::new();
-    for name in BUCKETS {
-        let mut outline = Outline::default();
-        small(name).for_each(|(key, value)| outline.add(key, value.len()));
+    for name in BUCKETS.into_iter().chain([AUTHORS, origin::BUCKET]) {
+        // Our own buckets are left out if they are empty.
+        let mut outline = BUCKETS.contains(&name).then(Outline::default);
+        let mut add = |key: &[u8], value_bytes| outline.get_or_insert_default().add(key, value_bytes);
+        small(name).for_each(|(key, value)| add(key, value.len()));
         for record in (name == "key").then(&records).into_iter().flatten() {
             let (at, record) = record?;
-            outline.add(&revision(at, &record), message(&record).encoded_len());
+            add(&revision(at, &record), message(&record).encoded_len());
         }
-        outlines.push((name, outline));
+        for entry in (name == AUTHORS).then(&authors).into_iter().flatten() {
+            let (key, value) = entry?;
+            add(&key, value.len());
+        }
+        outlines.extend(outline.map(|outline| (name, outline)));
     }
-    let mut of_authors = None;
-    for entry in authors() {
-        let (key, value) = entry?;
-        of_authors
-            .get_or_insert_with(Outline::default)
-            .add(&key, value.len());
-    }
-    outlines.extend(of_authors.map(|outline| (AUTHORS, outline)));
+    let names: Vec<&'static str> = outlines.iter().map(|(name, _)| *name).collect();
     let (layout, buckets) = Layout::new(outlines);
     let mut out = Pieces {
         hasher: Sha256::new(),
@@ -92,7 +111,7 @@ where
         send,
     };
     let record = |(at, record): (Revision, Record)| (revision(at, &record), message(&record).encode_to_vec());
-    for (name, mut bucket) in BUCKETS.into_iter().chain([AUTHORS]).zip(buckets) {
+    for (name, mut bucket) in names.into_iter().zip(buckets) {
         let entries: Box<dyn Iterator<Item = Result<Entry, E>>> = match name {
             "key" => Box::new(records().map(|read| read.map(record))),
             AUTHORS => Box::new(authors()),

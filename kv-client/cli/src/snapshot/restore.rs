@@ -1,11 +1,12 @@
 //! `snapshot restore`: creates a data directory from a backup.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use kv_archive::{Archive, internals::Parent};
+use kv_backup::internals::{BeginError, Unfinished};
 use kv_backup::{Backup, Changes, Founder, RESTORE_FILE, etcd, etcd_log};
 use kv_client::When;
 use kv_process::{errln, private};
@@ -14,7 +15,7 @@ use super::member::MemberFlags;
 use super::remote::{self, Place};
 use super::source::Source;
 use super::status::{Checked, check};
-use super::{beside, progress, put_in_place, unreadable, unwritable};
+use super::{is_unwritable, progress, unreadable, unwritable, warn_of};
 use crate::{
     archive::{ReadFlags, Steps},
     commands::Outcome,
@@ -94,18 +95,23 @@ pub(super) async fn run(args: &Restore) -> Outcome {
     }
     let default_dir = || format!("{}.quorate", args.member.name()).into();
     let data_dir = &args.data_dir.clone().unwrap_or_else(default_dir);
-    let unfinished = Unfinished::create(data_dir)?;
-    let checked = match remote::open(&args.file, &args.read, data_dir).await? {
-        Place::Archive(archive) => from_archive(args, &archive, data_dir, &unfinished.part()).await?,
-        Place::Copy(fetched) => from_backup(args, Some(fetched), &unfinished.part())?,
-        Place::Local => from_backup(args, None, &unfinished.part())?,
+    let unfinished = begin(data_dir)?;
+    let filled = fill(args, data_dir, &unfinished).await;
+    let checked = match filled {
+        Ok(checked) => checked,
+        Err(Stopped::Rejected(failure)) => {
+            unfinished.withdraw();
+            return Err(failure);
+        }
+        Err(Stopped::Interrupted(failure)) => return Err(failure),
     };
-    change(args, data_dir, &checked)?;
     if let Some(founder) = &founder {
         let saved = founder.save(data_dir);
         saved.map_err(|error| unwritable(&Founder::file(data_dir), &error))?;
     }
-    unfinished.finish()?;
+    let finished = private::hand_over(data_dir).and_then(|()| unfinished.finish());
+    finished.map_err(|error| unwritable(data_dir, &error))?;
+    warn_of(&checked.origin);
     if args.wal_dir.is_some() {
         errln!("--wal-dir has no effect here, because a node creates its log: give it to `quorate node`");
     }
@@ -118,30 +124,85 @@ pub(super) async fn run(args: &Restore) -> Outcome {
     Ok(Exit::Ok)
 }
 
-/// Writes a point of an archive to `part`, durably, and checks it.
+/// Marks the directory as unfinished, so that no node starts on it.
+fn begin(data_dir: &Path) -> Result<Unfinished, Failure> {
+    let shown = data_dir.display();
+    let unfinished = Unfinished::begin(data_dir).map_err(|error| match error {
+        BeginError::NotEmpty if data_dir.join(RESTORE_FILE).exists() => Failure::usage(
+            format!("{shown} is not empty: it contains a finished restore"),
+            "start the node on it, or choose a new or empty directory with --data-dir",
+        ),
+        BeginError::NotEmpty => Failure::usage(
+            format!("{shown} is not empty"),
+            "choose a new or empty directory with --data-dir",
+        ),
+        BeginError::InUse => Failure::usage(
+            format!("{shown}: {error}"),
+            "wait until that has ended, or choose another directory with --data-dir",
+        ),
+        BeginError::Io(error) => unwritable(data_dir, &error),
+    })?;
+    // The directory may belong to another user, as a mounted volume can. The files in it are private in any case.
+    let _ = private::shut(data_dir, |name| name.starts_with(RESTORE_FILE));
+    Ok(unfinished)
+}
+
+/// Why a directory was not filled.
+enum Stopped {
+    /// There is no usable backup, or the flags do not fit it. The directory is left as it was found, so that a script can restore a
+    /// backup if there is one, and start a new cluster otherwise.
+    Rejected(Failure),
+    /// Another attempt may succeed, for example with more space. The directory stays marked as unfinished.
+    Interrupted(Failure),
+}
+
+impl From<Failure> for Stopped {
+    fn from(failure: Failure) -> Stopped {
+        match failure.exit {
+            Exit::Usage => Stopped::Rejected(failure),
+            _ => Stopped::Interrupted(failure),
+        }
+    }
+}
+
+/// Writes the backup and the changes to it, and checks the backup.
+async fn fill(args: &Restore, data_dir: &Path, part: &Unfinished) -> Result<Checked, Stopped> {
+    let of_file = |failure: Failure| match is_unwritable(&failure) {
+        true => Stopped::Interrupted(failure),
+        false => Stopped::Rejected(failure),
+    };
+    let checked = match remote::open(&args.file, &args.read, data_dir).await? {
+        Place::Archive(archive) => from_archive(args, &archive, data_dir, part).await?,
+        Place::Copy(fetched) => from_backup(args, Some(fetched), part).map_err(of_file)?,
+        Place::Local => from_backup(args, None, part).map_err(of_file)?,
+    };
+    change(args, data_dir, &checked)?;
+    Ok(checked)
+}
+
+/// Writes a point of an archive to `part`, and checks it.
 async fn from_archive(
     args: &Restore,
     archive: &Archive,
     data_dir: &Path,
-    part: &Path,
-) -> Result<Checked, Failure> {
-    let not_written = |error| unwritable(part, &error);
+    part: &Unfinished,
+) -> Result<Checked, Stopped> {
     let restored = args.read.read(archive, args.to, data_dir).await;
     // Any URL without an object was taken for an archive.
     if restored.is_err() && archive.timelines().await.is_ok_and(|all| all.is_empty()) {
-        return Err(Failure::new(
+        return Err(Stopped::Rejected(Failure::new(
             Exit::Other,
             format!("there is neither a backup nor an archive at {archive}"),
             "give the URL of a saved backup, or the one that the nodes have as --archive",
-        ));
+        )));
     }
     let restored = restored?;
-    let (out, steps) = (private::create_new(part).map_err(not_written)?, Steps::new());
-    restored.write(io::BufWriter::new(&out), &|step, bytes, total| {
+    let steps = Steps::new();
+    let written = restored.write(io::BufWriter::new(part.file()), &|step, bytes, total| {
         steps.show(step, bytes, total)
-    })?;
+    });
+    written.map_err(Failure::from)?;
     drop(steps);
-    out.sync_all().map_err(not_written)?;
     restored
         .parent()
         .save(data_dir)
@@ -150,7 +211,7 @@ async fn from_archive(
     if args.bump_revision > 0 {
         warn_of_used_revisions(archive, restored.reached.revision + args.bump_revision).await;
     }
-    check(out, &progress("checking")).map_err(|error| unreadable(part, error))
+    Ok(check_copy(part, &part.path())?)
 }
 
 /// A watcher reads everything again only if the bump passes all that it has seen, also on an earlier restore. That is no error,
@@ -177,7 +238,7 @@ async fn warn_of_used_revisions(archive: &Archive, bumped: i64) {
 }
 
 /// Copies a single backup to `part`. `fetched` is its plain copy, if it was elsewhere or encrypted.
-fn from_backup(args: &Restore, fetched: Option<File>, part: &Path) -> Result<Checked, Failure> {
+fn from_backup(args: &Restore, fetched: Option<File>, part: &Unfinished) -> Result<Checked, Failure> {
     if args.to.is_some() || args.read.timeline.is_some() {
         return Err(Failure::usage(
             format!(
@@ -205,73 +266,22 @@ fn from_backup(args: &Restore, fetched: Option<File>, part: &Path) -> Result<Che
     Ok(checked)
 }
 
-/// Copies the backup from `file` to `part`, durably, and checks the copy.
-fn copy(source: Source<'_>, file: &Path, part: &Path, skip_hash: bool) -> Result<Checked, Failure> {
-    let not_written = |error| unwritable(part, &error);
-    let copy = private::create_new(part).map_err(not_written)?;
-    source.copy_to(&copy, part)?;
-    if skip_hash && matches!(Backup::open(part), Ok(Backup::Etcd(_))) {
+/// Copies the backup from `file` to `part`, and checks the copy.
+fn copy(source: Source<'_>, file: &Path, part: &Unfinished, skip_hash: bool) -> Result<Checked, Failure> {
+    let path = part.path();
+    source.copy_to(part.file(), &path)?;
+    if skip_hash && matches!(Backup::open(&path), Ok(Backup::Etcd(_))) {
         // What is left can then be read like a copy of etcd's database.
-        etcd::remove_hash(&copy).map_err(not_written)?;
+        etcd::remove_hash(part.file()).map_err(|error| unwritable(&path, &error))?;
     }
-    let checked = check(copy.try_clone().map_err(not_written)?, &progress("checking"));
-    let checked = checked.map_err(|error| unreadable(file, error))?;
-    copy.sync_all().map_err(not_written)?;
-    Ok(checked)
+    check_copy(part, file)
 }
 
-/// A data directory that is being filled. Unless it is finished, all that was created is removed: it could keep the disk full,
-/// and the next attempt would fail because of it.
-struct Unfinished<'a> {
-    dir: &'a Path,
-    /// The directories that did not exist, from the inside out.
-    created: Vec<&'a Path>,
-}
-
-impl Unfinished<'_> {
-    fn create(dir: &Path) -> Result<Unfinished<'_>, Failure> {
-        let in_dir = |error: io::Error| unwritable(dir, &error);
-        let created = dir.ancestors().take_while(|dir| !dir.exists()).collect();
-        private::create_dir(dir).map_err(in_dir)?;
-        if fs::read_dir(dir).map_err(in_dir)?.next().is_some() {
-            return Err(Failure::usage(
-                format!("{} is not empty", dir.display()),
-                "choose a new or empty directory with --data-dir",
-            ));
-        }
-        // The directory may belong to another user, as a mounted volume can. The files in it are private in any case.
-        let _ = private::shut(dir, |_| false);
-        Ok(Unfinished { dir, created })
-    }
-
-    /// Where the backup is until it has been checked.
-    fn part(&self) -> PathBuf {
-        beside(&self.dir.join(RESTORE_FILE), "part")
-    }
-
-    fn finish(self) -> Result<(), Failure> {
-        put_in_place(&self.part(), &self.dir.join(RESTORE_FILE))?;
-        private::hand_over(self.dir).map_err(|error| unwritable(self.dir, &error))
-    }
-}
-
-impl Drop for Unfinished<'_> {
-    fn drop(&mut self) {
-        if self.dir.join(RESTORE_FILE).exists() {
-            return;
-        }
-        for file in [
-            self.part(),
-            Changes::file(self.dir),
-            Founder::file(self.dir),
-            Parent::file(self.dir),
-        ] {
-            let _ = fs::remove_file(file);
-        }
-        for dir in &self.created {
-            let _ = fs::remove_dir(dir);
-        }
-    }
+/// Checks the backup in the data directory. An error names `source`.
+fn check_copy(part: &Unfinished, source: &Path) -> Result<Checked, Failure> {
+    let copy = part.file().try_clone();
+    let copy = copy.map_err(|error| unwritable(&part.path(), &error))?;
+    check(copy, &progress("checking")).map_err(|error| unreadable(source, error))
 }
 
 /// What to do with a restored data directory. The last paragraph is the command.
@@ -361,7 +371,7 @@ fn free_port() -> u16 {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
+    use std::{convert::Infallible, fs};
 
     use super::*;
 
@@ -421,6 +431,30 @@ mod tests {
         let damaged = run(&into(&file, &data)).unwrap_err();
         assert!(damaged.what.contains("it is damaged"), "{damaged:?}");
         assert!(!data.exists(), "nothing is left behind");
+    }
+
+    #[test]
+    fn only_an_abandoned_attempt_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = backup(dir.path());
+        let data = dir.path().join("n1");
+        let running = Unfinished::begin(&data).unwrap();
+        let refused = run(&into(&file, &data)).unwrap_err();
+        assert!(refused.what.contains("another process"), "{refused:?}");
+        drop(running);
+
+        run(&into(&dir.path().join("missing"), &data)).unwrap_err();
+        assert!(
+            Unfinished::is_marked(&data).unwrap(),
+            "a rejected backup leaves an earlier mark"
+        );
+
+        // A node of an earlier release has ignored the mark.
+        fs::create_dir(data.join("store")).unwrap();
+        fs::write(data.join("identity.json"), "{}").unwrap();
+        let refused = run(&into(&file, &data)).unwrap_err();
+        assert!(refused.what.contains("is not empty"), "{refused:?}");
+        assert!(data.join("identity.json").exists() && !Unfinished::is_marked(&data).unwrap());
     }
 
     #[test]

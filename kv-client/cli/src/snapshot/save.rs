@@ -5,12 +5,12 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
-use kv_archive::{Archive, scratch_file};
+use kv_archive::scratch_file;
 use kv_client::Client;
 use kv_process::{errln, private};
 
 use super::status::{Checked, check, show};
-use super::{beside, progress, put_in_place, remote, unreadable, unwritable};
+use super::{beside, progress, put_in_place, remote, unreadable, unwritable, warn_of};
 use crate::{commands::Outcome, exit::Failure, global::Global};
 
 pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
@@ -29,6 +29,7 @@ pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
     {
         errln!("warning: {endpoint} has no leader, so the latest writes may be missing in this backup");
     }
+    warn_of(&checked.origin);
     show(global, &checked)
 }
 
@@ -59,7 +60,10 @@ async fn save(
 
 /// Uploads a backup once it has been checked, in the directory for temporary files.
 async fn save_at(client: &Client, endpoint: &str, url: &str) -> Result<Checked, Failure> {
-    let (object, dir) = (Archive::open(url)?, std::env::temp_dir());
+    let (object, dir) = (
+        crate::archive::ReadFlags::default().open(url)?,
+        std::env::temp_dir(),
+    );
     // Credentials for backups need not allow a list, so an error does not stop the backup.
     if object
         .timelines()

@@ -5,7 +5,7 @@ use std::io::{BufReader, Seek};
 use std::path::Path;
 
 use indicatif::ProgressBar;
-use kv_backup::{Backup, BackupError, legacy};
+use kv_backup::{Backup, BackupError, internals::Origin, legacy};
 use kv_core::Record;
 use kv_process::errln;
 use serde_json::json;
@@ -34,6 +34,7 @@ pub(super) struct Checked {
     auth_enabled: bool,
     /// Users whose passwords etcd cannot check.
     not_for_etcd: Vec<String>,
+    pub(super) origin: Origin,
 }
 
 pub(super) async fn run(global: &Global, file: &Path) -> Outcome {
@@ -84,6 +85,7 @@ pub(super) fn check(mut file: File, progress: &ProgressBar) -> Result<Checked, B
                 is_legacy: false,
                 auth_enabled: summary.auth_enabled,
                 not_for_etcd: summary.not_for_etcd,
+                origin: Origin::of(&database)?,
             })
         }
         Backup::Legacy(_) => {
@@ -99,6 +101,7 @@ pub(super) fn check(mut file: File, progress: &ProgressBar) -> Result<Checked, B
                 // etcd cannot read the backup at all.
                 auth_enabled: false,
                 not_for_etcd: Vec::new(),
+                origin: Origin::default(),
             })
         }
     }
@@ -110,14 +113,23 @@ pub(super) fn show(global: &Global, checked: &Checked) -> Outcome {
         revision,
         keys,
         bytes,
+        origin,
         ..
     } = checked;
     // A number, where etcdutl prints one.
     let number = u32::from_str_radix(hash, 16).map_or(json!(hash), |hash| json!(hash));
+    let lineage = origin.lineage_id.map(|id| format!("{id:x}"));
     match global.write_out.unwrap_or(WriteOut::Table) {
         WriteOut::Json => {
-            let line = json!({ "hash": number, "revision": revision, "totalKey": keys, "totalSize": bytes });
-            print(format!("{line}\n"))?;
+            let mut line =
+                json!({ "hash": number, "revision": revision, "totalKey": keys, "totalSize": bytes });
+            if let Some(lineage) = lineage {
+                line["lineage"] = json!(lineage);
+            }
+            if let Some(losses) = &origin.incomplete {
+                line["incomplete"] = json!(losses);
+            }
+            print(kv_process::plain::json(&line.to_string()) + "\n")?;
         }
         WriteOut::Fields => {
             let fields = Fields::default()
@@ -134,6 +146,10 @@ pub(super) fn show(global: &Global, checked: &Checked) -> Outcome {
             let mut table = table(["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"]);
             table.add_row([hash.clone(), revision.to_string(), keys.to_string(), size(*bytes)]);
             print(format!("{table}\n"))?;
+            // Standard output stays that of etcdutl.
+            if let Some(lineage) = lineage {
+                errln!("Lineage ID: {lineage}");
+            }
         }
     }
     Ok(Exit::Ok)

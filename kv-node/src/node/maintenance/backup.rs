@@ -20,10 +20,11 @@ use futures::Stream;
 use kv_backup::{
     BackupError, Changes, Founder, RESTORE_FILE,
     etcd::{self, Database, Summary},
+    internals::{Origin, write_with_origin},
     legacy::Decoder,
 };
-use kv_core::{Position, Record, Revision};
-use kv_process::panics::as_here;
+use kv_core::{MetadataEntry, Position, Record, Revision, internals::Role};
+use kv_process::{panics::as_here, plain::Plain};
 use kv_store::{AppliedPoint, Install, SnapshotError, SnapshotView, Store, StoreFault};
 use openraft::{Membership, errors::NodeNotFound};
 use tokio::{
@@ -38,8 +39,9 @@ use tokio::{
 use crate::{
     format::{
         self, FormatError,
-        types::{LogId, Member, RaftPoint, StoredMembership},
+        types::{Charter, LogId, Member, RaftPoint, StoredMembership},
     },
+    node::Node,
     telemetry::metrics,
 };
 
@@ -65,13 +67,31 @@ pub(crate) struct Piece {
 ///
 /// Returns as soon as the contents of the backup are fixed. The first piece comes only after all of them have been counted,
 /// which for a large store takes longer than clients wait for a response to begin.
-pub(crate) async fn stream(store: Store) -> impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static {
-    stream_at(store, UNREAD_MAX).await.1
-}
-
-/// Like [`stream`], with the position of the contents, unless the stream has nothing but an error. It ends if nothing is read for `unread_max`.
+///
+/// The position is that of the contents, unless the stream has nothing but an error. The stream ends if nothing is read for `unread_max`.
 pub(crate) async fn stream_at(
     store: Store,
+    unread_max: Duration,
+) -> (
+    Option<Position>,
+    impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static,
+) {
+    stream_with(store, None, unread_max).await
+}
+
+/// Like [`stream_at`] for the store of a node. The backup has the lineage ID even if the cluster has no charter.
+pub(crate) async fn stream_of(
+    node: &Node,
+) -> (
+    Option<Position>,
+    impl Stream<Item = Result<Piece, StoreFault>> + Send + 'static + use<>,
+) {
+    stream_with(node.store().clone(), node.lineage_id(), UNREAD_MAX).await
+}
+
+async fn stream_with(
+    store: Store,
+    lineage_id: Option<u64>,
     unread_max: Duration,
 ) -> (
     Option<Position>,
@@ -103,7 +123,7 @@ pub(crate) async fn stream_at(
             index: header.index,
         }));
         let is_wanted = || !sender.is_closed();
-        match view.and_then(|view| write_view(&view, is_wanted, &mut |piece| send(Ok(piece)))) {
+        match view.and_then(|view| write_view(&view, lineage_id, is_wanted, &mut |piece| send(Ok(piece)))) {
             Ok(()) => metrics::backup_took(started.elapsed()),
             Err(fault) => {
                 send(Err(fault));
@@ -125,6 +145,7 @@ pub(crate) async fn stream_at(
 /// Also stops, even before the first piece, once `is_wanted` returns `false`.
 fn write_view(
     view: &SnapshotView,
+    lineage_id: Option<u64>,
     is_wanted: impl Fn() -> bool,
     send: &mut impl FnMut(Piece) -> bool,
 ) -> Result<(), StoreFault> {
@@ -138,6 +159,17 @@ fn write_view(
         applied,
         metadata: view.metadata().to_vec(),
     };
+    let history = Charter::decode(&point.charter)
+        .ok()
+        .and_then(|charter| charter.history);
+    let source = state.metadata.iter().find_map(|entry| match entry {
+        MetadataEntry::Source(source) => Some(*source),
+        _ => None,
+    });
+    let origin = origin(
+        history.map(|history| history.id).or(lineage_id),
+        Role::of(source, header.revision),
+    );
     // An error without a fault ends the backup early.
     let records = || {
         view.records().map(|record| {
@@ -149,13 +181,34 @@ fn write_view(
         })
     };
     let authors = || view.authors().map(|group| group.map_err(Some));
-    let written = etcd::write_with_authors(&state, records, authors, &mut |bytes, remaining_bytes| {
-        send(Piece {
-            bytes: bytes.into(),
-            remaining_bytes,
-        })
-    });
+    let written = write_with_origin(
+        &state,
+        &origin,
+        records,
+        authors,
+        &mut |bytes, remaining_bytes| {
+            send(Piece {
+                bytes: bytes.into(),
+                remaining_bytes,
+            })
+        },
+    );
     written.or_else(|fault| fault.map_or(Ok(()), Err))
+}
+
+/// What a backup records about a cluster in this role.
+pub(crate) fn origin(lineage_id: Option<u64>, role: Role) -> Origin {
+    let incomplete = match role {
+        Role::Seeding { until, .. } => Some(format!(
+            "its cluster was copying another one, and had not reached revision {until}, so keys may be missing or out of date"
+        )),
+        _ => None,
+    };
+    Origin {
+        lineage_id,
+        incomplete,
+        is_standby: role != Role::Primary,
+    }
 }
 
 /// Why a backup in a data directory cannot be restored.
@@ -169,13 +222,13 @@ pub enum RestoreError {
     Contents(#[from] BackupError),
     #[error("the backup contains no snapshot")]
     Empty,
-    #[error("the backup to start from is missing from {}: restore it again into an empty data directory", .0.display())]
+    #[error("the backup to start from is missing from {}: move that directory aside, and restore the backup again", .0.display())]
     Missing(PathBuf),
     #[error(
         "a backup must be restored on all members of a new cluster: start them with --initial-cluster and --initial-cluster-state new, or give --name, --initial-cluster and --initial-advertise-peer-urls to `snapshot restore`"
     )]
     NotFounding,
-    #[error("{} has been used before: a backup can only be restored into an empty data directory", .0.display())]
+    #[error("{} has been used before: move it aside, and restore the backup into a new data directory", .0.display())]
     UsedDir(PathBuf),
     #[error(transparent)]
     Founders(#[from] NodeNotFound<u64>),
@@ -253,6 +306,9 @@ impl Backup {
         let hash = match kv_backup::Backup::open(&path).map_err(unreadable)? {
             kv_backup::Backup::Etcd(database) => {
                 let survey = self.survey.insert(Survey::of(&database).map_err(unreadable)?);
+                if let Some(warning) = Origin::of(&database).map_err(unreadable)?.warning() {
+                    tracing::warn!("{}", Plain(warning));
+                }
                 survey.summary.hash.to_string()
             }
             kv_backup::Backup::Legacy(_) => Backup::hash_of(&path)?,

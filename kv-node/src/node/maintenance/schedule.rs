@@ -3,21 +3,27 @@
 //! The files in the directory tell when the next one is due. So the schedule continues after a restart, and, if the
 //! members share the directory, after a change of the leader. Otherwise a new leader may save one earlier.
 //!
+//! Only backups of the cluster's own history count, and are ever deleted. [`files`] keeps lineages apart. A cluster whose disks were put
+//! back keeps its lineage, so every member also compares the backups with its store, and preserves those whose writes it lacks.
+//!
 //! The directory can be on another machine. A hung one must not block the node, so no file in it is accessed on a worker
 //! thread.
 
+mod files;
+
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, Write},
     path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use futures::StreamExt;
 use kv_archive::{ArchiveError, internals::NOT_ENCRYPTING};
 use kv_backup::{Backup, BackupError};
-use kv_process::{child::Group, private};
+use kv_core::internals::Evidence;
+use kv_process::child::Group;
 use kv_store::StoreFault;
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use tokio::{
@@ -26,6 +32,7 @@ use tokio::{
     time::{error::Elapsed, timeout},
 };
 
+use self::files::{Entry, Files, Point, Saved};
 use super::backup;
 use crate::node::{archiver::policy::lacks_key, copies::CopyOptions};
 use crate::{
@@ -35,7 +42,7 @@ use crate::{
     },
     data_dir::quota,
     node::Node,
-    runtime::blocking::spawn_blocking,
+    runtime::blocking::{block_in_place, spawn_blocking},
     telemetry::instruments::Kind,
 };
 
@@ -88,6 +95,8 @@ enum ScheduleError {
     Store(#[from] StoreFault),
     #[error(transparent)]
     Encryption(#[from] ArchiveError),
+    #[error("the cluster has no lineage ID yet")]
+    NoLineage,
     #[error("it was interrupted")]
     Interrupted,
     #[error(transparent)]
@@ -113,14 +122,7 @@ pub(crate) async fn run(node: Node, schedule: Schedule, options: CopyOptions, wr
         "When the last scheduled backup succeeded, in seconds since 1970."
     );
     describe_counter!(FAILURES, "Scheduled backups that failed.");
-    let ids = node.identity();
     let scheduled = Scheduled {
-        files: Files {
-            dir: schedule.dir.clone(),
-            prefix: format!("quorate-{:x}-", ids.cluster_id),
-            member: format!("{:x}", ids.member_id),
-            is_encrypted: !options.recipients.is_empty(),
-        },
         last: gauge!(LAST),
         failures: counter!(FAILURES),
         node,
@@ -136,7 +138,6 @@ struct Scheduled {
     schedule: Schedule,
     options: CopyOptions,
     writes: Writes,
-    files: Files,
     last: Gauge,
     failures: Counter,
 }
@@ -144,11 +145,7 @@ struct Scheduled {
 impl Scheduled {
     async fn run(self) {
         loop {
-            let is_ready = self.node.inner.leadership.current() == Leader::Here && !self.node.is_standby();
-            let failure = match is_ready {
-                true => self.back_up_if_due().await.err().map(|error| error.to_string()),
-                false => None,
-            };
+            let failure = self.look().await.err().map(|error| error.to_string());
             if let Some(error) = &failure {
                 self.failures.increment(1);
                 tracing::error!(error, "a scheduled backup failed");
@@ -158,54 +155,140 @@ impl Scheduled {
         }
     }
 
+    /// Does what is due on this member.
+    async fn look(&self) -> Result<(), ScheduleError> {
+        if self.node.is_standby() {
+            return Ok(());
+        }
+        if self.node.inner.leadership.current() == Leader::Here {
+            return self.back_up_if_due().await;
+        }
+        // A follower may have a directory of its own. By the time it leads, a compaction may have erased the evidence.
+        if let Some(files) = self.files().filter(|_| self.node.is_current())
+            && let Err(error) = self.preserve_diverged(&files).await
+        {
+            tracing::debug!(%error, "cannot compare the scheduled backups with the store");
+        }
+        Ok(())
+    }
+
+    fn files(&self) -> Option<Files> {
+        let ids = self.node.identity();
+        Some(Files {
+            dir: self.schedule.dir.clone(),
+            cluster_id: ids.cluster_id,
+            lineage_id: self.node.lineage_id()?,
+            member_id: ids.member_id,
+            is_encrypted: !self.options.recipients.is_empty(),
+        })
+    }
+
+    fn deadline(&self) -> tokio::time::Instant {
+        tokio::time::Instant::now() + self.node.limits().request_timeout
+    }
+
     /// Saves a backup if one is due.
     async fn back_up_if_due(&self) -> Result<(), ScheduleError> {
         // A new leader may not have applied the charter yet.
-        let deadline = tokio::time::Instant::now() + self.node.limits().request_timeout;
-        if self.node.since_start(deadline).await.is_err() {
+        if self.node.since_start(self.deadline()).await.is_err() {
             return Ok(());
         }
         if lacks_key(&self.options, &self.node.charter()) {
             return Err(ArchiveError::Key(NOT_ENCRYPTING.to_owned()).into());
         }
-        let mut last = self.saved().await?;
+        let files = &self.files().ok_or(ScheduleError::NoLineage)?;
+        if !self.preserve_diverged(files).await? {
+            return Ok(());
+        }
+        let mut last = self.rotate(files).await?;
         let is_young = |last: &Saved| {
             let age = last.at.elapsed();
             age.is_ok_and(|age| age < self.schedule.interval)
         };
         let is_due = !last.as_ref().is_some_and(is_young);
         if is_due {
-            self.save().await?;
-            last = self.saved().await?;
+            self.save(files).await?;
+            last = self.rotate(files).await?;
         }
-        let Some(last) = last else { return Ok(()) };
-        if !last.is_passed_on {
-            self.pass_on(&last.file).await?;
+        let Some(Saved { entry, at }) = last else {
+            return Ok(());
+        };
+        let file = files.dir.join(&entry.name);
+        let command = self.schedule.command.as_ref().filter(|_| !entry.is_passed_on);
+        if let Some(command) = command {
+            self.pass_on(command, &file).await?;
+            self.in_dir(files, move |files| Ok(files.mark_passed_on(&entry)?))
+                .await?;
         }
-        if is_due || !last.is_passed_on {
-            tracing::info!(file = %last.file.display(), "a scheduled backup is complete");
+        if is_due || command.is_some() {
+            tracing::info!(file = %file.display(), "a scheduled backup is complete");
         }
-        let since = last.at.duration_since(UNIX_EPOCH);
+        let since = at.duration_since(UNIX_EPOCH);
         self.last.set(since.map_or(0.0, |since| since.as_secs_f64()));
         Ok(())
     }
 
+    /// Takes the backups out of the rotation that contain writes which the cluster no longer has. Returns `false` if this member cannot
+    /// tell now, because it may be behind.
+    async fn preserve_diverged(&self, files: &Files) -> Result<bool, ScheduleError> {
+        let own = self.in_dir(files, |files| files.own().map_err(unreadable(files)));
+        let suspects = self.diverged(own.await?)?;
+        if suspects.is_empty() {
+            return Ok(true);
+        }
+        if self.node.read_barrier(self.deadline()).await.is_err() {
+            return Ok(false);
+        }
+        let diverged = self.diverged(suspects)?;
+        if diverged.is_empty() {
+            return Ok(true);
+        }
+        let names: Vec<&str> = diverged.iter().map(|entry| entry.name.as_str()).collect();
+        let text = format!(
+            "These scheduled backups contain writes that the cluster no longer has, so they are never deleted: {}",
+            names.join(", ")
+        );
+        self.in_dir(files, move |files| Ok(files.preserve(&diverged)?))
+            .await?;
+        tracing::warn!(dir = %files.dir.display(), "{text}");
+        self.node.instruments().timeline().note(Kind::Backup, text);
+        Ok(true)
+    }
+
+    /// The backups whose revision the store has not reached, or has reached with another write.
+    fn diverged(&self, entries: Vec<Entry>) -> Result<Vec<Entry>, StoreFault> {
+        let mut diverged = Vec::new();
+        for entry in entries {
+            let Point { revision, unix_ms } = entry.point;
+            if self.node.store().revision() < revision
+                || Evidence::of_times(self.point(revision)?.unix_ms, unix_ms) == Evidence::Contradicts
+            {
+                diverged.push(entry);
+            }
+        }
+        Ok(diverged)
+    }
+
+    fn point(&self, revision: i64) -> Result<Point, StoreFault> {
+        let authors = block_in_place(|| self.node.store().authors(revision..=revision, 1))?;
+        let unix_ms = authors.first().map(|author| author.unix_ms);
+        Ok(Point { revision, unix_ms })
+    }
+
     /// The last backup. Deletes those that are not to be kept.
-    async fn saved(&self) -> Result<Option<Saved>, ScheduleError> {
-        let (kept, has_command) = (self.schedule.kept, self.schedule.command.is_some());
-        self.in_dir(move |files| {
-            let last = files.last(kept, has_command);
-            last.map_err(|error| ScheduleError::Unreadable(files.dir.clone(), error))
-        })
-        .await
+    async fn rotate(&self, files: &Files) -> Result<Option<Saved>, ScheduleError> {
+        let kept = self.schedule.kept;
+        self.in_dir(files, move |files| files.rotate(kept).map_err(unreadable(files)))
+            .await
     }
 
     /// Runs `work` in the directory. If another machine has it and does not respond, this does not end, but is reported.
     async fn in_dir<T: Send + 'static>(
         &self,
+        files: &Files,
         work: impl FnOnce(&Files) -> Result<T, ScheduleError> + Send + 'static,
     ) -> Result<T, ScheduleError> {
-        let files = self.files.clone();
+        let files = files.clone();
         let mut done = std::pin::pin!(spawn_blocking(move || work(&files)));
         loop {
             if let Ok(done) = timeout(STALLED_AFTER, &mut done).await {
@@ -218,36 +301,43 @@ impl Scheduled {
         }
     }
 
-    async fn save(&self) -> Result<(), ScheduleError> {
+    async fn save(&self, files: &Files) -> Result<(), ScheduleError> {
         self.node.inner.space.make_room().await;
-        let status = self.node.status();
         // The store is compressed, but a backup is not.
-        let bytes = status.db_used_bytes.max(self.node.store().live_bytes());
-        let out = self.in_dir(move |files| files.begin(bytes)).await?;
-        let files = self.files.clone();
-        if let Err(error) = self.write(out).await {
-            // Otherwise it would take space until the next attempt. If the disk does not respond, this does not end
-            // either, and must not keep the error from being reported.
-            let removed = spawn_blocking(move || fs::remove_file(files.part()));
-            let _ = timeout(STALLED_AFTER, removed).await;
-            return Err(error);
-        }
-        spawn_blocking(move || files.finish(status.revision)).await??;
-        let text = format!("A scheduled backup of revision {} was saved", status.revision);
+        let bytes = self
+            .node
+            .status()
+            .db_used_bytes
+            .max(self.node.store().live_bytes());
+        let out = self.in_dir(files, move |files| begin(files, bytes)).await?;
+        let files = files.clone();
+        let point = match self.write(out).await {
+            Ok(point) => point,
+            Err(error) => {
+                // Otherwise it would take space until the next attempt. If the disk does not respond, this does not end
+                // either, and must not keep the error from being reported.
+                let _ = timeout(STALLED_AFTER, spawn_blocking(move || files.remove_part())).await;
+                return Err(error);
+            }
+        };
+        spawn_blocking(move || finish(&files, point)).await??;
+        let text = format!("A scheduled backup of revision {} was saved", point.revision);
         self.node.instruments().timeline().note(Kind::Backup, text);
         Ok(())
     }
 
-    async fn write(&self, mut out: File) -> Result<(), ScheduleError> {
+    async fn write(&self, mut out: File) -> Result<Point, ScheduleError> {
         let (mut pace, mut unsynced, mut is_first) = (Pace::new(self.writes.clone()), 0, true);
-        let mut pieces = std::pin::pin!(backup::stream(self.node.store().clone()).await);
+        let (position, pieces) = backup::stream_of(&self.node).await;
+        let point = position.map(|at| self.point(at.revision)).transpose()?;
+        let mut pieces = std::pin::pin!(pieces);
         let mut encryptor = self.options.recipients.encryptor()?;
         loop {
             let piece = pieces.next().await.ok_or(ScheduleError::Interrupted)??;
             if std::mem::take(&mut is_first) {
                 // Only now is the size known. With small values, it is several times theirs.
-                let (files, bytes) = (self.files.clone(), piece.remaining_bytes);
-                let checked = spawn_blocking(move || files.check_space(bytes));
+                let (dir, bytes) = (self.schedule.dir.clone(), piece.remaining_bytes);
+                let checked = spawn_blocking(move || check_space(&dir, bytes));
                 timeout(STALLED_AFTER, checked).await???;
             }
             pace.pass(piece.bytes.len()).await;
@@ -268,14 +358,11 @@ impl Scheduled {
             spawn_blocking(move || write_piece(out, &end, true)),
         )
         .await???;
-        Ok(())
+        point.ok_or(ScheduleError::Interrupted)
     }
 
     /// Runs the command for a backup.
-    async fn pass_on(&self, file: &Path) -> Result<(), ScheduleError> {
-        let Some(command) = &self.schedule.command else {
-            return Ok(());
-        };
+    async fn pass_on(&self, command: &str, file: &Path) -> Result<(), ScheduleError> {
         let running = Command::new("/bin/sh")
             .args(["-c", command])
             .env(FILE_VARIABLE, file)
@@ -291,15 +378,14 @@ impl Scheduled {
             .await
             .map_err(|_| ScheduleError::CommandOverdue)?
             .map_err(ScheduleError::Command)?;
-        let (files, file) = (self.files.clone(), file.to_owned());
         if !output.status.success() {
             return Err(ScheduleError::CommandFailed {
-                file,
+                file: file.to_owned(),
                 status: output.status,
                 said: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             });
         }
-        Ok(spawn_blocking(move || files.mark_passed_on(&file)).await??)
+        Ok(())
     }
 }
 
@@ -311,113 +397,36 @@ fn write_piece(mut out: File, bytes: &[u8], is_full: bool) -> io::Result<File> {
     Ok(out)
 }
 
-/// The last backup.
-struct Saved {
-    file: PathBuf,
-    at: SystemTime,
-    /// Whether the command has succeeded, if there is one.
-    is_passed_on: bool,
+fn unreadable(files: &Files) -> impl FnOnce(io::Error) -> ScheduleError {
+    move |error| ScheduleError::Unreadable(files.dir.clone(), error)
 }
 
-/// The files of one cluster in the directory.
-#[derive(Clone)]
-struct Files {
-    dir: PathBuf,
-    prefix: String,
-    /// The ID of this member, for the file that it is writing.
-    member: String,
-    is_encrypted: bool,
+/// Creates the file for the next backup, if there is enough space.
+fn begin(files: &Files, backup_bytes: u64) -> Result<File, ScheduleError> {
+    files.remove_part();
+    check_space(&files.dir, backup_bytes)?;
+    Ok(files.begin()?)
 }
 
-impl Files {
-    fn part(&self) -> PathBuf {
-        self.dir.join(format!("{}{}.part", self.prefix, self.member))
+fn check_space(dir: &Path, backup_bytes: u64) -> Result<(), ScheduleError> {
+    // The disk may also hold the node's data, and a full one raises an alarm.
+    let needed_bytes = backup_bytes + quota::FREE_BYTES_MIN;
+    let free_bytes = quota::free_bytes(dir)?;
+    if free_bytes < needed_bytes {
+        return Err(ScheduleError::NoSpace {
+            dir: dir.to_owned(),
+            free_bytes,
+            needed_bytes,
+        });
     }
+    Ok(())
+}
 
-    /// Contains the name of the last backup for which the command has succeeded.
-    fn passed_on(&self) -> PathBuf {
-        self.dir.join(format!("{}passed-on", self.prefix))
+/// Checks a complete backup, and gives it its name.
+fn finish(files: &Files, point: Point) -> Result<(), ScheduleError> {
+    // Reads it again, if this node can: a backup that cannot be restored is worse than none.
+    if !files.is_encrypted {
+        Backup::hash_of(&files.part()).map_err(|error| ScheduleError::Unusable(files.part(), error))?;
     }
-
-    /// Never creates the directory: if it is missing, its file system is probably not mounted.
-    fn last(&self, kept: usize, has_command: bool) -> io::Result<Option<Saved>> {
-        let is_backup =
-            |name: &str| name.starts_with(&self.prefix) && name.trim_end_matches(".age").ends_with(".db");
-        let (now, mut saved) = (SystemTime::now(), Vec::new());
-        for entry in fs::read_dir(&self.dir)? {
-            let entry = entry?;
-            let name = entry.file_name();
-            if name.to_str().is_some_and(is_backup) {
-                let at = entry.metadata()?.modified()?;
-                // If the clock was set back, files from the future count as the oldest.
-                saved.push(((at <= now).then_some(at), name));
-            }
-        }
-        saved.sort();
-        for (_, old) in &saved[..saved.len().saturating_sub(kept)] {
-            // The node may have stopped before the name of the newest one was durable.
-            File::open(&self.dir)?.sync_all()?;
-            fs::remove_file(self.dir.join(old))?;
-        }
-        let Some((Some(at), last)) = saved.pop() else {
-            return Ok(None);
-        };
-        let file = self.dir.join(&last);
-        let is_passed_on =
-            !has_command || fs::read(self.passed_on()).is_ok_and(|name| name == last.as_encoded_bytes());
-        Ok(Some(Saved {
-            at,
-            file,
-            is_passed_on,
-        }))
-    }
-
-    /// Creates the file for the next backup, if there is enough space.
-    fn begin(&self, backup_bytes: u64) -> Result<File, ScheduleError> {
-        // Left behind if the node was stopped while it saved a backup.
-        let _ = fs::remove_file(self.part());
-        self.check_space(backup_bytes)?;
-        Ok(private::create(&self.part())?)
-    }
-
-    fn check_space(&self, backup_bytes: u64) -> Result<(), ScheduleError> {
-        // The disk may also hold the node's data, and a full one raises an alarm.
-        let needed_bytes = backup_bytes + quota::FREE_BYTES_MIN;
-        let free_bytes = quota::free_bytes(&self.dir)?;
-        if free_bytes < needed_bytes {
-            return Err(ScheduleError::NoSpace {
-                dir: self.dir.clone(),
-                free_bytes,
-                needed_bytes,
-            });
-        }
-        Ok(())
-    }
-
-    /// Gives a complete backup its name.
-    fn finish(&self, revision: i64) -> Result<(), ScheduleError> {
-        // Reads it again, if this node can: a backup that cannot be restored is worse than none.
-        if !self.is_encrypted {
-            Backup::hash_of(&self.part()).map_err(|error| ScheduleError::Unusable(self.part(), error))?;
-        }
-        // The clock of a file server can differ from ours.
-        File::options()
-            .write(true)
-            .open(self.part())?
-            .set_modified(SystemTime::now())?;
-        let name = format!(
-            "{}{revision:012}.db{}",
-            self.prefix,
-            if self.is_encrypted { ".age" } else { "" }
-        );
-        fs::rename(self.part(), self.dir.join(name))?;
-        // It has the name of an earlier one if nothing was written since.
-        let _ = fs::remove_file(self.passed_on());
-        Ok(File::open(&self.dir)?.sync_all()?)
-    }
-
-    fn mark_passed_on(&self, file: &Path) -> io::Result<()> {
-        let name = file.file_name().unwrap_or_default();
-        fs::write(self.passed_on(), name.as_encoded_bytes())
-    }
+    Ok(files.finish(point)?)
 }

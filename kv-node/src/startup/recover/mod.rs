@@ -24,6 +24,7 @@ use std::{
     time::SystemTime,
 };
 
+use kv_backup::internals::{BeginError, Unfinished};
 use kv_process::{
     outln,
     output::print,
@@ -101,24 +102,36 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
     let survivors: Vec<&Survivor> = held.iter().map(|opened| &opened.survivor).collect();
     let lost: BTreeSet<String> = args.lost.iter().cloned().collect();
     let Verdict { best, loss } = verdict::judge(&survivors, &lost)?;
+    check_complete(&held[best])?;
     print(format!("\n{}", explain(survivors[best], &loss)))?;
+    if held[best].data.origin().is_standby {
+        outln!(
+            "It was a standby, or the target of an unfinished migration: the cluster that accepted writes may have later ones."
+        );
+    }
     let Some(into) = &args.into else {
         outln!(
             "\nNothing was changed. To create a new cluster from it, specify an empty directory with --into."
         );
         return Ok(());
     };
-    if std::fs::read_dir(into).is_ok_and(|mut entries| entries.next().is_some()) {
+    let has_files = std::fs::read_dir(into).is_ok_and(|mut entries| entries.next().is_some());
+    if has_files && !Unfinished::is_marked(into).unwrap_or(false) {
         return Err(RecoverError::NotEmpty(into.clone()));
     }
     if !args.yes {
         confirm()?;
     }
-    let made = rebuild::rebuild(&held[best], into)?;
+    let unfinished = Unfinished::begin(into).map_err(|error| match error {
+        BeginError::NotEmpty => RecoverError::NotEmpty(into.clone()),
+        error => RebuildError::Into(into.clone(), error).into(),
+    })?;
+    let made = rebuild::rebuild(&held[best], into, unfinished)?;
     outln!(
         "\nCreated member {name} ({id:x}) of the new cluster {cluster:x} in {dir}, at revision {revision}.\n\
-         Start it there with the flags of {name}. Empty the data directories of all other nodes and let them join it\n\
-         (--join). Members of the old cluster that return with their data are rejected.",
+         Start it there with the flags of {name}. Move the data directories of all other nodes aside and let them join it\n\
+         (--join, or `quorate member add` with --initial-cluster).\n\
+         Never start them with their old data: the new cluster rejects them, but a majority of them would serve the old one.",
         name = Plain(&made.name),
         id = made.node_id,
         cluster = made.cluster_id,
@@ -126,6 +139,18 @@ pub fn run(args: &Args) -> Result<(), RecoverError> {
         revision = made.revision,
     );
     Ok(())
+}
+
+/// A cluster that was interrupted while it copied a backup has a state that its source never had.
+fn check_complete(best: &survivor::Opened) -> Result<(), RecoverError> {
+    let Some(why) = best.data.origin().incomplete else {
+        return Ok(());
+    };
+    let path = best.survivor.path.clone();
+    Err(RecoverError::Survivor(
+        path.clone(),
+        SurvivorError::Damaged { path, why },
+    ))
 }
 
 fn confirm() -> Result<(), RecoverError> {
@@ -151,6 +176,7 @@ fn describe(survivor: &Survivor) -> String {
         term,
         last,
         applied,
+        log: _,
         revision,
         written,
         configs,

@@ -2,16 +2,15 @@
 //!
 //! The directory contains a backup ([`crate::node::maintenance::backup`]) of the survivor's store with its whole log
 //! applied, and an identity whose cluster consists only of this member. The node restores the backup at its first
-//! start, like every founder with a backup. A crash in between does no harm.
+//! start, like every founder with a backup. Until the directory is complete, it is marked as [`Unfinished`].
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
     io,
     path::{Path, PathBuf},
 };
 
-use kv_backup::RESTORE_FILE;
+use kv_backup::internals::{BeginError, Unfinished};
 use kv_process::private;
 
 use super::survivor::Opened;
@@ -28,7 +27,7 @@ pub enum RebuildError {
     #[error(transparent)]
     Dir(#[from] DirError),
     #[error("--into {}", .0.display())]
-    Into(PathBuf, #[source] io::Error),
+    Into(PathBuf, #[source] BeginError),
     #[error(transparent)]
     Write(#[from] Error),
     #[error(transparent)]
@@ -45,21 +44,26 @@ pub(super) struct Made {
     pub(super) revision: i64,
 }
 
-/// Creates the data directory `into` from a survivor.
+/// Fills the data directory `into` from a survivor.
 ///
 /// # Errors
 /// When a file operation fails.
-pub(super) fn rebuild(best: &Opened, into: &Path) -> Result<Made, RebuildError> {
-    let dir = DataDir::open(into).map_err(|error| match error {
-        DirError::Io { path, source } => RebuildError::Into(path, source),
+pub(super) fn rebuild(best: &Opened, into: &Path, unfinished: Unfinished) -> Result<Made, RebuildError> {
+    let dir = DataDir::open_unfinished(into).map_err(|error| match error {
+        DirError::Io { path, source } => RebuildError::Into(path, source.into()),
         error => error.into(),
     })?;
     let revision = best.data.revision();
-    let ready = into.join("backup.new");
-    best.data
-        .write(best.data.salvage.metadata(), &ready, &mut Progress::hidden())?;
+    let part = unfinished.path();
+    let (metadata, origin) = (best.data.salvage.metadata(), best.data.origin());
+    best.data.write(
+        metadata,
+        &origin,
+        (unfinished.file(), part.as_path()),
+        &mut Progress::hidden(),
+    )?;
     // The backup gets its final name only after the identity, which contains its hash, is stored.
-    let hash = Backup::hash_of(&ready)?;
+    let hash = Backup::hash_of(&part)?;
     let old = best.survivor.members.get(&best.survivor.node_id);
     let member = Member {
         name: best.survivor.name.clone(),
@@ -79,9 +83,8 @@ pub(super) fn rebuild(best: &Opened, into: &Path) -> Result<Made, RebuildError> 
     identity.members = founders;
     identity.restored = Some(hash);
     dir.save(&identity)?;
-    fs::rename(&ready, into.join(RESTORE_FILE))?;
     private::hand_over(into)?;
-    File::open(into)?.sync_all()?;
+    unfinished.finish()?;
     Ok(Made {
         name: best.survivor.name.clone(),
         node_id,

@@ -18,10 +18,15 @@ use crate::{
     format::{
         self, FormatError,
         entry::position,
-        types::{Member, Vote},
+        types::{LogSummary, Member, Vote},
     },
     startup::salvage::{
-        attempt::Attempt, error::Error, progress::Progress, scratch::Scratch, search, site::Site,
+        attempt::Attempt,
+        error::Error,
+        progress::Progress,
+        scratch::Scratch,
+        search,
+        site::{Site, pending_restore},
     },
 };
 
@@ -73,6 +78,8 @@ pub(super) struct Survivor {
     pub(super) last: Position,
     /// The last entry in its store, which it therefore knew to be committed.
     pub(super) applied: u64,
+    /// The terms of its log, as far as they are known.
+    pub(super) log: Option<LogSummary>,
     /// The revision of its store.
     pub(super) revision: i64,
     /// When the log was last written.
@@ -97,6 +104,16 @@ impl Opened {
     /// # Errors
     /// When it is not a data directory, a node is running on it, or damage has cost it any write.
     pub(super) fn open(path: &Path) -> Result<Opened, SurvivorError> {
+        use SurvivorError::{Empty, NoCluster, NoIdentity, Read};
+        Opened::lock_and_read(path).map_err(|error| match error {
+            NoIdentity | NoCluster | Empty | Read(Error::NoData(_)) => {
+                pending_restore(path).map_or(error, Read)
+            }
+            error => error,
+        })
+    }
+
+    fn lock_and_read(path: &Path) -> Result<Opened, SurvivorError> {
         if !DataDir::is_used(path) {
             return Err(SurvivorError::NoIdentity);
         }
@@ -127,6 +144,7 @@ impl Opened {
             term: vote.map_or(0, |vote| vote.leader_id.term).max(last.term),
             last,
             applied: data.stored_index,
+            log: summary(identity, last, data.stored_index),
             revision: data.stored_revision,
             written: last_written(&path.join(LOG))?,
             configs: membership.get_joint_config().clone(),
@@ -141,6 +159,20 @@ impl Opened {
             _site: site,
         })
     }
+}
+
+/// The terms that the identity has kept of a log. It lacks a term that began just before the node stopped.
+fn summary(identity: &Identity, last: Position, applied: u64) -> Option<LogSummary> {
+    let mut log = identity.terms.clone()?;
+    log.last = last.index;
+    log.committed = Some(applied);
+    log.truncate_after(Some(last.index));
+    if !log.has(last.term, last.index) {
+        // A term has a revision once its first entry is committed. It is unknown where the last such term ends.
+        let certain = log.terms.iter().rfind(|record| record.revision.is_some())?.first;
+        log.truncate_after(Some(certain));
+    }
+    Some(log)
 }
 
 fn damaged(path: &Path, why: &str) -> SurvivorError {
@@ -186,4 +218,19 @@ fn last_written(log: &Path) -> io::Result<SystemTime> {
     fs::read_dir(log)?.try_fold(SystemTime::UNIX_EPOCH, |newest, entry| {
         Ok(newest.max(entry?.metadata()?.modified()?))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::types::log_summary::tests::summary as summary_of;
+
+    #[test]
+    fn a_fork_is_found_although_the_identity_lacks_the_last_term() {
+        let mut identity = Identity::new(1);
+        identity.terms = Some(summary_of(&[(0, 0), (1, 7), (2, 8)], 0));
+        let own = summary(&identity, Position::new(3, 9), 8).unwrap();
+        assert!(own.conflicts_with(&summary_of(&[(0, 0), (1, 7), (1, 7)], 2)));
+        assert!(!own.conflicts_with(&summary_of(&[(0, 0), (1, 7), (2, 8), (3, 9)], 3)));
+    }
 }

@@ -34,6 +34,11 @@ pub enum Objection {
         "the directories belong to different clusters, {0:x} and {1:x}: specify directories of a single cluster"
     )]
     OtherCluster(u64, u64),
+    #[error(
+        "the histories of {0} and {1} have forked, so neither has all writes: specify only directories of the side to keep, and list \
+         the members of the other side with --lost"
+    )]
+    Forked(String, String),
     #[error("{0} is given twice")]
     Twice(String),
     #[error("--lost {0}: there is no such member; the voters are {1}")]
@@ -63,6 +68,7 @@ pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<
             return Err(Objection::Twice(plain(&survivor.name)));
         }
     }
+    refuse_forks(survivors)?;
     let (best, chosen) = survivors
         .iter()
         .enumerate()
@@ -119,6 +125,20 @@ pub(super) fn judge(survivors: &[&Survivor], lost: &BTreeSet<String>) -> Result<
     })
 }
 
+/// After a fork, the later or longer log need not contain the other one, so the operator has to choose.
+fn refuse_forks(survivors: &[&Survivor]) -> Result<(), Objection> {
+    for (one, other) in survivors
+        .iter()
+        .flat_map(|one| survivors.iter().map(move |other| (one, other)))
+    {
+        let logs = one.log.as_ref().zip(other.log.as_ref());
+        if logs.is_some_and(|(one, other)| one.conflicts_with(other)) {
+            return Err(Objection::Forked(plain(&one.name), plain(&other.name)));
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use std::{collections::BTreeMap, path::PathBuf, time::SystemTime};
@@ -126,7 +146,7 @@ mod tests {
     use kv_wal::Position;
 
     use super::*;
-    use crate::format::types::Member;
+    use crate::format::types::{Member, log_summary::tests::summary};
 
     fn survivor(node_id: u64, term: u64, index: u64, configs: &[&[u64]]) -> Survivor {
         let member = |id: &u64| {
@@ -147,6 +167,7 @@ mod tests {
             term,
             last: Position { term, index },
             applied: 90,
+            log: None,
             revision: 5,
             written: SystemTime::UNIX_EPOCH,
             configs: configs
@@ -180,6 +201,24 @@ mod tests {
         assert_eq!(verdict.loss.unacknowledged, 30);
         assert_eq!(verdict.loss.deciders, ["n3", "n4", "n5"]);
         assert!(verdict.loss.unseen.is_empty());
+    }
+
+    #[test]
+    fn refuses_to_choose_between_two_histories() {
+        const FIVE: &[&[u64]] = &[&[1, 2, 3, 4, 5]];
+        let with_term_ids = |ids: [u64; 2]| {
+            let survivors = [0, 1].map(|side| Survivor {
+                log: Some(summary(&[(0, 0), (3, ids[side])], 1)),
+                ..survivor(1 + side as u64, 3, 1, FIVE)
+            });
+            judged(&survivors, &["n3", "n4", "n5"])
+        };
+        assert!(with_term_ids([7, 7]).is_ok());
+        let refused = with_term_ids([7, 8]).unwrap_err();
+        assert!(
+            refused.contains("the histories of n1 and n2 have forked"),
+            "{refused}"
+        );
     }
 
     #[test]

@@ -7,8 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kv_backup::etcd;
-use kv_core::MetadataEntry;
+use kv_backup::{
+    etcd,
+    internals::{Origin, write_with_origin},
+};
+use kv_core::{MetadataEntry, internals::role};
 use kv_store::internals::salvage::{Candidate, Losses, Salvage, SalvageError};
 use kv_wal::internals::Salvaged;
 use openraft::EntryPayload;
@@ -17,8 +20,9 @@ use super::{error::Error, progress::Progress};
 use crate::format::{
     self,
     entry::{from_wal, position},
-    types::{Admission, Entry, RaftPoint, StoredMembership},
+    types::{Admission, Charter, Entry, RaftPoint, StoredMembership},
 };
+use crate::node::maintenance::backup;
 
 /// What all attempts have in common.
 #[derive(Clone, Copy)]
@@ -191,11 +195,20 @@ impl Attempt {
         self.salvage.state().revision().max(self.losses.compacted)
     }
 
-    /// Writes a backup durably to a new file.
+    /// The source of the backup. It is incomplete only if the cluster was, and not because of damage.
+    pub(crate) fn origin(&self) -> Origin {
+        let history = Charter::decode(&self.point.charter)
+            .ok()
+            .and_then(|charter| charter.history);
+        backup::origin(history.map(|history| history.id), role(self.salvage.state()))
+    }
+
+    /// Writes a backup durably to an empty file. Its path is for error messages.
     pub(crate) fn write(
         &self,
         metadata: Vec<MetadataEntry>,
-        path: &Path,
+        origin: &Origin,
+        (mut file, path): (&File, &Path),
         progress: &mut Progress,
     ) -> Result<(), Error> {
         progress.say("Writing the backup");
@@ -203,15 +216,15 @@ impl Attempt {
         let compacted = self.losses.compacted;
         let last = self.point.last_applied.as_ref().map(position);
         let applied = last.map_or((0, 0), |last| (last.index, last.term));
-        let mut file = File::create_new(path).map_err(unwritable)?;
         let mut written = Ok(());
         let mut bytes = 0;
-        etcd::write_with_authors(
+        write_with_origin(
             &etcd::State {
                 compacted,
                 applied,
                 metadata,
             },
+            origin,
             || self.salvage.records(compacted),
             || self.salvage.authors(compacted),
             &mut |piece, left| {

@@ -16,6 +16,16 @@ pub enum Error {
         .0.display()
     )]
     NoData(PathBuf),
+    #[error(
+        "{} contains an unfinished restore: run `quorate snapshot restore` or `quorate recover` again with the same arguments",
+        .0.display()
+    )]
+    Unfinished(PathBuf),
+    #[error(
+        "its node has not loaded the backup {} yet: start the node, or use that file like any other backup",
+        .0.display()
+    )]
+    NotLoaded(PathBuf),
     #[error("{} is in use by another process: stop its node first", .0.display())]
     InUse(PathBuf),
     #[error("cannot read {}", .0.display())]

@@ -26,6 +26,7 @@ use std::{
     process::ExitCode,
 };
 
+use kv_backup::internals::Origin;
 use kv_process::{errln, private};
 
 use self::{error::Error, progress::Progress, report::Report, scratch::Scratch, site::Site};
@@ -67,6 +68,13 @@ enum Format {
 /// # Errors
 /// If no backup was written.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
+    salvage(args).map_err(|error| match error {
+        Error::NoData(_) | Error::Nothing(_) => site::pending_restore(&args.data_dir).unwrap_or(error),
+        error => error,
+    })
+}
+
+fn salvage(args: &Args) -> Result<ExitCode, Error> {
     private::keep_all();
     let unwritable = |error| Error::Write(args.to.clone(), error);
     if args.to.symlink_metadata().is_ok() {
@@ -81,14 +89,28 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let mut progress = Progress::shown();
     let log = site.read_log(&mut progress)?;
     let mut best = search::best(&site, log.as_ref(), scratch.path(), &mut progress)?;
+    if let Some(problem) = best.origin().incomplete {
+        best.losses.problems.push(problem);
+        best.losses.has_unnamed_keys = true;
+    }
     if !best.losses.is_whole() && best.losses.keys == 0 {
         return Err(Error::Nothing(best.losses.problems));
     }
     let metadata = auth::metadata(&best.salvage, &mut best.losses, args.without_auth)?;
-    let ready = scratch.path().join("backup");
-    best.write(metadata, &ready, &mut progress)?;
-    publish(&ready, &args.to, &folder).map_err(unwritable)?;
     let report = Report::of(&best, &args.to);
+    let logged = site
+        .identity
+        .as_ref()
+        .and_then(|identity| identity.terms.as_ref()?.lineage);
+    let origin = Origin {
+        lineage_id: best.origin().lineage_id.or(logged),
+        incomplete: report.mark(),
+        ..best.origin()
+    };
+    let ready = scratch.path().join("backup");
+    let file = File::create_new(&ready).map_err(unwritable)?;
+    best.write(metadata, &origin, (&file, ready.as_path()), &mut progress)?;
+    publish(&ready, &args.to, &folder).map_err(unwritable)?;
     let printed = match args.write_out {
         Format::Simple => report.print(),
         Format::Json => report.print_json(),

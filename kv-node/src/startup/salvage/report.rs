@@ -19,6 +19,8 @@ use super::attempt::Attempt;
 pub(super) struct Report<'a> {
     #[serde(skip)]
     file: &'a Path,
+    #[serde(skip)]
+    is_standby: bool,
     whole: bool,
     revision: i64,
     keys: usize,
@@ -58,6 +60,7 @@ impl<'a> Report<'a> {
         });
         Report {
             file,
+            is_standby: attempt.origin().is_standby,
             whole: losses.is_whole(),
             revision: attempt.revision(),
             keys: losses.keys,
@@ -71,6 +74,16 @@ impl<'a> Report<'a> {
             problems: &losses.problems,
             members: attempt.point.membership.nodes().count(),
         }
+    }
+
+    /// What the backup itself says about its losses, if it has any.
+    pub(super) fn mark(&self) -> Option<String> {
+        (!self.whole).then(|| {
+            format!(
+                "`quorate salvage` wrote it with losses; {}",
+                self.losses().join("; ")
+            )
+        })
     }
 
     pub(super) fn print_json(&self) -> io::Result<()> {
@@ -103,6 +116,9 @@ impl<'a> Report<'a> {
         }
         if self.members > 1 {
             lines.push("Other members may have later writes, and the last ones here may never have been acknowledged.".into());
+        }
+        if self.is_standby {
+            lines.push("Its cluster was a standby, or the target of an unfinished migration: the cluster that accepted writes may have later ones.".into());
         }
         let flags = if self.whole {
             ""

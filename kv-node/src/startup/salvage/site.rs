@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_backup::{RESTORE_FILE, internals::Unfinished};
 use kv_wal::{
     OpenError,
     internals::{Salvaged, log_id, salvage_of},
@@ -105,6 +106,15 @@ impl Site {
             read => read.map(Some).map_err(Error::Log),
         }
     }
+}
+
+/// Explains a directory without data, if a restore into it has not been completed by a node's first start.
+pub(crate) fn pending_restore(dir: &Path) -> Option<Error> {
+    if Unfinished::is_marked(dir).ok()? {
+        return Some(Error::Unfinished(dir.to_owned()));
+    }
+    let backup = dir.join(RESTORE_FILE);
+    backup.exists().then_some(Error::NotLoaded(backup))
 }
 
 fn names_in(dir: &Path) -> io::Result<Vec<String>> {
