@@ -188,8 +188,8 @@ groups:
           runbook_url: docs/operating/runbooks.md#quoratedatadiffer
           summary: The data of a member differ from those of the others, so the cluster rejects all changes.
           description: >-
-            `quorate alarm list` shows the member. Remove it (`quorate member remove`), run `quorate alarm disarm`, and start it
-            again with an empty data directory.
+            `quorate alarm list` shows the member. Remove it (`quorate member remove`), run `quorate alarm disarm`, move its data
+            directory aside, and add it again.
 
       - alert: QuorateCallsFail
         expr: >-

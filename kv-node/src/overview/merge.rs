@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
+use kv_process::words::count;
 use kv_proto::{
     cluster::{Alarm, Cluster, Event, Load, Member, Next},
     copies::Copies,
@@ -9,7 +10,7 @@ use kv_proto::{
 
 use super::{
     messages::StateResponse,
-    problems::{self, Case, Finding},
+    problems::{self, Case, Code, Finding},
     units::millis,
 };
 use crate::{
@@ -116,11 +117,35 @@ pub(super) fn merge(gathered: &Gathered) -> Merged {
             "impaired".clone_into(&mut member.health);
         }
     }
+    if let Some(fork) = findings
+        .iter()
+        .find(|finding| finding.code == Code::HistoryForked)
+    {
+        show_fork(&mut cluster, fork);
+    }
     Merged {
         cluster,
         findings,
         copies,
     }
+}
+
+/// A leader takes a member with another history for silent, and the distance between their logs means nothing.
+pub(super) fn show_fork(cluster: &mut Cluster, fork: &Finding) {
+    let is_involved = |id: &String| fork.culprits.contains(id) || fork.suspects.contains(id);
+    for member in cluster.members.iter_mut().filter(|it| is_involved(&it.id)) {
+        "impaired".clone_into(&mut member.health);
+        member.silent_for_ms = None;
+        member.silent_for_at_least = false;
+        member.lag = None;
+    }
+    let voters = count(cluster.voters, "voter");
+    let is_outvoted = |member: &&Member| member.role != "learner" && fork.culprits.contains(&member.id);
+    let agreeing = problems::responding(cluster) - cluster.members.iter().filter(is_outvoted).count();
+    cluster.summary = match fork.culprits.is_empty() {
+        true => format!("Forked history: neither side has a majority of the {voters}"),
+        false => format!("Forked history: {agreeing} of {voters} agree"),
+    };
 }
 
 /// What the leader has last said about the archive and the standby.

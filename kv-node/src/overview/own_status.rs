@@ -148,6 +148,8 @@ impl Overview {
             certificate_failure: in_use.iter().find_map(|files| files.failure.clone()),
             settings: machine.settings.clone(),
             growth: trend.growth(now),
+            log: Some(node.log_report()),
+            awaited: node.inner.peer_logs.awaited().map(|id| format!("{id:x}")),
             uncompacted_revisions: if is_uncompacted {
                 revision.abs_diff(now.compacted.max(0))
             } else {

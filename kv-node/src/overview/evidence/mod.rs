@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::telemetry::instruments::Waits;
+use crate::{consensus::raft::forks::LogReport, telemetry::instruments::Waits};
 pub(super) use link::{Fault, Link, LinkState};
 pub(super) use links::Links;
 pub(super) use trend::{BUCKET, Growth, Rates, Sample, Trend};
@@ -46,6 +46,10 @@ pub(super) struct Evidence {
     pub(super) growth: Growth,
     /// The revisions of history, if nothing compacts them.
     pub(super) uncompacted_revisions: u64,
+    /// `None` before release 0.1.4.
+    pub(super) log: Option<LogReport>,
+    /// The ID of the member because of which it withholds its vote.
+    pub(super) awaited: Option<String>,
 }
 
 /// The certificates that are in use for one flag. Times are in seconds since 1970.

@@ -40,7 +40,7 @@ fn of_migration(case: &Case<'_>) -> Option<Finding> {
         .find(|failing| failing.starts_with("standby: "))?;
     let finding = Finding::warning(
         Code::Standby,
-        "This cluster is a standby: it copies another one, and rejects all other writes.",
+        "This cluster is a standby: it copies another one, and rejects all other writes. Its copy is incomplete if `quorate migrate` has only just begun, or was interrupted.",
         "When its clients can move, promote it: with `quorate standby promote` if it has --standby-of, and otherwise with:",
     );
     Some(finding.command("quorate migrate --from ETCD --endpoints THIS --cutover"))
@@ -56,7 +56,7 @@ fn of_rivals(archive: &Archive) -> Option<(String, &'static str)> {
         format!(
             "Another history has gone on in the archive, in timeline {rival}, beside this cluster's timeline {own}. A restore needs --timeline."
         ),
-        "Stop the cluster that should not write there, such as one that was restored for practice, and delete the folder of its timeline.",
+        "Stop the cluster that should not write there, such as one that was restored for practice, and move the folder of its timeline out of the archive.",
     ))
 }
 
@@ -96,7 +96,7 @@ fn of_standby(standby: &Standby) -> Option<(String, &'static str)> {
     match (standby.state()?, &standby.error) {
         (StandbyState::Diverged, _) => Some((
             "Another cluster has replaced this one by force, so it rejects writes. It may have some that the other lacks.".to_owned(),
-            "Save a backup if you need those. To make it the standby, start all members with empty data directories and --standby-of.",
+            "Save a backup if you need those. To make it the standby, stop all members, move their data directories aside, and start them with --standby-of.",
         )),
         (StandbyState::Fenced, error) if standby.of.is_some() => Some((
             format!(

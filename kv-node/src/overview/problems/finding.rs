@@ -52,6 +52,8 @@ codes! {
     DiskError "disk-error"
     StoreDamaged "store-damaged"
     DataDiffer "data-differ"
+    HistoryForked "history-forked"
+    VotesWithheld "votes-withheld"
     QuotaFull "quota-full"
     QuotaFillsUp "quota-fills-up"
     NeverCompacted "never-compacted"
@@ -89,6 +91,7 @@ impl Code {
                 | DiskFull
                 | InodesLow
                 | OtherCluster
+                | HistoryForked
                 | ConnectionsRejected
         )
     }

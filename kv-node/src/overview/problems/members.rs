@@ -147,7 +147,9 @@ pub(super) fn of_checks(case: &Case<'_>, known: &[Finding]) -> Vec<Finding> {
             .map(|failing| failing.split_once(": ").unwrap_or(("", failing)));
         let checks = checks.filter(|(check, _)| match *check {
             "leader" | "standby" => false,
-            "caught_up" => !has(Code::DiskStalled) && !has(Code::DiskFull),
+            "caught_up" => ![Code::DiskStalled, Code::DiskFull, Code::HistoryForked]
+                .into_iter()
+                .any(has),
             _ => true,
         });
         let backups = node.backup_failure.as_ref().map(|why| {
@@ -218,7 +220,7 @@ pub(super) fn of_alarms(case: &Case<'_>) -> Vec<Finding> {
         Finding::error(
             Code::DataDiffer,
             format!("The data of {name} differs from that of the other members. All changes are rejected."),
-            "If `quorate migrate` has moved this cluster, leave it as it is. Otherwise run this command, then start the member again with an empty data directory:",
+            "If `quorate migrate` has moved this cluster, leave it as it is. Otherwise run this command, then move the member's data directory aside and add it again:",
         )
         .command(format!("{remove}quorate alarm disarm"))
         .culprits([id])

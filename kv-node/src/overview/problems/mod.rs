@@ -1,14 +1,15 @@
 //! The diagnosis: turns the evidence of the members into findings, each with its culprit and its remedy. No I/O and no clock.
 //!
 //! A member is a *culprit* only on its own word, that of the machine at its address, or that of a majority. Where the evidence fits several
-//! causes, the members in question are *suspects*, and the text names the causes. Only `members::offer_removal` and the alarm CORRUPT
-//! advise removing a member.
+//! causes, the members in question are *suspects*, and the text names the causes. Only `members::offer_removal`, a fork and the alarm
+//! CORRUPT advise removing a member.
 //!
 //! | module | contents |
 //! | --- | --- |
 //! | `case`, `finding` | the input and the output |
 //! | `blame` | whom a faulty link speaks against |
 //! | `network`, `lookups`, `machines`, `space`, `certificates`, `settings`, `copies` | findings from the evidence |
+//! | `forks` | findings from the summaries of the logs |
 //! | `members` | findings from the leader's report, the checks of readiness and the alarms |
 //! | `tolerance`, `summary` | what the cluster can lose |
 
@@ -17,6 +18,7 @@ mod case;
 mod certificates;
 mod copies;
 mod finding;
+mod forks;
 mod lookups;
 mod machines;
 mod members;
@@ -40,7 +42,8 @@ pub(super) use tolerance::tolerance;
 
 /// Everything that needs attention, the most urgent first. `held_back` has the members for each value of `--compatible-with`.
 pub(super) fn find(case: &Case<'_>, copies: &Copies, held_back: &BTreeMap<&str, Vec<&str>>) -> Vec<Finding> {
-    let mut findings = Vec::from_iter(members::no_leader(case));
+    let mut findings = Vec::from_iter(forks::find(case));
+    findings.extend(members::no_leader(case));
     findings.extend(members::of_alarms(case));
     findings.extend(network::find(case));
     findings.extend(machines::find(case));

@@ -223,7 +223,7 @@ impl Group<'_, '_> {
                 format!(
                     "A node of another cluster runs at the address of {name}. Its clients read and write other data than those of this cluster."
                 ),
-                "Stop that node, unless the address is wrong. It may have founded a cluster of its own on an empty disk: keep its directory for what was written there, and start the member with its old data, or empty and with --join.",
+                "Stop that node, unless the address is wrong. It may have founded a cluster of its own on an empty disk: move its directory aside for what was written there, and start the member with its old data, or with --join. If `quorate recover` or a restore has created it to replace this cluster, stop this cluster instead.",
             ),
             Code::WrongAddress => (
                 format!("Something else than the peer port of {name} answers at its address"),

@@ -5,7 +5,12 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    overview::evidence::{Certificate, Evidence, Fault, Link, LinkState},
+    consensus::raft::forks::LogReport,
+    format::types::log_summary::tests::summary as log_summary,
+    overview::{
+        evidence::{Certificate, Evidence, Fault, Link, LinkState},
+        merge::show_fork,
+    },
     telemetry::instruments::Waits,
 };
 
@@ -364,6 +369,105 @@ fn the_leader_does_not_know_all_that_is_needed_without_it() {
     let mut stalled = Scene::new(3);
     stalled.of(0).log_disk.stalled_ms = Some(4_000);
     assert_eq!(spare(stalled), 0);
+}
+
+/// Voters whose logs agree up to revision 102, and continue in a term with the given ID. The first one leads.
+fn forked(term_ids: &[u64]) -> Scene {
+    let mut scene = Scene::new(term_ids.len());
+    for (id, term_id) in term_ids.iter().enumerate() {
+        scene.cluster.members[id].peer_urls = vec![format!("http://n{id}:2380")];
+        scene.node(id).revision = 103 + id as i64;
+        scene.node(id).keys = 5;
+        scene.of(id).log = Some(LogReport {
+            member_id: id as u64,
+            log: Some(log_summary(&[(0, 0), (1, 7), (2, *term_id)], 2)),
+            voters: (0..term_ids.len() as u64).collect(),
+            has_quorum: id == 0,
+            is_outvoted: false,
+        });
+    }
+    scene
+}
+
+#[test]
+fn a_fork_is_explained_with_the_commands_for_both_sides() {
+    assert_eq!(forked(&[8, 8, 8]).verdict(), "");
+    let mut scene = forked(&[8, 8, 9]);
+    scene.node(2).failing = vec!["caught_up: it is 9 entries behind".to_owned()];
+    assert_eq!(scene.verdict(), "history-forked 2");
+    let text = scene.text();
+    assert!(
+        text.contains("n2 has forked from that of n0 and n1 after revision 102"),
+        "{text}"
+    );
+    let lines = scene.findings().remove(0).evidence;
+    let expected = [
+        "n0 and n1 at revision 104: 5 keys, 2 revisions since the fork",
+        "n2 at revision 105: 5 keys, 3 revisions since the fork",
+        "aside, run `quorate member remove 2` and `quorate member add n2 --peer-urls http://n2:2380`",
+        "`quorate recover DATA_DIR --lost 0,1 --into NEW_DIR` on n2",
+        "--min-mod-rev 103 ",
+    ];
+    assert_eq!(lines.len(), expected.len());
+    for (line, part) in lines.iter().zip(expected) {
+        assert!(line.contains(part), "{line}");
+    }
+}
+
+#[test]
+fn a_forked_member_is_neither_healthy_nor_silent() {
+    for health in ["healthy", "silent", "no_leader", "unstarted"] {
+        let mut scene = forked(&[8, 8, 9]);
+        scene.cluster.members[2].health = health.to_owned();
+        scene.cluster.members[2].silent_for_ms = Some(60_000);
+        assert_eq!(scene.verdict(), "history-forked 2");
+        let fork = scene.findings().remove(0);
+        show_fork(&mut scene.cluster, &fork);
+        let members = &scene.cluster.members;
+        let shown: Vec<&str> = members.iter().map(|member| &*member.health).collect();
+        assert_eq!(shown, ["healthy", "healthy", "impaired"]);
+        assert_eq!(members[2].silent_for_ms, None);
+        assert_eq!(scene.cluster.summary, "Forked history: 2 of 3 voters agree");
+    }
+}
+
+#[test]
+fn a_member_that_its_side_has_replaced_gives_it_no_majority() {
+    let mut scene = forked(&[8, 8, 9]);
+    scene.of(1).log.as_mut().unwrap().voters = [1, 2, 3].into();
+    assert_eq!(scene.verdict(), "history-forked ?012");
+}
+
+#[test]
+fn without_a_majority_no_side_of_a_fork_is_blamed_or_removed() {
+    let mut scene = forked(&[8, 8, 9]).without(1);
+    assert_eq!(scene.verdict(), "history-forked ?02");
+    let fork = scene.findings().remove(0);
+    let lines = fork.evidence.join("\n");
+    assert!(!lines.contains("member remove"), "{lines}");
+    assert!(lines.contains("--lost 1,2 --into NEW_DIR` on n0"), "{lines}");
+    show_fork(&mut scene.cluster, &fork);
+    assert_eq!(
+        scene.cluster.summary,
+        "Forked history: neither side has a majority of the 3 voters"
+    );
+}
+
+#[test]
+fn a_member_from_before_the_fork_can_give_either_side_its_majority() {
+    let mut scene = forked(&[8, 8, 9]);
+    scene.of(1).log.as_mut().unwrap().log = Some(log_summary(&[(0, 0), (1, 7)], 1));
+    assert_eq!(scene.verdict(), "history-forked ?02");
+    let lines = scene.findings().remove(0).evidence;
+    for (line, kept, other) in [(&lines[2], 0, 2), (&lines[3], 2, 0)] {
+        let advice =
+            format!("To keep the data of n{kept}: stop n{other}, and wait until the others have a leader.");
+        assert!(line.starts_with(&advice), "{line}");
+        assert!(
+            line.contains(&format!("`quorate member remove {other}`")),
+            "{line}"
+        );
+    }
 }
 
 proptest! {

@@ -1,0 +1,205 @@
+//! Findings about members whose histories have forked, or that withhold their votes to prevent a fork.
+
+use kv_process::{shell, words::count};
+
+use super::{
+    case::{Case, Witness},
+    finding::{Code, Finding},
+};
+use crate::format::types::LogSummary;
+
+/// Members that have run for less time may only be waiting for an election.
+const WITHHELD_MS_MIN: u64 = 5_000;
+
+const PROCEDURE: &str = "See \"Restoring machines from disk snapshots\" in the manual.";
+
+/// Members that all conflict with one member of the other side.
+struct Side<'a> {
+    members: Vec<Witness<'a>>,
+    /// The member with the highest revision, and among those with the latest entry.
+    newest: Witness<'a>,
+}
+
+impl<'a> Side<'a> {
+    fn against(case: &Case<'a>, other: Witness<'a>) -> Option<Side<'a>> {
+        let theirs = log_of(other)?;
+        let conflicts = |it: &Witness<'a>| log_of(*it).is_some_and(|log| log.conflicts_with(theirs));
+        let members: Vec<_> = case.witnesses().filter(conflicts).collect();
+        let newest = *members
+            .iter()
+            .max_by_key(|it| (it.node.revision, log_of(**it).and_then(LogSummary::end)))?;
+        Some(Side { members, newest })
+    }
+
+    fn ids(&self) -> impl Iterator<Item = &'a str> {
+        self.members.iter().map(|it| it.id)
+    }
+
+    /// Whether it has, with `allies`, a quorum of the cluster's voters and of those that its newest member knows. An older copy may count
+    /// members that were removed since.
+    fn has_quorum(&self, case: &Case<'_>, allies: &[&'a str]) -> bool {
+        let ids = || self.ids().chain(allies.iter().copied());
+        let voters = self.newest.evidence.log.iter().flat_map(|report| &report.voters);
+        let is_here = |id: &&u64| ids().any(|own| own == format!("{id:x}"));
+        case.is_majority(ids()) && voters.clone().filter(is_here).count() > voters.count() / 2
+    }
+
+    /// `n1 and n2 at revision 40: 31 keys, 28 revisions since the fork, lineage 3f…`
+    fn evidence(&self, case: &Case<'_>, common: Option<i64>) -> String {
+        let revision = self.newest.node.revision;
+        let keys = usize::try_from(self.newest.node.keys).unwrap_or(usize::MAX);
+        let since = common.and_then(|common| usize::try_from(revision - common).ok());
+        let since = since.map(|since| format!(", {} since the fork", count(since, "revision")));
+        let lineage = log_of(self.newest).and_then(|log| log.lineage);
+        format!(
+            "{} at revision {revision}: {}{}{}",
+            case.names(self.ids()),
+            count(keys, "key"),
+            since.unwrap_or_default(),
+            lineage.map(|id| format!(", lineage {id:x}")).unwrap_or_default(),
+        )
+    }
+}
+
+fn log_of(witness: Witness<'_>) -> Option<&LogSummary> {
+    witness.evidence.log.as_ref()?.log.as_ref()
+}
+
+pub(super) fn find(case: &Case<'_>) -> Option<Finding> {
+    planted!("fork-unreported" => return None);
+    forked(case).or_else(|| withheld(case))
+}
+
+fn forked(case: &Case<'_>) -> Option<Finding> {
+    // The side that serves comes first, or else the largest one.
+    let rank = |it: &Witness<'_>| {
+        let leads = it
+            .evidence
+            .log
+            .as_ref()
+            .is_some_and(|report| report.has_quorum && !report.is_outvoted);
+        let against = Side::against(case, *it)?.members.len();
+        Some((!leads, against))
+    };
+    let first = case
+        .witnesses()
+        .filter(|it| rank(it).is_some())
+        .min_by_key(rank)?;
+    let apart = Side::against(case, first)?;
+    let main = Side::against(case, apart.newest)?;
+    let common = log_of(main.newest)?.last_common_revision(log_of(apart.newest)?);
+    let after = common.map_or("at an unknown revision".to_owned(), |at| {
+        format!("after revision {at}")
+    });
+    let text = format!(
+        "The history of {} has forked from that of {} {after}. Each side may have the only copy of some writes.",
+        case.names(apart.ids()),
+        case.names(main.ids()),
+    );
+    let has_majority = main.has_quorum(case, &[]);
+    let (keep_main, keep_apart) = match has_majority {
+        true => (replacement(case, &apart), recovery(case, &apart)),
+        false => (election(case, &main, &apart), election(case, &apart, &main)),
+    };
+    // Clients print the remedy as one paragraph, but each item of the evidence on a line of its own.
+    let choices = [
+        format!("To keep the data of {}: {keep_main}.", case.names(main.ids())),
+        format!("To keep the data of {}: {keep_apart}.", case.names(apart.ids())),
+        copying(common),
+    ];
+    let fix = format!("Save this output, choose one side, and delete no data directory. {PROCEDURE}");
+    let finding = Finding::error(Code::HistoryForked, text, fix)
+        .evidence([&main, &apart].map(|side| side.evidence(case, common)))
+        .evidence(choices);
+    Some(match has_majority {
+        true => finding.culprits(apart.ids()),
+        false => finding.suspects(main.ids().chain(apart.ids())),
+    })
+}
+
+/// How to replace the members of one side while the other side has a quorum.
+fn replacement(case: &Case<'_>, side: &Side<'_>) -> String {
+    let steps = |it: &Witness<'_>| {
+        let urls = case.member(it.id).map(|member| member.peer_urls.join(","));
+        format!(
+            "stop {name}, move its data directory aside, run `quorate member remove {}` and `quorate member add {} --peer-urls {}`, \
+             and start it with the printed settings",
+            it.id,
+            shell::word(case.name(it.id)),
+            shell::word(urls.unwrap_or_default()),
+            name = case.name(it.id),
+        )
+    };
+    let steps: Vec<String> = side.members.iter().map(steps).collect();
+    format!("{} (with --join, skip the commands)", steps.join("; then "))
+}
+
+/// How to keep a side that has no quorum. Members whose logs end before the fork vote for neither side while both are running.
+fn election(case: &Case<'_>, kept: &Side<'_>, other: &Side<'_>) -> String {
+    let has_no_side = |it: &Witness<'_>| !kept.ids().chain(other.ids()).any(|id| id == it.id);
+    let with_log = case.witnesses().filter(|it| log_of(*it).is_some());
+    let undecided: Vec<&str> = with_log.filter(has_no_side).map(|it| it.id).collect();
+    if !kept.has_quorum(case, &undecided) {
+        return recovery(case, kept);
+    }
+    format!(
+        "stop {}, and wait until the others have a leader. Then {}",
+        case.names(other.ids()),
+        replacement(case, other)
+    )
+}
+
+/// How to create a new cluster from one side.
+fn recovery(case: &Case<'_>, side: &Side<'_>) -> String {
+    let voters = side.newest.evidence.log.iter().flat_map(|report| &report.voters);
+    let ids = voters.map(|id| format!("{id:x}"));
+    let lost: Vec<String> = ids.filter(|id| id != side.newest.id).collect();
+    let lost = (!lost.is_empty()).then(|| format!(" --lost {}", lost.join(",")));
+    format!(
+        "stop all members, run `quorate recover DATA_DIR{} --into NEW_DIR` on {}, and follow its output",
+        lost.unwrap_or_default(),
+        case.name(side.newest.id)
+    )
+}
+
+/// How to copy the keys that the abandoned side has written since the fork. The backup is made from the files, because nobody can log in
+/// to a member without a leader.
+fn copying(common: Option<i64>) -> String {
+    let changed = common.map(|at| format!(" --min-mod-rev {}", at + 1));
+    format!(
+        "To copy keys from the other side afterwards: run `quorate salvage OLD_DIR --to fork.db`, restore that on a spare node, and run \
+         `quorate get '' --prefix{} -w json --endpoints SPARE > fork.json` and `quorate import fork.json`. This overwrites keys that \
+         both sides have, and deletes none.",
+        changed.unwrap_or_default()
+    )
+}
+
+/// Starting members wait for one that has more entries than they have, and that is not elected.
+fn withheld(case: &Case<'_>) -> Option<Finding> {
+    if case.cluster.leader.is_some() {
+        return None;
+    }
+    let settled = case.witnesses().filter(|it| it.node.uptime_ms >= WITHHELD_MS_MIN);
+    let waiting = settled.filter(|it| it.evidence.awaited.is_some());
+    // A member may wait for one that waits in turn. Only the last in that chain prevents the election.
+    let waits = |id: &str| {
+        case.witnesses()
+            .any(|it| it.id == id && it.evidence.awaited.is_some())
+    };
+    let mut named = waiting.clone().filter_map(|it| it.evidence.awaited.as_deref());
+    let awaited = named.find(|id| !waits(id))?;
+    let waiting = case.names(waiting.map(|it| it.id));
+    let name = case.name(awaited);
+    if case.votes(awaited) && !case.is_majority(case.witnesses().map(|it| it.id)) {
+        // The awaited member would be elected if a quorum were running.
+        return None;
+    }
+    let text = format!(
+        "{name} has entries that {waiting} would lose by electing another leader, but it is not elected."
+    );
+    let fix = format!(
+        "If {name} is a voter, repair its disk and its links. Otherwise stop all members, and run `quorate recover` on its data. To continue \
+         without its latest writes, stop only {name}, and keep its data directory. {PROCEDURE}"
+    );
+    Some(Finding::error(Code::VotesWithheld, text, fix).suspects([awaited]))
+}
