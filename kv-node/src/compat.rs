@@ -216,5 +216,5 @@ pub async fn run_node(
     env: Env,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), RunError> {
-    running::run(config.into(), env, shutdown).await
+    running::lifecycle::run(config.into(), env, shutdown).await
 }

@@ -124,7 +124,7 @@ pub mod internals {
         },
         node::copies::{CopyOptions, Upstream},
         runtime::{resources::Resources, urls::listen as listen_urls},
-        startup::running::{open, run, without_ports},
+        startup::running::{lifecycle::run, open, rejoins_after, without_ports},
         startup::salvage::{Args as SalvageArgs, run as salvage},
         telemetry::audit::AuditOptions,
     };
@@ -143,5 +143,5 @@ pub async fn run(args: cli::Args, shutdown: impl Future<Output = ()> + Send) -> 
     kv_process::private::keep_all();
     let settings = args.settings()?;
     let env = settings.env();
-    running::run(settings, env, shutdown).await
+    running::lifecycle::run(settings, env, shutdown).await
 }

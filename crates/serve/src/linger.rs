@@ -106,7 +106,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_client_can_send_until_it_closes_the_connection() {
         let (near, mut client) = duplex(4);
         let (mut lent, returned) = lend(near);

@@ -77,7 +77,7 @@ pub enum OpenError {
     /// The store was written by a newer version.
     #[error(
         "{} was written by a newer version (store format {found}, this one reads up to {known}): use the \
-         newer version, or start with an empty data directory and let the node copy the data from the cluster",
+         newer version, or, if the other members have a quorum, move the data directory aside and let the node copy their data",
         dir.display()
     )]
     NewerVersion {

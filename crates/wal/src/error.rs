@@ -21,14 +21,14 @@ pub enum OpenError {
     /// There is no log, and none was to be created.
     #[error(
         "the log of this node is missing, and with it the votes and entries that it acknowledged. If the log has a \
-         disk of its own, mount that, or name it with --wal-dir. Otherwise remove the member, and let it join again with an \
-         empty data directory. If it is the last member, save what can be read: `quorate salvage DATA_DIR --to FILE`"
+         disk of its own, mount that, or name it with --wal-dir. Otherwise remove the member, move its data directory aside, \
+         and let it join again. If it is the last member, save what can be read: `quorate salvage DATA_DIR --to FILE`"
     )]
     Missing,
     /// Durable records are damaged or missing.
     #[error(
         "the log is damaged: segment {segment}, byte {offset}: {reason}; the log of this node cannot be \
-         trusted: remove the member from the cluster and let it join again with an empty data directory (\"Replacing a \
+         trusted: remove the member from the cluster, move its data directory aside, and let it join again (\"Replacing a \
          disk\" in the manual). That needs a quorum of the others: start them first, or run `quorate recover` with those that \
          are intact. If none is, save what can be read: `quorate salvage DATA_DIR --to FILE`"
     )]

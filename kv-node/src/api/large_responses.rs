@@ -37,7 +37,7 @@ pub(super) struct Turn {
 }
 
 impl Turns {
-    /// Allows one turn at a time per worker thread, which leaves half of the cores to everything else.
+    /// Allows one turn at a time per worker thread, which by default leaves half of the cores to everything else.
     pub(super) fn new() -> Turns {
         Turns::at_a_time(worker_threads())
     }
@@ -121,7 +121,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_client_waits_for_itself_and_once_for_others() {
         let turns = Turns::at_a_time(1);
         let first = turns.take(source(1, None)).await;

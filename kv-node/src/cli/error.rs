@@ -75,14 +75,14 @@ pub enum ConfigError {
     /// The data directory is new, followed by one with data whose name differs only by stray characters.
     #[error(
         "the data directory {0:?} is new, but {1:?}, whose name differs only by spaces, line ends, punctuation or a comment, contains files: \
-         correct --data-dir, or rename or remove that directory"
+         correct --data-dir, or move that directory aside"
     )]
     DataElsewhere(PathBuf, PathBuf),
     /// A value is ambiguous.
     #[error(transparent)]
     Value(#[from] kv_process::settings::ValueError),
     /// The member that `snapshot restore` has created cannot be used.
-    #[error("{}: restore the backup again into an empty data directory", .0.display())]
+    #[error("{}: move the data directory aside, and restore the backup again", .0.display())]
     Restored(PathBuf, #[source] std::io::Error),
     /// The data directory was restored for another member: its name, followed by the one given.
     #[error(

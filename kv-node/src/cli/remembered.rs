@@ -79,11 +79,15 @@ pub(super) fn member_in(dir: &Path) -> Option<Identity> {
 
 /// The member that `snapshot restore` has created in a data directory, until its node has loaded the backup.
 pub(super) fn founder_in(dir: &Path) -> Result<Option<Founder>, ConfigError> {
+    // The node locks only a subdirectory of a shared directory, so it would not notice this later. It does report other errors then.
+    if let Err(unfinished @ DirError::Unfinished(_)) = DataDir::check_finished(dir) {
+        return Err(unfinished.into());
+    }
     let unreadable = |error| ConfigError::Restored(Founder::file(dir), error);
     let founder = Founder::load(dir).map_err(unreadable)?;
     match kv_wal::internals::incidents::exists(&dir.join(RESTORE_FILE)) {
         true => Ok(founder),
-        // The restore was interrupted. The node must not start without the data.
+        // The node must not start without the data.
         false if founder.is_some() && !DataDir::is_used(dir) => {
             Err(unreadable(io::Error::other("the backup is missing")))
         }

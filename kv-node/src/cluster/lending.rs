@@ -1,6 +1,6 @@
 //! Members give each other the records of damaged blocks.
 //!
-//! The record of a revision is the same everywhere and never changes, so this needs neither a leader nor a quorum. A node answers as soon
+//! The record of a revision is the same throughout a history and never changes, so this needs neither a leader nor a quorum. A node answers as soon
 //! as its store is open, even if that is too damaged for a start: otherwise members that are all damaged would wait for each other.
 
 use std::{fmt::Display, sync::Arc, time::Duration};
@@ -16,9 +16,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tonic::Status;
 
-use super::control::{self, Calls, ControlClient, ControlError};
+use super::control::{self, Calls, ControlClient, ControlError, WithLog};
 use crate::{
-    data_dir::identity::Identity, format::types::Member, runtime::blocking::spawn_blocking, telemetry,
+    consensus::raft::term_history::TermHistory, data_dir::identity::Identity, format::types::Member,
+    runtime::blocking::spawn_blocking, telemetry,
 };
 
 const CALL: &str = "records";
@@ -47,8 +48,8 @@ struct Answer {
 pub(crate) struct Lender(Arc<Mutex<Option<(u64, Store)>>>);
 
 impl Lender {
-    pub(crate) fn add_to(&self, calls: Calls) -> Calls {
-        calls.with(CALL, self, Lender::answer)
+    pub(crate) fn add_to(&self, calls: Calls, history: &TermHistory) -> Calls {
+        calls.within_history(CALL, history, self, Lender::answer)
     }
 
     pub(crate) async fn offer(&self, cluster_id: u64, store: &Store) {
@@ -126,15 +127,17 @@ impl Offer {
 /// The other members, as a source of records.
 pub(crate) struct Peers {
     client: ControlClient,
+    history: TermHistory,
     cluster_id: u64,
     members: Vec<(u64, Member)>,
 }
 
 impl Peers {
-    pub(crate) fn of(identity: &Identity, client: &ControlClient) -> Peers {
+    pub(crate) fn of(identity: &Identity, client: &ControlClient, history: &TermHistory) -> Peers {
         let members = identity.members.clone().into_iter();
         Peers {
             client: client.clone(),
+            history: history.clone(),
             cluster_id: identity.cluster_id.unwrap_or_default(),
             members: members.filter(|(id, _)| *id != identity.node_id).collect(),
         }
@@ -211,6 +214,7 @@ impl Peers {
             with_values,
         };
         let url = member.address().map_or("", String::as_str);
+        let request = WithLog::of(&self.history, request);
         self.client.call(url, CALL, &request, RECORDS_TIMEOUT).await
     }
 }

@@ -9,6 +9,7 @@
 //! | `lease` | renewals and expiry |
 //! | `succession` | who should lead |
 //! | `control` | the calls between nodes that do not belong to Raft |
+//! | `log_survey` | what the other members have in their logs |
 //! | `releases`, `versions` | the version of the protocol that all members speak |
 //! | `status` | members and their state, as clients and probes see them |
 
@@ -16,6 +17,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod control;
 pub(crate) mod lease;
 pub(crate) mod lending;
+pub(crate) mod log_survey;
 pub(crate) mod membership;
 pub(crate) mod releases;
 pub(crate) mod status;

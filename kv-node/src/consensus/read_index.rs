@@ -19,16 +19,17 @@ use std::{
 
 use kv_proto::peer::ReadIndexRequest;
 use kv_wal::Wal;
-use openraft::{ReadPolicy, errors::LinearizableReadError, errors::RaftError};
+use openraft::{
+    ReadPolicy, async_runtime::watch::WatchReceiver, errors::LinearizableReadError, errors::RaftError,
+};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
-use tonic::Request;
 
 use super::{
-    peer::{audience::Audience, deadlines::Deadlines, network::Network},
+    peer::{audience::Audience, deadlines::Deadlines, log_headers::for_leader, network::Network},
     raft::{
         Raft,
         closing::unless_closed,
@@ -260,6 +261,23 @@ impl ReadIndex {
         }
     }
 
+    /// Waits until openraft's metrics include every entry that is applied on this node. openraft hands entries to the state
+    /// machine before it publishes them, so a barrier alone does not make the membership in the metrics current.
+    ///
+    /// # Errors
+    /// See [`ReadBarrierError`].
+    pub(crate) async fn until_reported(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
+        let applied = *self.applied.borrow();
+        let mut metrics = self.raft.metrics();
+        while metrics.borrow_watched().local_committed.map(|id| id.index) < applied {
+            tokio::time::timeout_at(deadline, metrics.changed())
+                .await
+                .map_err(|_| ReadBarrierError::TimedOut)?
+                .map_err(|_| ReadBarrierError::Stopped)?;
+        }
+        Ok(())
+    }
+
     /// Ends all waits for entries, now and later, because this node is no longer a member. The leader still answers
     /// its calls, but with indexes that it never sends here.
     pub(crate) fn note_removal(&self) {
@@ -378,7 +396,7 @@ impl Rounds {
             Leader::There(id, member) => {
                 let client = self.network.forwarding(id, &member);
                 let mut client = client.map_err(|_| ReadBarrierError::NoLeader)?;
-                let mut request = Request::new(ReadIndexRequest {});
+                let mut request = for_leader(ReadIndexRequest {}, self.network.history());
                 if let Some(witness) = self.witnesses.now() {
                     witness.attach(&mut request);
                 }
@@ -399,8 +417,6 @@ impl Rounds {
 /// A planted mistake: the read index of a node that does not ask the others whether it still leads.
 #[cfg(feature = "planted")]
 fn unconfirmed(raft: &Raft) -> u64 {
-    use openraft::async_runtime::watch::WatchReceiver;
-
     let applied = raft.metrics().borrow_watched().last_applied;
     applied.map_or(0, |applied| applied.index)
 }

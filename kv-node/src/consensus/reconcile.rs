@@ -10,7 +10,10 @@ use kv_wal::Wal;
 use tokio::{sync::watch, task::JoinError};
 
 use super::{
-    peer::network::Network,
+    peer::{
+        log_headers::{summary_in, with_summary},
+        network::Network,
+    },
     raft::{
         log_store::durable,
         snapshot_transfer::{receive, send},
@@ -127,10 +130,12 @@ async fn fetch(
     purged: Option<u64>,
 ) -> Result<(), FetchError> {
     let mut client = network.connect(id, member)?;
-    let mut request = tonic::Request::new(FetchSnapshotRequest {});
+    let mut request = with_summary(FetchSnapshotRequest {}, network.history().summary().as_ref());
     let yes = tonic::metadata::MetadataValue::from_static("1");
     request.metadata_mut().insert(send::PACKED_HEADER, yes);
-    let mut frames = client.fetch_snapshot(request).await?.into_inner();
+    let response = client.fetch_snapshot(request).await?;
+    let donor = summary_in(response.metadata())?;
+    let mut frames = response.into_inner();
     let first = frames.next().await.ok_or(FetchError::Empty)??;
     let header: SnapshotHeader = format::decode(&first.payload)?;
     if Some(header.index) < purged {
@@ -140,6 +145,7 @@ async fn fetch(
     let prepared = Box::pin(receive::receive(store, header, frames)).await?;
     let store = store.clone();
     spawn_blocking(move || store.install(prepared)).await??;
+    network.history().restore_from(donor);
     tracing::info!(peer = member.name, index, "store rebuilt from a peer's snapshot");
     Ok(())
 }

@@ -12,14 +12,14 @@ use std::{
     sync::Arc,
 };
 
-use kv_backup::RESTORE_FILE;
+use kv_backup::{RESTORE_FILE, internals::Unfinished};
 use kv_process::private;
 use kv_wal::internals::incidents;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{last_start::LastStart, log_dir};
-use crate::format::types::{Ballot, Member};
+use crate::format::types::{Ballot, LogSummary, Member};
 
 /// The version of the data directory's layout that this release writes, and the newest it reads.
 const FORMAT: u32 = 1;
@@ -86,6 +86,13 @@ pub struct Identity {
     /// See `data_dir::allowance`. Earlier releases do not have this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) quota_allowance: Option<u64>,
+    /// The lineage ID and the terms of the log, see `consensus::raft::term_history`. Earlier releases do not have this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) terms: Option<LogSummary>,
+    /// The peer URLs of nodes with another history that are not among `members`, see `cluster::log_survey`. Earlier releases do not
+    /// have this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) rival_urls: Vec<String>,
 }
 
 impl Identity {
@@ -108,6 +115,8 @@ impl Identity {
             members: BTreeMap::new(),
             last_start: None,
             quota_allowance: None,
+            terms: None,
+            rival_urls: Vec::new(),
         }
     }
 
@@ -133,6 +142,13 @@ pub enum DirError {
         word = kv_process::shell::word(.0)
     )]
     Etcd(PathBuf),
+    /// `snapshot restore` or `recover` has not finished filling it.
+    #[error(
+        "data directory {0} contains an unfinished restore, so the node would start without its data: run \
+         `quorate snapshot restore` or `quorate recover` again with the same arguments, or wait for it if it is still running. \
+         To start without the data instead, move the directory aside"
+    )]
+    Unfinished(PathBuf),
     /// It cannot be shared, because it contains the data of a node that did not share it.
     #[error(
         "{0} contains the data of a single node: start that without --shared-data-dir, or move identity.*, wal and \
@@ -167,7 +183,7 @@ pub enum DirError {
     },
     /// The identity file is damaged.
     #[error(
-        "{path} cannot be read: restore it from a backup, or remove the member and let it join again with an empty data directory. \
+        "{path} cannot be read: restore it from a backup, or remove the member, move its data directory aside, and let it join again. \
          If it is the last member, save its data: `quorate salvage DATA_DIR --to FILE`"
     )]
     Damaged {
@@ -178,8 +194,8 @@ pub enum DirError {
     },
     /// There is a log without its identity.
     #[error(
-        "{path} contains the log of member {owner:x}, but not its identity.json: restore that from a backup, or remove the member and \
-         let it join again with an empty data directory. If it is the last member, save its data: `quorate salvage DATA_DIR --to FILE`"
+        "{path} contains the log of member {owner:x}, but not its identity.json: restore that from a backup, or remove the member, \
+         move its data directory aside, and let it join again. If it is the last member, save its data: `quorate salvage DATA_DIR --to FILE`"
     )]
     Unidentified {
         /// The data directory.
@@ -223,6 +239,28 @@ impl DataDir {
     /// # Errors
     /// See `DirError`.
     pub fn open(path: &Path) -> Result<DataDir, DirError> {
+        DataDir::check_finished(path)?;
+        DataDir::open_unfinished(path)
+    }
+
+    /// Checks that no restore into a directory is running, or was interrupted.
+    ///
+    /// # Errors
+    /// [`DirError::Unfinished`], or if the directory cannot be examined.
+    pub(crate) fn check_finished(path: &Path) -> Result<(), DirError> {
+        let path = path.to_owned();
+        match incidents::noted(&path, "examine", Unfinished::is_marked(&path)) {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(DirError::Unfinished(path)),
+            Err(source) => Err(DirError::Io { path, source }),
+        }
+    }
+
+    /// Like [`DataDir::open`], for the command that fills the directory.
+    ///
+    /// # Errors
+    /// See `DirError`.
+    pub(crate) fn open_unfinished(path: &Path) -> Result<DataDir, DirError> {
         let failed = |source| DirError::Io {
             path: path.to_owned(),
             source,

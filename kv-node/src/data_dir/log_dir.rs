@@ -47,7 +47,7 @@ pub enum LogDirError {
     /// There is a log, but the data directory has never had one.
     #[error(
         "--wal-dir: {0} contains a log, but the data directory is new. If the data directory has a disk of its own, mount \
-         that. If this is to be a new member, or a restored one, delete {0}"
+         that. If this is to be a new member, or a restored one, move {0} aside"
     )]
     Foreign(PathBuf),
     /// Another data directory, which has used the log last, still leads to it.
@@ -59,7 +59,7 @@ pub enum LogDirError {
     /// The link leads nowhere.
     #[error(
         "the log of this node is missing from {0}, and with it the votes and entries that it acknowledged. Mount its disk, or \
-         say where it is now with --wal-dir. If it is lost, remove the member, and let it join again with an empty data directory"
+         say where it is now with --wal-dir. If it is lost, remove the member, move its data directory aside, and let it join again"
     )]
     Missing(PathBuf),
     /// Another process holds the lock.

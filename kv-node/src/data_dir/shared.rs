@@ -40,6 +40,7 @@ pub(crate) fn take(shared: &Path) -> Result<(PathBuf, DataDir), DirError> {
     if DataDir::is_used(shared) {
         return Err(DirError::NotShared(shared.to_owned()));
     }
+    DataDir::check_finished(shared)?;
     if shared.join(RESTORE_FILE).exists() {
         return Err(DirError::RestoredNotShared(shared.to_owned()));
     }

@@ -51,6 +51,46 @@ pub fn is_membership(entry: &kv_wal::Entry) -> bool {
     entry.payload.first() == Some(&kind::MEMBERSHIP)
 }
 
+/// The IDs in the blank entry with which a leader begins its term. They follow the kind, where earlier releases ignore them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct TermStart {
+    /// See [`super::types::TermRecord::id`].
+    pub id: u64,
+    /// See [`super::types::LogSummary::lineage`].
+    pub lineage: u64,
+}
+
+/// Adds the IDs of its term to an entry of the log on disk, if it is blank.
+pub(crate) fn set_term_start(entry: &mut kv_wal::Entry, start: TermStart) {
+    if entry.payload[..] == [kind::BLANK] {
+        entry.payload = tagged(kind::BLANK, &pair_to_bytes(start.id, start.lineage));
+    }
+}
+
+/// The IDs in an entry of the log on disk, if it has them.
+pub(crate) fn term_start(entry: &kv_wal::Entry) -> Option<TermStart> {
+    let (id, lineage) = pair_from_bytes(entry.payload.strip_prefix(&[kind::BLANK])?)?;
+    Some(TermStart { id, lineage })
+}
+
+/// Encodes the last committed entry for [`kv_wal::Wal::save_committed`]. Earlier releases do not read that mark.
+pub(crate) fn to_commit_mark(committed: Position) -> Bytes {
+    pair_to_bytes(committed.term, committed.index).into()
+}
+
+/// Decodes the result of [`to_commit_mark`].
+pub(crate) fn from_commit_mark(mark: &[u8]) -> Option<Position> {
+    pair_from_bytes(mark).map(|(term, index)| Position { term, index })
+}
+
+fn pair_to_bytes(first: u64, second: u64) -> Vec<u8> {
+    [first.to_le_bytes(), second.to_le_bytes()].concat()
+}
+
+fn pair_from_bytes(mut bytes: &[u8]) -> Option<(u64, u64)> {
+    Some((bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?))
+}
+
 fn tagged(kind: u8, body: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + body.len());
     bytes.put_u8(kind);

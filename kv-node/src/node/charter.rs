@@ -134,7 +134,7 @@ impl Node {
             || Epoch::of(self.store().revision()) > Epoch::FIRST
     }
 
-    /// Gives the history of a primary an identity, unless it has one or cannot have one yet. Any member can ask for that.
+    /// Records the identity of a primary's history in the charter, unless it is there or cannot be there yet. Any member can ask for that.
     pub(crate) async fn found_history(&self) -> Result<(), NotApplied> {
         loop {
             let seen = self.charter();
@@ -152,7 +152,7 @@ impl Node {
             return Ok(());
         }
         let revision = self.store().revision();
-        let founded = Lineage::founded(rand::random(), revision);
+        let founded = Lineage::founded(self.lineage_id().unwrap_or_else(rand::random), revision);
         let history = match &self.inner.restored {
             Some(Parent {
                 lineage: Some(parent),

@@ -42,7 +42,9 @@ use crate::{
     consensus::{
         clock::ClusterClock,
         raft::{
-            Raft, handover,
+            Raft,
+            forks::PeerLogs,
+            handover,
             leader::{LeaderContact, Leadership},
             roles::Roles,
         },
@@ -93,6 +95,7 @@ pub(crate) struct NodeInner {
     pub(crate) lease_ttl_s_min: i64,
     pub(crate) leadership: Leadership,
     pub(crate) heard: LeaderContact,
+    pub(crate) peer_logs: PeerLogs,
     pub(crate) raft: Raft,
     pub(crate) wal: Wal,
     pub(crate) store: Store,
@@ -132,14 +135,14 @@ pub(crate) struct NodeInner {
     pub(crate) stop: CancellationToken,
     /// Why the cluster rejected this node, if it did.
     pub(crate) refused: watch::Sender<Option<Refused>>,
-    /// Why the node should start again, to replace its store.
+    /// Why the node should start again, such as to replace its store.
     pub(crate) restart: OnceLock<String>,
     pub(crate) last_error: LastError,
 }
 
 /// Error message of a removed member.
 pub(crate) const REMOVED: &str = "this member was removed from its cluster, and its data directory cannot be used again: \
-    to bring the machine back, empty the directory and let it join as a new member";
+    to bring the machine back, move the directory aside and let it join as a new member";
 
 /// Pause before looking for a leader again, unless the leader changes earlier.
 const LEADER_PAUSE: Duration = Duration::from_millis(20);
@@ -194,6 +197,15 @@ impl Node {
     /// See [`ReadBarrierError`].
     pub async fn read_barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
         self.inner.read_index.barrier(deadline).await
+    }
+
+    /// Like [`Node::read_barrier`], and also waits until [`Node::members`] includes every change acknowledged before the call.
+    ///
+    /// # Errors
+    /// See [`ReadBarrierError`].
+    pub(crate) async fn members_barrier(&self, deadline: Instant) -> Result<(), ReadBarrierError> {
+        self.read_barrier(deadline).await?;
+        self.inner.read_index.until_reported(deadline).await
     }
 
     /// Waits until this node has applied everything that it acknowledged before it was started.
@@ -441,7 +453,7 @@ impl Node {
             .members
             .iter()
             .any(|member| member.id == self.identity().member_id);
-        if stays && self.read_barrier(deadline).await.is_err() {
+        if stays && self.members_barrier(deadline).await.is_err() {
             return Err(ChangeError::Unknown);
         }
         Ok(changed)
@@ -470,6 +482,9 @@ impl Node {
         // to wait until it counts towards the quorum again.
         let is_heard = self.inner.leadership.has_heard(self.term());
         match self.leader() {
+            _ if self.inner.peer_logs.history().is_outvoted() => {
+                Some("the history of this member has forked from that of the cluster")
+            }
             None => Some("no leader with a quorum"),
             Some(leader) if leader != self.inner.ids.member_id && !is_heard => {
                 Some("the leader has not reached this node yet")

@@ -5,7 +5,7 @@
 use std::any::Any;
 
 use futures::future::BoxFuture;
-use kv_process::panics::as_here;
+use kv_process::{internals::configured_threads, panics::as_here};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::JoinError,
@@ -14,7 +14,12 @@ use tokio_util::sync::CancellationToken;
 
 /// Number of worker threads for a node's runtime: half of the cores. The log and the store have threads of their own, and
 /// more workers only cause more wake-ups. With three nodes on two cores, one worker each serves a third more than two.
+///
+/// A number from 1 to 1024 in the variable `TOKIO_WORKER_THREADS` takes precedence. Any other value is ignored.
 pub fn worker_threads() -> usize {
+    if let Ok(Some(threads)) = configured_threads() {
+        return threads;
+    }
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     (cores / 2).max(1)
 }

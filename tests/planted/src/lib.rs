@@ -20,7 +20,7 @@ pub struct Mistake {
 }
 
 /// The mistakes within one cluster.
-pub const MISTAKES: [Mistake; 28] = [
+pub const MISTAKES: [Mistake; 32] = [
     mistake(
         "ack-before-sync",
         "the log reports a batch as durable before it is synced",
@@ -161,6 +161,26 @@ pub const MISTAKES: [Mistake; 28] = [
         "a leader stays for as long as its heartbeats arrive, whatever else fails",
         "Quorate at release 0.1.2",
     ),
+    mistake(
+        "terms-trusted",
+        "members compare their logs by terms and indexes alone, and follow a leader that lacks applied entries",
+        "Quorate at release 0.1.3",
+    ),
+    mistake(
+        "starting-node-votes",
+        "a starting node votes for a candidate although a reachable member has later committed entries",
+        "Quorate at release 0.1.3",
+    ),
+    mistake(
+        "stranger-stops-majority",
+        "a member exits if the only node that responds at its start belongs to another cluster",
+        "Quorate at release 0.1.3",
+    ),
+    mistake(
+        "fork-unreported",
+        "the status says nothing about members whose histories have forked",
+        "Quorate at release 0.1.3",
+    ),
 ];
 
 /// Mistakes of the archive and of failover, which need the simulation of several sites.
@@ -255,8 +275,13 @@ pub const OF_SITES: [Mistake; 17] = [
 /// The flag for the kind of run in which a mistake has an effect, if the usual one does not do.
 pub fn flag_for(mistake: &str) -> Option<&'static str> {
     match mistake {
+        "flushed-early" => Some("--aimed=power-cuts"),
+        "read-joins-old-round" => Some("--aimed=late-read-index"),
         "openraft-times-elections" => Some("--busy"),
         "useless-leader-stays" => Some("--outage"),
+        "terms-trusted" | "starting-node-votes" | "stranger-stops-majority" | "fork-unreported" => {
+            Some("--restores")
+        }
         _ => None,
     }
 }

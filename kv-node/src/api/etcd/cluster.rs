@@ -40,7 +40,7 @@ impl ClusterService {
 
     async fn member_list(&self, request: pb::MemberListRequest) -> Result<pb::MemberListResponse, ApiError> {
         if request.linearizable {
-            self.0.barrier().await?;
+            self.0.node().members_barrier(self.0.deadline()).await?;
         }
         Ok(pb::MemberListResponse {
             header: self.header(),

@@ -238,26 +238,25 @@ impl MaintenanceService {
         let was_seeding = node.is_seeding();
         let whole = Arc::new(AtomicBool::new(false));
         let is_whole = whole.clone();
-        let pieces = backup::stream(self.0.node().store().clone())
-            .await
-            .map(move |piece| {
-                let _one = &one;
-                let backup::Piece {
-                    bytes,
-                    remaining_bytes,
-                } = piece.map_err(ApiError::from)?;
-                if remaining_bytes == 0 {
-                    whole.store(true, Ordering::Relaxed);
-                    let text = format!("A backup of revision {} was taken", header.revision);
-                    node.instruments().timeline().note(Kind::Backup, text);
-                }
-                Ok(pb::SnapshotResponse {
-                    header: Some(header),
-                    remaining_bytes,
-                    blob: bytes,
-                    version: version.cluster(),
-                })
-            });
+        let (_, pieces) = backup::stream_of(self.0.node()).await;
+        let pieces = pieces.map(move |piece| {
+            let _one = &one;
+            let backup::Piece {
+                bytes,
+                remaining_bytes,
+            } = piece.map_err(ApiError::from)?;
+            if remaining_bytes == 0 {
+                whole.store(true, Ordering::Relaxed);
+                let text = format!("A backup of revision {} was taken", header.revision);
+                node.instruments().timeline().note(Kind::Backup, text);
+            }
+            Ok(pb::SnapshotResponse {
+                header: Some(header),
+                remaining_bytes,
+                blob: bytes,
+                version: version.cluster(),
+            })
+        });
         // A client that has read nothing for too long gets no more, and not all of them notice that the end is missing.
         let end = stream::once(async move {
             let why = "quorate: the backup is incomplete, because it was not read for too long";

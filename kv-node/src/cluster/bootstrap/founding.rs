@@ -1,6 +1,10 @@
 //! Carries out the decisions of [`super::agree`], and creates clusters from a static list.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use kv_process::internals::srv_urls;
 use parking_lot::Mutex;
@@ -13,7 +17,7 @@ use super::{
     unstarted,
 };
 use crate::{
-    cluster::control::{ControlClient, Local},
+    cluster::control::{ControlClient, Hello, Local},
     format::types::{Ballot, Member},
 };
 
@@ -39,22 +43,23 @@ fn report_progress(progress: &Progress, what: String) {
 }
 
 /// Checks, at a restart, that the data directory matches the flags. `urls` are the peers that the flags name. Peers
-/// that do not respond are ignored. So are those of other clusters if another member is there as well, or if this
-/// cluster was created from a backup: nodes with older data may still run, and must not keep this one from starting.
+/// that do not respond are ignored. So are those of other clusters, unless [`is_misplaced`]. They are ignored in any case if another
+/// member is there as well, or if this cluster was created from a backup: nodes with older data may still run.
 ///
 /// # Errors
-/// When a peer belongs to another cluster, or is this same member running elsewhere.
+/// When the flags describe another cluster, or this same member is running elsewhere.
 pub(crate) async fn check_same_cluster(
     local: &Arc<Mutex<Local>>,
     client: &ControlClient,
     urls: &[String],
 ) -> Result<(), BootstrapError> {
     let own = local.lock().hello();
-    let (mut stranger, mut is_confirmed) = (None, own.restored.is_some());
+    let mut strangers = Vec::new();
+    let mut is_confirmed = own.restored.is_some();
     for (url, hello) in discover::ask_each(client, urls).await? {
         let is_own = hello.seen.node_id == own.seen.node_id;
         match (own.seen.cluster_id, hello.seen.cluster_id) {
-            (Some(ours), Some(theirs)) if ours != theirs => stranger = Some((url, ours, theirs)),
+            (Some(ours), Some(theirs)) if ours != theirs => strangers.push((url, hello)),
             _ if is_own && hello.instance != own.instance => {
                 let name = hello.seen.member.name;
                 return Err(BootstrapError::RunsElsewhere { url, name });
@@ -62,20 +67,38 @@ pub(crate) async fn check_same_cluster(
             (_, theirs) => is_confirmed |= !is_own && theirs.is_some(),
         }
     }
-    match stranger {
-        Some((url, ours, theirs)) if is_confirmed => {
-            tracing::warn!(
-                url,
-                ours = format!("{ours:x}"),
-                theirs = format!("{theirs:x}"),
-                "the node at this address belongs to another cluster: to make it a member of this one, start it with an \
-                 empty data directory and --join"
-            );
-            Ok(())
-        }
-        Some((url, ours, theirs)) => Err(BootstrapError::OtherCluster { url, ours, theirs }),
-        None => Ok(()),
+    let is_refused = !is_confirmed && is_misplaced(&own, &strangers, urls.len());
+    planted!("stranger-stops-majority" => let is_refused = !is_confirmed);
+    let Some((url, stranger)) = strangers.pop() else {
+        return Ok(());
+    };
+    let ours = own.seen.cluster_id.unwrap_or_default();
+    let theirs = stranger.seen.cluster_id.unwrap_or_default();
+    if is_refused {
+        return Err(BootstrapError::OtherCluster { url, ours, theirs });
     }
+    tracing::warn!(
+        url,
+        ours = format!("{ours:x}"),
+        theirs = format!("{theirs:x}"),
+        "the node at this address belongs to another cluster: check that it has the right data directory. To make it a new member \
+         of this cluster, move that directory aside and start it with --join"
+    );
+    Ok(())
+}
+
+/// Whether this node has the wrong data directory, rather than the `strangers` of other clusters, which have responded at some of the
+/// `listed` addresses in its flags. A minority of strangers must not stop the rightful members, which may be starting one by one.
+fn is_misplaced(own: &Hello, strangers: &[(String, Hello)], listed: usize) -> bool {
+    let has_member_address = |(_, stranger): &(String, Hello)| {
+        let mut members = own.members.values();
+        members.any(|member| member.shares_url(&stranger.seen.member.peer_urls))
+    };
+    let nodes: BTreeSet<u64> = strangers.iter().map(|(_, hello)| hello.seen.node_id).collect();
+    let is_alone = own.members.len() <= 1;
+    let is_sent_elsewhere = strangers.len() == listed && !strangers.iter().any(has_member_address);
+    let is_outnumbered = nodes.len() * 2 > listed.max(own.members.len());
+    is_alone || is_sent_elsewhere || is_outnumbered
 }
 
 /// Creates the cluster of a static list, once a majority of the list responds and none of them remembers this node
@@ -107,7 +130,9 @@ pub(crate) async fn found_static(
         if replaces {
             answers.retain(|_, (_, hello)| !is_elsewhere(hello.seen.cluster_id));
         }
-        refuse_other_backup(&answers, &ids, local.lock().identity().restored.clone())?;
+        let backup = local.lock().identity().restored.clone();
+        let differing = exclude_other_backups(&mut answers, &ids, backup.as_deref());
+        refuse_other_backup(&answers, &ids, backup)?;
         refuse_reused_id(&answers, &ids)?;
         // If a node of the list belongs to a cluster already, the others must not create a second one, unless that is
         // what they have done before. Its ID may differ from that in the list: a single node that is to be extended
@@ -130,14 +155,35 @@ pub(crate) async fn found_static(
             ),
             Some(url) => format!(
                 "the node at {url} belongs to another cluster: to join it, add this node (member add) and use \
-                 --initial-cluster-state existing; to create a new cluster without its data, empty the data directory of \
-                 that node"
+                 --initial-cluster-state existing; to create a new cluster without its data, move the data directory of \
+                 that node aside"
             ),
             None => format!("waiting for a majority of --initial-cluster: {found} of {majority} nodes found"),
         };
-        report_progress(progress, what + &client.failures(&urls));
+        let differing = differing.map(|url| {
+            format!(". The node at {url} has another backup or none: restore the same backup on every member")
+        });
+        report_progress(
+            progress,
+            what + &differing.unwrap_or_default() + &client.failures(&urls),
+        );
         tokio::time::sleep(ROUND_PAUSE).await;
     }
+}
+
+/// Removes the answers of founders that lack this node's backup, if the others can still form a majority. Returns the URL of one.
+///
+/// A node without a backup excludes nobody: it would help to create an empty cluster beside the data.
+fn exclude_other_backups(answers: &mut Answers, ids: &StaticIds, ours: Option<&str>) -> Option<String> {
+    let ours = ours?;
+    let differs = |hello: &Hello| hello.seen.cluster_id.is_none() && hello.restored.as_deref() != Some(ours);
+    let differing = answers.values().filter(|(_, hello)| differs(hello));
+    let url = differing.clone().next()?.0.clone();
+    if differing.count() * 2 >= ids.members.len() {
+        return None;
+    }
+    answers.retain(|_, (_, hello)| !differs(hello));
+    Some(url)
 }
 
 /// Founders with different backups would create different clusters, each with a part of the list.

@@ -115,7 +115,7 @@ pub enum BootstrapError {
     },
     /// A peer that the flags name belongs to another cluster.
     #[error(
-        "the data directory belongs to cluster {ours:x}, but the peer at {url} belongs to cluster {theirs:x}: use this node's own data directory (--data-dir), or an empty one"
+        "the data directory belongs to cluster {ours:x}, but the peer at {url} belongs to cluster {theirs:x}: use this node's own data directory (--data-dir). To join that cluster as a new member, move this one aside"
     )]
     OtherCluster {
         /// The peer.
@@ -127,7 +127,7 @@ pub enum BootstrapError {
     },
     /// The data directory is another member's.
     #[error(
-        "the data directory belongs to member {owner:?}, but --name says {name:?}: use this node's own data directory (--data-dir), or an empty one"
+        "the data directory belongs to member {owner:?}, but --name says {name:?}: use this node's own data directory (--data-dir), or move this one aside"
     )]
     OtherMember {
         /// The name stored.
@@ -147,7 +147,7 @@ pub enum BootstrapError {
     },
     /// This node has been a member before, and its data is lost.
     #[error(
-        "member {name:?} ({node_id:x}) has already been bootstrapped, but its data directory is lost, and with it the votes and entries that it acknowledged. Remove the member, add it again (quorate member add), and start it with an empty data directory and --initial-cluster-state existing, so that it gets a new ID"
+        "member {name:?} ({node_id:x}) has already been bootstrapped, but its data directory is lost, and with it the votes and entries that it acknowledged. Remove the member, add it again (quorate member add), and start it with an empty data directory and --initial-cluster-state existing, so that it gets a new ID. If the other members have no quorum, run `quorate recover` on one that has data"
     )]
     AlreadyBootstrapped {
         /// Its name.

@@ -18,6 +18,9 @@ use kv_proto::peer::{
 use serde::{Serialize, de::DeserializeOwned};
 use tonic::{Code, Request, Status};
 
+use super::messages::WithLog;
+use crate::consensus::raft::term_history::TermHistory;
+
 /// Handles a call. Requests and responses are JSON.
 type Handler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Result<Bytes, Status>> + Send + Sync>;
 
@@ -74,6 +77,29 @@ impl Calls {
         };
         self.handlers.insert(name, Arc::new(handler));
         self
+    }
+
+    /// Like [`Calls::with`], for a call whose response is only valid within one history. It refuses a caller that sends a
+    /// [`WithLog`] from another one.
+    pub(crate) fn within_history<S, Q, A, F>(
+        self,
+        name: &'static str,
+        history: &TermHistory,
+        state: &S,
+        handle: impl Fn(S, Q) -> F + Send + Sync + 'static,
+    ) -> Calls
+    where
+        S: Clone + Send + Sync + 'static,
+        Q: DeserializeOwned,
+        A: Serialize,
+        F: Future<Output = Result<A, Status>> + Send + 'static,
+    {
+        let history = history.clone();
+        self.with(name, state, move |state, asked: WithLog<Q>| {
+            let checked = asked.log.map_or(Ok(()), |log| history.check(&log));
+            let answer = checked.map(|()| handle(state, asked.request));
+            async move { answer?.await }
+        })
     }
 
     /// Adds a call that returns its request, which need not be JSON, if that begins with `prefix`.

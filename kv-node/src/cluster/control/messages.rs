@@ -9,9 +9,10 @@ use crate::{
         bootstrap::agree::BootstrapStatus,
         membership::rules::{Change, Changed, Refusal},
     },
+    consensus::raft::term_history::TermHistory,
     format::{
         protocol::{PROTOCOL, PROTOCOL_MIN},
-        types::Member,
+        types::{LogSummary, Member},
     },
 };
 
@@ -65,6 +66,22 @@ pub struct Hello {
     pub restored: Option<String>,
     /// The members of its cluster, as last seen.
     pub members: BTreeMap<u64, Member>,
+}
+
+/// A request together with the summary of its sender's log. Releases before 0.1.4 neither send nor read the summary.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct WithLog<Q> {
+    #[serde(flatten)]
+    pub request: Q,
+    #[serde(default)]
+    pub log: Option<LogSummary>,
+}
+
+impl<Q> WithLog<Q> {
+    pub(crate) fn of(history: &TermHistory, request: Q) -> WithLog<Q> {
+        let log = history.summary();
+        WithLog { request, log }
+    }
 }
 
 /// Asks the leader to admit a node, or to update its addresses.

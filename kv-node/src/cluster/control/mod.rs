@@ -37,7 +37,7 @@ pub(crate) use calls::{Calls, for_another_member, starting};
 pub use client::ControlClient;
 pub(crate) use client::{CLIENT_PORT, ControlError, innermost_cause, send};
 pub(crate) use local::Local;
-pub(crate) use messages::{ChangeAnswer, ChangeRequest, Hello};
+pub(crate) use messages::{ChangeAnswer, ChangeRequest, Hello, WithLog};
 pub use messages::{MemberAnswer, MemberRequest, Speaks};
 
 /// Handles requests about the membership. Implemented by the running node.

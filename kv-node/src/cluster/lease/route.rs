@@ -48,6 +48,9 @@ struct Request {
     /// Releases before 0.1.3 neither send nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     witness: Option<Witness>,
+    /// See [`crate::consensus::peer::log_headers::check_follower`]. Releases before 0.1.4 neither send nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    term_id: Option<u64>,
 }
 
 /// Asks the leader about leases. Clones share the connection.
@@ -174,6 +177,7 @@ impl Route {
             question,
             ids: ids.to_vec(),
             witness: self.keeper.read_index.witness(),
+            term_id: Some(self.network.history().followed()),
         };
         // Boxed, because it is large and becomes part of the futures of all callers.
         let call = Box::pin(self.call(leader, member, &request));
@@ -236,7 +240,10 @@ impl Route {
 }
 
 async fn answer_peer(route: Route, request: Request) -> Result<Option<Answer>, Status> {
-    if request.cluster_id != route.cluster_id {
+    let follows_another = request
+        .term_id
+        .is_some_and(|id| id != route.network.history().followed());
+    if request.cluster_id != route.cluster_id || follows_another {
         return Ok(None);
     }
     let answer = route

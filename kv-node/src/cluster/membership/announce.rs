@@ -11,6 +11,7 @@ use crate::{
     cluster::{
         bootstrap::{Bootstrap, discover},
         control::{ControlError, Local, MemberAnswer, MemberRequest},
+        log_survey::LogSurvey,
     },
     consensus::{
         peer::network::Network,
@@ -58,6 +59,8 @@ pub(crate) struct Announced {
     pub heard: LeaderContact,
     /// Receives the new addresses of members that have moved.
     pub network: Network,
+    /// Finds out whether a refusal comes from another history.
+    pub survey: LogSurvey,
 }
 
 impl Announced {
@@ -93,6 +96,7 @@ impl Announced {
                         self.note_admission();
                     }
                 }
+                Ok(MemberAnswer::Refused(_) | MemberAnswer::Removed) if self.has_rival().await => {}
                 Ok(MemberAnswer::Refused(why)) => return Refused::Never(why),
                 Ok(MemberAnswer::Removed) => return Refused::Removed,
                 Ok(MemberAnswer::OtherCluster(other)) => {
@@ -112,6 +116,13 @@ impl Announced {
             let leadership = &mut self.membership.leadership;
             leadership.changed(Instant::now() + ANNOUNCE_PAUSE).await;
         }
+    }
+
+    /// Whether the response may have come from members with another history. This node then keeps running, so that `status` can
+    /// explain the fork, and does not mark its data as those of a removed member.
+    async fn has_rival(&self) -> bool {
+        self.survey.round().await;
+        self.survey.peers.has_rival()
     }
 
     async fn once(&self, round: usize) -> Result<MemberAnswer, NotAnnounced> {

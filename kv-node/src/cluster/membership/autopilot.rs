@@ -228,11 +228,14 @@ impl Roster {
             && (one.name == other.name || one.shares_url(&other.peer_urls))
     }
 
-    /// Whether a member is silent and has returned with a new ID that is ready to replace it.
+    /// Whether a member is silent and has returned with a new ID that is ready to replace it. A machine that loses its data twice leaves
+    /// a learner behind, whose successor may be a voter already.
     fn has_returned(&self, id: u64) -> bool {
         let peer = &self.peers[&id];
-        let ready = self.ready(MemberRole::Joined);
-        !peer.answers && ready.into_iter().any(|other| self.is_double(id, other))
+        let promoted = self.voters().filter(|(_, voter)| !peer.votes && voter.works());
+        let mut successors = self.ready(MemberRole::Joined);
+        successors.extend(promoted.map(|(other, _)| other));
+        !peer.answers && successors.into_iter().any(|other| self.is_double(id, other))
     }
 
     /// The learner that replaces a voter.

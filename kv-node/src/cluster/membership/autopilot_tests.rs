@@ -116,6 +116,8 @@ fn decisions() {
         ("v v v l=2", None),
         ("v v v! l l=2", replace(2, 4)),
         ("v v v l? l=3", remove(3)),
+        ("v v v l?=2", remove(3)),
+        ("v v v s?=2", None),
         // Zones.
         ("va vb vb! la lb lc", replace(2, 5)),
         ("va la lb", promote(&[1, 2])),

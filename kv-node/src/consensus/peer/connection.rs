@@ -26,6 +26,7 @@ use super::{
     audience::{self, Notice},
     deadlines::Messages,
     flow::Flow,
+    log_headers::{self, with_summary},
     network::{Client, Network},
 };
 use crate::{
@@ -34,10 +35,11 @@ use crate::{
         log_store::Extent,
         promises::{Promise, Promises},
         snapshot_transfer::transfers::Transfers,
+        term_history::TermHistory,
     },
     format::{
         self, Record,
-        types::{Member, TypeConfig},
+        types::{LogSummary, Member, TypeConfig},
     },
 };
 
@@ -91,12 +93,19 @@ impl Connection {
         self.client.clone().map_err(|status| rpc_error(&status))
     }
 
+    /// Describes this node's log to a follower in a term that this node leads.
+    #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
+    pub(crate) fn summary_as_leader(&self, term: u64) -> Result<LogSummary, RPCError<TypeConfig>> {
+        let summary = self.network.history().summary_as_leader(term);
+        summary.ok_or_else(|| rpc_error(&Status::unavailable("this node no longer leads")))
+    }
+
     /// Sends a request and returns the response, each encoded as a frame.
     async fn call<Req, Resp, F>(
         &mut self,
         kind: RPCTypes,
         request: &Req,
-        send: impl FnOnce(Client, Frame) -> F,
+        send: impl FnOnce(Client, Request<Frame>) -> F,
     ) -> Result<Resp, RPCError<TypeConfig>>
     where
         Req: Record,
@@ -106,10 +115,11 @@ impl Connection {
         let frame = Frame {
             payload: format::encode(request).map_err(|e| network_error(&e))?,
         };
+        let frame = with_summary(frame, self.network.history().summary().as_ref());
         let timeout = self.network.deadlines().call();
         match tokio::time::timeout(timeout, send(self.client()?, frame)).await {
             Ok(Ok(response)) => format::decode(&response.into_inner().payload).map_err(|e| network_error(&e)),
-            Ok(Err(status)) => Err(rpc_error(&status)),
+            Ok(Err(status)) => Err(refusal(&status, self.network.history())),
             Err(_) => {
                 let target = self.target;
                 Err(RPCError::Timeout(Timeout {
@@ -138,6 +148,14 @@ pub(crate) fn rpc_error(status: &Status) -> RPCError<TypeConfig> {
     }
 }
 
+/// Like [`rpc_error`], and notes a fork. The peer may know no address of this side, so only this node can begin to compare the logs.
+fn refusal(status: &Status, history: &TermHistory) -> RPCError<TypeConfig> {
+    if log_headers::is_forked(status) {
+        history.note_conflict();
+    }
+    rpc_error(status)
+}
+
 impl NetBackoff<TypeConfig> for Connection {
     /// `None`: openraft uses the pauses from its configuration.
     fn backoff(&self) -> Option<Backoff> {
@@ -150,10 +168,11 @@ pub(crate) async fn open_append(
     client: &mut Client,
     frames: impl IntoStreamingRequest<Message = Frame>,
     timeout: Duration,
+    history: &TermHistory,
 ) -> Result<Streaming<Frame>, RPCError<TypeConfig>> {
     match tokio::time::timeout(timeout, client.append(frames)).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(rpc_error(&status)),
+        Ok(Err(status)) => Err(refusal(&status, history)),
         Err(_) => Err(rpc_error(&Status::unavailable("no answer"))),
     }
 }
@@ -213,9 +232,20 @@ impl Connection {
             self.network.promises().note(self.target, Promise { term, index });
         }
         let client = self.client()?;
+        let timeout = self.network.deadlines().call();
+        if !self.heartbeats.as_ref().is_some_and(|lane| lane.is_open_in(term)) {
+            let summary = self.summary_as_leader(term)?;
+            self.heartbeats = Some(Lane::open(
+                client,
+                term,
+                summary,
+                self.network.history().clone(),
+                timeout,
+            ));
+        }
         let lane = self.heartbeats.get_or_insert_default();
         let sent = Instant::now();
-        let answer = lane.send(client, frame, self.network.deadlines().call()).await;
+        let answer = lane.send(frame, timeout).await;
         let answer = hold_to_promise(self.network.promises(), self.target, term, answer);
         self.network
             .beat(self.target, answer.is_ok().then(|| sent.elapsed()));
@@ -248,6 +278,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
             planted!("unanswered-append-counts" => return Ok(counted(client, first, input)));
             let (promises, target) = (self.network.promises().clone(), self.target);
             let term = first.vote.leader_id.term;
+            let summary = self.summary_as_leader(term)?;
             let flow = Flow::default();
             let over = CancellationToken::new();
             let ended = over.clone().cancelled_owned();
@@ -266,9 +297,10 @@ impl NetStreamAppend<TypeConfig> for Connection {
             // HTTP/2 would go on sending requests, and take them away from the next stream. This comes last, because `flow`
             // may wait for a response that nobody reads any more.
             let frames = paced(self.network.clone(), self.target, Box::pin(frames)).take_until(ended);
-            let mut request = Request::new(frames);
+            let mut request = with_summary(frames, Some(&summary));
             audience::invite(&mut request);
-            let answers = open_append(&mut client, request, self.network.deadlines().call()).await?;
+            let timeout = self.network.deadlines().call();
+            let answers = open_append(&mut client, request, timeout, self.network.history()).await?;
             let answers = without_notices(answers, flow.clone());
             let log = self.network.extent().subscribe();
             #[expect(clippy::result_large_err, reason = "openraft's error has room for a member")]
@@ -400,7 +432,9 @@ where
     let (sender, frames) = tokio::sync::mpsc::channel(64);
     tokio::spawn(async move {
         let frames = tokio_stream::wrappers::ReceiverStream::new(frames);
-        if let Ok(mut answers) = open_append(&mut client, frames, ANSWER_PERIOD).await {
+        if let Ok(mut answers) =
+            open_append(&mut client, frames, ANSWER_PERIOD, &TermHistory::default()).await
+        {
             while answers.next().await.is_some() {}
         }
     });

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `service` | handles gRPC calls from peers |
 //! | `network`, `connection` | send gRPC calls to peers |
+//! | `log_headers` | says which history a call belongs to |
 //! | `names` | finds their addresses |
 //! | `deadlines` | how long they wait |
 //! | `flow` | holds back requests that can wait for the next one |
@@ -16,6 +17,7 @@ pub(crate) mod audience;
 pub(crate) mod connection;
 pub(crate) mod deadlines;
 mod flow;
+pub(crate) mod log_headers;
 pub(crate) mod names;
 pub(crate) mod network;
 mod repeats;

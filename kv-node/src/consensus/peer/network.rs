@@ -40,7 +40,10 @@ use super::{
     names::{self, Names},
 };
 use crate::{
-    consensus::raft::{log_store::Extent, promises::Promises, snapshot_transfer::transfers::Transfers},
+    consensus::raft::{
+        log_store::Extent, promises::Promises, snapshot_transfer::transfers::Transfers,
+        term_history::TermHistory,
+    },
     format::{
         self,
         types::{Member, TypeConfig},
@@ -186,6 +189,7 @@ pub struct Network {
     shared: Arc<Mutex<BTreeMap<u64, (String, Transport)>>>,
     transfers: Transfers,
     promises: Promises,
+    history: TermHistory,
     /// How long the latest heartbeat to each follower took, while this node leads.
     round_trips: Arc<Mutex<BTreeMap<u64, Duration>>>,
     /// How far this node's log reaches.
@@ -236,6 +240,7 @@ impl Network {
             shared: Arc::default(),
             transfers: Transfers::default(),
             promises: Promises::default(),
+            history: TermHistory::default(),
             round_trips: Arc::default(),
             extent: Arc::default(),
         }
@@ -245,6 +250,17 @@ impl Network {
     pub(crate) fn with_election_timeout(mut self, election: Duration) -> Network {
         self.deadlines = Deadlines::of(election);
         self
+    }
+
+    /// Makes calls say which history they belong to.
+    pub(crate) fn with_history(mut self, history: TermHistory) -> Network {
+        self.history = history;
+        self
+    }
+
+    /// The terms of this node's log.
+    pub(crate) fn history(&self) -> &TermHistory {
+        &self.history
     }
 
     pub(crate) fn deadlines(&self) -> Deadlines {

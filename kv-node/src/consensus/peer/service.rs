@@ -17,7 +17,8 @@ use kv_proto::peer::{
     peer_server::{Peer, PeerServer},
 };
 use kv_store::{SnapshotEncoding, SnapshotHeader, Store};
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -25,13 +26,16 @@ use tonic::{Code, Request, Response, Status, Streaming, service::interceptor::In
 
 use super::{
     audience,
+    log_headers::{check_follower, set_summary, summary_in},
     network::{CLUSTER_HEADER, TARGET_HEADER, member_of},
     repeats,
 };
 use crate::{
     consensus::{
         raft::{
-            Raft, elections, guards,
+            Raft, elections,
+            forks::PeerLogs,
+            guards,
             heartbeats::{self, Answerer},
             leader::LeaderContact,
             promises::{Promise, Promises},
@@ -41,6 +45,7 @@ use crate::{
                 transfers::Transfers,
             },
             state_machine::{Snapshot, SnapshotData},
+            term_history::TermHistory,
             witness::Witness,
         },
         read_index::ReadIndex,
@@ -49,7 +54,8 @@ use crate::{
     data_dir::quota::Space,
     format::{
         self, FormatError, Record,
-        types::{Attempt, ProposeError, SnapshotMeta, TypeConfig, Vote},
+        entry::position,
+        types::{Attempt, LogSummary, ProposeError, SnapshotMeta, TypeConfig, Vote},
     },
     runtime::blocking::spawn_blocking,
     telemetry::instruments::{Instruments, LastVote},
@@ -70,6 +76,7 @@ pub struct PeerService {
     pub(crate) read_index: ReadIndex,
     pub(crate) heard: LeaderContact,
     pub(crate) promises: Promises,
+    pub(crate) peer_logs: PeerLogs,
     pub(crate) space: Space,
     pub(crate) heartbeats: Answerer,
     pub(crate) arrivals: Arrivals,
@@ -121,9 +128,42 @@ impl PeerService {
         }
     }
 
+    /// The summary of the caller's log, if it has sent one.
+    ///
+    /// # Errors
+    /// If the caller's history has forked from this node's. Raft must not see such a call: even its term could depose a leader.
+    fn checked_log<T>(&self, request: &Request<T>) -> Result<Option<LogSummary>, Status> {
+        let log = summary_in(request.metadata())?;
+        if let Some(log) = &log {
+            self.peer_logs.history().check(log)?;
+        }
+        Ok(log)
+    }
+
+    /// Rejects a request for a vote or pre-vote that Raft must not grant. Returns `None` to let Raft decide.
+    fn rejection(
+        &self,
+        request: &VoteRequest<TypeConfig>,
+        log: Option<LogSummary>,
+    ) -> Option<VoteResponse<TypeConfig>> {
+        let end = request
+            .last_log_id
+            .as_ref()
+            .map(position)
+            .map(|end| (end.term, end.index));
+        let log = log.or(end.map(|(term, index)| LogSummary::ending_with(term, index)));
+        // Raft itself rejects a candidate whose log is behind, and its response speeds up the election.
+        let is_behind = end < self.peer_logs.history().summary().and_then(|own| own.end());
+        if is_behind || self.peer_logs.may_elect(&log.unwrap_or_default()) {
+            return elections::rejection(&self.raft, &self.heard, request);
+        }
+        let vote = self.raft.server_metrics().borrow_watched().vote;
+        Some(VoteResponse::new(vote, None, false))
+    }
+
     /// Answers each heartbeat of a stream.
-    fn answer_heartbeats(&self, frames: Streaming<Frame>) -> FrameStream {
-        let start = (Sender::new(self, frames), self.heartbeats.clone());
+    fn answer_heartbeats(&self, leader: Sender) -> FrameStream {
+        let start = (leader, self.heartbeats.clone());
         let answers = futures::stream::unfold(start, |(mut leader, heartbeats)| async move {
             let answer = match leader.next().await? {
                 Ok(heartbeat) => heartbeats.answer(heartbeat).await,
@@ -151,6 +191,9 @@ struct Sender {
     frames: Fuse<Streaming<Frame>>,
     heard: LeaderContact,
     promises: Promises,
+    history: TermHistory,
+    /// The leader's log, unless it runs an earlier release.
+    log: Option<LogSummary>,
     /// The term of its last request.
     term: Option<u64>,
 }
@@ -167,11 +210,13 @@ impl Drop for Sender {
 }
 
 impl Sender {
-    fn new(service: &PeerService, frames: Streaming<Frame>) -> Sender {
+    fn new(service: &PeerService, frames: Streaming<Frame>, log: Option<LogSummary>) -> Sender {
         Sender {
             frames: frames.fuse(),
             heard: service.heard.clone(),
             promises: service.promises.clone(),
+            history: service.peer_logs.history().clone(),
+            log,
             term: None,
         }
     }
@@ -198,6 +243,9 @@ impl Sender {
             .map(guards::own_commit)
             .map_err(unreadable);
         if let Ok(request) = &request {
+            if let Err(forked) = self.history.admit_leader(&request.vote, self.log.as_ref()) {
+                return Some(Err(forked.into()));
+            }
             let term = request.vote.leader_id.term;
             self.heard
                 .note(term, request.leader_commit.map_or(0, |id| id.index));
@@ -215,16 +263,22 @@ async fn receive_snapshot(
     raft: Raft,
     store: Store,
     mut arrival: Arrival,
-    mut frames: Streaming<Frame>,
+    request: Request<Streaming<Frame>>,
+    history: TermHistory,
     stop: CancellationToken,
 ) -> Result<Frame, Status> {
+    let log = summary_in(request.metadata())?;
+    let mut frames = request.into_inner();
     let first = frames
         .message()
         .await?
         .ok_or_else(|| Status::invalid_argument("empty snapshot"))?;
     let (vote, meta, header): (Vote, SnapshotMeta, SnapshotHeader) = decode(&first.payload)?;
+    history.admit_leader(&vote, log.as_ref())?;
     tracing::info!(%meta, "receiving a snapshot");
     let prepared = arrival.receive(&store, header, frames, &stop).await?;
+    // This node may have followed another leader during the transfer.
+    history.admit_leader(&vote, log.as_ref())?;
     let snapshot = Snapshot {
         meta,
         snapshot: SnapshotData::Received(Box::new(prepared)),
@@ -276,8 +330,10 @@ impl Peer for PeerService {
     type FetchSnapshotStream = FrameStream;
 
     async fn append(&self, request: Request<Streaming<Frame>>) -> Result<Response<FrameStream>, Status> {
+        let log = self.checked_log(&request)?;
         if heartbeats::are_in(&request) {
-            return Ok(Response::new(self.answer_heartbeats(request.into_inner())));
+            let leader = Sender::new(self, request.into_inner(), log);
+            return Ok(Response::new(self.answer_heartbeats(leader)));
         }
         // If Raft waits for a full disk, each stream would leave requests in its queue.
         let (alive, responds) = oneshot::channel();
@@ -289,7 +345,7 @@ impl Peer for PeerService {
         responds.await.map_err(stopped)?;
         let over = self.replace_append(member_of(request.metadata().as_ref()));
         let takes_notices = audience::is_invited(&request);
-        let (leader, space) = (Sender::new(self, request.into_inner()), self.space.clone());
+        let (leader, space) = (Sender::new(self, request.into_inner(), log), self.space.clone());
         // A broken stream or frame ends the input. Earlier requests are still answered, and then the leader
         // receives the error.
         let why = Arc::new(OnceLock::new());
@@ -327,10 +383,11 @@ impl Peer for PeerService {
     }
 
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        let log = self.checked_log(&request)?;
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
         let request = elections::with_predecessor(&self.raft, request);
         let (election, their_log) = (request.vote.leader_id, request.last_log_id);
-        let answer = match elections::rejection(&self.raft, &self.heard, &request) {
+        let answer = match self.rejection(&request, log) {
             Some(rejection) => rejection,
             None => self.call(self.raft.vote(request)).await?,
         };
@@ -344,9 +401,10 @@ impl Peer for PeerService {
     }
 
     async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        let log = self.checked_log(&request)?;
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
         let their_log = request.last_log_id;
-        let answer = match elections::rejection(&self.raft, &self.heard, &request) {
+        let answer = match self.rejection(&request, log) {
             Some(rejection) => rejection,
             None => self.call(self.raft.pre_vote(request)).await?,
         };
@@ -355,6 +413,7 @@ impl Peer for PeerService {
     }
 
     async fn transfer_leader(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
+        self.checked_log(&request)?;
         let transfer: TransferLeaderRequest<TypeConfig> = decode(&request.get_ref().payload)?;
         self.heard.transferred(transfer.from_leader().leader_id.term);
         let answer = self.call(self.raft.handle_transfer_leader(transfer)).await?;
@@ -364,12 +423,13 @@ impl Peer for PeerService {
     async fn install_snapshot(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frame>, Status> {
         let arrival = self.arrivals.enter()?;
         let (raft, store, stop) = (self.raft.clone(), self.store.clone(), self.stop.clone());
+        let history = self.peer_logs.history().clone();
         // If the connection breaks, the call is cancelled, but this task continues and keeps the received part.
         let received = tokio::spawn(async move {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => Err(stopped("shutting down")),
-                answer = receive_snapshot(raft, store, arrival, request.into_inner(), stop.clone()) => answer,
+                answer = receive_snapshot(raft, store, arrival, request, history, stop.clone()) => answer,
             }
         });
         let answer = received
@@ -398,6 +458,7 @@ impl Peer for PeerService {
         &self,
         request: Request<FetchSnapshotRequest>,
     ) -> Result<Response<FrameStream>, Status> {
+        self.checked_log(&request)?;
         let encoding = match request.metadata().contains_key(send::PACKED_HEADER) {
             true => SnapshotEncoding::Packed,
             false => SnapshotEncoding::Plain,
@@ -410,10 +471,16 @@ impl Peer for PeerService {
         let header = encode(&view.header_in(encoding));
         let head = futures::stream::once(std::future::ready(header));
         let chunks = send::chunks(Arc::new(view), encoding, None, self.transfers.pace());
-        Ok(Response::new(Box::pin(head.chain(chunks))))
+        let mut response = Response::new(Box::pin(head.chain(chunks)) as FrameStream);
+        set_summary(
+            response.metadata_mut(),
+            self.peer_logs.history().summary().as_ref(),
+        );
+        Ok(response)
     }
 
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
+        check_follower(&request, self.peer_logs.history())?;
         let outcomes = self
             .proposer
             .propose_forwarded(request.into_inner().commands)
@@ -436,6 +503,7 @@ impl Peer for PeerService {
         &self,
         request: Request<ReadIndexRequest>,
     ) -> Result<Response<ReadIndexResponse>, Status> {
+        check_follower(&request, self.peer_logs.history())?;
         let index = self
             .read_index
             .for_follower(Witness::attached(&request))

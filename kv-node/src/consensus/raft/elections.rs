@@ -11,7 +11,7 @@
 //! - Voters start elections one after another, so that they do not split the vote. A failed election is repeated
 //!   after a growing pause, because votes take time on slow disks.
 //! - A node that refuses a candidate because of its log does not wait for its turn: it may be the only one that can win.
-//! - A node that should not lead lets the others go first.
+//! - A node that should not lead lets the others go first. One that may lack acknowledged writes does not campaign ([`super::forks`]).
 //!
 //! The rest is up to openraft. Each election begins with a pre-vote, which voters reject while they hear from the
 //! leader (see also [`rejection`]).
@@ -30,6 +30,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{
     Raft,
+    forks::PeerLogs,
     leader::{LeaderContact, Signs},
 };
 use crate::format::types::{LogId, TypeConfig, Vote};
@@ -56,6 +57,8 @@ struct View {
     is_candidate: bool,
     /// How much longer than the others this node waits.
     reluctance: Duration,
+    /// See [`PeerLogs::may_campaign`].
+    may_campaign: bool,
 }
 
 /// What the node has to do.
@@ -131,7 +134,7 @@ impl ElectionTimer {
             self.known = (view.term, view.signs.count);
             (self.quiet, self.gave_up) = (Duration::ZERO, false);
         }
-        if self.quiet >= self.patience(view) + view.reluctance {
+        if view.may_campaign && self.quiet >= self.patience(view) + view.reluctance {
             self.campaigns += 1;
             self.hurry = match self.hurry {
                 Hurry::First(_) => Hurry::Tried,
@@ -208,6 +211,7 @@ fn is_lost(view: &View) -> bool {
 pub(crate) async fn run(
     raft: Raft,
     heard: LeaderContact,
+    peer_logs: PeerLogs,
     (heartbeat, election): (Duration, Duration),
     reluctance: impl Fn() -> Duration,
 ) {
@@ -228,7 +232,8 @@ pub(crate) async fn run(
             let metrics = metrics.borrow_watched();
             (view(&metrics, heard.signs(), reluctance()), metrics.vote)
         };
-        let Some(view) = view else { continue };
+        let Some(mut view) = view else { continue };
+        view.may_campaign = peer_logs.may_campaign();
         let stopped = match timer.decide(started.elapsed(), &view, rand::random()) {
             ElectionAction::Wait => continue,
             ElectionAction::GiveUp => {
@@ -316,6 +321,7 @@ fn view(metrics: &RaftServerMetrics<TypeConfig>, signs: Signs, reluctance: Durat
         is_alone,
         is_candidate: metrics.state == ServerState::Candidate,
         reluctance: if is_alone { Duration::ZERO } else { reluctance },
+        may_campaign: true,
     })
 }
 
@@ -347,6 +353,7 @@ mod tests {
             is_alone: false,
             is_candidate: false,
             reluctance: Duration::ZERO,
+            may_campaign: true,
         }
     }
 

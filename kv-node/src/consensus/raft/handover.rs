@@ -51,7 +51,9 @@ pub(crate) async fn hand_over(raft: &Raft, rank: impl Fn(u64) -> u8) {
 /// openraft accepts any member as the target, and the leader steps down in any case. But a learner never takes
 /// over, and if there is no other voter, the cluster remains without a leader.
 pub(crate) async fn transfer_leader(raft: &Raft, to: u64, timeout: Duration) -> bool {
-    if !is_voter(raft, to) || raft.trigger().transfer_leader(to).await.is_err() {
+    // A leader that transferred to itself would refuse writes, and no election would follow.
+    let is_own = to == *raft.node_id();
+    if !is_voter(raft, to) || (!is_own && raft.trigger().transfer_leader(to).await.is_err()) {
         return false;
     }
     let handed = raft

@@ -19,16 +19,17 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
-use super::{Raft, closing::unless_closed};
+use super::{Raft, closing::unless_closed, term_history::TermHistory};
 use crate::{
     consensus::peer::{
         connection::{AppendAnswer, decode_answer, open_append, rpc_error},
+        log_headers::with_summary,
         network::Client,
     },
     format::{
         self,
         entry::position,
-        types::{LogId, TypeConfig, Vote},
+        types::{LogId, LogSummary, TypeConfig, Vote},
     },
 };
 
@@ -44,9 +45,9 @@ const REPEATS_FOR: Duration = Duration::from_millis(5);
 /// All that a heartbeat says: who leads, the follower's last entry, and what is committed.
 type Content = (Vote, Option<LogId>, Option<LogId>);
 
-/// The leader's side: the stream of heartbeats to one peer.
+/// The leader's side: the stream of heartbeats to one peer, and the term for which it was opened.
 #[derive(Default)]
-pub(crate) struct Lane(Option<mpsc::Sender<HeartbeatRequest>>);
+pub(crate) struct Lane(Option<(mpsc::Sender<HeartbeatRequest>, u64)>);
 
 struct HeartbeatRequest {
     frame: Frame,
@@ -54,14 +55,28 @@ struct HeartbeatRequest {
 }
 
 impl Lane {
+    /// Opens a stream for the heartbeats of a term, in which the leader has this log.
+    pub(crate) fn open(
+        client: Client,
+        term: u64,
+        log: LogSummary,
+        history: TermHistory,
+        timeout: Duration,
+    ) -> Lane {
+        let (lane, waiting) = mpsc::channel(1);
+        kv_process::spawn(carry(client, log, history, waiting, timeout));
+        Lane(Some((lane, term)))
+    }
+
+    pub(crate) fn is_open_in(&self, term: u64) -> bool {
+        matches!(&self.0, Some((lane, of)) if *of == term && !lane.is_closed())
+    }
+
     /// Sends a heartbeat and waits for its response. Cancelling the call does not affect other heartbeats.
-    pub(crate) async fn send(&mut self, client: Client, frame: Frame, timeout: Duration) -> AppendAnswer {
-        let open = self.0.take().filter(|lane| !lane.is_closed());
-        let lane = self.0.insert(open.unwrap_or_else(|| {
-            let (lane, waiting) = mpsc::channel(1);
-            kv_process::spawn(carry(client, waiting, timeout));
-            lane
-        }));
+    pub(crate) async fn send(&mut self, frame: Frame, timeout: Duration) -> AppendAnswer {
+        let Some((lane, _)) = &self.0 else {
+            return Err(rpc_error(&Status::unavailable("the stream is not open")));
+        };
         let (answer, answered) = oneshot::channel();
         let sent = lane.try_send(HeartbeatRequest { frame, answer });
         let behind = |_| {
@@ -79,13 +94,19 @@ impl Lane {
 }
 
 /// Sends heartbeats until the stream breaks or the [`Lane`] is dropped.
-async fn carry(mut client: Client, mut heartbeats: mpsc::Receiver<HeartbeatRequest>, timeout: Duration) {
+async fn carry(
+    mut client: Client,
+    log: LogSummary,
+    history: TermHistory,
+    mut heartbeats: mpsc::Receiver<HeartbeatRequest>,
+    timeout: Duration,
+) {
     let (frames, sent) = mpsc::channel(WAITING_MAX);
-    let mut request = Request::new(ReceiverStream::new(sent));
+    let mut request = with_summary(ReceiverStream::new(sent), Some(&log));
     request
         .metadata_mut()
         .insert(HEADER, tonic::metadata::MetadataValue::from_static("1"));
-    let mut answers = match open_append(&mut client, request, timeout).await {
+    let mut answers = match open_append(&mut client, request, timeout, &history).await {
         Ok(answers) => answers,
         Err(error) => {
             if let Some(first) = heartbeats.recv().await {

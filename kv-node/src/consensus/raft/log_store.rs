@@ -4,7 +4,8 @@
 //! disk in the order in which openraft issued them. `append` returns before the flush; the log's thread calls the
 //! callback after it.
 //!
-//! The committed index is not stored: a restarted node applies what the next leader reports as committed.
+//! A restarted node applies only what the next leader reports as committed. The committed index is stored all the same, without a sync
+//! of its own, so that the node refuses a leader that lacks those entries.
 
 use std::{
     fmt::Debug,
@@ -21,10 +22,11 @@ use openraft::{
 };
 use tokio::sync::{oneshot, watch};
 
+use super::term_history::TermHistory;
 use crate::{
     format::{
         self,
-        entry::{from_wal, log_id, position, to_wal},
+        entry::{from_wal, log_id, position, to_commit_mark, to_wal},
         types::{Entry, LogId, TypeConfig, Vote},
     },
     telemetry::instruments::{Instruments, Stage},
@@ -60,25 +62,36 @@ pub struct LogStore {
     instruments: Instruments,
     /// Receives how far the log reaches.
     extent: Arc<watch::Sender<Extent>>,
+    history: TermHistory,
+    /// The last committed entry, until the next append stores it. A mark that waited in the queue would look like a stalled disk.
+    unmarked: Option<LogId>,
 }
 
 impl LogStore {
     /// Adapts an open log.
     pub fn new(wal: Wal) -> LogStore {
-        LogStore::measured_by(wal, Instruments::default(), Arc::default())
+        LogStore::measured_by(
+            wal,
+            Instruments::default(),
+            Arc::default(),
+            TermHistory::default(),
+        )
     }
 
-    /// Adapts an open log. `instruments` receives the times at which entries are appended and synced, and `extent` how far the log
-    /// reaches.
+    /// Adapts an open log. `instruments` receives the times at which entries are appended and synced, `extent` how far the log
+    /// reaches, and `history` its terms.
     pub(crate) fn measured_by(
         wal: Wal,
         instruments: Instruments,
         extent: Arc<watch::Sender<Extent>>,
+        history: TermHistory,
     ) -> LogStore {
         LogStore {
             wal,
             instruments,
             extent,
+            history,
+            unmarked: None,
         }
     }
 
@@ -236,6 +249,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.history.note_vote(vote);
         let vote = format::encode(vote)?;
         durable(|done| self.wal.save_vote(vote, done)).await
     }
@@ -245,10 +259,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries
+        let mut entries = entries
             .into_iter()
             .map(|entry| to_wal(&entry))
             .collect::<io::Result<Vec<_>>>()?;
+        self.history.note_appended(&mut entries);
+        if let Some(committed) = self.unmarked.take() {
+            // A mark that is refused leaves an older one, which is still true. If the log has failed, the append reports it.
+            let _ = self.wal.save_committed(to_commit_mark(position(&committed)));
+        }
         planted!("flushed-early" => return unflushed(&self.wal, entries, callback));
         let last = entries.last().map_or(0, |entry| entry.position.index);
         self.instruments.reached(Stage::Appended, last);
@@ -261,8 +280,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Only passes it on. It is not stored: a restarted node learns from the next leader what is committed.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        if let Some(committed) = &committed {
+            self.history.note_committed(committed.index);
+        }
+        self.unmarked = committed;
         let committed = committed.map_or(0, |id| id.index);
         self.extent.send_modify(|extent| extent.committed = committed);
         Ok(())
@@ -270,6 +292,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let last = last_log_id.map(|id| id.index);
+        self.history.note_truncation(last)?;
         durable(|done| self.wal.truncate_after(last, done)).await
     }
 

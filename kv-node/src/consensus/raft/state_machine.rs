@@ -18,11 +18,12 @@ use openraft::{
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::snapshot_transfer::transfers::Transfers;
+use super::{snapshot_transfer::transfers::Transfers, term_history::TermHistory};
 use crate::{
     consensus::clock::ClusterClock,
     format::{
         self,
+        entry::position,
         point::PointEncoder,
         types::{
             Admission, AppliedCharter, EntryOutcome, LogId, RaftPoint, SnapshotMeta, StoredMembership,
@@ -78,6 +79,7 @@ pub(crate) struct StateMachine {
     leases: Counts,
     operations: &'static Operations,
     transfers: Transfers,
+    history: TermHistory,
     instruments: Instruments,
     /// Ends the wait for a repair, which would keep the store open.
     stop: CancellationToken,
@@ -86,7 +88,7 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     /// Creates a state machine on a store. `hub` receives the written records, `applied` the index of the last
     /// applied entry as soon as its data can be read, and `clock` the timestamps in commands. `transfers` tracks
-    /// the snapshots that are being sent.
+    /// the snapshots that are being sent, and `history` the terms of the log.
     ///
     /// # Errors
     /// See [`RaftPoint::of`].
@@ -95,7 +97,7 @@ impl StateMachine {
         hub: Hub,
         applied: Arc<watch::Sender<Option<u64>>>,
         clock: ClusterClock,
-        transfers: Transfers,
+        (transfers, history): (Transfers, TermHistory),
         instruments: Instruments,
         stop: CancellationToken,
     ) -> Result<StateMachine, format::FormatError> {
@@ -113,9 +115,11 @@ impl StateMachine {
             leases: Counts::new(),
             operations: Operations::get(),
             transfers,
+            history,
             instruments,
             stop,
         };
+        machine.set_lineage();
         machine.set_clock();
         machine.set_source();
         Ok(machine)
@@ -135,8 +139,14 @@ impl StateMachine {
     fn set_charter(&self, bytes: &bytes::Bytes) -> Result<(), format::FormatError> {
         if self.charter.borrow().bytes != *bytes {
             self.charter.send_replace(AppliedCharter::of(bytes.clone())?);
+            self.set_lineage();
         }
         Ok(())
+    }
+
+    fn set_lineage(&self) {
+        let lineage = self.charter.borrow().history.as_ref().map(|lineage| lineage.id);
+        self.history.note_charter(lineage);
     }
 
     fn set_source(&self) {
@@ -190,8 +200,17 @@ impl StateMachine {
         let mut decided = Vec::new();
         let mut is_amended = false;
         for (entry, _) in &batch {
+            let next = self.point.last_applied.map_or(0, |id| id.index + 1);
+            assert_eq!(
+                entry.log_id.index, next,
+                "entries are applied in order, and none is skipped"
+            );
             let logged = match &entry.payload {
-                EntryPayload::Blank => None,
+                EntryPayload::Blank => {
+                    let term = position(&entry.log_id).term;
+                    self.history.note_term_applied(term, self.store.revision());
+                    None
+                }
                 EntryPayload::Normal(proposal) => {
                     let logged = format::decode_command(&proposal.encoded)?;
                     is_amended |= matches!(logged, LogCommand::Amend(_));
@@ -306,6 +325,10 @@ fn bytes_of((entry, _): &EntryResponder<TypeConfig>) -> usize {
     }
 }
 
+fn is_blank((entry, _): &EntryResponder<TypeConfig>) -> bool {
+    matches!(entry.payload, EntryPayload::Blank)
+}
+
 fn respond(
     batch: Vec<EntryResponder<TypeConfig>>,
     outcomes: Vec<Outcome>,
@@ -350,6 +373,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 bytes += bytes_of(&next);
                 batch.push(next);
             }
+            // The entry that begins a term comes first in its batch, so that the revision before it is that of the store.
+            while let Some(before) = batch.iter().skip(1).position(is_blank) {
+                let next_term = batch.split_off(before + 1);
+                self.apply_batch(std::mem::replace(&mut batch, next_term)).await?;
+            }
             self.apply_batch(batch).await?;
         }
         Ok(())
@@ -365,6 +393,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 "a snapshot must be received before it is installed",
             ));
         };
+        if let Some(last) = &meta.last_log_id {
+            let applied = self.point.last_applied.as_ref().map(position);
+            self.history.note_snapshot(applied, position(last))?;
+        }
         self.set_charter(&RaftPoint::decode(&prepared.header().raft)?.charter)?;
         block_in_place(|| self.store.install(*prepared)).map_err(io::Error::other)?;
         self.hub.replaced(self.store.revision());

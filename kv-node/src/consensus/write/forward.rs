@@ -20,8 +20,14 @@ use tonic::Status;
 use super::propose::PENDING_MAX;
 use crate::{
     consensus::{
-        peer::network::{Client, Network, never_taken},
-        raft::leader::{Leader, Leadership},
+        peer::{
+            log_headers::for_leader,
+            network::{Client, Network, never_taken},
+        },
+        raft::{
+            leader::{Leader, Leadership},
+            term_history::TermHistory,
+        },
         read_index::{ReadBarrierError, ReadIndex},
     },
     format::{
@@ -136,6 +142,7 @@ impl Forwarder {
         let calls = LeaderCaller {
             client,
             leader,
+            history: self.network.history().clone(),
             leadership: self.leadership.clone(),
             read_index: self.read_index.clone(),
             timeout: self.call_timeout,
@@ -152,6 +159,7 @@ impl Forwarder {
 struct LeaderCaller {
     client: Client,
     leader: u64,
+    history: TermHistory,
     leadership: Leadership,
     read_index: ReadIndex,
     timeout: Duration,
@@ -225,7 +233,9 @@ impl LeaderCaller {
         }
         let commands = batch.iter().map(|waiting| waiting.encoded.clone()).collect();
         let pending = self.leadership.isolation().call();
-        let call = self.client.propose(ProposeRequest { commands });
+        let call = self
+            .client
+            .propose(for_leader(ProposeRequest { commands }, &self.history));
         let answered = tokio::select! {
             response = tokio::time::timeout_at(deadline, call) => response.map_err(|_| ProposeError::TimedOut),
             () = self.leadership.replaced(self.leader, self.last_answers) => Err(ProposeError::LeaderLost),

@@ -9,6 +9,7 @@ use kv_core::{Command, Outcome};
 mod attempt;
 mod ballot;
 mod charter;
+pub(crate) mod log_summary;
 mod member;
 mod point;
 
@@ -16,6 +17,7 @@ use crate::format::{self, FormatError};
 pub use attempt::{Attempt, ProposeError};
 pub(crate) use ballot::Ballot;
 pub(crate) use charter::{AppliedCharter, Charter};
+pub(crate) use log_summary::{LogSummary, TermRecord};
 pub use member::Member;
 pub(crate) use member::MemberRole;
 pub(crate) use point::{Admission, RaftPoint};

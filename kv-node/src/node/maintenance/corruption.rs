@@ -19,10 +19,10 @@ use tonic::Status;
 
 use crate::{
     cluster::{
-        control::{Calls, ControlClient, ControlError},
+        control::{Calls, ControlClient, ControlError, WithLog},
         status::MemberInfo,
     },
-    consensus::raft::leader::Leader,
+    consensus::raft::{leader::Leader, term_history::TermHistory},
     node::Node,
     runtime::blocking::spawn_blocking,
 };
@@ -96,16 +96,16 @@ struct Hashes {
     one: Semaphore,
 }
 
-/// Lets peers ask for hashes.
-pub(crate) fn add_to(calls: Calls, cluster_id: u64, store: Store) -> Calls {
+/// Lets peers ask for hashes. A member whose history has forked gets none, because the alarm would stop the majority.
+pub(crate) fn add_to(calls: Calls, cluster_id: u64, store: Store, history: &TermHistory) -> Calls {
     let hashes = Arc::new(Hashes {
         cluster_id,
         store,
         one: Semaphore::new(1),
     });
     calls
-        .with(CALL, &hashes, hash_for_peer)
-        .with(SLICE_CALL, &hashes, hash_for_peer)
+        .within_history(CALL, history, &hashes, hash_for_peer)
+        .within_history(SLICE_CALL, history, &hashes, hash_for_peer)
 }
 
 async fn hash_for_peer(hashes: Arc<Hashes>, request: HashRequest) -> Result<HashAnswer, Status> {
@@ -273,7 +273,8 @@ impl Comparison<'_> {
             revision: own.revision,
             from: (!is_whole).then_some(self.from),
         };
-        for (id, answer) in ask_all(self.client, self.others(), request).await {
+        let request = WithLog::of(self.node.inner.peer_logs.history(), request);
+        for (id, answer) in ask_all(self.client, self.others(), &request).await {
             match answer {
                 Asked::Answered(Some(other)) if other.compacted == own.compacted => {
                     compared.hashes.push((id, other.hash))
@@ -302,16 +303,26 @@ enum Asked {
 async fn ask_all(
     client: &ControlClient,
     members: Vec<MemberInfo>,
-    request: HashRequest,
+    request: &WithLog<HashRequest>,
 ) -> Vec<(u64, Asked)> {
-    let asked = futures::stream::iter(members).map(|member| ask(client, member, request));
-    asked.buffer_unordered(ASKED_AT_A_TIME).collect().await
+    let asked: Vec<_> = members
+        .into_iter()
+        .map(|member| ask(client, member, request))
+        .collect();
+    futures::stream::iter(asked)
+        .buffer_unordered(ASKED_AT_A_TIME)
+        .collect()
+        .await
 }
 
-async fn ask(client: &ControlClient, member: MemberInfo, request: HashRequest) -> (u64, Asked) {
-    let call = if request.from.is_some() { SLICE_CALL } else { CALL };
+async fn ask(client: &ControlClient, member: MemberInfo, request: &WithLog<HashRequest>) -> (u64, Asked) {
+    let call = if request.request.from.is_some() {
+        SLICE_CALL
+    } else {
+        CALL
+    };
     for url in &member.peer_urls {
-        match client.call(url, call, &request, HASH_TIMEOUT).await {
+        match client.call(url, call, request, HASH_TIMEOUT).await {
             Ok(answer) => return (member.id, Asked::Answered(answer)),
             Err(ControlError::Unsupported { name: SLICE_CALL, .. }) => {
                 return (member.id, Asked::KnowsNoSlices);
@@ -344,7 +355,7 @@ async fn raise(node: &Node, member_id: u64, revision: i64, hashes: &[(u64, u32)]
         .map(|(id, hash)| format!("{id:x}: {hash:08x}"))
         .collect();
     let advice = match majority(hashes) {
-        Some(_) => "Remove that member, empty its data directory, and add it again",
+        Some(_) => "Remove that member, move its data directory aside, and add it again",
         None => {
             "There is no majority, so another member may be the damaged one: find out before you remove any"
         }

@@ -32,5 +32,5 @@ async fn all_are_upgraded(node: &Node) -> bool {
     let deadline = Instant::now() + node.limits().request_timeout;
     let may_change = || node.may_use(Feature::StoreFormat4);
     // A node that is behind may not know all members.
-    may_change() && node.read_barrier(deadline).await.is_ok() && may_change()
+    may_change() && node.members_barrier(deadline).await.is_ok() && may_change()
 }

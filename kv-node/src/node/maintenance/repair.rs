@@ -165,7 +165,8 @@ impl Repairer {
         let mut repaired = 0;
         while repair::pieces(store) > 0 {
             let identity = block_in_place(|| self.local.lock().identity().clone());
-            let round = Round::run(store, &Peers::of(&identity, &self.client)).await;
+            let peers = Peers::of(&identity, &self.client, self.node.inner.peer_logs.history());
+            let round = Round::run(store, &peers).await;
             let round = round.unwrap_or_else(|fault| {
                 tracing::warn!(%fault, "cannot repair the store yet");
                 Round::default()

@@ -21,7 +21,7 @@ pub(super) enum ReplicationError {
     Read(#[from] kv_store::ReadError),
     #[error(
         "the source has another history than this cluster, which keeps its data. If the source has lost its own, promote this cluster \
-         with --force; otherwise check --standby-of, or start all members again with empty data directories"
+         with --force; otherwise check --standby-of, or stop all members, move their data directories aside, and start them again"
     )]
     OtherHistory,
     #[error("the source has the same ID as this cluster: give the standby another --initial-cluster-token")]
@@ -29,7 +29,7 @@ pub(super) enum ReplicationError {
     #[error("the source is at revision {0}, which is behind this cluster")]
     SourceBehind(i64),
     #[error(
-        "both clusters are empty, and each is the standby of the other: start the primary with empty data directories and without --standby-of"
+        "both clusters are empty, and each is the standby of the other: move the data directories of the primary aside, and start it without --standby-of"
     )]
     BothEmpty,
     #[error("both clusters accept writes: one that already has data does not become a standby")]
@@ -43,7 +43,7 @@ pub(super) enum ReplicationError {
     #[error("the primary has not written to this archive yet")]
     NoTimeline,
     #[error(
-        "timelines {0} and {1} of the archive are of different histories that both went on: delete the one that is not needed"
+        "timelines {0} and {1} of the archive are of different histories that both went on: move the folder of the one that is not needed out of the archive"
     )]
     Rivals(u32, u32),
     #[error("another cluster has replaced the primary by force")]

@@ -263,7 +263,9 @@ impl<'a> Replicator<'a> {
 
     async fn seed(&mut self, wanted: Wanted<'_>, cursor: &Cursor) -> Result<(), ReplicationError> {
         let node = self.leader.node;
-        let is_other = |(own, theirs): (&Lineage, &Lineage)| own.id != theirs.id && !theirs.may_be_renamed();
+        let is_other = |(own, theirs): (&Lineage, &Lineage)| {
+            (own.id, own.since) != (theirs.id, theirs.since) && !theirs.may_be_renamed()
+        };
         let is_other = matches!(self.upstream, Upstream::Cluster(..))
             && wanted.history.zip(cursor.history.as_ref()).is_some_and(is_other);
         planted!("compacted-counts-as-same-history" => let is_other = false);
@@ -404,7 +406,8 @@ fn supersedes(
 fn is_same_history(own: Option<&Lineage>, theirs: Option<&Lineage>, evidence: Evidence) -> bool {
     match (own, theirs, evidence) {
         (_, _, Evidence::Contradicts) => false,
-        (Some(own), Some(theirs), _) if own.id == theirs.id => true,
+        // A cluster whose disks were put back to before its charter records the same ID again, at another revision.
+        (Some(own), Some(theirs), _) if own.id == theirs.id => own.since == theirs.since,
         (Some(_), Some(theirs), _) if !theirs.may_be_renamed() => false,
         (None, None, _) => true,
         _ => evidence == Evidence::Confirms,
@@ -451,6 +454,6 @@ fn left_behind(cursor: &Cursor, own_id: u64) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "it was left behind: {what}. To follow that one, start all members again with empty data directories"
+        "it was left behind: {what}. To follow that one, stop all members, move their data directories aside, and start them again"
     ))
 }

@@ -23,6 +23,7 @@ use crate::{
         peer::network::Network,
         raft::{
             Raft,
+            forks::PeerLogs,
             leader::{self, LeaderContact, Leadership},
             log_store::{APPEND_ENTRIES_MAX, LogStore},
             state_machine::StateMachine,
@@ -44,6 +45,7 @@ pub(super) struct Parts {
     pub(super) store: Store,
     pub(super) network: Network,
     pub(super) client: ControlClient,
+    pub(super) peer_logs: PeerLogs,
     pub(super) authenticator: Authenticator,
     pub(super) clock: ClusterClock,
     pub(super) unix_time: UnixClock,
@@ -57,6 +59,7 @@ impl Running {
             store,
             network,
             client,
+            peer_logs,
             authenticator,
             clock,
             unix_time,
@@ -69,7 +72,7 @@ impl Running {
             hub.clone(),
             Arc::new(applied),
             clock.clone(),
-            network.transfers().clone(),
+            (network.transfers().clone(), self.history.clone()),
             instruments.clone(),
             self.stop.clone(),
         )
@@ -83,7 +86,12 @@ impl Running {
             ids.member_id,
             Arc::new(config.validate().map_err(|error| RunError::Raft(error.into()))?),
             network.clone(),
-            LogStore::measured_by(wal.clone(), instruments.clone(), network.extent().clone()),
+            LogStore::measured_by(
+                wal.clone(),
+                instruments.clone(),
+                network.extent().clone(),
+                self.history.clone(),
+            ),
             machine,
         )
         .await
@@ -141,6 +149,7 @@ impl Running {
                 lease_ttl_s_min: self.settings.lease_ttl_s_min(),
                 leadership,
                 heard,
+                peer_logs,
                 raft,
                 wal,
                 store,

@@ -51,8 +51,8 @@ pub enum RunError {
     LogDir(#[from] LogDirError),
     /// This identity file does not belong to the log beside it.
     #[error(
-        "{} contains no cluster ID, but there is a log beside it: restore this file from a backup, or start the node with --join and an \
-         empty data directory",
+        "{} contains no cluster ID, but there is a log beside it: restore this file from a backup, or move the data directory aside \
+         and start the node with --join",
         .0.display()
     )]
     IdentityLost(PathBuf),
@@ -62,7 +62,7 @@ pub enum RunError {
     /// The member with this ID has lost votes or entries that other members have seen.
     #[error(
         "the data directory is an older copy (a restored disk or virtual machine), or the end of its log is lost. This member \
-         may have forgotten votes and writes, so it must not go on: run `quorate member remove {0:x}`, empty the directory, \
+         may have forgotten votes and writes, so it must not go on: run `quorate member remove {0:x}`, move the directory aside, \
          run `quorate member add`, and start the node with the settings that this prints, which include \
          --initial-cluster-state existing. If the other members have no quorum, run `quorate recover` on the one with the \
          newest data"

@@ -7,6 +7,8 @@
 //! | `consensus` | starts Raft |
 //! | `damaged_log` | opens the log, and mends it |
 //! | `error` | why a node does not start, or cannot continue |
+//! | `forks` | compares the log with those of the other members before Raft starts |
+//! | `lifecycle` | runs the node, and restarts it after a fault |
 //! | `opening` | when the node begins to serve clients |
 //! | `rolled_back` | keeps a member with an older copy of its disk out |
 //! | `serving` | the APIs and background tasks |
@@ -19,19 +21,21 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use kv_process::{stop::Deadline, words::with_causes};
 use kv_serve::Listener;
-use kv_store::{EngineError, Store, StoreFault};
+use kv_store::Store;
 use kv_tls::ServerTls;
-use openraft::{async_runtime::watch::WatchReceiver, errors::Fatal};
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::Instant};
+use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 mod consensus;
 mod damaged_log;
 mod error;
+mod forks;
 mod identity;
+pub(crate) mod lifecycle;
+#[cfg(test)]
+mod metrics_lag_tests;
 mod opening;
 mod rolled_back;
 mod service_manager;
@@ -52,19 +56,21 @@ use crate::{
         bootstrap::Start,
         control::{self, Calls, Control, ControlClient, Local},
         lending::Lender,
+        log_survey,
     },
     consensus::{
         clock::ClusterClock,
         peer::{network::Network, service::PeerServerGuarded},
+        raft::term_history::TermHistory,
         reconcile::reconcile,
     },
-    data_dir::{identity::DataDir, last_error::LastError, log_dir, shared, storage::SALVAGE},
+    data_dir::{identity::DataDir, last_error::LastError, log_dir, shared, storage::StorageError},
     format::{
         protocol::Feature,
         types::{Member, RaftPoint},
     },
     node::{Ids, Node, env::Env, maintenance::backup::Backup},
-    runtime::{blocking::block_in_place, urls::Listen},
+    runtime::urls::Listen,
     security::{auth::Authenticator, tls::Loaded},
     telemetry::{
         audit::{Audit, AuditOptions},
@@ -75,171 +81,12 @@ use consensus::Parts;
 pub use error::RunError;
 use serving::Around;
 
-/// Runs a node until `shutdown` resolves or it must stop.
-///
-/// # Errors
-/// When it cannot start, or its log or store failed.
-pub async fn run(
-    settings: Settings,
-    env: Env,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), RunError> {
-    boxed_run(settings, env, Box::pin(shutdown)).await
-}
-
-/// A future is compiled in the crate that polls it. Without the box, each program would compile the node again.
-fn boxed_run(
-    settings: Settings,
-    env: Env,
-    shutdown: BoxFuture<'_, ()>,
-) -> BoxFuture<'_, Result<(), RunError>> {
-    Box::pin(run_with_restarts(settings, env, shutdown))
-}
-
-async fn run_with_restarts(
-    settings: Settings,
-    env: Env,
-    mut shutdown: BoxFuture<'_, ()>,
-) -> Result<(), RunError> {
-    kv_wal::internals::wait_through(crate::runtime::blocking::block_anywhere);
-    let mut has_run = false;
-    let mut repaired: Option<Instant> = None;
-    loop {
-        match Box::pin(run_once(settings.clone(), env.clone(), &mut shutdown)).await {
-            Ok(Ended::Asked) => return Ok(()),
-            Ok(Ended::ToStartAgain(why)) => {
-                tracing::warn!("restarting from the data directory: {why}");
-                has_run = true;
-            }
-            Ok(Ended::Damaged(fault)) => {
-                if repaired.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL_MIN) {
-                    return Err(RunError::Failed(format!("{fault}. {SALVAGE}")));
-                }
-                tracing::error!("restarting to verify the store, and to repair it if necessary: {fault}");
-                (has_run, repaired) = (true, Some(Instant::now()));
-            }
-            // The disk is full again.
-            Err(error) if has_run && error.is_full_disk() => {
-                tracing::warn!("waiting for disk space: {}", with_causes(&error));
-                service_manager::wait();
-                tokio::select! {
-                    () = tokio::time::sleep(ROOM_RETRY) => {}
-                    () = shutdown.as_mut() => return Ok(()),
-                }
-            }
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-/// Time limit for stopping, even if something hangs. It is shorter than the timeouts after which systemd and
-/// Docker, as configured, kill the process.
-const STOP_WITHIN: Duration = Duration::from_secs(25);
-
-/// How often a node whose disk was full tries to start again.
-const ROOM_RETRY: Duration = Duration::from_secs(1);
-
 /// A node whose store is stopped by damage again within this time exits, so that a failing disk does not hide behind restarts. One
 /// that could not replace its store waits as long before it tries again.
 const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(10 * 60);
 
 /// For how many election timeouts a node tries to repair its store before it replaces it.
 const REPAIR_ELECTIONS: u32 = 10;
-
-/// Why a node stopped without an error.
-enum Ended {
-    Asked,
-    /// The store only has to be reopened, or the next start decides what becomes of the member.
-    ToStartAgain(String),
-    /// The next start verifies the whole store.
-    Damaged(StoreFault),
-}
-
-async fn run_once(
-    settings: Settings,
-    env: Env,
-    mut shutdown: &mut BoxFuture<'_, ()>,
-) -> Result<Ended, RunError> {
-    let mut running = open(settings).await?;
-    let node = tokio::select! {
-        node = running.start(env.clone()) => match node {
-            Ok(node) => node,
-            Err(error) if error.ends_membership() => {
-                let rejoins = running.give_up_membership(&env).await;
-                running.close().await;
-                block_in_place(|| running.local.lock().release());
-                let why = "the data directory is an older copy or its log is damaged, so this node joins as a new member";
-                return if rejoins? { Ok(Ended::ToStartAgain(why.to_owned())) } else { Err(error) };
-            }
-            Err(error) => {
-                if error.is_of_disk() {
-                    block_in_place(|| running.last_error.save(with_causes(&error), (env.unix_time)()));
-                }
-                running.close().await;
-                block_in_place(|| running.local.lock().release());
-                return Err(error);
-            }
-        },
-        () = &mut shutdown => {
-            running.close().await;
-            return Ok(Ended::Asked);
-        }
-    };
-    // In a separate task, so that its regular checks do not wake this thread.
-    let watched = node.clone();
-    let failed = tokio::spawn(async move { watched.failed().await });
-    let failure = tokio::select! {
-        () = &mut shutdown => None,
-        failure = failed => Some(failure?),
-    };
-    let deadline = Deadline::new(STOP_WITHIN);
-    if failure.is_none() && running.settings.leave_on_terminate {
-        running.leave(&node).await;
-    }
-    let trouble = node.store().trouble();
-    let damage = trouble
-        .clone()
-        .filter(|fault| failure.is_some() && matches!(fault, StoreFault::Damaged(_)));
-    let wants_restart = node.inner.restart.get().is_some();
-    if let Some(error) = failure.as_ref().and_then(|_| disk_error(&node)) {
-        block_in_place(|| running.last_error.save(error, (env.unix_time)()));
-    }
-    if damage.is_some() {
-        block_in_place(|| node.store().distrust());
-    }
-    let is_rolled_back = running.local.lock().identity().rolled_back;
-    running.stop(&node).await;
-    // Dropping the last reference closes the store. This can hang as well, so the deadline still applies.
-    drop(node);
-    drop(deadline);
-    if let Some(fault) = damage {
-        return Ok(Ended::Damaged(fault));
-    }
-    match (failure, trouble) {
-        (None, _) => Ok(Ended::Asked),
-        (Some(why), _) if wants_restart => Ok(Ended::ToStartAgain(why)),
-        (Some(_), _) if is_rolled_back => Ok(Ended::ToStartAgain("it is an older copy".to_owned())),
-        (Some(_), Some(fault @ StoreFault::Engine(EngineError::SpaceRanOut(_)))) => {
-            Ok(Ended::ToStartAgain(fault.to_string()))
-        }
-        (Some(failure), _) => Err(RunError::Failed(failure)),
-    }
-}
-
-/// The error of the store or the log that has stopped a node. A full disk has a report of its own.
-fn disk_error(node: &Node) -> Option<String> {
-    match node.store().trouble() {
-        Some(StoreFault::NoSpace { .. } | StoreFault::Engine(EngineError::SpaceRanOut(_))) => None,
-        Some(fault) => Some(fault.to_string()),
-        None => node.wal().stats().failed.or_else(|| {
-            let metrics = node.inner.raft.metrics();
-            match &metrics.borrow_watched().running_state {
-                Err(Fatal::StorageError(error)) => Some(error.to_string()),
-                _ => None,
-            }
-        }),
-    }
-}
 
 /// The service of a peer port.
 pub type PeerPort = Front<PeerServerGuarded>;
@@ -254,6 +101,7 @@ pub struct Running {
     local: Arc<Mutex<Local>>,
     control: Control,
     lender: Lender,
+    history: TermHistory,
     last_error: LastError,
     peers: Port<PeerPort>,
     clients: Port<api::ClientPort>,
@@ -269,12 +117,23 @@ pub struct Running {
     peer_servers: TaskTracker,
 }
 
-/// Locks the data directory, opens the ports, and starts answering requests. The future is boxed like that of `boxed_run`.
+/// Locks the data directory, opens the ports, and starts answering requests. The future is boxed like that of `lifecycle::run`.
 ///
 /// # Errors
 /// When the data directory cannot be used, or a port cannot be opened.
 pub fn open(settings: Settings) -> BoxFuture<'static, Result<Running, RunError>> {
     Box::pin(Running::open_ports(settings))
+}
+
+/// Decides what becomes of a member whose start has failed. Returns whether its next start joins as a new member.
+///
+/// # Errors
+/// When the data directory cannot be changed.
+pub async fn rejoins_after(running: &Running, error: &RunError, env: &Env) -> Result<bool, RunError> {
+    match error.ends_membership() {
+        true => Box::pin(running.give_up_membership(env)).await,
+        false => Ok(false),
+    }
 }
 
 /// A node without ports. The caller passes requests to [`Running::peers`] and [`Running::clients`].
@@ -439,10 +298,13 @@ impl Running {
         let progress = watch::Sender::new("starting".to_owned());
         let admission = api::Admission::new(progress.subscribe());
         let lender = Lender::default();
+        let history = TermHistory::default();
+        let calls = lender.add_to(Calls::while_starting(), &history);
+        let calls = log_survey::add_while_starting(calls, &history, &local);
         Ok(Running {
             peers: Port::new(
                 control
-                    .add_to(lender.add_to(Calls::while_starting()))
+                    .add_to(calls)
                     .router()
                     .merge(api::version_route(settings.etcd_version))
                     .fallback(async || control::starting().into_http::<axum::body::Body>()),
@@ -451,6 +313,7 @@ impl Running {
             admission,
             control,
             lender,
+            history,
             last_error: LastError::load(&settings.data_dir),
             settings,
             tls,
@@ -485,7 +348,7 @@ impl Running {
         self.boxed_start(env).await
     }
 
-    /// See [`boxed_run`]. This future instantiates all of openraft.
+    /// Boxed like `lifecycle::boxed_run`, because this future instantiates all of openraft.
     fn boxed_start(&mut self, env: Env) -> BoxFuture<'_, Result<Node, RunError>> {
         Box::pin(self.join_and_serve(env))
     }
@@ -501,6 +364,7 @@ impl Running {
             true => None,
         };
         let wal = self.open_log(&env).await?;
+        self.recover_history(&wal).map_err(StorageError::from)?;
         self.local.lock().update(|identity| identity.log_created = true)?;
         let start = match first {
             Some(start) => start,
@@ -521,7 +385,8 @@ impl Running {
             env.dial.clone(),
             self.tls.dial.clone(),
         )
-        .with_election_timeout(election);
+        .with_election_timeout(election)
+        .with_history(self.history.clone());
         let opened = self.open_store(&env, &wal, &network, &client).await?;
         let store = opened.store;
         let patience = if opened.is_replacement_failed {
@@ -532,7 +397,7 @@ impl Running {
         check_format(&self.settings, &store)?;
         self.restore(&wal, &store, &start).await?;
         reconcile(&wal, &store, &identity, &network, &self.progress).await?;
-        self.check_promises(&client, &wal, &store).await?;
+        let survey = self.compare_with_peers(&client, &network, &wal, &store).await?;
         let ids = Ids {
             cluster_id,
             member_id: identity.node_id,
@@ -542,6 +407,7 @@ impl Running {
             store,
             network: network.clone(),
             client: client.clone(),
+            peer_logs: survey.peers.clone(),
             authenticator,
             clock: ClusterClock::new(env.monotonic),
             unix_time: env.unix_time.clone(),
@@ -551,6 +417,7 @@ impl Running {
         let around = Around {
             network,
             client,
+            survey,
             free_bytes: env.free_bytes,
             unix_time: env.unix_time,
             patience,

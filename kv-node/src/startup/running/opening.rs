@@ -33,6 +33,7 @@ pub(super) async fn open(
             return;
         }
     }
+    inner.peer_logs.note_caught_up();
     port.set(service);
     inner.serves.send_replace(true);
     admission.open();

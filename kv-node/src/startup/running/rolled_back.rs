@@ -14,15 +14,12 @@ use super::{Running, error::RunError};
 use crate::{
     cluster::{
         bootstrap::Bootstrap,
-        control::{Calls, ControlClient},
+        control::{Calls, ControlClient, WithLog},
         membership::Refused,
     },
     consensus::{
         peer::network::Network,
-        raft::{
-            heartbeats::Answerer,
-            promises::{Promise, Promises},
-        },
+        raft::{heartbeats::Answerer, promises::Promise},
     },
     data_dir::storage::StorageError,
     format::{
@@ -47,11 +44,16 @@ struct Question {
 }
 
 /// Adds the call with which starting members ask for their promises.
-pub(super) fn add_to(calls: Calls, cluster_id: u64, promises: &Promises) -> Calls {
-    calls.with(CALL, promises, move |promises, asked: Question| async move {
-        let is_ours = asked.cluster_id == cluster_id;
-        Ok(is_ours.then(|| promises.of(asked.node_id)))
-    })
+pub(super) fn add_to(calls: Calls, cluster_id: u64, network: &Network) -> Calls {
+    calls.within_history(
+        CALL,
+        network.history(),
+        network.promises(),
+        move |promises, asked: Question| async move {
+            let is_ours = asked.cluster_id == cluster_id;
+            Ok(is_ours.then(|| promises.of(asked.node_id)))
+        },
+    )
 }
 
 /// How far this node has got according to its disk. A store that came from a snapshot can be ahead of the log.
@@ -83,10 +85,11 @@ impl Running {
         self.catch_up_vote(wal, store).await?;
         // Only now have the log and the store confirmed the IDs, which an earlier release has stored without a checksum.
         self.local.lock().heal();
-        let question = &Question {
+        let question = Question {
             cluster_id: identity.cluster_id.unwrap_or_default(),
             node_id: identity.node_id,
         };
+        let question = &WithLog::of(&self.history, question);
         let limit = self.settings.timing().1 / 2;
         let ask = |(_, peer): (u64, Member)| async move {
             let asked = client.call::<Option<Promise>>(peer.address()?, CALL, question, limit);
@@ -135,12 +138,16 @@ impl Running {
         {
             return Ok(false);
         }
+        let Some(is_superseded) = self.is_superseded(env).await else {
+            return Ok(false);
+        };
         let mut local = self.local.lock();
         // Unlike an older copy, the store beside a damaged log is current, and the new member has yet to get its own.
+        let is_dispensable = is_superseded && local.identity().rolled_back;
         let store = self.settings.data_dir.join("store");
-        if !local.identity().rolled_back && store.exists() {
+        if !is_dispensable && store.exists() {
             let aside = block_in_place(|| Store::set_aside(&store)).map_err(StorageError::SetAside)?;
-            tracing::warn!(kept_at = %aside.display(), "delete the old store once the new member is healthy");
+            tracing::warn!(kept_at = %aside.display(), "the old store is kept until you delete it");
         }
         block_in_place(|| local.update(|identity| (identity.removed, identity.left) = (true, true)))?;
         Ok(true)

@@ -12,6 +12,7 @@ use crate::{
     cluster::{
         control::{Calls, ControlClient, MemberRequest, Speaks},
         lease::expire::Expiry,
+        log_survey::{self, LogSurvey},
         membership::{Announced, Refused, copies},
         succession::Monitor,
     },
@@ -28,8 +29,8 @@ use crate::{
     node::{
         Ids, Node, archiver,
         maintenance::{
-            alarms, allowance, compaction, corruption, erase, format, log_size, repair::Repairer, schedule,
-            scrub, sweep, unreadable_log,
+            alarms, allowance, compaction, corruption, erase, forks, format, log_size, repair::Repairer,
+            schedule, scrub, sweep, unreadable_log,
         },
         replication,
     },
@@ -44,6 +45,7 @@ use crate::{
 pub(super) struct Around {
     pub(super) network: Network,
     pub(super) client: ControlClient,
+    pub(super) survey: LogSurvey,
     pub(super) free_bytes: FreeBytes,
     pub(super) unix_time: UnixClock,
     /// See [`Repairer::patience`].
@@ -58,6 +60,7 @@ impl Running {
         let Around {
             network,
             client,
+            survey,
             free_bytes,
             unix_time,
             patience,
@@ -81,6 +84,7 @@ impl Running {
             heard: inner.heard.clone(),
             space: inner.space.clone(),
             promises: network.promises().clone(),
+            peer_logs: inner.peer_logs.clone(),
             heartbeats,
             arrivals: Arrivals::default(),
             transfers: network.transfers().clone(),
@@ -89,11 +93,12 @@ impl Running {
             stop: closing::token(&inner.raft),
         };
         let calls = self.control.add_to(Calls::when_up());
-        let calls = corruption::add_to(calls, cluster_id, inner.store.clone());
-        let calls = rolled_back::add_to(calls, cluster_id, network.promises());
+        let calls = corruption::add_to(calls, cluster_id, inner.store.clone(), &self.history);
+        let calls = rolled_back::add_to(calls, cluster_id, &network);
+        let calls = self.watch_for_forks(node, &survey, calls);
         let calls = inner.leases.add_to(calls);
         let calls = inner.succession.add_to(calls);
-        let calls = self.lender.add_to(calls);
+        let calls = self.lender.add_to(calls, &self.history);
         let calls = overview.add_to(calls);
         let calls = allowance::add_to(calls, cluster_id, &inner.space);
         let reviews = allowance::start(node.clone(), client.clone(), self.local.clone());
@@ -132,6 +137,7 @@ impl Running {
             bootstrap: self.settings.bootstrap.clone(),
             heard: inner.heard.clone(),
             network: network.clone(),
+            survey,
         };
         let (refused, local) = (inner.refused.clone(), self.local.clone());
         let read_index = inner.read_index.clone();
@@ -157,6 +163,7 @@ impl Running {
             elections::run(
                 inner.raft.clone(),
                 inner.heard.clone(),
+                inner.peer_logs.clone(),
                 self.settings.timing(),
                 reluctance,
             ),
@@ -294,6 +301,17 @@ impl Running {
             settings: self.settings.shared(),
             compacts: self.settings.retention.is_some(),
         }
+    }
+
+    /// Starts the tasks that compare the log with those of the other members, and adds the call with which they do the same.
+    fn watch_for_forks(&self, node: &Node, survey: &LogSurvey, calls: Calls) -> Calls {
+        let (heartbeat, _) = self.settings.timing();
+        self.background(node, forks::run(node.clone(), survey.clone(), heartbeat));
+        self.background(node, forks::save_terms(self.history.clone(), self.local.clone()));
+        let node = node.clone();
+        log_survey::add_to(calls, &self.history, &self.local, move |cluster_id| {
+            (cluster_id == node.identity().cluster_id).then(|| node.log_report())
+        })
     }
 
     /// Starts the archiver and replication. Full backups give way to `writes`.

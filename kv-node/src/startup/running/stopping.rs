@@ -31,6 +31,12 @@ impl Running {
     /// Leaves the cluster for good and returns `true`. If that would break the quorum or `--min-voters`, or fails,
     /// the node stays a member.
     pub async fn leave(&self, node: &Node) -> bool {
+        if node.inner.peer_logs.has_rival() || self.history.is_outvoted() {
+            tracing::warn!(
+                "stopping without leaving the cluster: its history has forked, and leaving would give up this member's data"
+            );
+            return false;
+        }
         let leave = Change::Leave {
             id: node.identity().member_id,
         };

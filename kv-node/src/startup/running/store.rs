@@ -68,7 +68,7 @@ impl Running {
             network,
             dir: self.settings.data_dir.join("store"),
             cluster_id: identity.cluster_id.expect("bootstrap stores the cluster ID"),
-            peers: Peers::of(&identity, client),
+            peers: Peers::of(&identity, client, &self.history),
             identity,
         };
         let store = opening.open().await?;
@@ -149,7 +149,7 @@ impl Opening<'_> {
                     tracing::warn!("a snapshot has replaced the damaged store");
                     match block_in_place(|| repair::keep_replaced(&store, &self.dir)) {
                         Ok(Some(kept)) => {
-                            tracing::warn!(kept_at = %kept.display(), "delete the old store once the member is healthy")
+                            tracing::warn!(kept_at = %kept.display(), "the old store is kept until you delete it")
                         }
                         Ok(None) => {}
                         Err(error) => tracing::warn!(%error, "cannot keep the old store"),

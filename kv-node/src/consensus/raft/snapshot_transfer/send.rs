@@ -35,13 +35,14 @@ use crate::{
     consensus::{
         peer::{
             connection::{Connection, network_error, rpc_error},
+            log_headers::with_summary,
             network::Client,
         },
         raft::state_machine::{Snapshot, SnapshotData},
     },
     format::{
         self,
-        types::{SnapshotMeta, TypeConfig, Vote},
+        types::{LogSummary, SnapshotMeta, TypeConfig, Vote},
     },
     runtime::blocking::is_alone,
 };
@@ -158,6 +159,7 @@ struct Attempt<'a> {
     view: Arc<SnapshotView>,
     vote: Vote,
     meta: SnapshotMeta,
+    log: LogSummary,
     transfers: Transfers,
     transfer: &'a Transfer,
     /// Number of chunks that the connection has taken.
@@ -207,7 +209,8 @@ impl Attempt<'_> {
             verification.begin(bytes);
             Poll::Ready(None)
         });
-        let answer = client.install_snapshot(head.chain(chunks).chain(end)).await?;
+        let request = with_summary(head.chain(chunks).chain(end), Some(&self.log));
+        let answer = client.install_snapshot(request).await?;
         Ok(answer.into_inner())
     }
 }
@@ -226,11 +229,13 @@ impl NetSnapshot<TypeConfig> for Connection {
             unreachable!("a received snapshot is installed, never sent on");
         };
         let client = self.client()?;
+        let log = self.summary_as_leader(vote.leader_id.term)?;
         let mut transfer = self.transfers().begin(view.clone());
         let attempt = Attempt {
             view,
             vote,
             meta: snapshot.meta,
+            log,
             transfers: self.transfers().clone(),
             transfer: &transfer,
             taken: Arc::default(),

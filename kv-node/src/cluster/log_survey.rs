@@ -1,0 +1,148 @@
+//! Asks the other members for the summaries of their logs, and answers them. [`crate::consensus::raft::forks`] draws the conclusions.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::control::{Calls, ControlClient, ControlError, Local, WithLog};
+use crate::{
+    consensus::{
+        peer::network::Network,
+        raft::{
+            forks::{Answer, LogReport, PeerLogs},
+            term_history::TermHistory,
+        },
+    },
+    format::types::LogSummary,
+    runtime::blocking::block_in_place,
+};
+
+/// The name of the control call.
+const CALL: &str = "log";
+/// Maximum number of stored URLs of nodes with another history. Beyond it, the oldest is forgotten.
+const RIVAL_URLS_MAX: usize = 16;
+
+#[derive(Serialize, Deserialize)]
+struct Question {
+    cluster_id: u64,
+    /// The peer URL of the caller.
+    #[serde(default)]
+    url: Option<String>,
+}
+
+/// Adds the call. `report` describes this node if it belongs to the cluster with the given ID.
+pub(crate) fn add_to(
+    calls: Calls,
+    history: &TermHistory,
+    local: &Arc<Mutex<Local>>,
+    report: impl Fn(u64) -> Option<LogReport> + Send + Sync + 'static,
+) -> Calls {
+    let local = local.clone();
+    calls.with(CALL, history, move |history, asked: WithLog<Question>| {
+        let report = report(asked.request.cluster_id);
+        let conflicts = |report: &LogReport| asked.log.as_ref().is_some_and(|log| report.conflicts_with(log));
+        // The caller may be the only member that knows both sides.
+        if report.as_ref().is_some_and(conflicts) {
+            if let Some(url) = asked.request.url {
+                block_in_place(|| remember_rival(&mut local.lock(), url));
+            }
+            history.note_conflict();
+        }
+        std::future::ready(Ok(report))
+    })
+}
+
+/// Stores the URL of a node with another history, so that this node asks it too, also after a restart. A founder that has lost its
+/// disk may have no other way to learn that the cluster has grown.
+fn remember_rival(local: &mut Local, url: String) {
+    let identity = local.identity();
+    let is_member = identity
+        .members
+        .values()
+        .any(|member| member.peer_urls.contains(&url));
+    if is_member || identity.rival_urls.contains(&url) {
+        return;
+    }
+    let stored = local.update(|identity| {
+        if identity.rival_urls.len() >= RIVAL_URLS_MAX {
+            identity.rival_urls.remove(0);
+        }
+        identity.rival_urls.push(url);
+    });
+    if let Err(error) = stored {
+        tracing::warn!(%error, "cannot record the address of a node with another history");
+    }
+}
+
+/// Adds the call for a node whose Raft has not started yet.
+pub(crate) fn add_while_starting(calls: Calls, history: &TermHistory, local: &Arc<Mutex<Local>>) -> Calls {
+    let own = history.clone();
+    let stored = local.clone();
+    add_to(calls, history, local, move |cluster_id| {
+        let identity = block_in_place(|| stored.lock().identity().clone());
+        let empty = (!identity.log_created).then(LogSummary::default);
+        (identity.cluster_id == Some(cluster_id)).then(|| LogReport {
+            member_id: identity.node_id,
+            log: own.summary().or(empty),
+            is_outvoted: own.is_outvoted(),
+            ..LogReport::default()
+        })
+    })
+}
+
+/// Asks the members that this node knows, and the nodes that its flags name: an older copy of a disk does not know the later members.
+#[derive(Clone)]
+pub(crate) struct LogSurvey {
+    pub peers: PeerLogs,
+    pub client: ControlClient,
+    pub network: Network,
+    pub local: Arc<Mutex<Local>>,
+    /// The peer URLs from the flags.
+    pub listed: Vec<String>,
+    /// How long a member has to respond.
+    pub timeout: Duration,
+}
+
+impl LogSurvey {
+    /// Asks all at once, and records each answer as it arrives.
+    pub(crate) async fn round(&self) {
+        let (identity, own) = block_in_place(|| {
+            let local = self.local.lock();
+            (local.identity().clone(), local.seen().member)
+        });
+        let others = identity.members.iter().filter(|(id, _)| **id != identity.node_id);
+        let known = others.filter_map(|(id, member)| self.network.url_of(*id, member));
+        let listed = self
+            .listed
+            .iter()
+            .chain(&identity.rival_urls)
+            .filter(|url| !own.peer_urls.contains(url));
+        let urls: BTreeSet<String> = known.chain(listed.cloned()).collect();
+        self.peers.retain(&urls);
+        let cluster_id = identity.cluster_id.unwrap_or_default();
+        let url = own.address().cloned();
+        let question = WithLog::of(self.peers.history(), Question { cluster_id, url });
+        let mut asked: FuturesUnordered<_> = urls
+            .iter()
+            .map(|url| self.ask(url, &question, identity.node_id))
+            .collect();
+        while asked.next().await.is_some() {}
+    }
+
+    async fn ask(&self, url: &str, question: &WithLog<Question>, own_id: u64) {
+        let call = self
+            .client
+            .call::<Option<LogReport>>(url, CALL, question, self.timeout);
+        let answer = match timeout(self.timeout, call).await {
+            Ok(Ok(Some(report))) if report.member_id != own_id => Answer::Report(report),
+            Ok(Ok(_) | Err(ControlError::Unreached { .. } | ControlError::Unsupported { .. })) => {
+                Answer::Absent
+            }
+            Ok(Err(ControlError::Unanswered { .. })) | Err(_) => Answer::TimedOut,
+        };
+        self.peers.record(url, answer);
+    }
+}

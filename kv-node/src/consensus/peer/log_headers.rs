@@ -1,0 +1,82 @@
+//! The headers with which a call says which history it belongs to. Releases before 0.1.4 neither send nor read them.
+
+use tonic::{
+    Request, Status,
+    metadata::{MetadataMap, MetadataValue},
+};
+
+use crate::{
+    consensus::raft::term_history::{Forked, TermHistory},
+    format::types::LogSummary,
+};
+
+/// The summary of the sender's log, as JSON. It is sent with votes and snapshots, and once for each stream of entries or heartbeats.
+const SUMMARY_HEADER: &str = "quorate-log";
+/// The ID of the term that the sender follows, in decimal. It is sent with requests to the leader, which are too frequent for a summary.
+const FOLLOWED_HEADER: &str = "quorate-term-id";
+
+/// With `FailedPrecondition`, the caller knows that the call was not executed, and pauses before the next one.
+impl From<Forked> for Status {
+    fn from(forked: Forked) -> Status {
+        Status::failed_precondition(forked.to_string())
+    }
+}
+
+/// Whether a peer has refused a call because of [`Forked`].
+pub(crate) fn is_forked(status: &Status) -> bool {
+    status.code() == tonic::Code::FailedPrecondition && status.message() == Forked.to_string()
+}
+
+pub(crate) fn set_summary(headers: &mut MetadataMap, summary: Option<&LogSummary>) {
+    let Some(summary) = summary else { return };
+    let json = serde_json::to_string(summary).expect("a summary has only numbers");
+    let value = MetadataValue::try_from(json).expect("its JSON is printable ASCII");
+    headers.insert(SUMMARY_HEADER, value);
+}
+
+/// A request that carries the summary of the sender's log.
+pub(crate) fn with_summary<T>(message: T, summary: Option<&LogSummary>) -> Request<T> {
+    let mut request = Request::new(message);
+    set_summary(request.metadata_mut(), summary);
+    request
+}
+
+/// The summary of the sender's log, if it has sent one.
+///
+/// # Errors
+/// If it cannot be decoded.
+pub(crate) fn summary_in(headers: &MetadataMap) -> Result<Option<LogSummary>, Status> {
+    let header = headers.get(SUMMARY_HEADER);
+    let summary = header
+        .map(|json| serde_json::from_slice(json.as_bytes()))
+        .transpose();
+    summary.map_err(|error| Status::failed_precondition(format!("{SUMMARY_HEADER}: {error}")))
+}
+
+/// A request that only the leader which this node follows may answer.
+pub(crate) fn for_leader<T>(message: T, history: &TermHistory) -> Request<T> {
+    let mut request = Request::new(message);
+    request
+        .metadata_mut()
+        .insert(FOLLOWED_HEADER, history.followed().into());
+    request
+}
+
+/// Checks that the sender of a request has admitted the current leader. A member that remembers this node as its leader from
+/// another history would otherwise get a read index that means nothing in its own log.
+///
+/// # Errors
+/// If it follows another term. The sender tries again, which succeeds once a heartbeat has reached it.
+pub(crate) fn check_follower<T>(request: &Request<T>, history: &TermHistory) -> Result<(), Status> {
+    planted!("terms-trusted" => return Ok(()));
+    let Some(header) = request.metadata().get(FOLLOWED_HEADER) else {
+        return Ok(());
+    };
+    let followed = header.to_str().ok().and_then(|id| id.parse().ok());
+    if followed == Some(history.followed()) {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(
+        "the caller does not follow the current leader",
+    ))
+}

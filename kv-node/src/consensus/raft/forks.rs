@@ -1,0 +1,312 @@
+//! What a node concludes from the logs of the other members: whom it may help to elect, and whether the cluster has continued with
+//! another history. No I/O; `cluster::log_survey` asks the members.
+//!
+//! A node cannot tell whether its disk is an older copy, and a majority of such nodes would elect a leader that lacks acknowledged
+//! writes. So until a node has caught up, it votes for no candidate that is behind a member that it can reach.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::term_history::TermHistory;
+use crate::format::types::LogSummary;
+
+/// For how many election timeouts after its start a node also waits for members that open their logs, and for voters with entries that
+/// are not known to be committed. Such a voter may be unable to win an election, so this wait has to end.
+const GRACE_ELECTIONS: u32 = 10;
+/// For how many election timeouts the report of a member counts if it accepts connections, but does not respond.
+const REPORT_ELECTIONS: u32 = 3;
+
+/// What a member says about its log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LogReport {
+    pub member_id: u64,
+    /// `None` while it opens its log.
+    pub log: Option<LogSummary>,
+    /// According to its own log. Empty while it opens its store.
+    pub voters: BTreeSet<u64>,
+    /// Whether it leads, and a quorum of these voters responds to it.
+    pub has_quorum: bool,
+    /// Whether it has found that the cluster continues with another history.
+    pub is_outvoted: bool,
+}
+
+impl LogReport {
+    /// Whether its history has forked from that of a log.
+    pub(crate) fn conflicts_with(&self, other: &LogSummary) -> bool {
+        self.log.as_ref().is_some_and(|log| log.conflicts_with(other))
+    }
+}
+
+/// The result of asking the node at a peer URL.
+pub(crate) enum Answer {
+    Report(LogReport),
+    /// No member that can report runs there.
+    Absent,
+    TimedOut,
+}
+
+/// The latest reports of the other members. Clones share them.
+#[derive(Clone)]
+pub(crate) struct PeerLogs {
+    history: TermHistory,
+    election: Duration,
+    state: Arc<Mutex<State>>,
+}
+
+struct State {
+    /// By the peer URL at which they were given, with their time.
+    reports: BTreeMap<String, (LogReport, Instant)>,
+    /// When the node began to take part in elections; `None` once it has caught up.
+    starting_since: Option<Instant>,
+}
+
+impl PeerLogs {
+    /// For a node that is about to start Raft.
+    pub(crate) fn new(history: TermHistory, election: Duration) -> PeerLogs {
+        let state = State {
+            reports: BTreeMap::new(),
+            starting_since: Some(Instant::now()),
+        };
+        PeerLogs {
+            history,
+            election,
+            state: Arc::new(Mutex::new(state)),
+        }
+    }
+
+    pub(crate) fn history(&self) -> &TermHistory {
+        &self.history
+    }
+
+    pub(crate) fn record(&self, url: &str, answer: Answer) {
+        let reports = &mut self.state.lock().reports;
+        let is_recent = |(_, at): &(LogReport, Instant)| at.elapsed() < self.election * REPORT_ELECTIONS;
+        match answer {
+            Answer::Report(report) => drop(reports.insert(url.to_owned(), (report, Instant::now()))),
+            Answer::TimedOut if reports.get(url).is_some_and(is_recent) => {}
+            Answer::TimedOut | Answer::Absent => drop(reports.remove(url)),
+        }
+    }
+
+    /// Forgets the reports from all other peer URLs.
+    pub(crate) fn retain(&self, urls: &BTreeSet<String>) {
+        self.state.lock().reports.retain(|url, _| urls.contains(url));
+    }
+
+    pub(crate) fn reports(&self) -> Vec<LogReport> {
+        let state = self.state.lock();
+        state.reports.values().map(|(report, _)| report.clone()).collect()
+    }
+
+    /// The reports of the members whose history has forked from that of this node.
+    pub(crate) fn conflicting(&self) -> Vec<LogReport> {
+        let own = self.history.summary().unwrap_or_default();
+        let mut reports = self.reports();
+        reports.retain(|report| report.conflicts_with(&own));
+        reports
+    }
+
+    /// Whether members with another history may decide about this one. It must not give up its membership on their word.
+    pub(crate) fn has_rival(&self) -> bool {
+        self.conflicting().iter().any(|report| !report.is_outvoted)
+    }
+
+    /// From now on, this node votes by the rules of Raft alone.
+    pub(crate) fn note_caught_up(&self) {
+        self.state.lock().starting_since = None;
+    }
+
+    pub(crate) fn is_starting(&self) -> bool {
+        self.state.lock().starting_since.is_some()
+    }
+
+    /// Whether this node has only just started, and waits for any member that may be ahead of a candidate.
+    pub(crate) fn is_in_grace(&self) -> bool {
+        let since = self.state.lock().starting_since;
+        since.is_some_and(|since| since.elapsed() < self.election * GRACE_ELECTIONS)
+    }
+
+    /// Decides from the latest reports whether this node is outvoted. `is_led` says whether it leads or follows a leader.
+    pub(crate) fn judge(&self, voters: &BTreeSet<u64>, is_led: bool) {
+        let was_outvoted = self.history.is_outvoted();
+        // An election among the others must not let this node serve again.
+        let is_outvoted =
+            is_outvoted(voters, is_led, &self.conflicting()) || (was_outvoted && self.has_rival());
+        self.history.set_outvoted(is_outvoted);
+        if is_outvoted && !was_outvoted {
+            tracing::error!(
+                "the history of this member has forked from that of the cluster: it keeps its data, which may be the only copy of \
+                 some writes, and serves no client. `quorate status` says what to do"
+            );
+        }
+    }
+
+    /// Whether this node may vote for a candidate whose log is at least as recent as its own.
+    pub(crate) fn may_elect(&self, candidate: &LogSummary) -> bool {
+        let own = self.history.summary().unwrap_or_default();
+        !self.history.is_outvoted()
+            && !candidate.lacks_committed(&own)
+            && self.awaited_instead_of(candidate).is_none()
+    }
+
+    /// Whether this node may vote for itself.
+    pub(crate) fn may_campaign(&self) -> bool {
+        !self.history.is_outvoted() && self.awaited().is_none()
+    }
+
+    /// The member because of which this node does not campaign.
+    pub(crate) fn awaited(&self) -> Option<u64> {
+        let own = self.is_starting().then(|| self.history.summary())??;
+        self.awaited_instead_of(&own)
+    }
+
+    fn awaited_instead_of(&self, candidate: &LogSummary) -> Option<u64> {
+        planted!("starting-node-votes" => return None);
+        let own = self.is_starting().then(|| self.history.summary())??;
+        let is_in_grace = self.is_in_grace();
+        let mut reports = self.reports().into_iter();
+        let ahead = reports.find(|report| is_ahead(report, candidate, &own, is_in_grace));
+        ahead.map(|report| report.member_id)
+    }
+}
+
+/// Whether a member may have acknowledged writes that a candidate lacks. Members with another history than this node's `own` do not count:
+/// they would keep a majority from electing any leader.
+fn is_ahead(member: &LogReport, candidate: &LogSummary, own: &LogSummary, is_in_grace: bool) -> bool {
+    let Some(log) = &member.log else {
+        return is_in_grace;
+    };
+    if member.is_outvoted || log.conflicts_with(own) {
+        return false;
+    }
+    let is_learner = !member.voters.is_empty() && !member.voters.contains(&member.member_id);
+    candidate.lacks_committed(log) || (is_in_grace && !is_learner && log.end() > candidate.end())
+}
+
+/// Whether a node has to give way to the members that conflict with it: they leave its `voters` no quorum, or they have a leader and more
+/// voters. Both sides can have a quorum if one was restored to a time when the cluster was smaller.
+fn is_outvoted(voters: &BTreeSet<u64>, is_led: bool, conflicting: &[LogReport]) -> bool {
+    let is_against = |id: &&u64| conflicting.iter().any(|report| report.member_id == **id);
+    let against = voters.iter().filter(is_against).count();
+    let prevails = |other: &LogReport| {
+        let is_larger = other.voters.len() + usize::from(!is_led) > voters.len();
+        other.has_quorum && !other.is_outvoted && is_larger
+    };
+    (against > 0 && voters.len() - against <= voters.len() / 2) || conflicting.iter().any(prevails)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::types::log_summary::tests::summary;
+
+    const LOG: [(u64, u64); 4] = [(0, 0), (1, 7), (1, 7), (1, 7)];
+
+    fn report(member_id: u64, voters: u64, log: Option<LogSummary>) -> LogReport {
+        LogReport {
+            member_id,
+            log,
+            voters: (1..=voters).collect(),
+            ..LogReport::default()
+        }
+    }
+
+    #[test]
+    fn a_starting_node_waits_for_committed_entries_and_briefly_for_others() {
+        let own = summary(&LOG[..2], 1);
+        let outvoted = LogReport {
+            is_outvoted: true,
+            ..report(2, 3, Some(summary(&LOG, 3)))
+        };
+        for (case, member, in_grace, later) in [
+            ("committed", report(2, 3, Some(summary(&LOG, 2))), true, true),
+            (
+                "committed on a learner",
+                report(4, 3, Some(summary(&LOG, 2))),
+                true,
+                true,
+            ),
+            ("uncommitted", report(2, 3, Some(summary(&LOG, 1))), true, false),
+            (
+                "uncommitted on a learner",
+                report(4, 3, Some(summary(&LOG, 1))),
+                false,
+                false,
+            ),
+            ("opening its log", report(2, 0, None), true, false),
+            ("equal", report(2, 3, Some(own.clone())), false, false),
+            (
+                "another lineage",
+                report(2, 3, Some(summary(&[(0, 0), (1, 9), (1, 9)], 2))),
+                false,
+                false,
+            ),
+            ("outvoted", outvoted, false, false),
+        ] {
+            let found = [true, false].map(|is_in_grace| is_ahead(&member, &own, &own, is_in_grace));
+            assert_eq!(found, [in_grace, later], "{case}");
+        }
+    }
+
+    #[test]
+    fn a_minority_never_outvotes_a_majority() {
+        let leader = |voters| LogReport {
+            has_quorum: true,
+            ..report(1, voters, None)
+        };
+        for (case, voters, is_led, conflicting, expected) in [
+            ("one of three", 3, false, vec![report(1, 3, None)], false),
+            (
+                "one of three at two URLs",
+                3,
+                false,
+                vec![report(1, 3, None); 2],
+                false,
+            ),
+            ("one that leads itself", 3, false, vec![leader(1)], false),
+            (
+                "two of three",
+                3,
+                false,
+                vec![report(1, 3, None), report(2, 3, None)],
+                true,
+            ),
+            ("a leader of as many", 3, false, vec![leader(3)], true),
+            (
+                "a leader of as many, beside another",
+                3,
+                true,
+                vec![leader(3)],
+                false,
+            ),
+            ("a leader of more", 3, true, vec![leader(5)], true),
+            ("nobody", 0, false, vec![], false),
+        ] {
+            let voters = (1..=voters).collect();
+            assert_eq!(is_outvoted(&voters, is_led, &conflicting), expected, "{case}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_has_died_is_no_longer_awaited() {
+        let election = Duration::from_secs(1);
+        let peers = PeerLogs::new(TermHistory::default(), election);
+        for url in ["refuses", "hangs"] {
+            peers.record(url, Answer::Report(report(2, 3, None)));
+        }
+        peers.record("refuses", Answer::Absent);
+        peers.record("hangs", Answer::TimedOut);
+        assert_eq!(peers.reports().len(), 1);
+        tokio::time::sleep(election * REPORT_ELECTIONS).await;
+        peers.record("hangs", Answer::TimedOut);
+        assert_eq!(peers.reports(), []);
+    }
+}

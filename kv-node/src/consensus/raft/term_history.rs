@@ -1,0 +1,429 @@
+//! Keeps the [`LogSummary`] of this node, and admits only leaders whose logs agree with it.
+//!
+//! Nothing here needs a format that earlier releases cannot read. A leader sends its summary in a header when it opens a stream. The ID
+//! of a term is stored in the blank entry that begins the term, so it is durable as soon as the term's entries are. `identity.json` keeps
+//! the terms whose entries are purged.
+
+mod recover;
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use kv_wal::Position;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::format::{
+    entry::{self, TermStart},
+    types::{LogSummary, TermRecord, Vote},
+};
+
+/// The value of [`TermHistory::followed`] before this node has admitted a leader with an ID.
+const NO_LEADER: u64 = 0;
+
+/// The log of another member does not belong to the same history as that of this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the histories of the two members have forked")]
+pub(crate) struct Forked;
+
+/// The terms of this node's log. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct TermHistory(Arc<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    state: Mutex<State>,
+    /// The ID of the term that this node follows or leads. It is read for each request, so it needs no lock.
+    followed: AtomicU64,
+    unsaved: Notify,
+    conflict: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` until the log is open.
+    node_id: Option<u64>,
+    log: LogSummary,
+    /// The lineage ID in the cluster's charter. It takes precedence, because a promotion or a standby's source can change it.
+    chartered: Option<u64>,
+    /// The last entry that Raft has applied or called committed. `log` can know of later ones from before the start.
+    irrevocable: Option<u64>,
+    vote: Option<Vote>,
+    /// The ID that this node has drawn for the term of its vote.
+    own_id: Option<u64>,
+    /// The log from which the next entries or the next snapshot come, if its member has described it.
+    source: Option<LogSummary>,
+    is_outvoted: bool,
+}
+
+impl State {
+    fn summary(&self) -> LogSummary {
+        LogSummary {
+            lineage: self.chartered.or(self.log.lineage),
+            ..self.log.clone()
+        }
+    }
+
+    fn has_voted_for_itself(&self, term: u64) -> bool {
+        let voted = self.vote.map(|vote| vote.leader_id);
+        voted.is_some_and(|voted| voted.term == term && Some(voted.voted_for) == self.node_id)
+    }
+
+    /// Returns the ID of the term in which this node was elected. The first such ID becomes the cluster's lineage ID.
+    fn lead(&mut self) -> u64 {
+        let id = *self.own_id.get_or_insert_with(|| rand::random::<u64>().max(1));
+        self.log.lineage.get_or_insert(id);
+        id
+    }
+
+    fn id_of(&self, term: u64) -> Option<u64> {
+        if self.has_voted_for_itself(term) {
+            return self.own_id;
+        }
+        let mut terms = self.source.as_ref()?.terms.iter();
+        terms.find(|record| record.term == term)?.id
+    }
+
+    /// Notes that the store has applied the log up to an entry, which it may have got with a snapshot from `source`.
+    fn reach(&mut self, applied: Position) {
+        let Position { term, index } = applied;
+        if !self.log.has(term, index) {
+            let source = self.source.clone().filter(|source| source.has(term, index));
+            let mut log = source.unwrap_or_else(|| LogSummary::ending_with(term, index));
+            log.truncate_after(Some(index));
+            log.lineage = self.log.lineage.or(log.lineage);
+            self.log = log;
+        }
+        self.log.committed = self.log.committed.max(Some(index));
+        self.irrevocable = self.irrevocable.max(Some(index));
+    }
+}
+
+impl TermHistory {
+    /// The summary of this node's log; `None` until the log is open.
+    pub(crate) fn summary(&self) -> Option<LogSummary> {
+        let state = self.0.state.lock();
+        state.node_id.map(|_| state.summary())
+    }
+
+    /// The ID of the cluster's history. `None` until this node has had a leader that runs release 0.1.4 or later.
+    pub(crate) fn lineage(&self) -> Option<u64> {
+        let state = self.0.state.lock();
+        state.chartered.or(state.log.lineage)
+    }
+
+    /// The summary that describes this node's log for the whole of a term that it leads. `None` if its term is over.
+    pub(crate) fn summary_as_leader(&self, term: u64) -> Option<LogSummary> {
+        let mut state = self.0.state.lock();
+        if !state.has_voted_for_itself(term) {
+            return None;
+        }
+        // openraft starts to replicate before it stores its election, and before it appends the first entry of the term.
+        let id = Some(state.lead());
+        let mut log = state.summary();
+        if log.end().is_none_or(|(last, _)| last < term) {
+            let first = log.end().map_or(0, |(_, index)| index + 1);
+            log.push(TermRecord {
+                id,
+                ..TermRecord::at(term, first)
+            });
+        }
+        log.last = LogSummary::OPEN_ENDED;
+        Some(log)
+    }
+
+    /// The ID of the term that this node follows or leads.
+    pub(crate) fn followed(&self) -> u64 {
+        self.0.followed.load(Ordering::Relaxed)
+    }
+
+    /// Checks the log of another member before this node exchanges data with it.
+    ///
+    /// # Errors
+    /// If the logs conflict.
+    pub(crate) fn check(&self, theirs: &LogSummary) -> Result<(), Forked> {
+        let conflicts = self.0.state.lock().summary().conflicts_with(theirs);
+        if conflicts {
+            Err(self.note_conflict())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Decides whether Raft may see a request from a leader. `theirs` is `None` if the leader runs an earlier release.
+    ///
+    /// # Errors
+    /// If following that leader would mix two histories, or lose a committed entry.
+    pub(crate) fn admit_leader(&self, vote: &Vote, theirs: Option<&LogSummary>) -> Result<(), Forked> {
+        let id = theirs.and_then(|theirs| theirs.terms.last()?.id);
+        if id == Some(self.followed()) {
+            return Ok(());
+        }
+        let mut state = self.0.state.lock();
+        let own = state.summary();
+        if state.is_outvoted || theirs.is_some_and(|theirs| own.conflicts_with(theirs)) {
+            return Err(self.note_conflict());
+        }
+        let stored = state.vote.unwrap_or(*vote);
+        if stored.leader_id.term > vote.leader_id.term {
+            // A replaced leader may lack committed entries. Raft rejects it, and tells it the current term.
+            return Ok(());
+        }
+        let is_second_leader = stored.committed
+            && stored.leader_id.term == vote.leader_id.term
+            && stored.leader_id.voted_for != vote.leader_id.voted_for;
+        if is_second_leader || theirs.is_some_and(|theirs| theirs.lacks_committed(&own)) {
+            return Err(self.note_conflict());
+        }
+        self.0.followed.store(id.unwrap_or(NO_LEADER), Ordering::Relaxed);
+        state.source = theirs.cloned();
+        if let Some(theirs) = theirs {
+            state.log.lineage = theirs.lineage.or(own.lineage);
+            state.log.complete_from(theirs);
+        }
+        if state.summary() != own {
+            self.0.unsaved.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Notes the log of the member whose snapshot replaces the store before Raft starts.
+    pub(crate) fn restore_from(&self, donor: Option<LogSummary>) {
+        self.0.state.lock().source = donor;
+    }
+
+    /// Makes this node refuse all leaders, or admit them again.
+    pub(crate) fn set_outvoted(&self, is_outvoted: bool) {
+        self.0.state.lock().is_outvoted = is_outvoted;
+        if is_outvoted {
+            self.0.followed.store(NO_LEADER, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the cluster has continued with another history than that of this node.
+    pub(crate) fn is_outvoted(&self) -> bool {
+        self.0.state.lock().is_outvoted
+    }
+
+    /// Notes that this node or a peer has refused a call because of a fork.
+    pub(crate) fn note_conflict(&self) -> Forked {
+        self.0.conflict.notify_one();
+        Forked
+    }
+
+    /// Resolves after [`TermHistory::note_conflict`].
+    pub(crate) async fn conflict_noted(&self) {
+        self.0.conflict.notified().await;
+    }
+
+    /// Resolves when the summary has gained something that the log on disk does not hold.
+    pub(crate) async fn unsaved(&self) {
+        self.0.unsaved.notified().await;
+    }
+}
+
+/// What the log store and the state machine report.
+impl TermHistory {
+    pub(crate) fn note_vote(&self, vote: &Vote) {
+        let mut state = self.0.state.lock();
+        if state.vote.map(|stored| stored.leader_id) != Some(vote.leader_id) {
+            state.own_id = None;
+        }
+        state.vote = Some(*vote);
+        if vote.committed && state.has_voted_for_itself(vote.leader_id.term) {
+            self.0.followed.store(state.lead(), Ordering::Relaxed);
+        }
+    }
+
+    /// Notes entries that are being appended, and adds the IDs to those that begin a term.
+    pub(crate) fn note_appended(&self, entries: &mut [kv_wal::Entry]) {
+        let mut state = self.0.state.lock();
+        for appended in entries {
+            let Position { term, index } = appended.position;
+            if state.log.end().is_none_or(|(last, _)| last != term) {
+                let id = state.id_of(term);
+                state.log.push(TermRecord {
+                    id,
+                    ..TermRecord::at(term, index)
+                });
+                if let Some((id, lineage)) = id.zip(state.chartered.or(state.log.lineage)) {
+                    entry::set_term_start(appended, TermStart { id, lineage });
+                }
+            }
+            state.log.last = index;
+        }
+    }
+
+    pub(crate) fn note_committed(&self, index: u64) {
+        let mut state = self.0.state.lock();
+        state.irrevocable = state.irrevocable.max(Some(index));
+        // The index of a snapshot is committed before the summary has its terms.
+        if index <= state.log.last {
+            state.log.committed = state.log.committed.max(Some(index));
+        }
+    }
+
+    /// Notes that the entries after an index are about to be removed.
+    ///
+    /// # Errors
+    /// If one of them is committed. Only a leader of an earlier release can get this far with another history.
+    pub(crate) fn note_truncation(&self, last: Option<u64>) -> io::Result<()> {
+        let mut state = self.0.state.lock();
+        let committed = state.irrevocable.filter(|committed| Some(*committed) > last);
+        planted!("terms-trusted" => let committed = None);
+        if let Some(committed) = committed {
+            return Err(other_history(&format!(
+                "the leader asks to remove entry {committed}, which is committed"
+            )));
+        }
+        state.log.truncate_after(last);
+        Ok(())
+    }
+
+    /// Notes that a snapshot is about to replace a store that has applied the log up to `applied`.
+    ///
+    /// # Errors
+    /// If the snapshot does not extend the history of the store.
+    pub(crate) fn note_snapshot(&self, applied: Option<Position>, snapshot: Position) -> io::Result<()> {
+        let mut state = self.0.state.lock();
+        let own = state.summary();
+        let is_behind = applied.is_some_and(|it| it.index >= snapshot.index || it.term > snapshot.term);
+        if is_behind || state.source.as_ref().is_some_and(|it| it.lacks_committed(&own)) {
+            return Err(other_history(&format!(
+                "the leader's snapshot at {snapshot} lacks entries that the store has applied"
+            )));
+        }
+        state.reach(snapshot);
+        self.0.unsaved.notify_one();
+        Ok(())
+    }
+
+    /// Notes the last entry in the store, before Raft starts.
+    pub(crate) fn note_applied(&self, applied: Position) {
+        self.0.state.lock().reach(applied);
+    }
+
+    /// Notes the revision of the store before the first entry of a term is applied.
+    pub(crate) fn note_term_applied(&self, term: u64, revision: i64) {
+        let mut state = self.0.state.lock();
+        if let Some(record) = state.log.terms.iter_mut().find(|record| record.term == term) {
+            record.revision = Some(revision);
+            self.0.unsaved.notify_one();
+        }
+    }
+
+    /// Notes the lineage ID in the applied charter.
+    pub(crate) fn note_charter(&self, lineage: Option<u64>) {
+        let mut state = self.0.state.lock();
+        if std::mem::replace(&mut state.chartered, lineage) != lineage {
+            self.0.unsaved.notify_one();
+        }
+    }
+}
+
+fn other_history(what: &str) -> io::Error {
+    io::Error::other(format!(
+        "{what}, so the histories have forked. This data directory may hold the only copy of some writes: keep it, and see \
+         \"Restoring machines from disk snapshots\" in the manual"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::format::types::log_summary::tests::summary;
+
+    const LOG: [(u64, u64); 4] = [(0, 0), (1, 7), (1, 7), (1, 7)];
+
+    /// Member 1, which has followed member 2 in term 1, and has applied all of [`LOG`] but the last entry.
+    fn follower() -> TermHistory {
+        let history = TermHistory::default();
+        *history.0.state.lock() = State {
+            node_id: Some(1),
+            log: summary(&LOG, 0),
+            vote: Some(Vote::new_committed(1, 2)),
+            ..State::default()
+        };
+        history.note_applied(Position::new(1, 2));
+        history
+    }
+
+    /// The summary of a leader of term 2 that has these entries of [`LOG`].
+    fn leader(entries: usize) -> LogSummary {
+        LogSummary {
+            last: LogSummary::OPEN_ENDED,
+            ..summary(&[&LOG[..entries], &[(2, 8)]].concat(), 0)
+        }
+    }
+
+    #[test]
+    fn a_leader_is_admitted_only_with_all_committed_entries() {
+        let history = follower();
+        let vote = Vote::new_committed(2, 3);
+        assert_eq!(history.admit_leader(&vote, Some(&leader(2))), Err(Forked));
+        assert_eq!(history.followed(), NO_LEADER);
+        assert_eq!(history.admit_leader(&vote, Some(&leader(3))), Ok(()));
+        assert_eq!(history.followed(), 8);
+    }
+
+    #[test]
+    fn a_replaced_leader_is_left_to_raft_and_a_second_leader_is_not() {
+        let history = follower();
+        assert_eq!(
+            history.admit_leader(&Vote::new_committed(1, 3), None),
+            Err(Forked)
+        );
+        history.note_vote(&Vote::new(3, 2));
+        assert_eq!(
+            history.admit_leader(&Vote::new_committed(2, 3), Some(&leader(2))),
+            Ok(())
+        );
+        assert_eq!(history.followed(), NO_LEADER);
+    }
+
+    #[test]
+    fn applied_entries_are_neither_truncated_nor_replaced() {
+        let history = follower();
+        assert!(history.note_truncation(Some(1)).is_err());
+        assert!(history.note_truncation(Some(2)).is_ok());
+        let applied = Some(Position::new(1, 2));
+        history.restore_from(Some(leader(2)));
+        assert!(history.note_snapshot(applied, Position::new(2, 9)).is_err());
+        history.restore_from(Some(leader(3)));
+        assert!(history.note_snapshot(applied, Position::new(2, 2)).is_err());
+        assert!(history.note_snapshot(applied, Position::new(2, 9)).is_ok());
+        let own = history.summary().unwrap();
+        assert_eq!(
+            (own.terms, own.last, own.committed),
+            (leader(3).terms, 9, Some(9))
+        );
+    }
+
+    #[test]
+    fn a_leader_stores_the_id_that_it_has_announced() {
+        let history = follower();
+        assert_eq!(history.summary_as_leader(2), None);
+        history.note_vote(&Vote::new(2, 1));
+        let announced = history.summary_as_leader(2).unwrap();
+        history.note_vote(&Vote::new_committed(2, 1));
+        let mut blank = [kv_wal::Entry {
+            position: Position::new(2, 4),
+            payload: Bytes::from_static(&[0]),
+        }];
+        history.note_appended(&mut blank);
+        let start = entry::term_start(&blank[0]).unwrap();
+        assert_eq!(history.summary().unwrap().terms, announced.terms);
+        assert_eq!(announced.terms.last().unwrap().id, Some(start.id));
+        assert_eq!(
+            (history.followed(), history.lineage()),
+            (start.id, Some(start.lineage))
+        );
+    }
+}

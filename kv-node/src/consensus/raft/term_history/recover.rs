@@ -1,0 +1,91 @@
+//! Recovers the summary of the log at a start, from the log itself and from what `identity.json` has kept.
+
+use kv_wal::{Position, Wal};
+
+use super::{State, TermHistory};
+use crate::format::{
+    self, FormatError,
+    entry::{self, TermStart},
+    types::{LogSummary, TermRecord},
+};
+
+impl TermHistory {
+    /// Reads the terms of a log that has just been opened. `saved` is an earlier summary of it.
+    ///
+    /// # Errors
+    /// If the vote cannot be decoded.
+    pub(crate) fn recover(
+        &self,
+        node_id: u64,
+        wal: &Wal,
+        saved: Option<LogSummary>,
+    ) -> Result<(), FormatError> {
+        let saved = LogSummary {
+            last: LogSummary::OPEN_ENDED,
+            committed: None,
+            ..saved.unwrap_or_default()
+        };
+        let state = State {
+            node_id: Some(node_id),
+            log: summary_of(wal, &saved),
+            vote: wal.vote().map(|vote| format::decode(&vote)).transpose()?,
+            // A crash can leave a store that came from a snapshot ahead of the log.
+            source: Some(saved),
+            ..State::default()
+        };
+        *self.0.state.lock() = state;
+        Ok(())
+    }
+}
+
+fn summary_of(wal: &Wal, saved: &LogSummary) -> LogSummary {
+    let mut log = LogSummary {
+        lineage: saved.lineage,
+        ..LogSummary::default()
+    };
+    let Some(last) = wal.last() else { return log };
+    let mut next = wal
+        .purged()
+        .or_else(|| wal.position(last.index + 1 - wal.stats().entries));
+    if let Some(start) = next.filter(|start| saved.has(start.term, start.index)) {
+        let purged_terms = saved.terms.iter().filter(|record| record.first <= start.index);
+        log.terms = purged_terms.copied().collect();
+        next = next_term(wal, start, last);
+    }
+    while let Some(first) = next {
+        let start = term_start(wal, first.index);
+        log.lineage = start.map(|start| start.lineage).or(log.lineage);
+        log.push(TermRecord {
+            id: start.map(|start| start.id),
+            ..TermRecord::at(first.term, first.index)
+        });
+        next = next_term(wal, first, last);
+    }
+    log.last = last.index;
+    log.complete_from(saved);
+    let marked = wal.committed().and_then(|mark| entry::from_commit_mark(&mark));
+    let committed = marked.filter(|marked| log.has(marked.term, marked.index));
+    log.committed = committed.max(wal.purged()).map(|position| position.index);
+    log
+}
+
+/// The IDs in the first entry of a term. An entry that cannot be read has none: whoever needs its contents reports the damage.
+fn term_start(wal: &Wal, index: u64) -> Option<TermStart> {
+    let entries = wal.read(index..index + 1, 0).ok()?;
+    entry::term_start(entries.first()?)
+}
+
+/// The first entry with a later term than `from`. Terms never decrease, so it is found by bisection.
+fn next_term(wal: &Wal, from: Position, last: Position) -> Option<Position> {
+    let mut before = from;
+    let mut after = Some(last).filter(|last| last.term > from.term)?;
+    while after.index - before.index > 1 {
+        let middle = wal.position(before.index.midpoint(after.index))?;
+        if middle.term > from.term {
+            after = middle;
+        } else {
+            before = middle;
+        }
+    }
+    Some(after)
+}

@@ -1,0 +1,288 @@
+//! A short description of a log, from which two members can tell whether their logs agree. No I/O.
+//!
+//! Raft takes two entries with the same term and index for the same entry. That holds only while no member forgets its vote: after
+//! disks were lost or restored, a term can have a second leader. So each leader draws a random ID for its term, and an entry is
+//! identified by its term, that ID and its index. A leader writes each index once, so equal entries again imply equal logs before them.
+//!
+//! A chain of checksums would prove the same, but only for entries that both members still have. The list of terms is short enough to
+//! outlive the log, and it shows where two histories have forked.
+
+use serde::{Deserialize, Serialize};
+
+/// The number of terms that a member remembers. Its summary must fit into a header of HTTP/2.
+pub(crate) const TERMS_MAX: usize = 64;
+
+/// A term that has entries in a log. It is stored and sent as an array of its fields, with 0 for an unknown value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "TermFields", into = "TermFields")]
+pub(crate) struct TermRecord {
+    pub term: u64,
+    /// The index of its first entry. The oldest term of a summary may have begun earlier.
+    pub first: u64,
+    /// Drawn by its leader. Leaders before release 0.1.4 have none.
+    pub id: Option<u64>,
+    /// The revision of the store before its first entry, once that is applied.
+    pub revision: Option<i64>,
+}
+
+type TermFields = (u64, u64, u64, i64);
+
+impl From<TermFields> for TermRecord {
+    fn from((term, first, id, revision): TermFields) -> TermRecord {
+        TermRecord {
+            term,
+            first,
+            id: Some(id).filter(|id| *id != 0),
+            revision: Some(revision).filter(|revision| *revision != 0),
+        }
+    }
+}
+
+impl From<TermRecord> for TermFields {
+    fn from(record: TermRecord) -> TermFields {
+        let id = record.id.unwrap_or(0);
+        (record.term, record.first, id, record.revision.unwrap_or(0))
+    }
+}
+
+impl TermRecord {
+    /// A term of which only one entry is known.
+    pub(crate) fn at(term: u64, first: u64) -> TermRecord {
+        TermRecord {
+            term,
+            first,
+            id: None,
+            revision: None,
+        }
+    }
+
+    /// Whether both can describe the same term of the same leader.
+    fn matches(&self, other: &TermRecord) -> bool {
+        self.term == other.term && !differ(self.id, other.id)
+    }
+}
+
+/// Whether two IDs are both known, and not the same.
+fn differ(one: Option<u64>, other: Option<u64>) -> bool {
+    one.zip(other).is_some_and(|(one, other)| one != other)
+}
+
+/// The terms of a log, including those whose entries are purged.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LogSummary {
+    /// The ID of the cluster's history, see [`kv_core::internals::Lineage`].
+    pub lineage: Option<u64>,
+    /// The latest terms in ascending order, without a gap. Empty for an empty log.
+    pub terms: Vec<TermRecord>,
+    /// The index of the last entry; [`LogSummary::OPEN_ENDED`] if the last term may go on.
+    pub last: u64,
+    /// The index of the last entry that is known to be committed.
+    pub committed: Option<u64>,
+}
+
+impl LogSummary {
+    /// The value of [`LogSummary::last`] for a leader, whose summary describes its log for the rest of its term.
+    pub(crate) const OPEN_ENDED: u64 = u64::MAX;
+
+    /// A log of which only the last entry is known.
+    pub(crate) fn ending_with(term: u64, index: u64) -> LogSummary {
+        LogSummary {
+            terms: vec![TermRecord::at(term, index)],
+            last: index,
+            ..LogSummary::default()
+        }
+    }
+
+    /// The term and the index of the last entry, by which Raft orders logs.
+    pub(crate) fn end(&self) -> Option<(u64, u64)> {
+        self.terms.last().map(|record| (record.term, self.last))
+    }
+
+    /// The term of an entry, unless that is beyond the log or before the oldest remembered term.
+    pub(crate) fn record_at(&self, index: u64) -> Option<&TermRecord> {
+        let record = self.terms.iter().rfind(|record| record.first <= index);
+        record.filter(|_| index <= self.last)
+    }
+
+    /// Whether the log has, or had, an entry with this term and index.
+    pub(crate) fn has(&self, term: u64, index: u64) -> bool {
+        self.record_at(index).is_some_and(|record| record.term == term)
+    }
+
+    /// Adds a term, and forgets the oldest one if there are too many.
+    pub(crate) fn push(&mut self, record: TermRecord) {
+        if self.terms.len() >= TERMS_MAX {
+            self.terms.remove(0);
+        }
+        self.terms.push(record);
+    }
+
+    /// Removes the entries after an index, or all.
+    pub(crate) fn truncate_after(&mut self, last: Option<u64>) {
+        self.terms.retain(|record| Some(record.first) <= last);
+        self.last = self.last.min(last.unwrap_or(0));
+        self.committed = self.committed.min(last);
+    }
+
+    /// Takes the IDs and revisions that are unknown here from a log that agrees with this one.
+    pub(crate) fn complete_from(&mut self, other: &LogSummary) {
+        for own in &mut self.terms {
+            let Some(theirs) = other.terms.iter().find(|theirs| theirs.matches(own)) else {
+                continue;
+            };
+            own.id = own.id.or(theirs.id);
+            if own.first == theirs.first {
+                own.revision = own.revision.or(theirs.revision);
+            }
+        }
+    }
+
+    /// Whether this log certainly lacks an entry that the other one knows to be committed.
+    pub(crate) fn lacks_committed(&self, other: &LogSummary) -> bool {
+        other.committed.is_some_and(|index| self.lacks(other, index))
+    }
+
+    /// Whether the two cannot belong to one history: they have committed different entries at one index, or one term had two leaders.
+    /// Neither can happen while all disks are intact, however old the summaries are.
+    pub(crate) fn conflicts_with(&self, other: &LogSummary) -> bool {
+        planted!("terms-trusted" => return false);
+        let is_reused = |own: &TermRecord| {
+            let mut theirs = other.terms.iter();
+            theirs.any(|theirs| theirs.term == own.term && differ(theirs.id, own.id))
+        };
+        let common = self.committed.min(other.committed);
+        self.terms.iter().any(is_reused)
+            || common.is_some_and(|index| self.lacks(other, index) || other.lacks(self, index))
+    }
+
+    /// Whether this log certainly lacks the entry that the other one has at an index.
+    fn lacks(&self, other: &LogSummary, index: u64) -> bool {
+        planted!("terms-trusted" => return false);
+        let Some(theirs) = other.record_at(index) else {
+            return false;
+        };
+        match (self.record_at(index), self.terms.first()) {
+            (Some(own), _) => !own.matches(theirs),
+            (None, Some(oldest)) if index < oldest.first && theirs.term < oldest.term => {
+                // The term is forgotten here, so only the lineage can show a difference.
+                differ(self.lineage, other.lineage)
+            }
+            (None, Some(oldest)) if index < oldest.first => !oldest.matches(theirs),
+            (None, _) => true,
+        }
+    }
+
+    /// The last revision that two conflicting logs have in common, if one of them still knows it.
+    pub(crate) fn last_common_revision(&self, other: &LogSummary) -> Option<i64> {
+        let agree_at = |index| {
+            let records = self.record_at(index).zip(other.record_at(index));
+            records.map(|(own, theirs)| own.matches(theirs))
+        };
+        // Two logs begin to differ where one of them begins a term.
+        let records = || self.terms.iter().chain(&other.terms);
+        let differing = records().filter(|record| agree_at(record.first) == Some(false));
+        let fork = differing.map(|record| record.first).min()?;
+        if agree_at(fork.checked_sub(1)?) != Some(true) {
+            return None;
+        }
+        records().find_map(|record| record.revision.filter(|_| record.first == fork))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// The summary of a log, from the term and the term's ID of each entry. The revision before an entry is 100 plus its index.
+    pub(crate) fn summary(entries: &[(u64, u64)], committed: u64) -> LogSummary {
+        let mut log = LogSummary {
+            committed: Some(committed),
+            ..LogSummary::default()
+        };
+        for (index, &(term, id)) in (0_u64..).zip(entries) {
+            if log.end().is_none_or(|(last, _)| last != term) {
+                log.push((term, index, id, 100 + index.cast_signed()).into());
+            }
+            log.last = index;
+        }
+        log
+    }
+
+    #[test]
+    fn a_reused_term_conflicts_although_terms_and_indexes_are_equal() {
+        let old = summary(&[(0, 0), (1, 7), (2, 8), (2, 8)], 1);
+        let new = summary(&[(0, 0), (1, 7), (2, 9), (2, 9)], 1);
+        assert!(old.conflicts_with(&new));
+        assert_eq!(old.last_common_revision(&new), Some(102));
+        let of_earlier_release = summary(&[(0, 0), (1, 0), (2, 0), (2, 0)], 3);
+        assert!(!old.conflicts_with(&of_earlier_release));
+    }
+
+    #[test]
+    fn only_committed_entries_conflict_with_a_later_term() {
+        let entries = [(0, 0), (1, 7), (1, 7), (1, 7)];
+        let successor = summary(&[(0, 0), (1, 7), (2, 8)], 2);
+        assert!(!summary(&entries, 1).conflicts_with(&successor));
+        assert!(summary(&entries, 2).conflicts_with(&successor));
+    }
+
+    #[test]
+    fn the_lineage_decides_about_a_term_that_is_forgotten() {
+        let entries: Vec<_> = (0..100).map(|term| (term, term)).collect();
+        let of_lineage = |lineage, log| LogSummary { lineage, ..log };
+        let current = of_lineage(Some(1), summary(&entries, 99));
+        assert_eq!(current.terms.len(), TERMS_MAX);
+        for (lineage, conflicts) in [(Some(1), false), (None, false), (Some(2), true)] {
+            let returning = of_lineage(lineage, summary(&entries[..5], 4));
+            assert_eq!(returning.conflicts_with(&current), conflicts);
+            assert_eq!(returning.last_common_revision(&current), None);
+        }
+    }
+
+    #[test]
+    fn the_stored_form_does_not_change() {
+        let log = summary(&[(0, 0), (3, 7)], 1);
+        let json = r#"{"lineage":null,"terms":[[0,0,0,100],[3,1,7,101]],"last":1,"committed":1}"#;
+        assert_eq!(serde_json::to_string(&log).unwrap(), json);
+        assert_eq!(serde_json::from_str::<LogSummary>(json).unwrap(), log);
+    }
+
+    /// Continues a log. Each step is the increase of the term; new terms get IDs of this side.
+    fn continued(mut log: Vec<(u64, u64)>, steps: &[u64], side: u64) -> Vec<(u64, u64)> {
+        for step in steps {
+            let (term, id) = log[log.len() - 1];
+            log.push(if *step == 0 {
+                (term, id)
+            } else {
+                (term + step, side)
+            });
+        }
+        log
+    }
+
+    proptest! {
+        #[test]
+        fn summaries_compare_like_whole_logs(
+            steps in prop::array::uniform3(prop::collection::vec(0..3u64, 0..8)),
+            committed: [prop::sample::Index; 2],
+        ) {
+            let shared = continued(vec![(0, 1)], &steps[0], 1);
+            let logs = [continued(shared.clone(), &steps[1], 2), continued(shared, &steps[2], 3)];
+            let committed = [0, 1].map(|side| committed[side].index(logs[side].len()));
+            let [one, other] = [0, 1].map(|side| summary(&logs[side], committed[side] as u64));
+            prop_assert_eq!(one.lacks_committed(&other), !logs[0].starts_with(&logs[1][..=committed[1]]));
+
+            let common = logs[0].iter().zip(&logs[1]).take_while(|(one, other)| one == other).count();
+            let is_reused = logs[0].iter().any(|a| logs[1].iter().any(|b| a.0 == b.0 && a.1 != b.1));
+            let conflicts = is_reused || common <= committed[0].min(committed[1]);
+            prop_assert_eq!(one.conflicts_with(&other), conflicts);
+            prop_assert_eq!(other.conflicts_with(&one), conflicts);
+            if conflicts {
+                prop_assert_eq!(one.last_common_revision(&other), Some(100 + common as i64));
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Compares the log with those of the other members before Raft starts, see [`crate::consensus::raft::forks`].
+
+use std::{collections::BTreeSet, io};
+
+use kv_store::Store;
+use kv_wal::Wal;
+use openraft::EntryPayload;
+use tokio::time::timeout;
+
+use super::{Running, error::RunError};
+use crate::{
+    cluster::{control::ControlClient, log_survey::LogSurvey},
+    consensus::{peer::network::Network, raft::forks::PeerLogs},
+    data_dir::storage::StorageError,
+    format::{
+        FormatError,
+        entry::{from_wal, position},
+        types::RaftPoint,
+    },
+    node::env::Env,
+    runtime::blocking::block_in_place,
+};
+
+/// How much of the log is in memory at a time while its last membership is searched.
+const READ_BYTES_MAX: usize = 4 << 20;
+
+impl Running {
+    /// Reads the terms of the log. Other members can ask for them from now on, even if opening the store takes long.
+    pub(super) fn recover_history(&self, wal: &Wal) -> Result<(), FormatError> {
+        let identity = self.local.lock().identity().clone();
+        block_in_place(|| self.history.recover(identity.node_id, wal, identity.terms))
+    }
+
+    /// Asks the other members what this one has promised them, and what their logs contain. Returns the survey, which continues until
+    /// the node has caught up.
+    pub(super) async fn compare_with_peers(
+        &self,
+        client: &ControlClient,
+        network: &Network,
+        wal: &Wal,
+        store: &Store,
+    ) -> Result<LogSurvey, RunError> {
+        let point = RaftPoint::of(store).map_err(StorageError::from)?;
+        if let Some(applied) = &point.last_applied {
+            self.history.note_applied(position(applied));
+        }
+        let survey = self.survey(client, network).await;
+        let (promises, ()) = tokio::join!(self.check_promises(client, wal, store), survey.round());
+        promises?;
+        // The log is read only if there is something to judge.
+        if !survey.peers.conflicting().is_empty() {
+            let voters = block_in_place(|| latest_voters(wal, &point)).map_err(StorageError::LogDisk)?;
+            survey.peers.judge(&voters, false);
+        }
+        Ok(survey)
+    }
+
+    /// Whether a leader with a quorum is known to have all committed entries of this member. `None` if the others may have another
+    /// history, so that this member's data may be the only copy.
+    pub(super) async fn is_superseded(&self, env: &Env) -> Option<bool> {
+        let identity = self.local.lock().identity().clone();
+        let client = ControlClient::new(env.dial.clone(), self.tls.dial.clone());
+        let cluster_id = identity.cluster_id.unwrap_or_default();
+        let network = Network::new(
+            cluster_id,
+            identity.node_id,
+            env.dial.clone(),
+            self.tls.dial.clone(),
+        );
+        let survey = self.survey(&client, &network).await;
+        survey.round().await;
+        if survey.peers.has_rival() {
+            return None;
+        }
+        let Some(own) = self.history.summary() else {
+            return Some(false);
+        };
+        let leaders = survey
+            .peers
+            .reports()
+            .into_iter()
+            .filter(|report| report.has_quorum);
+        Some(
+            leaders
+                .filter_map(|leader| leader.log)
+                .any(|log| !log.lacks_committed(&own)),
+        )
+    }
+
+    async fn survey(&self, client: &ControlClient, network: &Network) -> LogSurvey {
+        let (_, election) = self.settings.timing();
+        // A start must not depend on name servers, nor on members that do not respond.
+        let listed = timeout(election / 2, self.settings.bootstrap.discovery_urls()).await;
+        LogSurvey {
+            peers: PeerLogs::new(self.history.clone(), election),
+            client: client.clone(),
+            network: network.clone(),
+            local: self.local.clone(),
+            listed: listed.unwrap_or_default(),
+            timeout: election / 2,
+        }
+    }
+}
+
+/// The voters with which Raft will start. After a crash, the log can have a later membership than the store.
+fn latest_voters(wal: &Wal, point: &RaftPoint) -> io::Result<BTreeSet<u64>> {
+    let mut voters = point.membership.membership().voter_ids().collect();
+    let mut next = point.last_applied.map_or(0, |applied| applied.index + 1);
+    let end = wal.last().map_or(0, |last| last.index + 1);
+    while next < end {
+        let entries = wal.read(next..end, READ_BYTES_MAX)?;
+        next = entries.last().map_or(end, |last| last.position.index + 1);
+        for entry in entries {
+            if let EntryPayload::Membership(membership) = from_wal(entry)?.payload {
+                voters = membership.voter_ids().collect();
+            }
+        }
+    }
+    Ok(voters)
+}

@@ -1,0 +1,224 @@
+//! Runs a node until it is asked to stop, and starts it again after the faults that a restart repairs.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use kv_process::{stop::Deadline, words::with_causes};
+use kv_store::{EngineError, StoreFault};
+use openraft::{async_runtime::watch::WatchReceiver, errors::Fatal};
+use tokio::time::Instant;
+
+use super::{REPAIR_INTERVAL_MIN, RunError, Running, open, service_manager};
+use crate::{
+    cli::settings::Settings,
+    data_dir::storage::SALVAGE,
+    node::{Node, env::Env},
+    runtime::blocking::block_in_place,
+};
+
+/// Runs a node until `shutdown` resolves or it must stop.
+///
+/// # Errors
+/// When it cannot start, or its log or store failed.
+pub async fn run(
+    settings: Settings,
+    env: Env,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), RunError> {
+    boxed_run(settings, env, Box::pin(shutdown)).await
+}
+
+/// A future is compiled in the crate that polls it. Without the box, each program would compile the node again.
+fn boxed_run(
+    settings: Settings,
+    env: Env,
+    shutdown: BoxFuture<'_, ()>,
+) -> BoxFuture<'_, Result<(), RunError>> {
+    Box::pin(run_with_restarts(settings, env, shutdown))
+}
+
+async fn run_with_restarts(
+    settings: Settings,
+    env: Env,
+    mut shutdown: BoxFuture<'_, ()>,
+) -> Result<(), RunError> {
+    kv_wal::internals::wait_through(crate::runtime::blocking::block_anywhere);
+    let mut has_run = false;
+    let mut repaired: Option<Instant> = None;
+    loop {
+        match Box::pin(run_once(settings.clone(), env.clone(), &mut shutdown)).await {
+            Ok(Ended::Asked) => return Ok(()),
+            Ok(Ended::ToStartAgain(why)) => {
+                tracing::warn!("restarting from the data directory: {why}");
+                has_run = true;
+            }
+            Ok(Ended::Damaged(fault)) => {
+                if repaired.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL_MIN) {
+                    return Err(RunError::Failed(format!("{fault}. {SALVAGE}")));
+                }
+                tracing::error!("restarting to verify the store, and to repair it if necessary: {fault}");
+                (has_run, repaired) = (true, Some(Instant::now()));
+            }
+            // The disk is full again.
+            Err(error) if has_run && error.is_full_disk() => {
+                tracing::warn!("waiting for disk space: {}", with_causes(&error));
+                service_manager::wait();
+                tokio::select! {
+                    () = tokio::time::sleep(ROOM_RETRY) => {}
+                    () = shutdown.as_mut() => return Ok(()),
+                }
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Time limit for stopping, even if something hangs. It is shorter than the timeouts after which systemd and
+/// Docker, as configured, kill the process.
+const STOP_WITHIN: Duration = Duration::from_secs(25);
+
+/// How often a node whose disk was full tries to start again.
+const ROOM_RETRY: Duration = Duration::from_secs(1);
+
+/// Why a node stopped without an error.
+enum Ended {
+    Asked,
+    /// The store only has to be reopened, or the next start decides what becomes of the member.
+    ToStartAgain(String),
+    /// The next start verifies the whole store.
+    Damaged(StoreFault),
+}
+
+async fn run_once(settings: Settings, env: Env, shutdown: &mut BoxFuture<'_, ()>) -> Result<Ended, RunError> {
+    Box::pin(run_opened(open(settings).await?, env, shutdown)).await
+}
+
+async fn run_opened(
+    mut running: Running,
+    env: Env,
+    shutdown: &mut BoxFuture<'_, ()>,
+) -> Result<Ended, RunError> {
+    let started = tokio::select! {
+        started = running.start(env.clone()) => Some(started),
+        () = shutdown.as_mut() => None,
+    };
+    let ended = match started {
+        Some(Ok(node)) => return run_started(running, node, env, shutdown).await,
+        Some(Err(error)) => after_failed_start(&running, error, &env).await,
+        None => Ok(Ended::Asked),
+    };
+    running.close().await;
+    // The task of a request can outlive its connection, and would keep the directory locked until it ends.
+    block_in_place(|| running.local.lock().release());
+    ended
+}
+
+async fn after_failed_start(running: &Running, error: RunError, env: &Env) -> Result<Ended, RunError> {
+    if !error.ends_membership() {
+        if error.is_of_disk() {
+            block_in_place(|| running.last_error.save(with_causes(&error), (env.unix_time)()));
+        }
+        return Err(error);
+    }
+    let rejoins = running.give_up_membership(env).await?;
+    let why = "the data directory is an older copy or its log is damaged, so this node joins as a new member";
+    match rejoins {
+        true => Ok(Ended::ToStartAgain(why.to_owned())),
+        false => Err(error),
+    }
+}
+
+async fn run_started(
+    running: Running,
+    node: Node,
+    env: Env,
+    shutdown: &mut BoxFuture<'_, ()>,
+) -> Result<Ended, RunError> {
+    // In a separate task, so that its regular checks do not wake this thread.
+    let watched = node.clone();
+    let failed = tokio::spawn(async move { watched.failed().await });
+    let failure = tokio::select! {
+        () = shutdown.as_mut() => None,
+        failure = failed => Some(failure?),
+    };
+    let deadline = Deadline::new(STOP_WITHIN);
+    if failure.is_none() && running.settings.leave_on_terminate {
+        running.leave(&node).await;
+    }
+    let trouble = node.store().trouble();
+    let damage = trouble
+        .clone()
+        .filter(|fault| failure.is_some() && matches!(fault, StoreFault::Damaged(_)));
+    let wants_restart = node.inner.restart.get().is_some();
+    if let Some(error) = failure.as_ref().and_then(|_| disk_error(&node)) {
+        block_in_place(|| running.last_error.save(error, (env.unix_time)()));
+    }
+    if damage.is_some() {
+        block_in_place(|| node.store().distrust());
+    }
+    let is_rolled_back = running.local.lock().identity().rolled_back;
+    running.stop(&node).await;
+    // Dropping the last reference closes the store. This can hang as well, so the deadline still applies.
+    drop(node);
+    drop(deadline);
+    if let Some(fault) = damage {
+        return Ok(Ended::Damaged(fault));
+    }
+    match (failure, trouble) {
+        (None, _) => Ok(Ended::Asked),
+        (Some(why), _) if wants_restart => Ok(Ended::ToStartAgain(why)),
+        (Some(_), _) if is_rolled_back => Ok(Ended::ToStartAgain("it is an older copy".to_owned())),
+        (Some(_), Some(fault @ StoreFault::Engine(EngineError::SpaceRanOut(_)))) => {
+            Ok(Ended::ToStartAgain(fault.to_string()))
+        }
+        (Some(failure), _) => Err(RunError::Failed(failure)),
+    }
+}
+
+/// The error of the store or the log that has stopped a node. A full disk has a report of its own.
+fn disk_error(node: &Node) -> Option<String> {
+    match node.store().trouble() {
+        Some(StoreFault::NoSpace { .. } | StoreFault::Engine(EngineError::SpaceRanOut(_))) => None,
+        Some(fault) => Some(fault.to_string()),
+        None => node.wal().stats().failed.or_else(|| {
+            let metrics = node.inner.raft.metrics();
+            match &metrics.borrow_watched().running_state {
+                Err(Fatal::StorageError(error)) => Some(error.to_string()),
+                _ => None,
+            }
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+
+    use super::*;
+    use crate::{cli::Args, data_dir::identity::DataDir, startup::running::without_ports};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_shutdown_during_the_start_unlocks_the_directory_although_a_request_is_in_progress() {
+        let dir = tempfile::tempdir().unwrap();
+        // The node waits for two more founders, so it never finishes its start.
+        let flags = [
+            "node",
+            "--bootstrap-expect",
+            "3",
+            "--join",
+            "127.0.0.1:1",
+            "--data-dir",
+        ];
+        let words = flags.into_iter().chain(dir.path().to_str());
+        let matches = Args::augment_args(clap::Command::new("node")).get_matches_from(words);
+        let config = Args::from_arg_matches(&matches).unwrap().config().unwrap();
+        let running = without_ports(config.into(), DataDir::open(dir.path()).unwrap()).unwrap();
+        let _held_by_a_request = running.control.clone();
+
+        let mut shutdown: BoxFuture<'_, ()> = Box::pin(async {});
+        let ended = Box::pin(run_opened(running, Env::real(), &mut shutdown)).await;
+
+        assert!(matches!(ended, Ok(Ended::Asked)));
+        DataDir::open(dir.path()).unwrap();
+    }
+}

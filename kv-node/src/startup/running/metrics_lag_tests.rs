@@ -1,0 +1,218 @@
+//! Tests of membership calls while openraft's metrics lag behind its state.
+//!
+//! The lag usually lasts microseconds. These tests make it last by blocking one of openraft's tasks at the right point.
+
+use std::{
+    pin::pin,
+    sync::{Arc, mpsc},
+    task::{Context, Wake, Waker},
+    time::Duration,
+};
+
+use clap::{Args as _, FromArgMatches as _};
+use futures::FutureExt;
+use kv_core::{Command, Put};
+use openraft::{
+    RaftMetrics, async_runtime::watch::WatchReceiver, impls::ProgressResponder, raft::AppendEntriesRequest,
+    storage::RaftLogReader,
+};
+use parking_lot::Mutex;
+use tempfile::TempDir;
+use tokio::{
+    sync::Notify,
+    task::{block_in_place, unconstrained},
+    time::{Instant, timeout},
+};
+
+use super::Running;
+use crate::{
+    Change, Env, Node, ReadBarrierError, Refusal,
+    cli::Args,
+    consensus::raft::log_store::LogStore,
+    format::types::{Proposal, TypeConfig},
+};
+
+/// Only ends a test that hangs.
+const DEADLINE: Duration = Duration::from_secs(60);
+
+struct TestNode {
+    running: Box<Running>,
+    node: Node,
+    peer: String,
+    _dir: TempDir,
+}
+
+impl TestNode {
+    /// Starts a node of a cluster with one voter, and waits until it serves clients.
+    async fn start(flags: &str) -> TestNode {
+        let dir = tempfile::tempdir().unwrap();
+        let peer = free_address();
+        let words = format!(
+            "node --listen-client-urls http://{} --listen-peer-urls http://{peer} --min-voters 1 --max-voters 1 {flags} --data-dir",
+            free_address()
+        );
+        let words = words.split_whitespace().chain(dir.path().to_str());
+        let matches = Args::augment_args(clap::Command::new("node")).get_matches_from(words);
+        let config = Args::from_arg_matches(&matches).unwrap().config().unwrap();
+        let mut running = Box::new(Running::open(config).await.unwrap());
+        let node = running.start(Env::real()).await.unwrap();
+        let mut serves = node.inner.serves.subscribe();
+        let served = timeout(DEADLINE, serves.wait_for(|serves| *serves)).await;
+        drop(served.unwrap().unwrap());
+        TestNode {
+            running,
+            node,
+            peer,
+            _dir: dir,
+        }
+    }
+
+    /// Starts a learner, and waits until this node's metrics show that it has the whole log.
+    async fn start_learner(&self) -> TestNode {
+        let learner = Box::pin(TestNode::start(&format!("--name learner --join {}", self.peer))).await;
+        let has_all = |metrics: &RaftMetrics<TypeConfig>| {
+            let applied = metrics.last_applied.map(|id| id.index);
+            applied == metrics.last_log_index && applied == matched(metrics, learner.id())
+        };
+        let wait = self.node.inner.raft.wait(Some(DEADLINE));
+        wait.metrics(has_all, "the learner has caught up").await.unwrap();
+        learner
+    }
+
+    fn id(&self) -> u64 {
+        self.node.identity().member_id
+    }
+
+    fn metrics(&self) -> RaftMetrics<TypeConfig> {
+        self.node.inner.raft.metrics().borrow_watched().clone()
+    }
+
+    /// Blocks openraft's main task after the messages that are queued for it, until the result is dropped. Meanwhile the
+    /// node stores no entries and publishes no metrics, but still answers heartbeats.
+    async fn block_raft(&self) -> mpsc::Sender<()> {
+        let (release, released) = mpsc::channel::<()>();
+        let raft = &self.node.inner.raft;
+        let queued = raft.external_request(move |_| block_until_dropped(&released));
+        queued.await.unwrap();
+        release
+    }
+
+    /// Writes a key, and returns the index of the acknowledged entry. The state machine is blocked between its response and
+    /// its report to openraft, until the sender is dropped.
+    async fn write_without_report(&self) -> (u64, mpsc::Sender<()>) {
+        let (release, released) = mpsc::channel();
+        let blocker = Arc::new(BlockingWaker {
+            woken: Notify::new(),
+            released: Mutex::new(released),
+        });
+        let (responder, response) = ProgressResponder::complete_only();
+        let mut response = pin!(unconstrained(response));
+        let waker = Waker::from(blocker.clone());
+        let polled = response.as_mut().poll(&mut Context::from_waker(&waker));
+        assert!(polled.is_pending());
+        let put = Command::Put(Put {
+            key: "a".into(),
+            ..Put::default()
+        });
+        let write = self.node.inner.raft.write(Proposal::new(&put).unwrap());
+        write.responder(responder).await.unwrap();
+        timeout(DEADLINE, blocker.woken.notified()).await.unwrap();
+        (response.await.unwrap().unwrap().log_id.index, release)
+    }
+
+    /// A request with all entries of this leader, which also commits them.
+    async fn whole_log(&self) -> AppendEntriesRequest<TypeConfig> {
+        let mut log = LogStore::new(self.node.wal().clone());
+        let entries = log.try_get_log_entries(..).await.unwrap();
+        AppendEntriesRequest {
+            vote: self.metrics().vote,
+            prev_log_id: None,
+            leader_commit: entries.last().map(|entry| entry.log_id),
+            entries,
+        }
+    }
+
+    async fn stop(self) {
+        Box::pin(self.running.stop(&self.node)).await;
+    }
+}
+
+/// Blocks the task that wakes it.
+struct BlockingWaker {
+    woken: Notify,
+    released: Mutex<mpsc::Receiver<()>>,
+}
+
+impl Wake for BlockingWaker {
+    fn wake(self: Arc<Self>) {
+        self.woken.notify_one();
+        block_until_dropped(&self.released.lock());
+    }
+}
+
+fn block_until_dropped(released: &mpsc::Receiver<()>) {
+    block_in_place(|| released.recv()).unwrap_err();
+}
+
+fn free_address() -> String {
+    format!("127.0.0.1:{}", kv_process::ports::reserve(1).unwrap())
+}
+
+fn matched(metrics: &RaftMetrics<TypeConfig>, id: u64) -> Option<u64> {
+    Some(metrics.replication.as_ref()?.get(&id)?.as_ref()?.index)
+}
+
+fn deadline() -> Instant {
+    Instant::now() + DEADLINE
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_that_lacks_an_acknowledged_write_is_not_promoted() {
+    let leader = Box::pin(TestNode::start("")).await;
+    let learner = leader.start_learner().await;
+    let blocked_learner = learner.block_raft().await;
+    let (written, blocked_state_machine) = leader.write_without_report().await;
+
+    // According to the metrics, the learner has every applied entry.
+    let metrics = leader.metrics();
+    let applied = metrics.last_applied.map(|id| id.index);
+    assert_eq!(matched(&metrics, learner.id()), applied);
+    assert!(applied < Some(written));
+    let promote = Change::Promote { id: learner.id() };
+    let refused = leader.node.change_members(promote, deadline()).await;
+    assert_eq!(refused, Err(Refusal::LearnerNotReady.into()));
+
+    drop((blocked_learner, blocked_state_machine));
+    learner.stop().await;
+    leader.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_linearizable_member_list_includes_an_acknowledged_change() {
+    let leader = Box::pin(TestNode::start("")).await;
+    let learner = leader.start_learner().await;
+    let blocked_before = learner.block_raft().await;
+    let add = Change::Add {
+        peer_urls: vec![format!("http://{}", free_address())],
+        is_learner: true,
+    };
+    let added = leader.node.change_members(add, deadline()).await.unwrap();
+
+    // The learner's openraft appends and commits the change, and is blocked again before it publishes its metrics.
+    let append = learner.node.inner.raft.append_entries(leader.whole_log().await);
+    assert!(unconstrained(append).now_or_never().is_none());
+    let blocked_after = learner.block_raft().await;
+    drop(blocked_before);
+    let index = leader.metrics().last_log_index.unwrap();
+    let read_index = &learner.node.inner.read_index;
+    read_index.applied(index, deadline()).await.unwrap();
+    assert_eq!(learner.node.members().len(), 2);
+    let early = read_index.until_reported(Instant::now()).await;
+    assert_eq!(early, Err(ReadBarrierError::TimedOut));
+
+    drop(blocked_after);
+    learner.node.members_barrier(deadline()).await.unwrap();
+    assert_eq!(learner.node.members(), added.members);
+    learner.stop().await;
+    leader.stop().await;
+}
