@@ -3,7 +3,7 @@
 
 use crate::{
     net::Weather,
-    plan::{Blow, Fault, Plan, Scheduled},
+    plan::{Blow, ClusterSettings, Fault, Load, Plan, Scheduled},
     random::Random,
 };
 
@@ -15,6 +15,105 @@ impl Plan {
     pub(crate) fn of(seed: u64, duration_s: u64) -> Plan {
         aim(Plan::random(seed, duration_s))
     }
+}
+
+/// A short plan that repeats one fault under heavy load, so that nearly every seed hits the critical moment.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub(crate) enum Aim {
+    /// The power fails right after a write was acknowledged, with slow syncs
+    PowerCuts,
+    /// A follower receives its read index late, while the others acknowledge writes
+    LateReadIndex,
+}
+
+impl Aim {
+    /// The name on the command line.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Aim::PowerCuts => "power-cuts",
+            Aim::LateReadIndex => "late-read-index",
+        }
+    }
+
+    /// The plan of a seed.
+    pub(crate) fn plan(self, seed: u64) -> Plan {
+        let mut plan = without_faults(seed);
+        plan.faults = match self {
+            Aim::PowerCuts => power_cuts(&mut Random::of(seed, "aimed"), &mut plan),
+            Aim::LateReadIndex => late_read_index(&mut plan),
+        };
+        plan
+    }
+}
+
+/// Three nodes with the default timeouts, fast disks and a fast network, whose clients share one key.
+fn without_faults(seed: u64) -> Plan {
+    let plan = Plan::random(seed, 0);
+    Plan {
+        cluster: ClusterSettings {
+            nodes: 3,
+            heartbeat_ms: 100,
+            election_ms: 1000,
+            snapshot_count: 1000,
+            sync_ms_max: 5,
+            weather: Weather {
+                delay_ms_min: 0,
+                delay_ms_max: 1,
+                lost_percent: 0,
+            },
+            ..plan.cluster
+        },
+        load: Load {
+            clients: 3,
+            watchers: 1,
+            tenants: 0,
+            keys: 1,
+            pause_ms_max: 200,
+            compaction_ms_max: 0,
+            operators: 0,
+        },
+        ..plan
+    }
+}
+
+/// A write that is acknowledged before its sync is lost if the power fails in between. A sync takes much longer than the response to
+/// the client, and the cluster has one node, so that no other copy hides the loss.
+fn power_cuts(random: &mut Random, plan: &mut Plan) -> Vec<Scheduled> {
+    plan.duration_s = 16;
+    plan.cluster.nodes = 1;
+    plan.cluster.sync_ms_max = 100;
+    let cut = |second| Scheduled {
+        at_ms: second * 1000,
+        fault: Fault::PowerCut {
+            nodes: vec![0],
+            for_ms: 10,
+            chance: random.next(),
+            after_write: true,
+        },
+    };
+    (1..plan.duration_s).map(cut).collect()
+}
+
+/// Messages to one node at a time are delayed. If it is a follower, the leader's response with a read index is in transit while the other
+/// two commit writes. Reads that reach the follower after such a write must not use that index.
+fn late_read_index(plan: &mut Plan) -> Vec<Scheduled> {
+    plan.duration_s = 6;
+    // A client that reaches the delayed node waits, and enough others must remain to write and then to read.
+    plan.load.clients = 16;
+    let delay = |turn: u64| {
+        let to = turn as usize % 3;
+        let fault = Fault::Cut {
+            links: vec![((to + 1) % 3, to), ((to + 2) % 3, to)],
+            // Too short for an election or a leader transfer.
+            for_ms: 180,
+        };
+        Scheduled {
+            at_ms: turn * 250,
+            fault,
+        }
+    };
+    // Many short delays, because a stale read needs an index that was requested before the first write of its delay.
+    (1..plan.duration_s * 4).map(delay).collect()
 }
 
 /// Replaces the faults of some seeds.

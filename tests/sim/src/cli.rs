@@ -1,14 +1,13 @@
 //! The command line. Runs one seed, or many, each in its own process.
 
 use std::{
-    collections::VecDeque,
     fs::{self, File},
     io::BufWriter,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     process::ExitCode,
     sync::OnceLock,
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
@@ -20,11 +19,13 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::{
     check::check,
     entropy,
+    mode::{DURATION_S, Mode},
     plan::Plan,
-    process::ChildRun,
+    process::{ChildRun, PROGRAM},
     run::{Outcome, Run},
     settings::Outside,
     shrink::shrink,
+    simulate::Simulate,
     trace::SimulatedTime,
 };
 
@@ -38,26 +39,7 @@ pub struct Args {
 #[derive(Debug, Subcommand)]
 enum What {
     /// Run many seeds and print a summary
-    Simulate {
-        /// Number of seeds
-        #[arg(long, default_value_t = 100)]
-        seeds: u64,
-        /// First seed
-        #[arg(long, default_value_t = 0)]
-        from: u64,
-        /// Seconds of simulated time with faults, per seed
-        #[arg(long, default_value_t = DURATION_S)]
-        seconds: u64,
-        /// Number of seeds to run at the same time
-        #[arg(long, default_value_t = 1)]
-        jobs: usize,
-        /// Simulate several clusters with an archive, and an operator
-        #[arg(long)]
-        sites: bool,
-        /// Check that a sound majority serves while faults last
-        #[arg(long, conflicts_with = "sites")]
-        outage: bool,
-    },
+    Simulate(Simulate),
     /// Run one seed
     Run {
         #[command(flatten)]
@@ -78,8 +60,11 @@ enum What {
         #[arg(long)]
         json: bool,
         /// Simulate several clusters with an archive, and an operator
-        #[arg(long, conflicts_with_all = ["plan", "busy", "operators", "damage", "outage", "node_flags", "standby_flags", "history"])]
+        #[arg(long, conflicts_with_all = ["plan", "kind", "node_flags", "standby_flags", "history"])]
         sites: bool,
+        /// Empty the disks of members, or replace them with earlier images
+        #[arg(long, conflicts_with_all = ["plan", "kind", "node_flags", "standby_flags", "history", "sites"])]
+        restores: bool,
     },
     /// Find the fewest faults with which a seed still fails
     Shrink {
@@ -89,7 +74,7 @@ enum What {
         #[arg(long, default_value = "failing.json")]
         out: PathBuf,
     },
-    /// Run all plans in a folder
+    /// Run all plans in a folder, but not those in its subfolders
     Replay {
         /// The folder
         folder: PathBuf,
@@ -112,9 +97,8 @@ enum What {
     Plan {
         /// The seed
         seed: u64,
-        /// Seconds of simulated time with faults
-        #[arg(long, default_value_t = DURATION_S)]
-        seconds: u64,
+        #[command(flatten)]
+        mode: Mode,
     },
 }
 
@@ -123,24 +107,11 @@ enum What {
 struct Choice {
     /// The seed
     seed: u64,
-    /// Seconds of simulated time with faults
-    #[arg(long, default_value_t = DURATION_S)]
-    seconds: u64,
+    #[command(flatten)]
+    mode: Mode,
     /// File with a plan to run instead of the seed's
-    #[arg(long)]
+    #[arg(long, conflicts_with = "kind")]
     plan: Option<PathBuf>,
-    /// Simulate a busy machine, on which no leader may be replaced
-    #[arg(long, conflicts_with = "plan")]
-    busy: bool,
-    /// Add clients that import, undo and revert
-    #[arg(long, conflicts_with_all = ["plan", "busy"])]
-    operators: bool,
-    /// Also flip bits in the stores, which the nodes must repair
-    #[arg(long, conflicts_with_all = ["plan", "busy", "operators"])]
-    damage: bool,
-    /// Check that a sound majority serves while faults last
-    #[arg(long, conflicts_with_all = ["plan", "busy", "operators", "damage"])]
-    outage: bool,
     /// Further flags of every node, such as "--archive s3://bucket/a". The nodes are 10.0.0.1, 10.0.0.2 and so on
     #[arg(
         long,
@@ -161,25 +132,15 @@ struct Choice {
 
 impl Choice {
     fn plan(&self) -> anyhow::Result<Plan> {
-        let mut plan = match &self.plan {
-            Some(path) => return Ok(serde_json::from_slice(&fs::read(path)?)?),
-            None if self.outage => Plan::of_outage(self.seed),
-            None if self.busy => Plan::busy(self.seed, self.seconds),
-            None if self.operators => Plan::of(self.seed, self.seconds).with_operators(),
-            None if self.damage => Plan::of(self.seed, self.seconds).with_damage(),
-            None => Plan::of(self.seed, self.seconds),
-        };
+        if let Some(path) = &self.plan {
+            return Ok(serde_json::from_slice(&fs::read(path)?)?);
+        }
+        let mut plan = self.mode.plan(self.seed);
         plan.cluster.flags = self.node_flags.clone().unwrap_or_default();
         plan.cluster.standby_flags.clone_from(&self.standby_flags);
         Ok(plan)
     }
 }
-
-/// How to start this program from the repository.
-const PROGRAM: &str = "cargo run --release -p quorate-sim --";
-
-/// With this duration, ten thousand seeds simulate a thousand hours.
-const DURATION_S: u64 = 360;
 
 /// Limit for the CPU time of a run. A run that takes longer hangs.
 const RUN_MAX: Duration = Duration::from_secs(600);
@@ -194,21 +155,7 @@ impl Args {
     /// If a run cannot be started.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self.what {
-            What::Simulate {
-                seeds,
-                from,
-                seconds,
-                jobs,
-                sites,
-                outage,
-            } => {
-                let kind = match (sites, outage) {
-                    (true, _) => "--sites".to_owned(),
-                    (_, true) => "--outage".to_owned(),
-                    _ => format!("--seconds={seconds}"),
-                };
-                simulate(from, seeds, &kind, jobs)
-            }
+            What::Simulate(simulate) => simulate.run(),
             What::Run {
                 choice,
                 plant,
@@ -217,6 +164,7 @@ impl Args {
                 history,
                 json,
                 sites,
+                restores,
             } => {
                 if let Some(name) = plant {
                     crate::planted::plant(&name)?;
@@ -230,11 +178,17 @@ impl Args {
                         .with(filter.parse::<Targets>()?)
                         .init();
                 }
-                let outcome = match sites {
-                    true => in_simulation(choice.seed, async |files| {
-                        Box::pin(crate::sites::play(choice.seed, files, verbose)).await
-                    })?,
-                    false => one(choice.plan()?, verbose, history.as_deref())?,
+                let seed = choice.seed;
+                let outcome = if sites {
+                    in_simulation(seed, async |files| {
+                        Box::pin(crate::sites::play(seed, files, verbose)).await
+                    })?
+                } else if restores {
+                    in_simulation(seed, async |files| {
+                        Box::pin(crate::restores::play(seed, files, verbose)).await
+                    })?
+                } else {
+                    one(choice.plan()?, verbose, history.as_deref())?
                 };
                 report(&outcome, json)
             }
@@ -251,8 +205,8 @@ impl Args {
                 seeds,
                 seconds,
             } => crate::planted::find(&names, from, seeds, seconds),
-            What::Plan { seed, seconds } => {
-                println!("{}", serde_json::to_string_pretty(&Plan::of(seed, seconds))?);
+            What::Plan { seed, mode } => {
+                println!("{}", serde_json::to_string_pretty(&mode.plan(seed))?);
                 Ok(ExitCode::SUCCESS)
             }
         }
@@ -260,7 +214,7 @@ impl Args {
 }
 
 /// Runs `play` in simulated time, with a temporary folder. Can only be called once per process.
-fn in_simulation(seed: u64, play: impl AsyncFnOnce(&Path) -> Outcome) -> anyhow::Result<Outcome> {
+pub(crate) fn in_simulation(seed: u64, play: impl AsyncFnOnce(&Path) -> Outcome) -> anyhow::Result<Outcome> {
     // Before the seed, which would give runs at the same time the same name.
     let files = tempfile::tempdir()?;
     entropy::seed(seed);
@@ -348,76 +302,4 @@ fn replay(folder: &Path) -> anyhow::Result<ExitCode> {
     } else {
         ExitCode::FAILURE
     })
-}
-
-/// The combined results of many runs.
-#[derive(Default)]
-struct Sum {
-    runs: u64,
-    failed: Vec<u64>,
-    simulated_ms: u64,
-    operations: u64,
-    acknowledged: u64,
-    faults: u64,
-    power_cuts: u64,
-}
-
-/// `kind` is a flag of `run`.
-fn simulate(from: u64, seeds: u64, kind: &str, jobs: usize) -> anyhow::Result<ExitCode> {
-    let began = Instant::now();
-    let mut sum = Sum::default();
-    let mut under_way = VecDeque::new();
-    let mut next = from..from + seeds;
-    loop {
-        while under_way.len() < jobs.max(1)
-            && let Some(seed) = next.next()
-        {
-            under_way.push_back((seed, ChildRun::of_kind(seed, kind)?));
-        }
-        let Some((seed, process)) = under_way.pop_front() else {
-            break;
-        };
-        sum.add(seed, kind, &process.outcome()?);
-        if sum.runs.is_multiple_of(1000) {
-            println!("{}", sum.line(began.elapsed()));
-        }
-    }
-    println!("{}", sum.line(began.elapsed()));
-    Ok(if sum.failed.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
-}
-
-impl Sum {
-    fn add(&mut self, seed: u64, kind: &str, outcome: &Outcome) {
-        self.runs += 1;
-        self.simulated_ms += outcome.simulated_ms;
-        self.operations += outcome.operations;
-        self.acknowledged += outcome.acknowledged;
-        self.faults += outcome.faults;
-        self.power_cuts += outcome.power_cuts;
-        if let Some(first) = outcome.violations.first() {
-            println!("seed {seed}: {first}\n  repeat with: {PROGRAM} run {seed} {kind} --verbose");
-            self.failed.push(seed);
-        }
-    }
-
-    fn line(&self, took: Duration) -> String {
-        let hours = self.simulated_ms as f64 / 3_600_000.0;
-        format!(
-            "{} seeds, {} failed; {:.1} hours simulated in {:.0} s ({:.0} times real time); {} operations, {} acknowledged; {} faults, \
-             {} power cuts",
-            self.runs,
-            self.failed.len(),
-            hours,
-            took.as_secs_f64(),
-            hours * 3600.0 / took.as_secs_f64(),
-            self.operations,
-            self.acknowledged,
-            self.faults,
-            self.power_cuts,
-        )
-    }
 }

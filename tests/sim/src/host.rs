@@ -10,7 +10,7 @@ use std::{
 
 use kv_node::{
     Env, Node, RunError, Running,
-    internals::{DataDir, Names, StoredIdentity, without_ports},
+    internals::{DataDir, Names, StoredIdentity, rejoins_after, without_ports},
 };
 use kv_process::words::with_causes;
 use kv_store::{Store, sim::SimDir};
@@ -44,6 +44,8 @@ const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 const STORE_PACE: Duration = Duration::from_millis(20);
 /// Pause before the log retries after its disk was full.
 const FULL_RETRY: Duration = Duration::from_millis(250);
+/// Parts of the messages of a running node after which the program restarts it instead of exiting.
+const RESTARTS_AFTER: [&str; 2] = ["the history of this member has forked", "older copy"];
 
 /// All machines of a run, by their numbers.
 pub(crate) type Machines = Arc<AsyncMutex<Vec<Machine>>>;
@@ -71,7 +73,19 @@ pub(crate) struct Machine {
     is_stopping: Arc<AtomicBool>,
     /// The node was removed from the cluster and does not start again.
     pub is_removed: bool,
+    /// Where the latest process reports its exit, if the machine is supervised. Otherwise the verdict judges an exit.
+    exit: Option<ExitSlot>,
 }
+
+/// Why a process on a supervised machine has ended by itself.
+pub(crate) enum Exit {
+    /// The program would start its node again at once.
+    Restart(String),
+    /// The program would exit with this message.
+    Error(String),
+}
+
+type ExitSlot = Arc<Mutex<Option<Exit>>>;
 
 /// A copy of everything that a machine has written.
 pub(crate) struct Disks {
@@ -80,8 +94,76 @@ pub(crate) struct Disks {
     identity: StoredIdentity,
 }
 
+impl Disks {
+    /// Empty disks.
+    pub(crate) fn empty() -> Disks {
+        Disks {
+            log: SimDisk::new(),
+            store: SimDir::new(),
+            identity: StoredIdentity::default(),
+        }
+    }
+
+    /// An independent copy, so that an image can be restored more than once.
+    pub(crate) fn fork(&self) -> Disks {
+        Disks {
+            log: self.log.fork(),
+            store: self.store.fork(),
+            identity: Arc::new(Mutex::new(self.identity.lock().clone())),
+        }
+    }
+
+    /// Opens the log and the store without a node, to read them. `None` if no node has used the disks.
+    ///
+    /// # Errors
+    /// If they are damaged.
+    pub(crate) fn open(self, cluster: &ClusterSettings) -> anyhow::Result<Option<(Wal, Store)>> {
+        let Some(identity) = self.identity.lock().clone().filter(|it| it.log_created) else {
+            return Ok(None);
+        };
+        let of_log = kv_wal::Options {
+            log_id: identity.node_id,
+            ..kv_wal::Options::default()
+        };
+        let (wal, _) = Wal::open(self.log.mount(), log_options(cluster.record_bytes_max(), of_log))?;
+        let store = Store::open_simulated(&self.store, store_options(identity.cluster_id))?;
+        Ok(Some((wal, store)))
+    }
+}
+
+fn log_options(max_record_bytes: usize, others: kv_wal::Options) -> kv_wal::Options {
+    kv_wal::Options {
+        segment_bytes: SEGMENT_BYTES_MIN.max(2 * max_record_bytes as u64),
+        max_record_bytes,
+        cache_bytes: 8 << 10,
+        full_retry: Duration::ZERO,
+        drive: Drive::Caller,
+        ..others
+    }
+}
+
+fn store_options(cluster_id: Option<u64>) -> kv_store::Options {
+    kv_store::Options {
+        cluster_id,
+        cache_bytes: 64 << 10,
+        drive: kv_store::Drive::Caller,
+        ..kv_store::Options::default()
+    }
+}
+
+/// A process that is connected to the network, but whose node has not started yet.
+pub(crate) struct Opened {
+    pub running: Running,
+    pub env: Env,
+    pub process: Process,
+    /// Cancelling this token ends the task that writes the log.
+    pub killed: CancellationToken,
+    pub disk: Arc<DiskPace>,
+    wal: Arc<Mutex<Option<Wal>>>,
+}
+
 /// The speed of a disk.
-struct DiskPace {
+pub(crate) struct DiskPace {
     random: Mutex<Random>,
     sync_ms_max: AtomicU64,
     /// The number of faults that currently freeze the disk.
@@ -149,7 +231,21 @@ impl Machine {
             up: None,
             is_stopping: Arc::default(),
             is_removed: false,
+            exit: None,
         }
+    }
+
+    /// Leaves the exits of processes to the caller of [`Machine::take_exit`].
+    pub(crate) fn supervised(mut self) -> Machine {
+        self.exit = Some(ExitSlot::default());
+        self
+    }
+
+    /// Why the process has ended by itself, if it has. Another one can start afterwards.
+    pub(crate) fn take_exit(&mut self) -> Option<Exit> {
+        let exit = self.exit.as_ref()?.lock().take()?;
+        self.crash(Ending::Process);
+        Some(exit)
     }
 
     /// The node, once it has started.
@@ -162,6 +258,41 @@ impl Machine {
         if self.up.is_some() || self.is_removed || self.is_stopping.load(Ordering::Relaxed) {
             return;
         }
+        if let Some(exit) = &mut self.exit {
+            // Remaining tasks of an earlier process may still report to the old one.
+            *exit = ExitSlot::default();
+        }
+        let opened = match self.open() {
+            Ok(opened) => opened,
+            Err(error) => return self.refused(&error),
+        };
+        let node = Arc::default();
+        let (stop, stopped) = oneshot::channel();
+        let life = Life {
+            running: opened.running,
+            env: opened.env,
+            node: Arc::clone(&node),
+            stopped,
+            verdict: self.verdict.clone(),
+            net: self.net.clone(),
+            disk: opened.disk,
+            process: opened.process,
+            exit: self.exit.clone(),
+        };
+        self.up = Some(Up {
+            node,
+            wal: opened.wal,
+            killed: opened.killed,
+            stop,
+            task: tokio::spawn(life.run()),
+        });
+    }
+
+    /// Creates a process and connects it to the network. The caller starts its node.
+    ///
+    /// # Errors
+    /// If the flags are invalid, or the stored identity forbids a start.
+    pub(crate) fn open(&mut self) -> anyhow::Result<Opened> {
         self.boot += 1;
         let process = Process {
             host: self.host,
@@ -169,57 +300,45 @@ impl Machine {
         };
         self.trace.say(format_args!("node {} starts", self.host));
         let identity = self.identity.lock().clone();
+        let has_left = identity.as_ref().is_some_and(|identity| identity.left);
         self.identity = Arc::new(Mutex::new(identity));
-        let settings = match settings::of(process, &self.cluster, &self.outside, &self.net) {
-            Ok(settings) => settings,
-            Err(error) => {
-                return self
-                    .verdict
-                    .violated(format!("node {} does not start: {error:#}", self.host));
-            }
-        };
+        let settings = settings::of(process, &self.cluster, &self.outside, &self.net)?;
         let store_format = settings.formats.store;
         let names = settings.names.clone();
-        let running = match without_ports(settings, DataDir::in_memory(self.identity.clone())) {
-            Ok(running) => running,
-            Err(error) => return self.refused(&error),
-        };
+        let running = without_ports(settings, DataDir::in_memory(self.identity.clone()))?;
+        if has_left {
+            // The node has cleared its data directory to join again, but a directory in memory holds only the identity.
+            self.restore_disks(Disks {
+                log: SimDisk::new(),
+                store: SimDir::new(),
+                identity: self.identity.clone(),
+            });
+        }
         let ports = Ports {
             peers: running.peers(),
             clients: running.clients(),
         };
         self.net.attach(process, ports);
-        let (killed, node, wal) = (CancellationToken::new(), Arc::default(), Arc::default());
-        let env = self.env(process, store_format, names, killed.clone(), Arc::clone(&wal));
-        let (stop, stopped) = oneshot::channel();
-        let life = Life {
+        let killed = CancellationToken::new();
+        let wal = Arc::default();
+        Ok(Opened {
             running,
-            env,
-            node: Arc::clone(&node),
-            stopped,
-            verdict: self.verdict.clone(),
-            net: self.net.clone(),
-            disk: self.disk.clone(),
+            env: self.env(process, store_format, names, killed.clone(), Arc::clone(&wal)),
             process,
-        };
-        self.up = Some(Up {
-            node,
-            wal,
             killed,
-            stop,
-            task: tokio::spawn(life.run()),
-        });
+            disk: self.disk.clone(),
+            wal,
+        })
     }
 
-    fn refused(&mut self, error: &RunError) {
-        if matches!(error, RunError::Removed) {
+    fn refused(&mut self, error: &anyhow::Error) {
+        if let Some(exit) = &self.exit {
+            *exit.lock() = Some(Exit::Error(format!("{error:#}")));
+        } else if matches!(error.downcast_ref::<RunError>(), Some(RunError::Removed)) {
             self.is_removed = true;
         } else {
-            self.verdict.violated(format!(
-                "node {} does not start: {}",
-                self.host,
-                with_causes(error)
-            ));
+            self.verdict
+                .violated(format!("node {} does not start: {error:#}", self.host));
         }
     }
 
@@ -242,13 +361,8 @@ impl Machine {
                 let requested = Arc::new(Notify::new());
                 let asked = requested.clone();
                 let options = kv_wal::Options {
-                    segment_bytes: SEGMENT_BYTES_MIN.max(2 * max_record_bytes as u64),
-                    max_record_bytes,
-                    cache_bytes: 8 << 10,
-                    full_retry: Duration::ZERO,
-                    drive: Drive::Caller,
                     on_request: Some(Arc::new(move || asked.notify_one())),
-                    ..options
+                    ..log_options(max_record_bytes, options)
                 };
                 let (wal, found) = Wal::open(log.clone(), options)?;
                 *opened.lock() = Some(wal.clone());
@@ -266,12 +380,7 @@ impl Machine {
                 Ok((wal, found))
             }),
             store: Arc::new(move |_, cluster_id| {
-                let options = kv_store::Options {
-                    cluster_id: Some(cluster_id),
-                    cache_bytes: 64 << 10,
-                    drive: kv_store::Drive::Caller,
-                    ..kv_store::Options::default()
-                };
+                let options = store_options(Some(cluster_id));
                 Ok(kv_store::internals::open_simulated(
                     &store,
                     options,
@@ -372,11 +481,7 @@ impl Machine {
 
     /// Empties the disks while no process runs.
     pub(crate) fn wipe(&mut self) {
-        self.restore_disks(Disks {
-            log: SimDisk::new(),
-            store: SimDir::new(),
-            identity: StoredIdentity::default(),
-        });
+        self.restore_disks(Disks::empty());
         self.outside
             .wipe(self.host)
             .expect("the temporary folder can be written");
@@ -409,6 +514,35 @@ impl Machine {
     pub(crate) fn slow_disk(&self, by_ms: u64) {
         let sync_ms_max = self.cluster.sync_ms_max + by_ms;
         self.disk.sync_ms_max.store(sync_ms_max, Ordering::Relaxed);
+    }
+
+    /// Makes the disk of the log full, or frees space on it.
+    #[cfg(test)]
+    pub(crate) fn set_log_full(&self, is_full: bool) {
+        self.log.refuse_writes(is_full);
+    }
+
+    /// Whether the stored identity says that the member was removed.
+    #[cfg(test)]
+    pub(crate) fn is_noted_as_removed(&self) -> bool {
+        let identity = self.identity.lock();
+        identity.as_ref().is_some_and(|identity| identity.removed)
+    }
+
+    /// Whether the stored identity says that the member has left, so that the next start empties the disks.
+    pub(crate) fn has_left(&self) -> bool {
+        self.identity
+            .lock()
+            .as_ref()
+            .is_some_and(|identity| identity.left)
+    }
+
+    /// Whether the stored identity lists a member on another machine.
+    pub(crate) fn remembers(&self, other: Host) -> bool {
+        let url = self.cluster.peer_url(other);
+        let identity = self.identity.lock();
+        let mut members = identity.iter().flat_map(|identity| identity.members.values());
+        members.any(|member| member.peer_urls.contains(&url))
     }
 
     /// Keeps the store from writing, or lets it again.
@@ -477,61 +611,84 @@ struct Life {
     net: Arc<Net>,
     disk: Arc<DiskPace>,
     process: Process,
+    exit: Option<ExitSlot>,
 }
 
 impl Life {
     async fn run(self) {
-        let Life {
-            mut running,
-            env,
-            node: shared,
-            mut stopped,
-            verdict,
-            net,
-            disk,
-            process,
-        } = self;
-        let host = process.host;
+        let slot = self.exit.clone();
+        let exit = Box::pin(self.until_exit()).await;
+        if let Some(slot) = slot {
+            *slot.lock() = exit;
+        }
+    }
+
+    /// Returns `None` if the process was stopped or killed.
+    async fn until_exit(mut self) -> Option<Exit> {
+        let is_supervised = self.exit.is_some();
+        let host = self.process.host;
         let started = tokio::select! {
             biased;
-            _ = &mut stopped => {
-                net.detach(process, true);
-                return running.abandon(None).await;
-            }
-            started = running.start(env) => started,
+            _ = &mut self.stopped => Err(None),
+            started = start(&mut self.running, &self.env, is_supervised) => started.map_err(Some),
         };
         let node = match started {
             Ok(node) => node,
-            Err(error) => {
-                verdict.node_failed(host, &format!("it does not start: {}", with_causes(&error)));
-                net.detach(process, true);
-                return running.abandon(None).await;
+            Err(exit) => {
+                if !is_supervised && let Some(Exit::Error(why)) = &exit {
+                    self.verdict
+                        .node_failed(host, &format!("it does not start: {why}"));
+                }
+                self.net.detach(self.process, true);
+                self.running.abandon(None).await;
+                return exit;
             }
         };
-        *shared.lock() = Some(node.clone());
-        let how = tokio::select! {
+        *self.node.lock() = Some(node.clone());
+        let (how, failure) = tokio::select! {
             biased;
-            how = &mut stopped => how,
-            () = bring_into_engine(node.store().clone(), &disk) => Ok(How::Abruptly),
-            why = node.failed() => {
-                verdict.node_failed(host, &why);
-                // The program shuts down in this case as well.
-                Ok(How::Orderly)
-            }
+            how = &mut self.stopped => (how, None),
+            () = bring_into_engine(node.store().clone(), &self.disk) => (Ok(How::Abruptly), None),
+            // The program shuts down in this case as well.
+            why = node.failed() => (Ok(How::Orderly), Some(why)),
         };
-        *shared.lock() = None;
+        if !is_supervised && let Some(why) = &failure {
+            self.verdict.node_failed(host, why);
+        }
+        *self.node.lock() = None;
         match how {
             Ok(How::Orderly) => {
-                running.stop(&node).await;
-                net.detach(process, true);
+                self.running.stop(&node).await;
+                self.net.detach(self.process, true);
             }
-            Ok(How::Abruptly) | Err(_) => running.abandon(Some(node)).await,
+            Ok(How::Abruptly) | Err(_) => self.running.abandon(Some(node)).await,
         }
+        let why = failure?;
+        let restarts = RESTARTS_AFTER.iter().any(|part| why.contains(part));
+        Some(if restarts {
+            Exit::Restart(why)
+        } else {
+            Exit::Error(why)
+        })
     }
 }
 
+/// Starts a node. If that fails and it `may_rejoin`, it decides as the program does whether it gives up its membership.
+async fn start(running: &mut Running, env: &Env, may_rejoin: bool) -> Result<Node, Exit> {
+    let error = match running.start(env.clone()).await {
+        Ok(node) => return Ok(node),
+        Err(error) if may_rejoin => error,
+        Err(error) => return Err(Exit::Error(with_causes(&error))),
+    };
+    Err(match rejoins_after(running, &error, env).await {
+        Ok(true) => Exit::Restart("it joins as a new member".to_owned()),
+        Ok(false) => Exit::Error(with_causes(&error)),
+        Err(later) => Exit::Error(with_causes(&later)),
+    })
+}
+
 /// Does the work of the store's thread.
-async fn bring_into_engine(store: Store, disk: &DiskPace) {
+pub(crate) async fn bring_into_engine(store: Store, disk: &DiskPace) {
     loop {
         sleep(STORE_PACE).await;
         if disk.is_store_stalled.load(Ordering::Relaxed) {

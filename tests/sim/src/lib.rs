@@ -15,6 +15,8 @@
 //! Each run needs its own process, because static variables of other libraries would influence a second run.
 //! A [`plan::Plan`] contains everything that is chosen in advance, [`run::Run`] executes it, and [`shrink`] removes
 //! faults from a plan that fails. [`liveness`] checks that a majority serves while faults last. [`sites`] runs several clusters with an archive, and an operator.
+//! [`restores`] empties disks, and replaces them with earlier images.
+//! The unit tests in `scenarios` are scripts about the order of events, on the same machines and network.
 
 mod aimed;
 mod bridge;
@@ -28,6 +30,7 @@ mod hand;
 mod host;
 mod invariants;
 mod liveness;
+mod mode;
 mod net;
 mod operators;
 mod outage;
@@ -36,9 +39,13 @@ mod planted;
 mod process;
 mod promise;
 mod random;
+mod restores;
 mod run;
+#[cfg(test)]
+mod scenarios;
 mod settings;
 mod shrink;
+mod simulate;
 mod sites;
 mod standby;
 mod tenants;

@@ -113,6 +113,8 @@ struct NetState {
     freed: BTreeMap<Host, u64>,
     connections: Vec<Weak<Connection>>,
     flaws: Flaws,
+    /// The number of snapshots that leaders have begun to send.
+    snapshots: u64,
 }
 
 /// An open connection.
@@ -187,9 +189,15 @@ impl Net {
                 freed: BTreeMap::new(),
                 connections: Vec::new(),
                 flaws: Flaws::default(),
+                snapshots: 0,
             }),
             changed: Notify::new(),
         })
+    }
+
+    /// The number of snapshots that leaders have begun to send.
+    pub(crate) fn snapshots(&self) -> u64 {
+        self.state.lock().snapshots
     }
 
     /// The peer URL of a node.
@@ -492,6 +500,7 @@ impl Net {
             there as u64,
             u64::from(crc32c::crc32c(request.uri().path().as_bytes())),
         ]);
+        self.state.lock().snapshots += u64::from(request.uri().path().ends_with("/InstallSnapshot"));
         // A separate task, because a caller that stops waiting does not always cancel the request.
         let answering = tokio::spawn(match to {
             To::Peers => peers.call(request).boxed(),

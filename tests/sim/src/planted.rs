@@ -3,20 +3,26 @@
 use std::{process::ExitCode, time::Instant};
 
 use anyhow::Context;
-use quorate_planted::{MISTAKES, Mistake};
+use quorate_planted::{MISTAKES, Mistake, flag_for};
 
 use crate::process::ChildRun;
+
+/// Looks up a mistake.
+///
+/// # Errors
+/// If there is no mistake with this name.
+pub(crate) fn named(name: &str) -> anyhow::Result<Mistake> {
+    let mut all = MISTAKES.into_iter().chain(quorate_planted::OF_SITES);
+    all.find(|mistake| mistake.name == name)
+        .with_context(|| format!("there is no mistake {name}"))
+}
 
 /// Enables a planted mistake in this process.
 ///
 /// # Errors
 /// If there is no mistake with this name.
 pub(crate) fn plant(name: &str) -> anyhow::Result<()> {
-    let known = MISTAKES
-        .iter()
-        .chain(&quorate_planted::OF_SITES)
-        .find(|mistake| mistake.name == name);
-    quorate_planted::plant(*known.with_context(|| format!("there is no mistake {name}"))?);
+    quorate_planted::plant(named(name)?);
     Ok(())
 }
 
@@ -55,11 +61,15 @@ pub(crate) fn find(names: &[String], from: u64, seeds: u64, seconds: u64) -> any
 
 /// The first violation in a run with a mistake, if the same run without it has none.
 fn violation(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<Option<(u64, String)>> {
-    let outcome = ChildRun::planted(seed, seconds, mistake)?.outcome()?;
+    let mut flags = vec![format!("--seconds={seconds}")];
+    flags.extend(flag_for(mistake).map(str::to_owned));
+    let mut planted = flags.clone();
+    planted.push(format!("--plant={mistake}"));
+    let outcome = ChildRun::of_seed(seed, &planted)?.outcome()?;
     let Some(first) = outcome.violations.into_iter().next() else {
         return Ok(None);
     };
-    let without = ChildRun::of_seed(seed, seconds)?.outcome()?;
+    let without = ChildRun::of_seed(seed, &flags)?.outcome()?;
     Ok(without.violations.is_empty().then_some((seed, first)))
 }
 

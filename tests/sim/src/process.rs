@@ -1,45 +1,39 @@
 //! Starts runs in separate processes.
 
 use std::{
+    ffi::OsStr,
     io::Read,
     path::Path,
     process::{Child, Command, Stdio},
+    sync::mpsc,
+    thread,
+    time::Duration,
 };
 
-use anyhow::{Context, ensure};
-use quorate_planted::flag_for;
+use anyhow::Context;
 
 use crate::run::Outcome;
+
+/// How to start this program from the repository.
+pub(crate) const PROGRAM: &str = "cargo run --release -p quorate-sim --";
+
+/// Limit for the real time of a run. A run limits its own CPU time, which does not end a deadlock.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(1200);
 
 /// A running simulation.
 pub(crate) struct ChildRun(Child);
 
 impl ChildRun {
-    /// Runs a seed.
+    /// Runs a seed with flags of `run`.
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub(crate) fn of_seed(seed: u64, seconds: u64) -> anyhow::Result<ChildRun> {
-        ChildRun::start(&[&seed.to_string(), "--seconds", &seconds.to_string()])
-    }
-
-    /// Runs a seed with a flag, such as `--sites`.
-    ///
-    /// # Errors
-    /// If the process cannot be started.
-    pub(crate) fn of_kind(seed: u64, flag: &str) -> anyhow::Result<ChildRun> {
-        ChildRun::start(&[&seed.to_string(), flag])
-    }
-
-    /// Runs a seed with a planted mistake.
-    ///
-    /// # Errors
-    /// If the process cannot be started.
-    pub(crate) fn planted(seed: u64, seconds: u64, mistake: &str) -> anyhow::Result<ChildRun> {
-        let (seed, seconds) = (seed.to_string(), seconds.to_string());
-        let mut args = vec![&*seed, "--seconds", &seconds, "--plant", mistake];
-        args.extend(flag_for(mistake));
-        ChildRun::start(&args)
+    pub(crate) fn of_seed(seed: u64, flags: &[impl AsRef<OsStr>]) -> anyhow::Result<ChildRun> {
+        let program = std::env::current_exe().context("cannot find this program's executable")?;
+        let mut command = Command::new(program);
+        command.args(["run", &seed.to_string(), "--json"]).args(flags);
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+        Ok(ChildRun(child.context("cannot start a run")?))
     }
 
     /// Runs a plan from a file.
@@ -47,34 +41,43 @@ impl ChildRun {
     /// # Errors
     /// If the process cannot be started.
     pub(crate) fn of_plan(path: &Path) -> anyhow::Result<ChildRun> {
-        let path = path.to_str().context("the path is not valid UTF-8")?;
-        ChildRun::start(&["0", "--plan", path])
+        ChildRun::of_seed(0, &[OsStr::new("--plan"), path.as_os_str()])
     }
 
-    fn start(args: &[&str]) -> anyhow::Result<ChildRun> {
-        let program = std::env::current_exe().context("cannot find this program's executable")?;
-        let mut command = Command::new(program);
-        command.arg("run").args(args).arg("--json");
-        let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        Ok(ChildRun(child.context("cannot start a run")?))
-    }
-
-    /// Waits for the outcome.
+    /// Waits for the outcome, for up to [`TIMEOUT`].
     ///
     /// # Errors
-    /// If its output cannot be read.
-    pub(crate) fn outcome(mut self) -> anyhow::Result<Outcome> {
-        let mut text = String::new();
+    /// If the output cannot be read.
+    pub(crate) fn outcome(self) -> anyhow::Result<Outcome> {
+        self.outcome_within(TIMEOUT)
+    }
+
+    /// Waits for the outcome, and kills the process after `timeout`. A crash or a timeout is reported as a violation.
+    ///
+    /// # Errors
+    /// If the output cannot be read.
+    pub(crate) fn outcome_within(mut self, timeout: Duration) -> anyhow::Result<Outcome> {
         let mut output = self.0.stdout.take().context("the run has no output")?;
-        output.read_to_string(&mut text)?;
-        let status = self.0.wait()?;
-        let Ok(outcome) = serde_json::from_str::<Outcome>(&text) else {
-            return Ok(Outcome::died(&status.to_string()));
+        let (sender, ended) = mpsc::channel();
+        thread::spawn(move || {
+            let mut json = Vec::new();
+            let read = output.read_to_end(&mut json);
+            // After a timeout, nobody receives the output.
+            let _ = sender.send(read.map(|_| json));
+        });
+        let Ok(json) = ended.recv_timeout(timeout) else {
+            self.0.kill()?;
+            self.0.wait()?;
+            return Ok(Outcome::died(&format!(
+                "killed after the timeout of {} s",
+                timeout.as_secs()
+            )));
         };
-        ensure!(
-            outcome.violations.is_empty() == status.success(),
-            "the exit code of a run does not match its outcome"
-        );
-        Ok(outcome)
+        let status = self.0.wait()?;
+        Ok(match serde_json::from_slice::<Outcome>(&json?) {
+            Ok(outcome) if outcome.violations.is_empty() == status.success() => outcome,
+            Ok(_) => Outcome::died(&format!("{status}, which does not match its outcome")),
+            Err(_) => Outcome::died(&status.to_string()),
+        })
     }
 }

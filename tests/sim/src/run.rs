@@ -1,6 +1,6 @@
 //! One run: a cluster, clients and the faults of the plan. After the faults have ended, everything must recover.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use quorate_checkers::history::{self, Keys, Record, Request};
@@ -58,6 +58,8 @@ pub struct Outcome {
     pub faults: u64,
     /// Number of power cuts, counted per node.
     pub power_cuts: u64,
+    /// How often the run has reached certain cases, by their names. Only `--restores` counts any.
+    pub counts: BTreeMap<String, u64>,
     /// The violations that were found.
     pub violations: Vec<String>,
 }
@@ -349,6 +351,7 @@ impl Run {
             acknowledged,
             faults: (self.plan.faults.len() + self.plan.outage.as_ref().map_or(0, Outage::faults)) as u64,
             power_cuts: power_cuts.sum(),
+            counts: BTreeMap::new(),
             violations: self.verdict.all(),
         }
     }

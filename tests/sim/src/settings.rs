@@ -48,7 +48,8 @@ impl Outside {
         std::fs::remove_dir_all(self.data_dir(host)?)
     }
 
-    fn data_dir(&self, host: Host) -> std::io::Result<PathBuf> {
+    /// The real data directory of a host.
+    pub(crate) fn data_dir(&self, host: Host) -> std::io::Result<PathBuf> {
         let dir = self.files.join(host.to_string());
         std::fs::create_dir_all(&dir).map(|()| dir)
     }
@@ -101,7 +102,7 @@ fn flags(host: Host, cluster: &ClusterSettings) -> String {
     let members: Vec<_> = members
         .map(|member| format!("n{member}={}", cluster.peer_url(member)))
         .collect();
-    let list = if own.contains("--join") {
+    let list = if own.contains("--join") || own.contains("--initial-cluster=") {
         String::new()
     } else {
         format!(

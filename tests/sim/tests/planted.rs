@@ -3,10 +3,12 @@
 //!
 //! Any change in the timing of a run changes what happens with its seed. Then one of the following seeds must find the
 //! mistake, and `quorate-sim planted --seconds 60` shows which seed to begin with.
+//!
+//! Every run of the tests includes the module `every_run`. The other mistakes are left to `scripts/test nightly`.
 
 use std::process::Command;
 
-use quorate_planted::{MISTAKES, flag_for};
+use quorate_planted::flag_for;
 use quorate_sim::{AIMED_EVERY, Outcome};
 
 /// Seconds of simulated time with faults.
@@ -20,51 +22,93 @@ const AIMED: [&str; 2] = ["given-up-leader-stays-lost", "older-disk-goes-on"];
 
 fn finds(mistake: &str, first: u64, by: &str) {
     let step = if AIMED.contains(&mistake) { AIMED_EVERY } else { 1 };
-    let seed = (0..SEEDS_MAX).map(|run| first + run * step).find(|seed| {
-        let violations = run(*seed, mistake).violations;
-        violations.iter().any(|violation| violation.contains(by))
-    });
-    assert!(seed.is_some(), "{mistake} is not found");
+    let mut seeds = (0..SEEDS_MAX).map(|run| first + run * step);
+    assert!(
+        seeds.any(|seed| is_found(seed, mistake, by)),
+        "{mistake} is not found"
+    );
 }
 
-fn run(seed: u64, mistake: &str) -> Outcome {
+/// For a mistake with a plan of its own, which must not depend on a lucky seed, and must pass without the mistake.
+fn most_seeds_find(mistake: &str, by: &str) {
+    let seeds = 0..3;
+    for seed in seeds.clone() {
+        assert_eq!(
+            run(seed, mistake, &[]).violations,
+            [""; 0],
+            "seed {seed} without {mistake}"
+        );
+    }
+    let missed: Vec<u64> = seeds.filter(|seed| !is_found(*seed, mistake, by)).collect();
+    assert!(missed.len() <= 1, "the seeds {missed:?} do not find {mistake}");
+}
+
+fn is_found(seed: u64, mistake: &str, by: &str) -> bool {
+    let violations = run(seed, mistake, &["--plant", mistake]).violations;
+    violations.iter().any(|violation| violation.contains(by))
+}
+
+/// Runs a seed in the mode that suits a mistake. Only `--plant` in `more` enables the mistake.
+fn run(seed: u64, mistake: &str, more: &[&str]) -> Outcome {
     let seed = seed.to_string();
-    // Other tests depend on real time.
-    let output = Command::new("nice")
-        .args(["-n", "19", env!("CARGO_BIN_EXE_quorate-sim")])
-        .args(["run", &seed, "--seconds", SECONDS, "--json", "--plant", mistake])
+    let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
+        .args(["run", &seed, "--seconds", SECONDS, "--json"])
         .args(flag_for(mistake))
+        .args(more)
         .output()
         .expect("the simulation starts");
     serde_json::from_slice(&output.stdout).expect("it prints the outcome")
 }
 
-/// Mistakes that runs of this length find too rarely. `quorate-sim planted` can look for them.
-const RARE: [&str; 2] = ["flushed-early", "read-joins-old-round"];
-
-/// Makes a test for each mistake, from its name, the seed that finds it, and a part of the violation.
+/// Makes a test for each mistake, from its name, the seed that finds it, and a part of the violation. `TESTED` lists the names.
 macro_rules! found {
     ($($mistake:ident $seed:literal $by:literal;)*) => {
         $(
             #[test]
             fn $mistake() {
-                finds(&stringify!($mistake).replace('_', "-"), $seed, $by);
+                crate::finds(&stringify!($mistake).replace('_', "-"), $seed, $by);
             }
         )*
 
-        #[test]
-        fn none_is_left_out() {
-            let tested = [$(stringify!($mistake).replace('_', "-")),*];
-            for mistake in MISTAKES {
-                let is_tested = tested.contains(&mistake.name.to_owned());
-                assert!(is_tested != RARE.contains(&mistake.name), "{}", mistake.name);
-            }
-        }
+        const TESTED: &[&str] = &[$(stringify!($mistake)),*];
     };
 }
 
+mod every_run {
+    use quorate_planted::MISTAKES;
+
+    use crate::most_seeds_find;
+
+    #[test]
+    fn flushed_early() {
+        most_seeds_find("flushed-early", "transactions are strictly serializable");
+    }
+
+    #[test]
+    fn read_joins_old_round() {
+        most_seeds_find("read-joins-old-round", "transactions are strictly serializable");
+    }
+
+    found! {
+        ack_before_sync 5 "that its log had reported as durable";
+        watch_skips_at_sync 0 "watches are reliable";
+        lease_clock_counts_twice 0 "leases never end early";
+    }
+
+    #[test]
+    fn none_is_left_out() {
+        let tested = [crate::TESTED, TESTED, &["flushed_early", "read_joins_old_round"]].concat();
+        for mistake in MISTAKES {
+            assert!(
+                tested.contains(&mistake.name.replace('-', "_").as_str()),
+                "{}",
+                mistake.name
+            );
+        }
+    }
+}
+
 found! {
-    ack_before_sync 5 "that its log had reported as durable";
     vote_not_synced 234 "has lost a vote that its log had reported as durable";
     truncate_forgotten 117 "the log is damaged";
     purge_beyond_durable 199 "does not respond";
@@ -76,10 +120,8 @@ found! {
     read_before_applied 1 "transactions are strictly serializable";
     retry_of_unknown 52 "transactions are strictly serializable";
     unknown_reported_as_failed 46 "transactions are strictly serializable";
-    watch_skips_at_sync 0 "watches are reliable";
     watch_hides_compaction 141 "watches are reliable";
     lease_ended_by_stale_list 108 "leases never end early";
-    lease_clock_counts_twice 0 "leases never end early";
     lease_renewed_without_quorum 40 "leases never end early";
     lease_renewed_while_expiring 143 "leases never end early";
     lock_not_waited_for 0 "locks have one owner at a time";
@@ -90,4 +132,8 @@ found! {
     given_up_leader_stays_lost 6 "although no leader has failed";
     older_disk_goes_on 128 "has forgotten a vote";
     useless_leader_stays 12 "serves no";
+    terms_trusted 29 "disagree";
+    starting_node_votes 1 "although a reachable member had all writes";
+    stranger_stops_majority 53 "an intact majority does not serve";
+    fork_unreported 29 "does not report the fork";
 }

@@ -108,6 +108,7 @@ pub(crate) async fn play(seed: u64, files: &Path, shown: bool) -> Outcome {
         faults: world.faults.get(),
         power_cuts: world.sites.iter().map(|site| site.power_cuts.get()).sum(),
         violations: world.verdict.all(),
+        ..Outcome::default()
     };
     // As with the runtime: the process is about to end.
     std::mem::forget(world);

@@ -1,6 +1,5 @@
 //! Short runs of the simulation of several sites, and the planted mistakes that it must find.
 
-use quorate_planted::OF_SITES;
 use quorate_sim::{Drill, Outcome};
 
 /// Maximum number of seeds to try for a mistake.
@@ -40,30 +39,52 @@ fn the_same_seed_gives_the_same_trace() {
     );
 }
 
-/// Makes a test for each mistake, from its name, the drill that finds it, and a part of the violation.
+fn finds(mistake: &str, drill: Drill, by: &str) {
+    let mut violations = (0..SEEDS_MAX).flat_map(|round| run(drill, round, &["--plant", mistake]).violations);
+    assert!(
+        violations.any(|violation| violation.contains(by)),
+        "{mistake} is not found"
+    );
+}
+
+/// Makes a test for each mistake, from its name, the drill that finds it, and a part of the violation. `TESTED` lists the names.
 macro_rules! found {
     ($($mistake:ident $drill:ident $by:literal;)*) => {
         $(
             #[test]
             fn $mistake() {
-                let name = stringify!($mistake).replace('_', "-");
-                let mut violations = (0..SEEDS_MAX).flat_map(|round| run(Drill::$drill, round, &["--plant", &name]).violations);
-                assert!(violations.any(|violation| violation.contains($by)), "{name} is not found");
+                finds(&stringify!($mistake).replace('_', "-"), Drill::$drill, $by);
             }
         )*
 
-        #[test]
-        fn none_is_left_out() {
-            assert_eq!([$(stringify!($mistake).replace('_', "-")),*], OF_SITES.map(|mistake| mistake.name));
-        }
+        const TESTED: &[&str] = &[$(stringify!($mistake)),*];
     };
+}
+
+/// Every run of the tests includes this module. The other mistakes are left to `scripts/test nightly`.
+mod every_run {
+    use quorate_planted::OF_SITES;
+
+    use super::{Drill, finds};
+
+    found! {
+        stop_without_last_upload Restore "is lost";
+    }
+
+    #[test]
+    fn none_is_left_out() {
+        let mut tested = [super::TESTED, TESTED].concat();
+        let mut planted = OF_SITES.map(|mistake| mistake.name.replace('-', "_"));
+        tested.sort_unstable();
+        planted.sort_unstable();
+        assert_eq!(tested, planted);
+    }
 }
 
 found! {
     conflict_counts_as_stored LostObjects "a conflict has cost segments";
     missing_objects_unnoticed LostObjects "the archive cannot be restored";
     deadline_for_whole_upload SlowUpload "a backup arrives over a slow link";
-    stop_without_last_upload Restore "is lost";
     compacted_counts_as_same_history EmptyDisks "is lost";
     practice_restore_takes_over PracticeRestore "takes the cluster for practice";
     leader_without_key_uploads MissingFlags "is not encrypted";

@@ -1,0 +1,67 @@
+//! The flags that choose which kind of plan a seed stands for.
+
+use crate::{aimed::Aim, plan::Plan};
+
+/// With this duration, ten thousand seeds simulate a thousand hours.
+pub(crate) const DURATION_S: u64 = 360;
+
+/// The kind of plan. The flags of the group `kind` exclude each other.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Mode {
+    /// Seconds of simulated time with faults. --outage, --aimed, --sites and --restores choose their own
+    #[arg(long, default_value_t = DURATION_S)]
+    seconds: u64,
+    /// Simulate a busy machine, on which no leader may be replaced
+    #[arg(long, group = "kind")]
+    busy: bool,
+    /// Add clients that import, undo and revert
+    #[arg(long, group = "kind")]
+    operators: bool,
+    /// Also flip bits in the stores, which the nodes must repair
+    #[arg(long, group = "kind")]
+    damage: bool,
+    /// Check that a healthy majority serves while faults last
+    #[arg(long, group = "kind")]
+    outage: bool,
+    /// Repeat one fault that random plans rarely cause at the right moment
+    #[arg(long, group = "kind", value_name = "FAULT")]
+    aimed: Option<Aim>,
+}
+
+impl Mode {
+    /// The plan of a seed.
+    pub(crate) fn plan(&self, seed: u64) -> Plan {
+        match self.aimed {
+            Some(aim) => aim.plan(seed),
+            None if self.outage => Plan::of_outage(seed),
+            None if self.busy => Plan::busy(seed, self.seconds),
+            None if self.operators => Plan::of(seed, self.seconds).with_operators(),
+            None if self.damage => Plan::of(seed, self.seconds).with_damage(),
+            None => Plan::of(seed, self.seconds),
+        }
+    }
+
+    /// The name of the mode, for use in file names.
+    pub(crate) fn name(&self) -> &'static str {
+        match self.aimed {
+            Some(aim) => aim.name(),
+            None if self.outage => "outage",
+            None if self.busy => "busy",
+            None if self.operators => "operators",
+            None if self.damage => "damage",
+            None => "default",
+        }
+    }
+
+    /// The flags that choose this mode in another process.
+    pub(crate) fn flags(&self) -> Vec<String> {
+        let seconds = format!("--seconds={}", self.seconds);
+        let flag = format!("--{}", self.name());
+        match self.aimed {
+            Some(aim) => vec![format!("--aimed={}", aim.name())],
+            None if self.outage => vec![flag],
+            None if self.busy || self.operators || self.damage => vec![flag, seconds],
+            None => vec![seconds],
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Finds forks by comparing the writes that the nodes have committed, and checks that the status reports them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures::future::join_all;
+use kv_node::Node;
+use kv_proto::diagnosis::Finding;
+use serde::Deserialize;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Checked, DEADLINE, World,
+    contents::{common_len, diverge},
+};
+use crate::net::Host;
+
+/// The code of the finding.
+pub(super) const FORKED: &str = "history-forked";
+/// Pause between two comparisons.
+const PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Deserialize)]
+struct Status {
+    problems: Vec<Finding>,
+}
+
+/// What is known about the forks of the current incident.
+#[derive(Default)]
+pub(super) struct Forks {
+    /// The hosts that must report a fork now.
+    current: BTreeSet<Host>,
+    /// When that first applied to each host.
+    since: BTreeMap<Host, Instant>,
+    /// The correct findings.
+    pub reported: BTreeMap<Host, Finding>,
+    /// The hosts whose nodes have said that the cluster continues with another history.
+    pub outvoted: BTreeSet<Host>,
+}
+
+impl Forks {
+    pub(super) fn unreported(&self) -> Vec<Host> {
+        let hosts = self.current.iter().copied();
+        hosts.filter(|host| !self.reported.contains_key(host)).collect()
+    }
+}
+
+impl World {
+    /// The findings of `quorate status` at one node.
+    pub(super) async fn findings(&self, host: Host) -> Option<Vec<Finding>> {
+        let status: Status = serde_json::from_str(&self.get(host, "/v1/cluster").await?).ok()?;
+        Some(status.problems)
+    }
+
+    /// Returns only with a violation.
+    pub(super) async fn watch_forks(&self) -> Checked {
+        loop {
+            sleep(PAUSE).await;
+            let revisions = self.compare_histories()?;
+            let unreported = self.forks.borrow().unreported();
+            let checks = unreported
+                .into_iter()
+                .map(|host| self.check_report(host, &revisions));
+            join_all(checks).await.into_iter().collect::<Checked>()?;
+        }
+    }
+
+    /// Notes which nodes have forked from one of their members. Returns the last common revision of each pair that has forked.
+    fn compare_histories(&self) -> Checked<BTreeSet<usize>> {
+        let mut nodes = Vec::new();
+        for (host, node) in self.nodes() {
+            if is_outvoted(&node) && self.forks.borrow_mut().outvoted.insert(host) {
+                self.count("outvoted members");
+            }
+            nodes.push((host, node, self.contents(host)?.committed));
+        }
+        let mut revisions = BTreeSet::new();
+        let mut forks = self.forks.borrow_mut();
+        forks.current.clear();
+        for (host, node, history) in &nodes {
+            for (_, other, other_history) in &nodes {
+                let is_same_cluster = node.identity().cluster_id == other.identity().cluster_id;
+                if !is_same_cluster || !diverge(history, other_history) {
+                    continue;
+                }
+                // An empty store has revision 1.
+                revisions.insert(1 + common_len(history, other_history));
+                if node
+                    .members()
+                    .iter()
+                    .any(|member| member.id == other.identity().member_id)
+                {
+                    forks.current.insert(*host);
+                    forks.since.entry(*host).or_insert_with(Instant::now);
+                }
+            }
+        }
+        Ok(revisions)
+    }
+
+    /// Asks a node for its status, which must name one of these revisions by the deadline.
+    async fn check_report(&self, host: Host, revisions: &BTreeSet<usize>) -> Checked {
+        let findings = self.findings(host).await.unwrap_or_default();
+        let is_correct = |finding: &&Finding| {
+            let names = |revision| {
+                finding
+                    .problem
+                    .text
+                    .contains(&format!("after revision {revision}."))
+            };
+            finding.code == FORKED && revisions.iter().any(names)
+        };
+        let mut forks = self.forks.borrow_mut();
+        match findings.iter().find(is_correct) {
+            Some(finding) => {
+                self.trace
+                    .say(format_args!("node {host} reports: {}", finding.problem.text));
+                if forks.reported.is_empty() {
+                    self.count("forks");
+                }
+                forks.reported.insert(host, finding.clone());
+            }
+            None if forks.since[&host].elapsed() > DEADLINE => {
+                let texts: Vec<_> = findings.iter().map(|finding| &finding.problem.text).collect();
+                return Err(format!(
+                    "the status of node {host} does not report the fork after revision {revisions:?}: {texts:?}"
+                ));
+            }
+            None => {}
+        }
+        Ok(())
+    }
+}
+
+fn is_outvoted(node: &Node) -> bool {
+    let mut failures = node.checks().into_iter().filter_map(|check| check.failure);
+    failures.any(|failure| failure.contains("has forked"))
+}

@@ -1,0 +1,313 @@
+//! The machines of a run: their images, their faults, and a supervisor that restarts their nodes.
+
+use std::{fs, path::PathBuf, rc::Rc, sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use kv_node::Node;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Checked, World,
+    contents::{Contents, Write},
+    setup::Setup,
+};
+use crate::{
+    host::{Disks, Ending, Exit, Machine},
+    net::{Host, Net},
+    plan::ClusterSettings,
+    random::Random,
+    settings::Outside,
+    trace::Trace,
+    verdict::Verdict,
+};
+
+/// How often the supervisor looks for processes that have ended.
+const SUPERVISION: Duration = Duration::from_millis(20);
+/// Pause before it starts a process again that has exited with an error.
+const RESTART_PAUSE: Duration = Duration::from_secs(2);
+/// The time in which a new cluster has stored its members.
+const FOUNDING: Duration = Duration::from_secs(2);
+
+/// Parts of the documented errors with which a node refuses to run on a wrong or outdated disk. Any other exit is a violation.
+const REFUSALS: [&str; 6] = [
+    "the data directory is an older copy",
+    "has already been bootstrapped",
+    "was removed from its cluster",
+    "was removed from this cluster",
+    "the data directory belongs to cluster",
+    "there are two clusters",
+];
+
+/// The disks of a machine at one moment.
+#[derive(Clone)]
+pub(super) struct Image {
+    pub disks: Rc<Disks>,
+    pub taken_at: Instant,
+    /// See [`World::epoch`]. `None` for an image from the middle of an incident.
+    pub epoch: Option<u64>,
+}
+
+/// A machine, and what the operator knows about it.
+pub(super) struct Server {
+    pub machine: Machine,
+    pub images: Vec<Image>,
+    /// Whether it has the flags of a founder.
+    pub is_founder: bool,
+    /// Whether the supervisor keeps its node running.
+    pub is_on: bool,
+    /// Whether it has the volume of another cluster.
+    pub is_stranger: bool,
+    /// When its node last exited with one of the [`REFUSALS`], since the operator started it.
+    pub refused_at: Option<Instant>,
+    /// A real, empty directory in the place of the store. A node that sets its store aside renames it.
+    store_dir: PathBuf,
+    /// The writes in the stores that its node has set aside.
+    set_aside: Vec<Write>,
+}
+
+impl Server {
+    pub(super) fn new(
+        host: Host,
+        setup: &Setup,
+        (net, trace, verdict): (&Arc<Net>, &Arc<Trace>, &Arc<Verdict>),
+        outside: &Outside,
+        seed: u64,
+    ) -> Server {
+        let cluster = setup.cluster.clone();
+        let machine = Machine::new(
+            host,
+            net.clone(),
+            trace.clone(),
+            verdict.clone(),
+            cluster,
+            outside.clone(),
+            seed,
+        );
+        let data_dir = outside
+            .data_dir(host)
+            .expect("the temporary folder can be written");
+        Server {
+            machine: machine.supervised(),
+            images: Vec::new(),
+            is_founder: host < setup.cluster.nodes,
+            is_on: false,
+            is_stranger: false,
+            refused_at: None,
+            store_dir: data_dir.join("store"),
+            set_aside: Vec::new(),
+        }
+    }
+
+    fn create_store_dir(&self) {
+        fs::create_dir_all(&self.store_dir).expect("the temporary folder can be written");
+    }
+}
+
+impl World {
+    pub(super) fn node(&self, host: Host) -> Option<Node> {
+        self.servers[host].borrow().machine.node()
+    }
+
+    /// The running nodes that clients use.
+    pub(super) fn nodes(&self) -> Vec<(Host, Node)> {
+        let hosts = self
+            .hosts()
+            .filter(|host| !self.servers[*host].borrow().is_stranger);
+        hosts.filter_map(|host| Some((host, self.node(host)?))).collect()
+    }
+
+    pub(super) fn is_on(&self, host: Host) -> bool {
+        self.servers[host].borrow().is_on
+    }
+
+    pub(super) fn start(&self, host: Host) {
+        let server = &mut *self.servers[host].borrow_mut();
+        server.is_on = true;
+        server.refused_at = None;
+        server.create_store_dir();
+        server.machine.set_flags(&self.setup.flags(server.is_founder));
+        server.machine.start();
+    }
+
+    /// Shuts nodes down at the same time.
+    pub(super) async fn stop(&self, hosts: &[Host]) -> Checked {
+        let stop = |host: &Host| {
+            let mut server = self.servers[*host].borrow_mut();
+            server.is_on = false;
+            server.machine.stop()
+        };
+        join_all(hosts.iter().filter_map(stop)).await;
+        hosts.iter().try_for_each(|host| self.note_set_aside(*host))
+    }
+
+    /// Kills a process or cuts its power. Call it within [`World::inject`].
+    pub(super) fn crash(&self, host: Host) {
+        let is_power_cut = self.percent(50);
+        let chance = self.random.borrow_mut().next();
+        self.power_cuts
+            .set(self.power_cuts.get() + u64::from(is_power_cut));
+        let mut server = self.servers[host].borrow_mut();
+        server.is_on = false;
+        server.machine.crash(if is_power_cut {
+            Ending::Power(chance)
+        } else {
+            Ending::Process
+        });
+    }
+
+    /// Replaces the disks of a machine whose node does not run. Call it within [`World::inject`].
+    pub(super) fn replace_disks(&self, host: Host, disks: Disks) {
+        let mut server = self.servers[host].borrow_mut();
+        server.machine.restore_disks(disks);
+        server.is_stranger = false;
+        server.set_aside.clear();
+    }
+
+    pub(super) fn take_image(&self, host: Host, epoch: Option<u64>) {
+        let mut server = self.servers[host].borrow_mut();
+        // An image does not contain a store that was set aside.
+        if server.is_stranger || server.machine.has_left() {
+            return;
+        }
+        let image = Image {
+            disks: Rc::new(server.machine.copy_disks()),
+            taken_at: Instant::now(),
+            epoch,
+        };
+        self.trace
+            .say(format_args!("image {} of node {host}", server.images.len()));
+        server.images.push(image);
+    }
+
+    /// Injects faults that may destroy data. What is missing before them, or goes missing after them, is the fault of a node.
+    pub(super) fn inject(&self, faults: impl FnOnce()) -> Checked {
+        self.check_copies()?;
+        faults();
+        self.ledger.borrow_mut().note_fault(&self.all_contents()?);
+        self.answers.borrow_mut().clear();
+        Ok(())
+    }
+
+    pub(super) fn check_copies(&self) -> Checked {
+        self.ledger.borrow_mut().check_copies(&self.all_contents()?)
+    }
+
+    /// What a machine holds in its log and its store.
+    pub(super) fn contents(&self, host: Host) -> Checked<Contents> {
+        let machine = &self.servers[host].borrow().machine;
+        let read = || match machine.node() {
+            Some(node) => Contents::of(node.wal(), node.store()),
+            None => match machine.copy_disks().open(&self.setup.cluster)? {
+                Some((wal, store)) => Contents::of(&wal, &store),
+                None => Ok(Contents::default()),
+            },
+        };
+        read().map_err(|error| format!("cannot read the disks of node {host}: {error:#}"))
+    }
+
+    /// The contents of the disks of all machines, and of the stores that were set aside.
+    fn all_contents(&self) -> Checked<Vec<Contents>> {
+        let mut all = Vec::new();
+        for host in self.hosts() {
+            self.note_set_aside(host)?;
+            let aside = self.servers[host].borrow().set_aside.clone();
+            // The data of a member that has left are as good as deleted.
+            if !self.servers[host].borrow().machine.has_left() {
+                all.push(self.contents(host)?);
+            }
+            all.push(Contents {
+                all: aside,
+                ..Contents::default()
+            });
+        }
+        Ok(all)
+    }
+
+    /// Keeps the writes of a store that the node has set aside, before its next start empties the simulated disks.
+    fn note_set_aside(&self, host: Host) -> Checked {
+        let server = &self.servers[host];
+        if !server.borrow().machine.has_left() || server.borrow().store_dir.exists() {
+            return Ok(());
+        }
+        self.count("stores set aside");
+        let applied = self.contents(host)?.applied;
+        server.borrow_mut().set_aside.extend(applied);
+        server.borrow().create_store_dir();
+        Ok(())
+    }
+
+    /// Restarts the nodes that end by themselves. Returns only with a violation.
+    pub(super) async fn supervise(&self) -> Checked {
+        loop {
+            sleep(SUPERVISION).await;
+            for host in self.hosts().filter(|host| self.is_on(*host)) {
+                let exit = self.servers[host].borrow_mut().machine.take_exit();
+                if let Some(exit) = &exit {
+                    self.note_exit(host, exit)?;
+                }
+                let mut server = self.servers[host].borrow_mut();
+                let is_due = server.refused_at.is_some_and(|at| at.elapsed() >= RESTART_PAUSE);
+                if is_due || matches!(exit, Some(Exit::Restart(_))) {
+                    server.machine.start();
+                }
+            }
+        }
+    }
+
+    fn note_exit(&self, host: Host, exit: &Exit) -> Checked {
+        match exit {
+            Exit::Restart(why) => {
+                self.trace.say(format_args!("node {host} restarts: {why}"));
+                if self.servers[host].borrow().machine.has_left() {
+                    self.count("older copies that join as new members");
+                }
+                self.note_set_aside(host)
+            }
+            Exit::Error(why) if REFUSALS.iter().any(|part| why.contains(part)) => {
+                self.trace.say(format_args!("node {host} exits: {why}"));
+                let earlier = self.servers[host].borrow_mut().refused_at.replace(Instant::now());
+                if earlier.is_none() {
+                    self.count("nodes that refuse to run");
+                }
+                Ok(())
+            }
+            Exit::Error(why) => Err(format!("node {host} cannot continue: {why}")),
+        }
+    }
+
+    /// Runs another cluster on a network of its own, if the seed needs one. Returns a host, and the volume that it had in that cluster.
+    pub(super) async fn foreign_volume(&self) -> Option<(Host, Disks)> {
+        let host = self.setup.stranger?;
+        let cluster = ClusterSettings {
+            first_host: host,
+            nodes: if self.percent(50) { 1 } else { 3 },
+            flags: "--initial-cluster-token=other".to_owned(),
+            ..self.setup.cluster.clone()
+        };
+        let net = Net::new(
+            self.trace.clone(),
+            Random::of(self.seed, "other network"),
+            cluster.weather.clone(),
+        );
+        let outside = Outside::new(self.files.join("other"));
+        let machine = |at| {
+            let (trace, verdict) = (self.trace.clone(), self.verdict.clone());
+            Machine::new(
+                at,
+                net.clone(),
+                trace,
+                verdict,
+                cluster.clone(),
+                outside.clone(),
+                self.seed,
+            )
+        };
+        let mut machines: Vec<Machine> = (host..host + cluster.nodes).map(machine).collect();
+        machines.iter_mut().for_each(Machine::start);
+        sleep(FOUNDING).await;
+        machines
+            .iter_mut()
+            .for_each(|machine| machine.crash(Ending::Process));
+        Some((host, machines[0].copy_disks()))
+    }
+}

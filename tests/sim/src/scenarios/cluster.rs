@@ -1,0 +1,266 @@
+//! The machines of a scenario and the network between them.
+
+use std::{
+    cell::{RefCell, RefMut},
+    path::Path,
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use http::{Request, Response};
+use http_body_util::{BodyExt, Full};
+use kv_node::{Env, internals::Transport};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::body::Body;
+use tower::ServiceExt;
+
+use super::{DEADLINE, POLL, Up, deadline, until};
+use crate::{
+    flaws::Link,
+    host::Machine,
+    net::{CLIENTS, Host, Net, Weather},
+    plan::ClusterSettings,
+    random::Random,
+    run::Outcome,
+    settings::Outside,
+    trace::Trace,
+    verdict::Verdict,
+};
+
+/// A local network that loses nothing.
+const WEATHER: Weather = Weather {
+    delay_ms_min: 0,
+    delay_ms_max: 1,
+    lost_percent: 0,
+};
+
+/// The environment of one simulated run.
+pub(super) struct World {
+    seed: u64,
+    trace: Arc<Trace>,
+    verdict: Arc<Verdict>,
+    net: Arc<Net>,
+    outside: Outside,
+}
+
+impl World {
+    pub(super) fn new(seed: u64, files: &Path) -> World {
+        let trace = Arc::new(Trace::new(true));
+        World {
+            seed,
+            verdict: Verdict::new(trace.clone()),
+            net: Net::new(trace.clone(), Random::of(seed, "network"), WEATHER),
+            outside: Outside::new(files.to_owned()),
+            trace,
+        }
+    }
+
+    pub(super) fn outcome(&self) -> Outcome {
+        Outcome {
+            seed: self.seed,
+            trace: self.trace.hash().0,
+            simulated_ms: self.trace.now_ns() / 1_000_000,
+            violations: self.verdict.all(),
+            ..Outcome::default()
+        }
+    }
+}
+
+/// Changes the environment of a node before each of its starts.
+type EnvChange = Box<dyn Fn(&mut Env)>;
+
+/// The machines `n0`, `n1`, … and what their nodes start with.
+pub(super) struct Cluster {
+    pub net: Arc<Net>,
+    flags: Vec<String>,
+    machines: Vec<RefCell<Machine>>,
+    founders: usize,
+    change_env: EnvChange,
+    cut: RefCell<Vec<Link>>,
+}
+
+impl Cluster {
+    /// Machines with a static list of members. Those after the founders join the existing cluster.
+    pub(super) fn new(world: &World, count: usize, founders: usize) -> Cluster {
+        let settings = ClusterSettings {
+            first_host: 0,
+            nodes: founders,
+            heartbeat_ms: 100,
+            election_ms: 300,
+            snapshot_count: 20,
+            sync_ms_max: 1,
+            drift_ppm: Vec::new(),
+            weather: WEATHER,
+            flags: String::new(),
+            standby_flags: None,
+            has_names: false,
+            has_large_values: false,
+            diagnoses: true,
+        };
+        let machine = |host| {
+            RefCell::new(Machine::new(
+                host,
+                world.net.clone(),
+                world.trace.clone(),
+                world.verdict.clone(),
+                settings.clone(),
+                world.outside.clone(),
+                world.seed,
+            ))
+        };
+        Cluster {
+            net: world.net.clone(),
+            flags: vec!["--initial-corrupt-check=false --corrupt-check-time=0".to_owned(); count],
+            machines: (0..count).map(machine).collect(),
+            founders,
+            change_env: Box::new(|_| {}),
+            cut: RefCell::default(),
+        }
+    }
+
+    /// Machines that discover each other with `--join`.
+    pub(super) fn joining(world: &World, count: usize, founders: usize) -> Cluster {
+        let peers: Vec<String> = (0..count).map(Net::peer_url).collect();
+        let join = peers.join(",").replace("http://", "");
+        Cluster::new(world, count, founders)
+            .with_flags(&format!("--join={join} --bootstrap-expect={founders}"))
+    }
+
+    /// Adds flags for all nodes.
+    pub(super) fn with_flags(mut self, flags: &str) -> Cluster {
+        for host in 0..self.flags.len() {
+            self.add_flags(host, flags);
+        }
+        self
+    }
+
+    /// Adds flags for one node. They override earlier ones from its next start on.
+    pub(super) fn add_flags(&mut self, host: Host, flags: &str) {
+        self.flags[host] = format!("{} {flags}", self.flags[host]);
+    }
+
+    /// Replaces the clocks or the connections of all nodes.
+    pub(super) fn with_env(mut self, change: impl Fn(&mut Env) + 'static) -> Cluster {
+        self.change_env = Box::new(change);
+        self
+    }
+
+    /// A machine, for access to its disks.
+    pub(super) fn machine(&self, host: Host) -> RefMut<'_, Machine> {
+        self.machines[host].borrow_mut()
+    }
+
+    /// Starts the founders, and waits until they know their leader and all have announced themselves.
+    pub(super) async fn found(&self) -> Vec<Up> {
+        let nodes = self.start_all(0..self.founders).await;
+        until("all founders have announced themselves", || {
+            nodes.iter().all(|up| {
+                let members = up.node.members();
+                let announced = members.iter().filter(|member| !member.client_urls.is_empty());
+                announced.count() == self.founders && up.node.status().leader.is_some()
+            })
+        })
+        .await;
+        nodes
+    }
+
+    /// Starts nodes at the same time.
+    pub(super) async fn start_all(&self, hosts: impl IntoIterator<Item = Host>) -> Vec<Up> {
+        join_all(hosts.into_iter().map(|host| self.start(host))).await
+    }
+
+    /// Starts a node, or starts it again.
+    pub(super) async fn start(&self, host: Host) -> Up {
+        self.try_start(host).await.unwrap()
+    }
+
+    /// Runs a node that must end with an error, during its start or afterwards, and returns the message.
+    pub(super) async fn refusal(&self, host: Host) -> String {
+        let up = match self.try_start(host).await {
+            Ok(up) => up,
+            Err(error) => return format!("{error:#}"),
+        };
+        let why = timeout(DEADLINE, up.node.failed()).await.expect("the node fails");
+        up.stop().await;
+        why
+    }
+
+    pub(super) async fn try_start(&self, host: Host) -> anyhow::Result<Up> {
+        self.machine(host).set_flags(&self.flags[host]);
+        let mut opened = self.machine(host).open()?;
+        (self.change_env)(&mut opened.env);
+        let started = timeout(DEADLINE, Box::pin(Up::start(opened, self.net.clone()))).await;
+        Ok(started.expect("the start ends")?)
+    }
+
+    /// Cuts the links for which `is_cut(from, to)` is true, and restores all others. Clients still reach every node.
+    pub(super) fn cut(&self, is_cut: impl Fn(Host, Host) -> bool) {
+        self.heal();
+        let hosts = || 0..self.machines.len();
+        let links = hosts().flat_map(|from| hosts().map(move |to| (from, to)));
+        let links: Vec<Link> = links
+            .filter(|&(from, to)| from != to && is_cut(from, to))
+            .collect();
+        self.net.cut(&links);
+        self.cut.replace(links);
+    }
+
+    /// Restores the links that [`Cluster::cut`] has cut.
+    pub(super) fn heal(&self) {
+        self.net.heal(&self.cut.take());
+    }
+
+    /// A connection to the client port of a node, for gRPC or HTTP.
+    pub(super) fn client(&self, host: Host) -> Transport {
+        self.net.client(CLIENTS, host)
+    }
+
+    /// Sends an HTTP request, and returns once the head of the response has arrived.
+    pub(super) async fn send(
+        &self,
+        host: Host,
+        request: http::request::Builder,
+        body: &'static [u8],
+    ) -> Response<Body> {
+        let request = request.body(Body::new(Full::new(Bytes::from_static(body))));
+        self.client(host).oneshot(request.unwrap()).await.unwrap()
+    }
+
+    /// Waits until the response of a node to a GET satisfies `is_wanted`, and returns its text.
+    pub(super) async fn until_says(
+        &self,
+        host: Host,
+        path: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> String {
+        let deadline = deadline();
+        loop {
+            let text = text(self.send(host, Request::get(path), b"").await).await;
+            if is_wanted(&text) {
+                return text;
+            }
+            assert!(Instant::now() < deadline, "{path}: {text}");
+            sleep(POLL * 5).await;
+        }
+    }
+
+    /// Waits until `/readyz` succeeds. It is polled often, so that the caller sees the state in which the node became ready.
+    pub(super) async fn until_ready(&self, host: Host) {
+        let deadline = deadline();
+        loop {
+            let response = self.send(host, Request::get("/readyz"), b"").await;
+            if response.status().is_success() {
+                return;
+            }
+            assert!(Instant::now() < deadline, "not ready: {}", text(response).await);
+            sleep(POLL).await;
+        }
+    }
+}
+
+/// Reads the body of a response to its end.
+pub(super) async fn text(response: Response<Body>) -> String {
+    let bytes = response.into_body().collect().await.unwrap().to_bytes();
+    String::from_utf8(bytes.to_vec()).unwrap()
+}

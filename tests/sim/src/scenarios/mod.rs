@@ -1,0 +1,51 @@
+//! Scripted tests about the order of events in a cluster, on the simulated clock, network and disks.
+//!
+//! A scenario is a `#[test]` that passes its script to [`simulate`]. The script starts nodes with a [`Cluster`], and waits for
+//! events with [`until`]. Its result does not depend on the load of the machine, so it may assert simulated durations.
+//!
+//! | variable | effect |
+//! | --- | --- |
+//! | `SCENARIO_SEED` | another seed, which changes member IDs, election timers and delays |
+//! | `SCENARIO_LOG` | prints the nodes' logs that match this filter, such as `kv_node=debug` |
+
+mod autopilot;
+mod cluster;
+mod leases;
+mod membership;
+mod own_writes;
+mod partition;
+mod process;
+mod progress;
+mod restores;
+mod rolled_back;
+mod succession;
+mod up;
+mod witnesses;
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use cluster::{Cluster, World};
+use process::simulate;
+use up::{Up, leader_of, stop_all, until_equal, until_leader};
+
+/// Timeout for every step of a scenario, in simulated time.
+const DEADLINE: Duration = Duration::from_secs(20);
+
+/// Pause between two checks of a condition.
+const POLL: Duration = Duration::from_millis(10);
+
+/// The deadline of a step that begins now.
+fn deadline() -> Instant {
+    Instant::now() + DEADLINE
+}
+
+/// Polls a condition on the state of nodes until it is true.
+async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = deadline();
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
+        sleep(POLL).await;
+    }
+}

@@ -1,0 +1,90 @@
+//! Runs each scenario in a process of its own, because the seed and the static variables of libraries are global.
+
+use std::{env, process::Command, thread, time::Duration};
+
+use tokio::time::timeout;
+use tracing::level_filters::LevelFilter;
+use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
+
+use super::{Cluster, World, until_equal};
+use crate::{cli::in_simulation, trace::SimulatedTime};
+
+/// Set in the process that runs the script.
+const IS_CHILD: &str = "SCENARIO_CHILD";
+/// Ends a script that waits without a deadline, in simulated time.
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
+/// The stack of a main thread, on which all other simulated runs execute.
+const STACK_BYTES: usize = 8 << 20;
+/// Precedes the hash of the trace in the output of a scenario.
+const TRACE_LABEL: &str = "trace: ";
+
+/// Runs a script in simulated time. The test fails if the script or any task of a node panics.
+pub(super) fn simulate(script: impl AsyncFnOnce(&World)) {
+    if env::var_os(IS_CHILD).is_some() {
+        run_script(script);
+    } else {
+        // The test harness names the thread after the test.
+        print!("{}", run_child(thread::current().name().unwrap()));
+    }
+}
+
+/// Runs one test of this program in a new process, and returns its output.
+fn run_child(test: &str) -> String {
+    let output = Command::new(env::current_exe().unwrap())
+        .args(["--exact", test, "--nocapture"])
+        .env(IS_CHILD, "1")
+        .env("RUST_MIN_STACK", STACK_BYTES.to_string())
+        .output()
+        .unwrap();
+    let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
+    // With a wrong name, the child would succeed without running a script.
+    assert!(
+        output.status.success() && printed.contains(TRACE_LABEL),
+        "{printed}"
+    );
+    printed
+}
+
+fn run_script(script: impl AsyncFnOnce(&World)) {
+    let seed = env::var("SCENARIO_SEED").map_or(0, |seed| seed.parse().unwrap());
+    if let Ok(filter) = env::var("SCENARIO_LOG") {
+        tracing_subscriber::fmt()
+            .with_max_level(LevelFilter::TRACE)
+            .with_writer(std::io::stderr)
+            .with_timer(SimulatedTime::default())
+            .finish()
+            .with(filter.parse::<Targets>().unwrap())
+            .init();
+    }
+    let outcome = in_simulation(seed, async |files| {
+        let world = World::new(seed, files);
+        let finished = timeout(SCRIPT_TIMEOUT, Box::pin(script(&world))).await;
+        finished.expect("the script ends");
+        world.outcome()
+    });
+    let outcome = outcome.unwrap();
+    assert_eq!(outcome.violations, [""; 0], "seed {seed}");
+    println!(
+        "{TRACE_LABEL}{:x} after {} ms",
+        outcome.trace, outcome.simulated_ms
+    );
+}
+
+/// Members that discover each other draw random IDs, so the trace shows whether random numbers come from the seed.
+#[test]
+fn a_scenario_has_the_same_trace_each_time() {
+    if env::var_os(IS_CHILD).is_some() {
+        return run_script(async |world| {
+            let nodes = Cluster::joining(world, 3, 3).found().await;
+            nodes[0].put("a", "1").await;
+            until_equal(&nodes).await;
+        });
+    }
+    let trace = || {
+        let printed = run_child(thread::current().name().unwrap());
+        let (_, rest) = printed.split_once(TRACE_LABEL).unwrap();
+        rest.lines().next().unwrap().to_owned()
+    };
+    let first = trace();
+    assert_eq!(trace(), first);
+}

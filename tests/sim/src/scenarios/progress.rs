@@ -1,0 +1,254 @@
+//! Members that hear the leader but store nothing: what their clients get, and what the leader says about them.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, Request, Response, StatusCode};
+use kv_node::internals::{Dial, MemberHealth, Report};
+use kv_proto::etcdserverpb::{MemberListRequest, cluster_client::ClusterClient};
+use serde_json::Value;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tonic::body::Body;
+use tower::{ServiceExt, service_fn, util::BoxCloneSyncService};
+
+use super::{Cluster, DEADLINE, POLL, Up, World, cluster::text, simulate, stop_all, until};
+use crate::net::Net;
+
+/// Which new calls to the third node are held back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Held {
+    Nothing,
+    AllButHeartbeats,
+    All,
+}
+
+/// Connects to peers with `dial`, and holds back calls to the third node.
+fn holding(dial: Dial, held: watch::Receiver<Held>) -> Dial {
+    Arc::new(move |endpoint, connector| {
+        let is_target = endpoint.uri().to_string().starts_with(&Net::peer_url(2));
+        let held = held.clone();
+        let transport = dial(endpoint, connector);
+        BoxCloneSyncService::new(service_fn(move |request: Request<Body>| {
+            let transport = transport.clone();
+            let mut held = held.clone();
+            let is_heartbeat = request.headers().contains_key("quorate-heartbeats");
+            let passes = move |held: &Held| {
+                !is_target || *held == Held::Nothing || (is_heartbeat && *held == Held::AllButHeartbeats)
+            };
+            async move {
+                // The sender is only gone at the end of the test.
+                let _ = held.wait_for(passes).await;
+                transport.oneshot(request).await
+            }
+        }))
+    })
+}
+
+/// Three nodes, of which the last does not lead, and a spare machine.
+struct Three {
+    cluster: Cluster,
+    nodes: Vec<Up>,
+    held: watch::Sender<Held>,
+}
+
+impl Three {
+    async fn start(world: &World) -> Three {
+        let (held, receiver) = watch::channel(Held::Nothing);
+        let cluster = Cluster::joining(world, 4, 3)
+            .with_flags("--reap-after=5s --election-timeout=1000 --request-timeout=2000")
+            .with_env(move |env| env.dial = holding(env.dial.clone(), receiver.clone()));
+        let nodes = cluster.found().await;
+        for host in 0..3 {
+            cluster.until_ready(host).await;
+        }
+        nodes[2].transfer_leadership(&nodes[0]).await;
+        Three { cluster, nodes, held }
+    }
+
+    /// Waits until the last node has this health, and returns the report.
+    async fn until_health(&self, wanted: MemberHealth) -> Report {
+        let has_it = |text: &str| {
+            let members = serde_json::from_str(text).map_or(Vec::new(), |report: Report| report.members);
+            members
+                .iter()
+                .any(|member| member.name == "n2" && member.health == wanted)
+        };
+        let report = self.cluster.until_says(0, "/v1/cluster/autopilot", has_it).await;
+        serde_json::from_str(&report).unwrap()
+    }
+
+    /// Puts the key `a` on the last node over gRPC, with exactly these headers. Returns the headers of the response.
+    async fn put(&self, headers: &[(&str, &str)]) -> HeaderMap {
+        let mut request = Request::post("/etcdserverpb.KV/Put").header("content-type", "application/grpc");
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let response = self.cluster.send(2, request, b"\0\0\0\0\x03\x0a\x01a").await;
+        response.headers().clone()
+    }
+
+    /// Watches the key `a` on the last node, as a browser does.
+    async fn watch(&self) -> Response<Body> {
+        let request = Request::get("/v1/kv/a?watch").header("accept", "text/event-stream");
+        self.cluster.send(2, request, b"").await
+    }
+
+    async fn stop(self) {
+        self.cluster.machine(2).set_log_full(false);
+        stop_all(self.nodes).await;
+    }
+}
+
+/// The headers of etcd's client for Go.
+const GO_CLIENT: [(&str, &str); 2] = [("user-agent", "grpc-go/1.38.0"), ("client-api-version", "3.5.0")];
+
+/// Checks that each kind of client gets the error with which it tries another node.
+async fn assert_turns_clients_away(three: &Three) {
+    let catching_up = "quorate: this node is catching up, try again or use another one";
+    for (headers, message, reason) in [
+        (&GO_CLIENT[..], "there is no connection available", None),
+        (&GO_CLIENT[..1], catching_up, None),
+        (&[], "etcdserver: no leader", Some(catching_up)),
+    ] {
+        let response = three.put(headers).await;
+        let status = tonic::Status::from_header_map(&response).unwrap();
+        assert_eq!(
+            (status.code(), status.message()),
+            (tonic::Code::Unavailable, message)
+        );
+        let given = response.get("quorate-reason");
+        assert_eq!(given.map(|reason| reason.to_str().unwrap()), reason);
+    }
+    let rest = three.cluster.send(2, Request::put("/v1/kv/a"), b"").await;
+    let rest: Value = serde_json::from_str(&text(rest).await).unwrap();
+    assert_eq!(
+        (&rest["error"], &rest["outcome"]),
+        (&"catching_up".into(), &"not executed".into())
+    );
+    assert_eq!(three.nodes[0].get("a").await, None);
+    let watch = three.watch().await;
+    assert_eq!(watch.status(), StatusCode::OK, "EventSource would give up");
+    assert!(text(watch).await.contains("catching_up"));
+}
+
+async fn assert_tells_its_state(cluster: &Cluster) {
+    let status = cluster
+        .send(2, Request::post("/v3/maintenance/status"), b"")
+        .await;
+    assert_eq!(status.status(), StatusCode::OK);
+    for (path, expected) in [
+        ("/livez", 200),
+        ("/health?serializable=true", 200),
+        ("/metrics", 200),
+        ("/v1/cluster", 200),
+        ("/console/", 200),
+        ("/readyz", 503),
+    ] {
+        let response = cluster.send(2, Request::get(path), b"").await;
+        assert_eq!(response.status(), expected, "{path}");
+    }
+}
+
+#[test]
+fn a_node_that_is_catching_up_turns_clients_away_but_tells_its_state() {
+    simulate(async |world| {
+        let mut three = Three::start(world).await;
+        three.held.send_replace(Held::All);
+        three.nodes.pop().unwrap().stop().await;
+        three.nodes[0].put("missed", "1").await;
+        three.nodes.push(three.cluster.start(2).await);
+
+        // Without a leader, the node lists the members that it remembers.
+        let mut client = ClusterClient::new(three.cluster.client(2));
+        let listed = client.member_list(MemberListRequest::default()).await;
+        assert_eq!(listed.unwrap().into_inner().members.len(), 3);
+
+        three.held.send_replace(Held::AllButHeartbeats);
+        three
+            .cluster
+            .until_says(2, "/readyz/leader", |text| text == "ok\n")
+            .await;
+        assert_turns_clients_away(&three).await;
+        assert_tells_its_state(&three.cluster).await;
+
+        three.held.send_replace(Held::Nothing);
+        three
+            .cluster
+            .until_says(2, "/readyz", |text| text == "ok\n")
+            .await;
+        assert_eq!(three.put(&GO_CLIENT).await.get("grpc-status"), None);
+        assert_eq!(three.nodes[0].get("a").await.unwrap(), "");
+        three.stop().await;
+    });
+}
+
+#[test]
+fn a_voter_that_lacks_one_entry_for_good_does_not_count_and_is_replaced() {
+    simulate(async |world| {
+        let mut three = Three::start(world).await;
+        assert_eq!(
+            three.until_health(MemberHealth::Healthy).await.failure_tolerance,
+            1
+        );
+        three.cluster.machine(2).set_log_full(true);
+        three.nodes[0].put("a", "1").await;
+        let report = three.until_health(MemberHealth::Stalled).await;
+        assert_eq!((report.healthy, report.failure_tolerance), (false, 0));
+        let summary = "2 of 3 voters make progress: cannot lose another node";
+        let shown = three
+            .cluster
+            .until_says(1, "/v1/cluster", |text| text.contains(summary))
+            .await;
+        assert!(
+            shown.contains("n2 is not ready: the disk has been full"),
+            "{shown}"
+        );
+        assert!(!shown.contains("member-stalled"), "{shown}");
+
+        three.nodes.push(three.cluster.start(3).await);
+        until("n3 has replaced n2", || {
+            let members = three.nodes[0].node.members();
+            members.len() == 3
+                && members
+                    .iter()
+                    .any(|member| member.name == "n3" && !member.is_learner)
+        })
+        .await;
+        three.stop().await;
+    });
+}
+
+#[test]
+fn a_member_whose_disk_hangs_renews_leases_and_ends_its_watches() {
+    simulate(async |world| {
+        let three = Three::start(world).await;
+        let grant = Request::post("/v3/lease/grant");
+        let granted = three.cluster.send(2, grant, br#"{"ID": 7, "TTL": 600}"#).await;
+        assert_eq!(granted.status(), StatusCode::OK);
+        let events = three.watch().await;
+
+        three.cluster.machine(2).set_log_full(true);
+        // A follower applies committed entries from memory, until too many requests of the leader are unanswered.
+        let write = async {
+            loop {
+                three.nodes[0].put("other", "1").await;
+                sleep(POLL * 5).await;
+            }
+        };
+        tokio::select! {
+            ended = timeout(DEADLINE, text(events)) => ended.expect("the watch ends"),
+            never = write => never,
+        };
+        assert_eq!(three.nodes[2].node.renew_lease(7).await, Ok(600));
+
+        let refused = three.watch().await;
+        assert_eq!(refused.status(), StatusCode::OK);
+        let event = text(refused).await;
+        let data = event.strip_prefix("retry: 1000\n: ");
+        let error: Value = serde_json::from_str(data.expect(&event)).unwrap();
+        assert_eq!(error["outcome"], "not executed");
+        three.stop().await;
+    });
+}

@@ -1,0 +1,171 @@
+//! Members that return with empty disks or older copies, beside members that have later entries.
+
+use std::time::Duration;
+
+use http::Request;
+use tokio::time::sleep;
+
+use super::{Cluster, cluster::text, leader_of, simulate, stop_all, until, until_equal, until_leader};
+
+/// Longer than a starting node waits for entries that are not known to be committed.
+const BEYOND_GRACE: Duration = Duration::from_secs(6);
+
+#[test]
+fn restored_voters_elect_no_leader_until_a_learner_with_committed_entries_is_stopped() {
+    simulate(async |world| {
+        let cluster = Cluster::new(world, 4, 3);
+        let mut nodes = cluster.found().await;
+        nodes[0].add(3, true).await.unwrap();
+        let learner = cluster.start(3).await;
+        cluster.until_ready(3).await;
+        nodes[0].put("before", "the copy").await;
+        until("all voters know the learner", || {
+            nodes.iter().all(|up| up.node.store().revision() == 2)
+        })
+        .await;
+        stop_all(nodes).await;
+        let copies = [0, 1, 2].map(|host| cluster.machine(host).copy_disks());
+
+        nodes = cluster.start_all(0..3).await;
+        nodes[0].put("after", "the copy").await;
+        until("the learner has the write", || {
+            learner.node.store().revision() == 3
+        })
+        .await;
+        // A restart makes the learner forget how far it has seen the voters get. Otherwise they would refuse to start.
+        learner.stop().await;
+        stop_all(nodes).await;
+        for (host, copy) in copies.into_iter().enumerate() {
+            cluster.machine(host).restore_disks(copy);
+        }
+
+        let learner = cluster.start(3).await;
+        nodes = cluster.start_all(0..3).await;
+        sleep(BEYOND_GRACE).await;
+        assert_eq!(leader_of(&nodes, None), None);
+        let status = cluster
+            .until_says(0, "/v1/cluster", |status| status.contains("votes-withheld"))
+            .await;
+        assert!(
+            status.contains("n3 has entries that n0, n1 and n2 would lose"),
+            "{status}"
+        );
+        assert_eq!(learner.node.store().revision(), 3);
+
+        learner.stop().await;
+        until_leader(&nodes).await;
+        assert_eq!(nodes[0].get("before").await.unwrap(), "the copy");
+        assert_eq!(nodes[0].get("after").await, None);
+        stop_all(nodes).await;
+    });
+}
+
+/// Neither its flags nor its disk name the members that have joined.
+#[test]
+fn a_single_founder_that_starts_empty_gives_way_to_the_members_that_have_joined() {
+    simulate(async |world| {
+        let cluster = Cluster::new(world, 3, 1);
+        let mut nodes = cluster.found().await;
+        for host in 1..3 {
+            nodes[0].add(host, false).await.unwrap();
+            nodes.push(cluster.start(host).await);
+            cluster.until_ready(host).await;
+        }
+        nodes[0].put("a", "1").await;
+        until_equal(&nodes).await;
+        stop_all(nodes).await;
+        cluster.machine(0).wipe();
+
+        let founder = cluster.start(0).await;
+        founder.put("a", "2").await;
+        nodes = cluster.start_all(1..3).await;
+        assert!(founder.node.failed().await.contains("has forked"));
+        founder.stop().await;
+
+        let founder = cluster.start(0).await;
+        sleep(BEYOND_GRACE).await;
+        assert!(!founder.leads());
+        assert_eq!(founder.node.store().revision(), 2);
+        assert_eq!(nodes[0].get("a").await.unwrap(), "1");
+        nodes.push(founder);
+        stop_all(nodes).await;
+    });
+}
+
+/// The others have caught up long ago, so only the refusal of their heartbeats makes them ask for the founder's log.
+#[test]
+fn a_single_founder_that_starts_empty_gives_way_to_members_that_kept_running() {
+    simulate(async |world| {
+        let cluster = Cluster::new(world, 3, 1);
+        let mut nodes = cluster.found().await;
+        for host in 1..3 {
+            nodes[0].add(host, false).await.unwrap();
+            nodes.push(cluster.start(host).await);
+            cluster.until_ready(host).await;
+        }
+        nodes.remove(0).stop().await;
+        nodes[0].put("a", "1").await;
+        cluster.machine(0).wipe();
+
+        cluster.cut(|from, to| from == 0 || to == 0);
+        let founder = cluster.start(0).await;
+        founder.put("a", "2").await;
+        sleep(BEYOND_GRACE).await;
+        cluster.heal();
+        assert!(founder.node.failed().await.contains("has forked"));
+        assert_eq!(nodes[0].get("a").await.unwrap(), "1");
+        nodes.push(founder);
+        stop_all(nodes).await;
+    });
+}
+
+/// Among the two voters that its store knows, the founder alone would leave it no quorum.
+#[test]
+fn a_member_whose_store_lacks_the_last_promotion_is_not_outvoted_by_a_minority() {
+    simulate(async |world| {
+        let cluster = Cluster::new(world, 3, 1);
+        let founder = cluster.found().await.remove(0);
+        founder.add(1, false).await.unwrap();
+        let second = cluster.start(1).await;
+        until("two voters", || second.node.voters() == 2).await;
+        founder.put("a", "1").await;
+        assert_eq!(second.get("a").await.unwrap(), "1");
+        second.stop().await;
+
+        let second = cluster.start(1).await;
+        cluster.until_ready(1).await;
+        cluster.machine(1).stall_store(true);
+        founder.add(2, false).await.unwrap();
+        let third = cluster.start(2).await;
+        until("three voters", || second.node.voters() == 3).await;
+        second.kill().await;
+        cluster.machine(1).stall_store(false);
+        stop_all(vec![founder, third]).await;
+        cluster.machine(0).wipe();
+
+        let founder = cluster.start(0).await;
+        founder.put("a", "2").await;
+        let mut nodes = cluster.start_all(1..3).await;
+        assert_eq!(nodes[0].get("a").await.unwrap(), "1");
+        nodes.push(founder);
+        stop_all(nodes).await;
+    });
+}
+
+#[test]
+fn a_cluster_has_a_lineage_although_a_founder_never_starts() {
+    simulate(async |world| {
+        let cluster = Cluster::new(world, 3, 3);
+        let nodes = cluster.start_all(0..2).await;
+        nodes[0].put("a", "1").await;
+        assert_eq!(nodes[1].get("a").await.unwrap(), "1");
+        let evidence = text(cluster.send(0, Request::get("/v1/cluster/evidence"), b"").await).await;
+        let values = evidence.split(r#""lineage":"#).skip(1);
+        let lineages: Vec<Option<u64>> = values
+            .map(|rest| rest.split([',', '}']).next()?.parse().ok())
+            .collect();
+        assert!(lineages[0].is_some(), "{evidence}");
+        assert_eq!(lineages, [lineages[0]; 2], "{evidence}");
+        stop_all(nodes).await;
+    });
+}

@@ -1,0 +1,48 @@
+//! A member that returns with an older copy of its disks.
+
+use kv_node::RunError;
+
+use super::{Cluster, Up, simulate, stop_all, until_leader};
+
+/// Stops the second and the third node, and resets the disks of the third to before its latest writes. Returns its ID.
+async fn roll_back(cluster: &Cluster, nodes: &mut Vec<Up>) -> u64 {
+    nodes[2].put("before", "the copy").await;
+    nodes.pop().unwrap().stop().await;
+    let copy = cluster.machine(2).copy_disks();
+    nodes.push(cluster.start(2).await);
+    // With the second node down, a write needs the confirmation of the third.
+    nodes.remove(1).stop().await;
+    until_leader(nodes).await;
+    let third = nodes.pop().unwrap();
+    third.transfer_leadership(&nodes[0]).await;
+    nodes[0].put("after", "the copy").await;
+    let id = third.id();
+    third.stop().await;
+    cluster.machine(2).restore_disks(copy);
+    id
+}
+
+#[test]
+fn a_member_of_a_static_list_exits_with_the_cure_and_does_so_again_without_witnesses() {
+    simulate(async |world| {
+        let cluster = Cluster::new(world, 3, 3);
+        let mut nodes = cluster.found().await;
+        let id = roll_back(&cluster, &mut nodes).await;
+        nodes.push(cluster.start(1).await);
+
+        let error = cluster.refusal(2).await;
+        assert!(
+            error.contains("older copy") && error.contains(&format!("member remove {id:x}")),
+            "{error}"
+        );
+        assert_eq!(nodes[1].get("after").await.unwrap(), "the copy");
+
+        stop_all(nodes).await;
+        let error = cluster
+            .try_start(2)
+            .await
+            .err()
+            .expect("the node refuses to start");
+        assert!(matches!(error.downcast(), Ok(RunError::RolledBack(same)) if same == id));
+    });
+}

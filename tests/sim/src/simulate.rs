@@ -1,0 +1,227 @@
+//! Runs many seeds, each in its own process, and summarizes their outcomes.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::PathBuf,
+    process::ExitCode,
+    sync::{
+        atomic::{AtomicU64, Ordering},
+        mpsc::{self, Receiver, RecvTimeoutError, Sender},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use anyhow::Context;
+
+use crate::{
+    mode::Mode,
+    process::{ChildRun, PROGRAM, TIMEOUT},
+    run::Outcome,
+};
+
+/// Number of seeds if neither `--seeds` nor `--budget` is given.
+const SEEDS: u64 = 100;
+/// Real time between two lines that report progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The arguments of `simulate`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Simulate {
+    /// Number of seeds [default: 100, or unlimited with --budget]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    seeds: Option<u64>,
+    /// First seed
+    #[arg(long, default_value_t = 0)]
+    from: u64,
+    /// Start no further seed after this much real time. The first seed always runs
+    #[arg(long, value_name = "SECONDS")]
+    budget: Option<u64>,
+    /// Kill a seed that has run for this much real time, and count it as failed
+    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT.as_secs())]
+    timeout: u64,
+    /// Number of seeds to run at the same time
+    #[arg(long, default_value_t = 1)]
+    jobs: usize,
+    #[command(flatten)]
+    mode: Mode,
+    /// Simulate several clusters with an archive, and an operator
+    #[arg(long, conflicts_with = "kind")]
+    sites: bool,
+    /// Empty the disks of members, or replace them with earlier images
+    #[arg(long, conflicts_with_all = ["kind", "sites"])]
+    restores: bool,
+    /// Enable a planted mistake in each run, see tests/planted
+    #[arg(long, value_name = "NAME")]
+    plant: Option<String>,
+    /// Folder to write the plan of each failing seed to, as MODE-SEED.json. Seeds of --sites and --restores have no plan
+    #[arg(long, value_name = "DIR")]
+    keep: Option<PathBuf>,
+}
+
+/// A seed with its outcome, or with the reason why its process could not be started.
+type Finished = (u64, anyhow::Result<Outcome>);
+
+impl Simulate {
+    /// Runs the seeds. The exit code is a failure if one of them fails.
+    ///
+    /// # Errors
+    /// If the mistake is unknown, a run cannot be started, or a plan cannot be written.
+    pub(crate) fn run(&self) -> anyhow::Result<ExitCode> {
+        if let Some(name) = &self.plant {
+            // With a misspelled name every run would fail, as if it had found the mistake.
+            crate::planted::named(name)?;
+        }
+        if let Some(folder) = &self.keep {
+            fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        }
+        let began = Instant::now();
+        let started = &AtomicU64::new(0);
+        let mut summary = Summary::default();
+        let collected = thread::scope(|scope| {
+            let (sender, finished) = mpsc::channel();
+            for _ in 0..self.jobs.max(1) {
+                let sender = sender.clone();
+                scope.spawn(move || self.work(started, began, &sender));
+            }
+            drop(sender);
+            self.collect(finished, began, &mut summary)
+        });
+        for (case, count) in &summary.counts {
+            println!("{case}: {count}");
+        }
+        println!("{}", summary.line(began.elapsed()));
+        collected?;
+        Ok(if summary.failed == 0 {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        })
+    }
+
+    /// Runs one seed after another, until none is left or the receiver has been dropped.
+    fn work(&self, started: &AtomicU64, began: Instant, finished: &Sender<Finished>) {
+        let flags = self.flags();
+        let timeout = Duration::from_secs(self.timeout);
+        while let Some(seed) = self.next_seed(started, began) {
+            let outcome = ChildRun::of_seed(seed, &flags).and_then(|run| run.outcome_within(timeout));
+            if finished.send((seed, outcome)).is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Takes the next seed, if the limits allow another. The seeds that are taken have no gaps.
+    fn next_seed(&self, started: &AtomicU64, began: Instant) -> Option<u64> {
+        let seeds_default = self.budget.map_or(SEEDS, |_| u64::MAX);
+        let seeds = self.seeds.unwrap_or(seeds_default);
+        let is_spent = self
+            .budget
+            .is_some_and(|budget| began.elapsed().as_secs() >= budget);
+        let limit = if is_spent { 1 } else { seeds };
+        let take = |count| (count < limit).then(|| count + 1);
+        let offset = started.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        self.from.checked_add(offset.ok()?)
+    }
+
+    /// Adds outcomes to the summary until all workers have ended, and reports failures and progress.
+    fn collect(
+        &self,
+        finished: Receiver<Finished>,
+        began: Instant,
+        summary: &mut Summary,
+    ) -> anyhow::Result<()> {
+        let mut reported = began;
+        loop {
+            match finished.recv_timeout(PROGRESS_INTERVAL.saturating_sub(reported.elapsed())) {
+                Ok((seed, outcome)) => {
+                    let outcome = outcome?;
+                    summary.add(&outcome);
+                    if let Some(first) = outcome.violations.first() {
+                        self.report_failure(seed, first)?;
+                    }
+                }
+                Err(RecvTimeoutError::Timeout) => {
+                    println!("progress: {}", summary.line(began.elapsed()));
+                    reported = Instant::now();
+                }
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            }
+        }
+    }
+
+    fn report_failure(&self, seed: u64, violation: &str) -> anyhow::Result<()> {
+        let flags = self.flags().join(" ");
+        println!("seed {seed}: {violation}\n  repeat with: {PROGRAM} run {seed} {flags} --verbose");
+        if let Some(folder) = &self.keep
+            && !self.sites
+            && !self.restores
+        {
+            let path = folder.join(format!("{}-{seed}.json", self.mode.name()));
+            let plan = serde_json::to_string_pretty(&self.mode.plan(seed))?;
+            fs::write(&path, plan + "\n").with_context(|| format!("cannot write {}", path.display()))?;
+            println!("  plan: {}", path.display());
+        }
+        Ok(())
+    }
+
+    /// The flags of `run` for each seed.
+    fn flags(&self) -> Vec<String> {
+        let mut flags = if self.sites {
+            vec!["--sites".to_owned()]
+        } else if self.restores {
+            vec!["--restores".to_owned()]
+        } else {
+            self.mode.flags()
+        };
+        flags.extend(self.plant.iter().map(|name| format!("--plant={name}")));
+        flags
+    }
+}
+
+/// The combined results of many runs.
+#[derive(Default)]
+struct Summary {
+    runs: u64,
+    failed: u64,
+    simulated_ms: u64,
+    operations: u64,
+    acknowledged: u64,
+    faults: u64,
+    power_cuts: u64,
+    counts: BTreeMap<String, u64>,
+}
+
+impl Summary {
+    fn add(&mut self, outcome: &Outcome) {
+        self.runs += 1;
+        self.failed += u64::from(!outcome.violations.is_empty());
+        self.simulated_ms += outcome.simulated_ms;
+        self.operations += outcome.operations;
+        self.acknowledged += outcome.acknowledged;
+        self.faults += outcome.faults;
+        self.power_cuts += outcome.power_cuts;
+        for (case, count) in &outcome.counts {
+            *self.counts.entry(case.clone()).or_default() += count;
+        }
+    }
+
+    /// Scripts read the beginning of this line: "N seeds, M failed".
+    fn line(&self, took: Duration) -> String {
+        let hours = self.simulated_ms as f64 / 3_600_000.0;
+        format!(
+            "{} seeds, {} failed; {:.1} hours simulated in {:.0} s ({:.0} times real time); {} operations, {} acknowledged; {} faults, \
+             {} power cuts",
+            self.runs,
+            self.failed,
+            hours,
+            took.as_secs_f64(),
+            hours * 3600.0 / took.as_secs_f64(),
+            self.operations,
+            self.acknowledged,
+            self.faults,
+            self.power_cuts,
+        )
+    }
+}

@@ -1,0 +1,46 @@
+//! Short runs of the simulation of emptied and restored disks.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use crate::run_with;
+
+/// Together they reach all cases. Any change in the timing of a run changes what happens with its seed, and then further seeds run.
+const SEEDS: [u64; 2] = [7, 29];
+const FURTHER_SEEDS: Range<u64> = 100..160;
+
+/// What the runs must reach, or the checks would have nothing to check.
+const CASES: [&str; 7] = [
+    "forks",
+    "forks repaired as the status advises",
+    "incidents that must lose nothing",
+    "outvoted members",
+    "snapshots",
+    "starts with withheld votes",
+    "strangers",
+];
+
+#[test]
+fn seeds_hold_and_reach_each_case() {
+    let mut counts = BTreeMap::from(CASES.map(|case| (case, 0)));
+    for seed in SEEDS.into_iter().chain(FURTHER_SEEDS) {
+        let outcome = run_with(seed, 0, &["--restores"]);
+        assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
+        for (case, count) in &mut counts {
+            *count += outcome.counts.get(*case).unwrap_or(&0);
+        }
+        if counts.values().all(|count| *count > 0) {
+            return;
+        }
+    }
+    panic!("some cases are not reached: {counts:?}");
+}
+
+#[test]
+fn the_same_seed_gives_the_same_trace() {
+    let [first, second] = [(); 2].map(|()| run_with(11, 0, &["--restores"]));
+    assert!(first.acknowledged > 0, "{first:?}");
+    assert_eq!(
+        (first.trace, first.notes, first.counts),
+        (second.trace, second.notes, second.counts)
+    );
+}
