@@ -2,6 +2,7 @@
 
 mod outages;
 mod power_cut;
+mod restore_disks;
 mod runbooks;
 mod scripts;
 

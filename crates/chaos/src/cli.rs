@@ -22,6 +22,7 @@ use crate::{
     minio::Minio,
     partition::{RING_NODES_MIN, Shape},
     report::{self, Conclusion, RunInfo, Summary},
+    restore,
     run::{self, Length, Schedule},
     sandbox,
     steadiness::Steadiness,
@@ -383,6 +384,11 @@ fn nodes(args: &Args) -> anyhow::Result<u16> {
     ensure!(
         !is_ring || usize::from(nodes) >= RING_NODES_MIN,
         "a ring needs at least {RING_NODES_MIN} nodes: use --nodes 5"
+    );
+    ensure!(
+        args.fault != Some(Kind::RestoreDisks) || nodes >= restore::NODES_MIN,
+        "restore-disks needs at least {} nodes: use --nodes 3",
+        restore::NODES_MIN
     );
     Ok(nodes)
 }

@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Build, Cluster, Elections, Part};
+use crate::restore::Restore;
 use crate::upgrade::{self, Features};
 
 /// Interval between the jumps of a wall clock that goes back and forth.
@@ -109,6 +110,8 @@ pub(crate) enum What {
         /// The seed that determines which bits are flipped.
         seed: u64,
     },
+    /// A majority of the nodes returns with earlier copies of their disks.
+    RestoreDisks(Restore),
     /// Other programs keep the processors and the nodes' disk busy.
     Busy {
         /// Number of spinning threads per processor.
@@ -276,6 +279,7 @@ impl Fault {
                 let after = cluster.start_damaged(&victim.node).await?;
                 course.note = Some(format!("{after} (flipped: {flipped})"));
             }
+            What::RestoreDisks(restore) => restore.run(cluster, hold).await?,
             What::Busy { spinning, writing } => {
                 let neighbours = cluster.crowd(*spinning, *writing)?;
                 let elections = watch_elections(cluster, hold, interrupted).await?;
@@ -423,6 +427,7 @@ impl fmt::Display for Fault {
                 };
                 write!(f, "{victim} killed and {bits} bits of its {part} flipped")
             }
+            What::RestoreDisks(restore) => write!(f, "{restore}"),
             What::Busy { spinning, writing } => write!(
                 f,
                 "{spinning} threads per processor spin and {writing} write and sync large files for {seconds}"

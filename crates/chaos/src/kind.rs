@@ -8,6 +8,7 @@ use crate::abilities::{Abilities, Cutting};
 use crate::cluster::Part;
 use crate::fault::{Fault, Victim, View, What};
 use crate::partition::Shape;
+use crate::restore::Restore;
 
 /// Time until a killed node is restarted.
 const DOWN_MS: std::ops::RangeInclusive<u64> = 500..=1_500;
@@ -57,7 +58,9 @@ pub(crate) enum Kind {
     Busy,
     /// Kill leaders and freeze the archive's server; then destroy all nodes, and restore them from the archive
     LoseCluster,
-    /// All of these at random, except upgrades, a busy machine and the loss of the cluster
+    /// Put all nodes but one follower back to earlier copies of their disks; one of them may lose its disk instead
+    RestoreDisks,
+    /// All of these at random, except upgrades, a busy machine, the loss of the cluster and restored disks
     Soak,
 }
 
@@ -74,7 +77,7 @@ pub(crate) struct Wishes {
 
 impl Kind {
     /// All kinds that a soak uses. Upgrades need another build, and a busy machine is judged by its elections,
-    /// which other faults cause as well.
+    /// which other faults cause as well. A further kind would change what every seed does.
     const EACH: [Kind; 12] = [
         Kind::KillLeader,
         Kind::KillRandom,
@@ -105,7 +108,7 @@ impl Kind {
             Kind::SlowDisk | Kind::FullDisk => Abilities { disks: true, ..none },
             Kind::Clock => Abilities { clocks: true, ..none },
             Kind::Corrupt | Kind::Busy | Kind::LoseCluster => Abilities { files: true, ..none },
-            Kind::Upgrade => Abilities {
+            Kind::Upgrade | Kind::RestoreDisks => Abilities {
                 files: true,
                 members: true,
                 ..none
@@ -162,6 +165,10 @@ impl Kind {
             Kind::SlowDisk => (slow_disk(any, rng), LASTS_MS),
             Kind::FullDisk => (What::FullDisk(any), LASTS_MS),
             Kind::Corrupt => (corrupt(any, rng), DOWN_MS),
+            Kind::RestoreDisks => (
+                What::RestoreDisks(Restore::choose(&view.nodes, &view.leader, rng)),
+                DOWN_MS,
+            ),
             Kind::RollingRestart => (What::RollingRestart, DOWN_MS),
             Kind::Upgrade => {
                 let mut order = view.nodes.clone();

@@ -21,6 +21,7 @@ mod observer;
 mod partition;
 pub mod proof;
 mod report;
+mod restore;
 mod run;
 mod sandbox;
 mod steadiness;

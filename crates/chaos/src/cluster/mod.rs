@@ -12,6 +12,7 @@ mod compose;
 mod damage;
 mod demo;
 mod disk;
+mod disk_copy;
 mod guest;
 pub(crate) mod guest_list;
 mod layout;

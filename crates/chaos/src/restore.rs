@@ -1,0 +1,135 @@
+//! The fault `restore-disks`: all nodes but one follower return with earlier copies of their disks.
+//!
+//! Nothing may be lost if a member with every acknowledged write is reachable when the others start. So as many followers as the
+//! cluster can spare are killed first, and the intact one is part of every quorum until the rest is killed too.
+
+use std::fmt;
+use std::time::Duration;
+
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::Cluster;
+
+/// A smaller cluster has no majority without the intact follower.
+pub(crate) const NODES_MIN: u16 = 3;
+
+/// The roles of the nodes in one fault.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Restore {
+    /// The follower that keeps its disk.
+    intact: String,
+    /// Whether it is restarted before the others return.
+    restarts: bool,
+    /// The followers that are killed first.
+    killed_first: Vec<String>,
+    /// All nodes but the intact one, in the order of their starts.
+    order: Vec<String>,
+    /// One of those killed first, which loses its disk and is replaced.
+    emptied: Option<String>,
+}
+
+impl Restore {
+    /// Chooses the roles among at least [`NODES_MIN`] nodes.
+    pub(crate) fn choose(nodes: &[String], leader: &str, rng: &mut StdRng) -> Restore {
+        let mut followers: Vec<String> = nodes.iter().filter(|node| *node != leader).cloned().collect();
+        followers.shuffle(rng);
+        let intact = followers.pop().unwrap_or_default();
+        followers.truncate((nodes.len() - 1) / 2);
+        let mut order: Vec<String> = nodes.iter().filter(|node| **node != intact).cloned().collect();
+        order.shuffle(rng);
+        Restore {
+            intact,
+            restarts: rng.random(),
+            emptied: followers.first().filter(|_| rng.random_ratio(1, 3)).cloned(),
+            killed_first: followers,
+            order,
+        }
+    }
+
+    /// Injects the fault. `hold` is the time between its steps.
+    pub(crate) async fn run(&self, cluster: &mut Cluster, hold: Duration) -> anyhow::Result<()> {
+        let term = cluster.term_as_follower(&self.intact).await?;
+        for node in &self.order {
+            cluster.copy_disk(node).await?;
+        }
+        tokio::time::sleep(hold).await;
+        self.kill(cluster, hold).await?;
+        // A running member remembers what the others have promised it as a leader or in an election. They would then exit as older
+        // copies, and leave no quorum.
+        let knows_promises = term.is_none() || cluster.term_as_follower(&self.intact).await? != term;
+        if self.restarts || knows_promises {
+            cluster.terminate(&self.intact).await?;
+            cluster.start_node(&self.intact)?;
+            cluster.term_as_follower(&self.intact).await?;
+        }
+        for node in &self.order {
+            cluster.restore_disk(node)?;
+        }
+        for node in &self.order {
+            if self.emptied.as_ref() == Some(node) {
+                cluster.start_emptied(node).await?;
+            } else {
+                cluster.start_node(node)?;
+            }
+            tokio::time::sleep(hold / 2).await;
+        }
+        match &self.emptied {
+            Some(node) => cluster.replace_once_led(node).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn kill(&self, cluster: &mut Cluster, hold: Duration) -> anyhow::Result<()> {
+        for node in &self.killed_first {
+            cluster.kill(node).await?;
+        }
+        // The intact follower may lack writes that were acknowledged while it was not needed for a quorum.
+        cluster.until_serving(&self.intact).await?;
+        tokio::time::sleep(hold).await;
+        for node in self.order.iter().filter(|node| !self.killed_first.contains(node)) {
+            cluster.kill(node).await?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Restore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let disk = |node: &String| match self.emptied.as_ref() == Some(node) {
+            true => format!("{node} with an empty disk"),
+            false => format!("{node} with an earlier copy of its disk"),
+        };
+        let disks: Vec<String> = self.order.iter().map(disk).collect();
+        write!(
+            f,
+            "all nodes but {} killed, then started: {}",
+            self.intact,
+            disks.join(", ")
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng as _;
+
+    use super::*;
+
+    #[test]
+    fn the_intact_follower_is_needed_for_the_last_quorum() {
+        for size in usize::from(NODES_MIN)..=7 {
+            let nodes: Vec<String> = (1..=size).map(|number| format!("n{number}")).collect();
+            for seed in 0..20 {
+                let restore = Restore::choose(&nodes, "n2", &mut StdRng::seed_from_u64(seed));
+                assert_eq!(size - restore.killed_first.len(), size / 2 + 1);
+                assert_eq!(restore.order.len(), size - 1);
+                assert!(restore.order.contains(&nodes[1]) && !restore.killed_first.contains(&nodes[1]));
+                assert!(!restore.order.contains(&restore.intact));
+                assert!(!restore.killed_first.contains(&restore.intact));
+            }
+        }
+    }
+}
