@@ -29,13 +29,14 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use bytes::Bytes;
 use kv_core::{Command, Put, Range};
-use kv_node::{AuthOptions, Bootstrap, Config, CorruptionChecks, Env, Node, Policy, Running};
+use kv_node::{AuthOptions, Bootstrap, Config, CorruptionChecks, Env, Policy, Running};
 use kv_process::words::with_causes;
 use tokio::time::Instant;
 
 use crate::common::{
-    self, DEADLINE, Launcher, Machine, Up, dynamic, free_address, leader_of, machines, refusal, start,
-    start_in, static_cluster, static_list, stop_all, switches, until, until_equal, until_waiting_for,
+    self, DEADLINE, Launcher, Machine, SHORT_ELECTION_TIMEOUT_MS, Up, dynamic, free_address, leader_of,
+    machines, refusal, start, start_in, static_cluster, static_list, stop_all, switches, until, until_equal,
+    until_leader, until_waiting_for,
 };
 
 /// Runs a node that must not create a cluster, until it waits because it has found another one.
@@ -83,9 +84,7 @@ async fn nodes_that_find_each_other_found_one_cluster_and_let_others_in() {
     for i in 3..5 {
         nodes.push(start(config(i)).await);
     }
-    for i in 0..200 {
-        nodes[4].put(&format!("k{i}"), "v").await;
-    }
+    nodes[4].put_keys(200, "v").await;
     assert_eq!(nodes[3].get("a").await.unwrap(), "1");
     let clusters: std::collections::BTreeSet<u64> =
         nodes.iter().map(|up| up.node.identity().cluster_id).collect();
@@ -108,9 +107,7 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot() {
     let away = nodes.pop().unwrap();
     let was = away.node.status().applied_index;
     away.stop().await;
-    for i in 0..400 {
-        nodes[0].put(&format!("k{i}"), "v").await;
-    }
+    nodes[0].put_keys(400, "v").await;
     until("the log is purged past where the node was", || {
         nodes
             .iter()
@@ -128,18 +125,14 @@ async fn a_lost_or_damaged_store_is_rebuilt_from_log_and_peers() {
     let root = tempfile::tempdir().unwrap();
     let machines = machines(root.path(), 3);
     let mut nodes = static_cluster(&machines).await;
-    for i in 0..20 {
-        nodes[0].put(&format!("k{i}"), "v").await;
-    }
+    nodes[0].put_keys(20, "v").await;
     // The log reaches back to the beginning, so it is enough to rebuild the store.
     nodes.pop().unwrap().stop().await;
     std::fs::remove_dir_all(machines[2].dir.join("store")).unwrap();
     nodes.push(start(machines[2].config("n2", static_list(&machines))).await);
     until_equal(&nodes).await;
     // Now it does not, so the store is rebuilt from a peer's snapshot.
-    for i in 0..400 {
-        nodes[0].put(&format!("k{i}"), "w").await;
-    }
+    nodes[0].put_keys(400, "w").await;
     until("the log is purged", || nodes[2].node.wal().purged().is_some()).await;
     nodes.pop().unwrap().stop().await;
     damage(&machines[2].dir.join("store"));
@@ -165,9 +158,7 @@ async fn a_single_node_without_its_store_says_so_and_ends() {
     let machine = Machine::new(root.path(), "n0");
     let list = || static_list(std::slice::from_ref(&machine));
     let node = start(machine.config("n0", list())).await;
-    for i in 0..400 {
-        node.put(&format!("k{i}"), "v").await;
-    }
+    node.put_keys(400, "v").await;
     until("the log is purged", || node.node.wal().purged().is_some()).await;
     node.stop().await;
     damage(&machine.dir.join("store"));
@@ -199,13 +190,11 @@ fn damage(dir: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_writes_and_reads_are_refused_and_nothing_is_lost() {
-    let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 3);
-    let mut nodes = static_cluster(&machines).await;
+    let launcher = Launcher::new(3)
+        .with_settings(|_, settings| settings.election_timeout_ms = SHORT_ELECTION_TIMEOUT_MS);
+    let mut nodes = launcher.found().await;
     nodes[0].put("a", "1").await;
-    for _ in 0..2 {
-        nodes.pop().unwrap().stop().await;
-    }
+    stop_all(nodes.split_off(1)).await;
     let leader_is_lost = || {
         nodes[0]
             .node
@@ -239,7 +228,7 @@ async fn without_a_majority_writes_and_reads_are_refused_and_nothing_is_lost() {
         .collect();
     assert_eq!(failing.len(), 1, "{failing:?}");
     assert_eq!(failing[0].name, "leader");
-    nodes.push(start(machines[1].config("n1", static_list(&machines))).await);
+    nodes.push(launcher.start(1).await);
     assert_eq!(nodes[0].get("a").await.unwrap(), "1");
     stop_all(nodes).await;
 }

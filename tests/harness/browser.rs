@@ -1,9 +1,12 @@
 //! A simple browser for registering names: it opens the page, fills in and submits the form, and follows the redirect.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Timeout for loading a page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// For how long a page that waits for the store is reloaded. It only ends a test that hangs.
+const WAITING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause before the page reconnects.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
@@ -54,6 +57,20 @@ impl Browser {
         Ok((status, answer.text().await.map_err(|e| format!("{e:?}"))?))
     }
 
+    /// Like [`Browser::page`], but reloads the page that waits for the store, as that page tells a browser to. A machine that is short
+    /// of CPU time shows it without any fault.
+    async fn loaded_page(&self, path: &str) -> Result<(u16, String), String> {
+        let deadline = Instant::now() + WAITING_TIMEOUT;
+        loop {
+            let (status, html) = self.page(path).await?;
+            let is_waiting = matches!(status, 503 | 504) && html.contains("http-equiv=\"refresh\"");
+            if !is_waiting || Instant::now() >= deadline {
+                return Ok((status, html));
+            }
+            tokio::time::sleep(RECONNECT_PAUSE).await;
+        }
+    }
+
     /// Registers a name through the page's form.
     pub(crate) async fn register(&self, name: &str) -> Outcome {
         match self.try_register(name).await {
@@ -63,7 +80,7 @@ impl Browser {
     }
 
     async fn try_register(&self, name: &str) -> Result<Outcome, String> {
-        let (status, html) = self.page("/").await?;
+        let (status, html) = self.loaded_page("/").await?;
         if status != 200 {
             return Err(format!("the page has status {status}"));
         }
@@ -84,7 +101,7 @@ impl Browser {
             }
         }
         let location = answer.headers()["location"].to_str().unwrap().to_owned();
-        let (status, html) = self.page(&location).await?;
+        let (status, html) = self.loaded_page(&location).await?;
         let notice = html
             .split("role=\"status\"")
             .nth(1)

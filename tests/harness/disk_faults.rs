@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::{fmt, fs};
 
-use super::Cluster;
+use super::{Cluster, Process};
 
 /// It is not beside the data, because a tmpfs may forbid programs.
 static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
@@ -101,21 +101,21 @@ pub(crate) struct FaultyDisk {
 impl FaultyDisk {
     /// Gives one to each node, from its next start.
     pub(crate) fn attach(cluster: &mut Cluster) -> Vec<FaultyDisk> {
-        let library = LIBRARY.as_path();
-        let mut disks = Vec::new();
-        for (node, member) in cluster.nodes.iter_mut().zip(&cluster.members) {
-            node.program().environment.extend([
-                ("LD_PRELOAD".to_owned(), library.display().to_string()),
-                (
-                    "DISK_FAULTS_DIR".to_owned(),
-                    member.data_dir.display().to_string(),
-                ),
-            ]);
-            disks.push(FaultyDisk {
-                data_dir: member.data_dir.as_path().into(),
-            });
+        let nodes = cluster.nodes.iter_mut().zip(&cluster.members);
+        nodes
+            .map(|(node, member)| FaultyDisk::of(node, &member.data_dir))
+            .collect()
+    }
+
+    /// Gives one to any process that writes to a data directory, from its next start.
+    pub(crate) fn of(process: &mut Process, data_dir: &Path) -> FaultyDisk {
+        process.program().environment.extend([
+            ("LD_PRELOAD".to_owned(), LIBRARY.display().to_string()),
+            ("DISK_FAULTS_DIR".to_owned(), data_dir.display().to_string()),
+        ]);
+        FaultyDisk {
+            data_dir: data_dir.into(),
         }
-        disks
     }
 
     /// Counts operations from now on. That works once for each start of the node.

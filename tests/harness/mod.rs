@@ -24,7 +24,7 @@ pub(crate) use files::{make_files_open, open as open_to_all, open_to_others};
 pub(crate) use launcher::{Launcher, single_node};
 pub(crate) use load::Load;
 pub(crate) use peers::peers;
-pub(crate) use process::Process;
+pub(crate) use process::{Process, runtime_threads};
 pub(crate) use system::System;
 pub(crate) use wait::eventually;
 

@@ -172,6 +172,14 @@ impl Process {
     }
 }
 
+/// The number of worker threads and threads for blocking work in a process. tokio gives both the same name.
+pub(crate) fn runtime_threads(pid: u32) -> usize {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
+    // A thread can end meanwhile.
+    let names = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("comm")).ok());
+    names.filter(|name| name.starts_with("tokio-")).count()
+}
+
 impl Drop for Process {
     fn drop(&mut self) {
         if std::thread::panicking() {

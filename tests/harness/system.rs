@@ -8,7 +8,7 @@ use kv_client::Client;
 use super::{Browser, Cluster, Launcher, Process, eventually, free_ports};
 
 /// Timeout for a process to stop after SIGTERM.
-pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(20);
+pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(60);
 const CHECKED_WITHIN: Duration = Duration::from_secs(90);
 
 /// A running system. Dropping it ends all processes.
@@ -84,10 +84,11 @@ fn web(ports: Ports, index: u16, dir: &Path) -> Process {
 impl System {
     /// Starts all processes and waits until they are ready.
     pub(crate) async fn start(nodes: usize) -> System {
-        System::start_with_balancer_flags(nodes, &[]).await
+        // With the default of 500 ms, the balancer would take a server on a busy machine for frozen, and close its connections.
+        System::start_with_balancer_flags(nodes, &["--check-timeout", "10s"]).await
     }
 
-    /// The same, with further flags for the balancer.
+    /// Like [`System::start`], with other flags for the balancer.
     pub(crate) async fn start_with_balancer_flags(nodes: usize, flags: &[&str]) -> System {
         let mut cluster = Launcher::new(nodes).prepare();
         cluster.start_all();

@@ -14,6 +14,9 @@ fn quorate(dir: &Path, args: &[&str]) -> Result<String, String> {
     let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args(args)
         .current_dir(dir)
+        // A busy machine can exceed the default timeouts of 2 s and 5 s.
+        .env("ETCDCTL_DIAL_TIMEOUT", "60s")
+        .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
         .output()
         .unwrap();
     match output.status.success() {

@@ -20,7 +20,7 @@ pub(crate) const PORTS: u16 = 52;
 /// Timeout for a line of the demo's output. It is long because the build is not optimized and the machine is busy.
 const LINE_WITHIN: Duration = Duration::from_secs(60);
 /// Timeout for the demo to stop with all its processes.
-const STOP_WITHIN: Duration = Duration::from_secs(40);
+const STOP_WITHIN: Duration = Duration::from_secs(60);
 /// Clients that write while nodes are restarted, and the minimum number of writes for a meaningful result.
 const CLIENTS: usize = 4;
 const WRITES_MIN: usize = 200;

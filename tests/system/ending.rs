@@ -12,9 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::harness::{Load, Process, System, eventually, free_ports};
 
-/// A command must end within this time after its output is closed.
-const ENDS_WITHIN: Duration = Duration::from_secs(10);
-/// Timeout for a server to start or to stop.
+/// Timeout for a program to start, to print or to stop.
 const WITHIN: Duration = Duration::from_secs(60);
 
 /// `quorate ARGS`, with its output in a pipe.
@@ -25,7 +23,7 @@ fn quorate(args: &[&str]) -> Command {
 }
 
 async fn ends_well(what: &str, mut child: Child) {
-    let ended = tokio::time::timeout(ENDS_WITHIN, child.wait()).await;
+    let ended = tokio::time::timeout(WITHIN, child.wait()).await;
     let status = ended.unwrap_or_else(|_| panic!("{what} keeps running")).unwrap();
     assert!(status.success(), "{what}: {status}");
 }
@@ -42,17 +40,17 @@ async fn commands_end_when_their_output_is_closed() {
     let granted = String::from_utf8(granted.stdout).unwrap();
     let lease = granted.split(' ').nth(1).unwrap();
 
-    // As with `| head -1`. The locks are released as well, so the second command gets the lock.
+    // As with `| head -1`. The locks are released as well, so the second command gets the lock long before the TTL ends.
     for args in [
         &format!("lease keep-alive {lease}"),
-        "lock door",
-        "lock door",
-        "elect chair ada",
-        "elect chair eve",
+        "lock door --ttl 3600",
+        "lock door --ttl 3600",
+        "elect chair ada --ttl 3600",
+        "elect chair eve --ttl 3600",
     ] {
         let mut child = run(args).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let first = tokio::time::timeout(ENDS_WITHIN, lines.next_line()).await;
+        let first = tokio::time::timeout(WITHIN, lines.next_line()).await;
         assert!(first.expect(args).unwrap().is_some(), "{args} prints nothing");
         drop(lines);
         ends_well(args, child).await;

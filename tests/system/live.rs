@@ -7,33 +7,27 @@ use kv_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 
 use crate::harness::{Browser, Listener, Outcome, System, eventually};
 
-/// Timeout for a new name to appear on a page. In practice it takes less than a second, but this build is not optimized
-/// and the machine is busy.
-const SHOWN_WITHIN: Duration = Duration::from_secs(10);
-/// Timeout for the balancer to notice that a web app has started or stopped. A dead one keeps its lease for 5 s.
-const KNOWN_WITHIN: Duration = Duration::from_secs(20);
+/// Only ends a test that hangs.
+const WITHIN: Duration = Duration::from_secs(60);
 
 /// Registers a name, with retries, and waits until every listener has received it. The next event must contain only
 /// this name.
 async fn register_and_hear(browser: &Browser, listeners: &mut [Listener], name: &str) {
     let registering = async { while let Outcome::TryAgain(_) = browser.register(name).await {} };
-    tokio::time::timeout(SHOWN_WITHIN, registering)
+    tokio::time::timeout(WITHIN, registering)
         .await
-        .unwrap_or_else(|_| panic!("{name} was not registered in time"));
+        .unwrap_or_else(|_| panic!("{name} was not registered"));
     let registered = Instant::now();
     for listener in listeners {
-        let heard = tokio::time::timeout(SHOWN_WITHIN, listener.next()).await;
-        assert_eq!(
-            heard.unwrap_or_else(|_| panic!("{name} was not shown in time")),
-            [name]
-        );
+        let heard = tokio::time::timeout(WITHIN, listener.next()).await;
+        assert_eq!(heard.unwrap_or_else(|_| panic!("{name} was not shown")), [name]);
     }
     println!("{name} shown {:?} after its registration", registered.elapsed());
 }
 
 /// Waits until the balancer knows exactly `count` web apps, and all of them are usable.
 async fn web_apps(system: &System, count: usize) {
-    eventually(&format!("{count} web apps"), KNOWN_WITHIN, || async {
+    eventually(&format!("{count} web apps"), WITHIN, || async {
         match system.web_apps().await? {
             (known, usable) if known == count && usable == count as u64 => Ok(()),
             (known, usable) => Err(format!("{usable} of {known} usable")),
@@ -88,7 +82,7 @@ async fn web_apps_come_back_after_everything_was_deleted() {
         min_create_revision: deleted_at + 1,
         ..Default::default()
     };
-    eventually("both announced again", KNOWN_WITHIN, || async {
+    eventually("both announced again", WITHIN, || async {
         let found = client.range(announced.clone()).await.map_err(|e| e.to_string())?;
         match found.count {
             2 => Ok(()),
@@ -98,5 +92,5 @@ async fn web_apps_come_back_after_everything_was_deleted() {
     .await;
     web_apps(&system, 2).await;
     let registering = async { while let Outcome::TryAgain(_) = system.browser().register("Ada").await {} };
-    tokio::time::timeout(SHOWN_WITHIN, registering).await.unwrap();
+    tokio::time::timeout(WITHIN, registering).await.unwrap();
 }

@@ -47,7 +47,9 @@ async fn put(client: &Client, key: &'static str) -> Result<(), Error> {
 
 async fn exits_with_5(words: &str, endpoint: &str) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    command.args(["--endpoints", endpoint]).args(words.split(' '));
+    // All commands start at once, so connecting can take longer than the default allows.
+    command.args(["--dial-timeout=60s", "--endpoints", endpoint]);
+    command.args(words.split(' '));
     let output = command.output().await.unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(5), "{words} at {endpoint}: {said}");
@@ -61,7 +63,8 @@ async fn exits_with_5(words: &str, endpoint: &str) {
 /// Kills all nodes but the leader, or all but the one this many places after it.
 async fn refuses_until_the_quorum_is_back(after_leader: usize) {
     let mut system = System::start(3).await;
-    put(system.client(), "kept").await.unwrap();
+    // On a busy machine, a new cluster can be without a leader for longer than the default timeout.
+    put(&client(&system.kv_address(), WITHIN), "kept").await.unwrap();
     let survivor = (system.cluster.leader().await + after_leader) % 3;
     let others = [(survivor + 1) % 3, (survivor + 2) % 3];
     for other in others {

@@ -7,9 +7,13 @@ use futures::future::join_all;
 
 use crate::harness::{Browser, Outcome, StateHash, System, eventually};
 
-/// Timeout for registering a name after the leader was killed. It is long because the build is not optimized and the
-/// machine is busy. `scripts/bench-failover` measures the actual time, which is below one second.
-const FAILOVER_WITHIN: Duration = Duration::from_secs(15);
+/// Only ends a test that hangs. `scripts/bench-failover` measures how long a failover takes.
+const WITHIN: Duration = Duration::from_secs(90);
+
+/// The names on the pages, newest first. A read can fail during an election.
+async fn names_of(browser: &Browser) -> Vec<String> {
+    eventually("the list of names", WITHIN, || browser.names()).await
+}
 
 /// Registers a name like a user who tries again until it works. An attempt with an unknown outcome may have stored the
 /// name, so a later attempt can find it already registered.
@@ -24,7 +28,7 @@ async fn register_in_the_end(browser: &Browser, name: &str) {
             Outcome::TryAgain(problem) => {
                 unsure = true;
                 assert!(
-                    started.elapsed() < FAILOVER_WITHIN,
+                    started.elapsed() < WITHIN,
                     "{name:?} still cannot be registered: {problem}"
                 );
             }
@@ -53,16 +57,15 @@ async fn names_survive_the_leader_and_a_restart_of_everything() {
         killed.elapsed().as_millis()
     );
     assert_eq!(
-        browser.names().await.unwrap(),
+        names_of(&browser).await,
         ["Grace Hopper", "Ada Lovelace"],
         "newest first"
     );
 
     system.restart_all().await;
-    let names = eventually("the list of names", FAILOVER_WITHIN, || browser.names()).await;
-    assert_eq!(names, ["Grace Hopper", "Ada Lovelace"]);
+    assert_eq!(names_of(&browser).await, ["Grace Hopper", "Ada Lovelace"]);
     register_in_the_end(&browser, "Barbara Liskov").await;
-    assert_eq!(browser.names().await.unwrap().len(), 3);
+    assert_eq!(names_of(&browser).await.len(), 3);
 
     let hashes: Vec<StateHash> = system.cluster.hashes().await;
     assert!(hashes[0].revision > 3, "each name needs a revision: {hashes:?}");
@@ -114,7 +117,7 @@ async fn visit(http: &reqwest::Client, site: &str, name: &str) -> u16 {
             status => return status,
         }
         let page = answer.text().await.unwrap();
-        assert!(started.elapsed() < 4 * FAILOVER_WITHIN, "{name}: {page}");
+        assert!(started.elapsed() < WITHIN, "{name}: {page}");
         let (_, form) = page.split_once("method=\"post\" action=\"").expect(&page);
         action = form.split_once('"').unwrap().0.replace("&#38;", "&");
     }
@@ -125,7 +128,7 @@ async fn kill_leaders(system: &mut System, names: &Cell<usize>) {
     const KILLS_MAX: usize = 8;
     let progress = async || {
         let goal = names.get() + 20;
-        eventually("further names", 4 * FAILOVER_WITHIN, || async {
+        eventually("further names", WITHIN, || async {
             (names.get() >= goal)
                 .then_some(())
                 .ok_or(format!("{names:?} of {goal}"))
@@ -175,8 +178,7 @@ async fn while_leaders_die_each_name_has_one_winner_and_nobody_is_left_in_doubt(
     };
     tokio::join!(join_all(visitors), faults);
 
-    let browser = system.browser();
-    let mut listed = eventually("the list of names", FAILOVER_WITHIN, || browser.names()).await;
+    let mut listed = names_of(&system.browser()).await;
     assert_eq!(listed.len(), names.get());
     listed.sort();
     listed.dedup();

@@ -10,6 +10,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+/// Only ends a test that hangs.
+const DEADLINE: std::time::Duration = std::time::Duration::from_secs(60);
+
 async fn start() -> (Store, Web) {
     let store = Store::start().await;
     let web = Web::start(&store, "web-1").await;
@@ -230,10 +233,9 @@ async fn a_large_body_that_never_ends_is_rejected() {
         .unwrap();
     let mut status = [0; 12];
     let read = stream.read_exact(&mut status);
-    tokio::time::timeout(std::time::Duration::from_secs(8), read)
-        .await
-        .expect("a response in time")
-        .unwrap();
+    let read = tokio::time::timeout(DEADLINE, read).await;
+    read.expect("a response").unwrap();
+    // After the timeout for the whole body, the status would be another one.
     assert_eq!(&status, b"HTTP/1.1 413");
 }
 
@@ -370,10 +372,12 @@ async fn entries_of_other_programs_do_not_hide_the_names() {
 async fn health_and_metrics() {
     let (store, web) = start().await;
     assert_eq!(web.page("/livez").await, (200, "ok\n".to_owned()));
-    assert_eq!(
-        web.page("/readyz").await,
-        (200, "[+]pages ok\n[+]store ok\nok\n".to_owned())
-    );
+    // The check of the store has a short timeout, which a busy machine can exceed.
+    let ready = (200, "[+]pages ok\n[+]store ok\nok\n".to_owned());
+    let becomes_ready = async { while web.page("/readyz").await != ready {} };
+    tokio::time::timeout(DEADLINE, becomes_ready)
+        .await
+        .expect("all checks pass");
     store.set_no_leader(true);
     let (status, text) = read(web.get("/readyz").await).await;
     assert_eq!(status, 200, "pages are still served");

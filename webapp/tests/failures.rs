@@ -3,7 +3,7 @@
 mod common;
 
 use common::store::{Fault, Store};
-use common::{Web, header, read, read_json};
+use common::{Web, header, read, read_json, skipping_timeouts};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -28,9 +28,15 @@ fn code(answer: &(u16, Value)) -> (u16, &str) {
 async fn without_a_quorum_nothing_is_stored_and_clients_get_an_error() {
     let (store, web) = start().await;
     store.set_no_leader(true);
-    assert_eq!(code(&web.register("Ada").await), (503, "no_quorum"));
-    assert_eq!(code(&web.json("/api/names").await), (503, "no_quorum"));
-    let response = web.submit("Ada").await;
+    // Each request waits for a leader until its timeout, so they run at the same time.
+    let (registered, listed, response, home) = tokio::join!(
+        web.register("Ada"),
+        web.json("/api/names"),
+        web.submit("Ada"),
+        web.page("/")
+    );
+    assert_eq!(code(&registered), (503, "no_quorum"));
+    assert_eq!(code(&listed), (503, "no_quorum"));
     assert_eq!(header(&response, "retry-after"), "1");
     let (status, page) = read(response).await;
     assert_eq!(status, 503);
@@ -39,7 +45,7 @@ async fn without_a_quorum_nothing_is_stored_and_clients_get_an_error() {
         "{page}"
     );
     assert!(page.contains("value=\"Ada\""), "the form keeps the name");
-    assert_eq!(web.page("/").await.0, 503);
+    assert_eq!(home.0, 503);
     assert!(store.values("").is_empty());
     store.set_no_leader(false);
     assert_eq!(web.register("Ada").await.0, 201);
@@ -91,7 +97,7 @@ async fn a_registration_that_is_lost_or_hangs_is_sent_again() {
     for fault in [Fault::LoseRequest, Fault::Hang, Fault::LoseAnswer] {
         store.next_txn(fault);
     }
-    assert_eq!(web.register("Ada").await.0, 201);
+    assert_eq!(skipping_timeouts(&store, web.register("Ada")).await.0, 201);
     assert_eq!(store.values("").len(), KEYS_PER_NAME);
 }
 
@@ -138,7 +144,8 @@ async fn an_outcome_that_cannot_be_settled_is_reported_as_unknown() {
     let (store, web) = start().await;
     store.next_txn(Fault::LoseAnswer);
     store.set_no_leader(true);
-    assert_eq!(code(&web.register("Ada").await), (504, "outcome_unknown"));
+    let answer = skipping_timeouts(&store, web.register("Ada")).await;
+    assert_eq!(code(&answer), (504, "outcome_unknown"));
 }
 
 #[tokio::test]
@@ -149,7 +156,7 @@ async fn a_form_that_outlasts_an_outage_recognizes_its_entry_on_any_host() {
     let mut action = "/names".to_owned();
     // The second request is certainly not executed, but the first one still can be.
     for _ in 0..2 {
-        let (status, page) = read(web.submit_to(&action, "Ada").await).await;
+        let (status, page) = read(skipping_timeouts(&store, web.submit_to(&action, "Ada")).await).await;
         assert_eq!(status, 504);
         assert!(
             page.contains("not confirmed yet") && page.contains("value=\"Ada\""),
@@ -174,7 +181,7 @@ async fn pages_that_time_out_explain_it_and_reload_without_scripts() {
     let (store, web) = start().await;
     for path in ["/", "/names/Ada"] {
         store.next_range(Fault::Hang);
-        let (status, page) = web.page(path).await;
+        let (status, page) = skipping_timeouts(&store, web.page(path)).await;
         assert_eq!(status, 504);
         assert!(page.contains("A majority of the storage nodes"), "{page}");
         assert!(page.contains("<noscript><meta http-equiv=\"refresh\""), "{page}");
@@ -200,7 +207,8 @@ async fn a_full_store_refuses() {
 async fn a_read_that_hangs_times_out() {
     let (store, web) = start().await;
     store.next_range(Fault::Hang);
-    assert_eq!(code(&web.json("/api/names").await), (504, "timeout"));
+    let answer = skipping_timeouts(&store, web.json("/api/names")).await;
+    assert_eq!(code(&answer), (504, "timeout"));
 }
 
 /// A registration that has reached the store and waits there.

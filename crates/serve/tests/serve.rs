@@ -18,7 +18,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Timeout for silent connections.
+/// Timeout for silent connections, in the test that waits for it.
 const FIRST: Duration = Duration::from_secs(1);
 /// Timeout for everything that should succeed.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -56,13 +56,13 @@ async fn answer(request: Request<Incoming>) -> Response<Body> {
     Response::new(Full::from(text.to_string()).boxed_unsync())
 }
 
-fn serve(listener: TcpListener, clients: Clients) -> CancellationToken {
+fn serve(listener: TcpListener, clients: Clients, first: Duration) -> CancellationToken {
     let stop = CancellationToken::new();
     let port = Port {
         security: Security::Plain,
         clients,
         timing: Timing {
-            first: FIRST,
+            first,
             ..Timing::default()
         },
         window_bytes: WINDOW_BYTES,
@@ -74,9 +74,14 @@ fn serve(listener: TcpListener, clients: Clients) -> CancellationToken {
 }
 
 async fn start(clients: &Clients) -> SocketAddr {
+    start_closing_after(2 * PATIENCE, clients).await
+}
+
+/// Starts a server that closes connections without a request after this time.
+async fn start_closing_after(first: Duration, clients: &Clients) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    serve(listener, clients.clone());
+    serve(listener, clients.clone(), first);
     address
 }
 
@@ -149,7 +154,7 @@ const GET: &[u8] = b"GET /echo HTTP/1.1\r\nhost: server.test\r\n\r\n";
 #[tokio::test]
 async fn connections_without_a_request_are_closed_and_others_are_not() {
     let clients = Clients::new(100, 100);
-    let address = start(&clients).await;
+    let address = start_closing_after(FIRST, &clients).await;
     let mut asked = TcpStream::connect(address).await.unwrap();
     assert!(says(&mut asked, GET).await.starts_with("HTTP/1.1 200"));
     let eager = http2(address).await;

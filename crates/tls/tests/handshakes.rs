@@ -573,7 +573,7 @@ async fn revoked_certificates_are_rejected() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), noticed)
+    tokio::time::timeout(Duration::from_secs(60), noticed)
         .await
         .unwrap();
     let careful = ClientFiles {
@@ -630,7 +630,7 @@ async fn renewed_files_are_read_again() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), renewal)
+    tokio::time::timeout(Duration::from_secs(60), renewal)
         .await
         .unwrap();
     let (address, _accepted) = server(tls.clone()).await;

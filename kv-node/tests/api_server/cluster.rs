@@ -342,8 +342,7 @@ async fn no_change_of_members_relies_on_one_that_is_silent() {
         id: other.node.identity().member_id,
     };
     assert_eq!(refusal(cluster.member_remove(left).await), unhealthy);
-    other.stop().await;
-    leader.stop().await;
+    Server::stop_all(vec![leader, other]).await;
 }
 
 /// The responses of a leader without followers, before it notices that it no longer leads.

@@ -10,7 +10,10 @@ use kv_proto::etcdserverpb::{
 use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::common::{DEADLINE, Launcher, Up, start_in, until, until_ready};
+use crate::common::{
+    DEADLINE, ELECTION_TIMEOUT_MS, HandClock, Launcher, SHORT_ELECTION_TIMEOUT_MS, Up, start_in, stop_all,
+    until, until_ready,
+};
 
 /// Maximum size of a request to the nodes of the tests, the same as in etcd.
 pub(crate) const MAX_REQUEST_BYTES: usize = 1536 << 10;
@@ -24,7 +27,8 @@ pub(crate) struct Server {
     pub(crate) node: Node,
     pub(crate) address: String,
     pub(crate) http: reqwest::Client,
-    _launcher: Arc<Launcher>,
+    /// Owns the data directory.
+    launcher: Arc<Launcher>,
 }
 
 /// Timeouts of a node.
@@ -35,14 +39,20 @@ struct Times {
 }
 
 impl Times {
-    const USUAL: Times = Times {
-        request: Duration::from_secs(10),
-        election_ms: 300,
+    /// A single voter never loses its leadership, so it keeps etcd's election timeout, which determines the shortest TTL.
+    const SINGLE: Times = Times {
+        request: DEADLINE,
+        election_ms: 1000,
     };
     /// A busy machine causes neither timeouts nor elections.
-    const PATIENT: Times = Times {
+    const CLUSTER: Times = Times {
         request: DEADLINE,
-        election_ms: 3000,
+        election_ms: ELECTION_TIMEOUT_MS,
+    };
+    /// A lost quorum is noticed soon, and so are requests that need one.
+    const WITHOUT_QUORUM: Times = Times {
+        request: Duration::from_millis(300),
+        election_ms: SHORT_ELECTION_TIMEOUT_MS,
     };
     /// Requests time out long before a leader that lost its followers steps down.
     const IMPATIENT: Times = Times {
@@ -73,9 +83,9 @@ impl Server {
 
     /// Starts a cluster of one node.
     pub(crate) async fn start_in(env: Env) -> Server {
-        let launcher = launcher(1, Times::USUAL);
+        let launcher = launcher(1, Times::SINGLE);
         let server = Server::new(start_in(env, launcher.settings(0)).await, &launcher, 0);
-        // The first request waits for the election.
+        until("a leader", || server.leads()).await;
         let put = kv_proto::etcdserverpb::PutRequest {
             key: "started".into(),
             ..Default::default()
@@ -84,18 +94,24 @@ impl Server {
         server
     }
 
+    /// Starts a cluster of one node whose leases expire by the clock that is returned.
+    pub(crate) async fn start_with_clock() -> (Server, HandClock) {
+        let clock = HandClock::default();
+        let env = Env {
+            monotonic: clock.monotonic(),
+            ..Env::real()
+        };
+        (Server::start_in(env).await, clock)
+    }
+
     /// Starts a cluster of one node to which nothing has been written.
     pub(crate) async fn start_unused() -> Server {
-        Server::found(1, Times::USUAL).await.remove(0)
+        Server::found(1, Times::SINGLE).await.remove(0)
     }
 
     /// Starts two nodes and stops the follower. Returns the other one, once it has noticed that there is no leader.
     pub(crate) async fn start_without_quorum() -> Server {
-        let times = Times {
-            request: Duration::from_millis(300),
-            ..Times::USUAL
-        };
-        let mut servers = Server::found(2, times).await;
+        let mut servers = Server::found(2, Times::WITHOUT_QUORUM).await;
         let leader = servers.remove(usize::from(!servers[0].leads()));
         let follower = servers.remove(0);
         // A node only serves serializable reads without a quorum if it has been ready since its start.
@@ -107,7 +123,7 @@ impl Server {
 
     /// Starts a cluster of three nodes and waits for a leader.
     pub(crate) async fn start_three() -> Vec<Server> {
-        Server::found(3, Times::PATIENT).await
+        Server::found(3, Times::CLUSTER).await
     }
 
     /// Like [`Server::start_three`], but requests time out long before a leader that lost its followers steps down.
@@ -134,12 +150,21 @@ impl Server {
             up,
             address: launcher.machines[at].client.clone(),
             http: reqwest::Client::new(),
-            _launcher: launcher.clone(),
+            launcher: launcher.clone(),
         }
     }
 
     pub(crate) async fn stop(self) {
         self.up.stop().await;
+    }
+
+    /// Stops the nodes of a cluster. See [`stop_all`].
+    pub(crate) async fn stop_all(servers: Vec<Server>) {
+        let (nodes, _launchers): (Vec<_>, Vec<_>) = servers
+            .into_iter()
+            .map(|server| (server.up, server.launcher))
+            .unzip();
+        stop_all(nodes).await;
     }
 
     pub(crate) fn channel(&self) -> Channel {

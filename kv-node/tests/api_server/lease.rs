@@ -2,28 +2,17 @@
 
 use std::time::Duration;
 
-use kv_node::Env;
 use kv_proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
 use tokio::time::timeout;
 use tonic::{Code, Request, Status, transport::Channel};
 
 use crate::api_server::harness::Server;
-use crate::common::{DEADLINE, HandClock, in_own_process, until};
+use crate::common::{DEADLINE, in_own_process, until};
 
 impl Server {
     fn lease(&self) -> LeaseClient<Channel> {
         LeaseClient::new(self.channel())
     }
-}
-
-/// A server whose leases expire by the clock that is returned.
-async fn start_with_clock() -> (Server, HandClock) {
-    let clock = HandClock::default();
-    let env = Env {
-        monotonic: clock.monotonic(),
-        ..Env::real()
-    };
-    (Server::start_in(env).await, clock)
 }
 
 fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
@@ -90,7 +79,7 @@ async fn grants_as_etcd() {
 
 #[tokio::test]
 async fn a_revoked_lease_takes_its_keys_along() {
-    let (server, _clock) = start_with_clock().await;
+    let (server, _clock) = Server::start_with_clock().await;
     let (mut lease, mut kv) = (server.lease(), server.kv());
     grant(&mut lease, 7, 60).await.unwrap();
     for key in ["b", "a"] {
@@ -152,7 +141,7 @@ async fn keepalives_are_answered_in_order_and_unknown_leases_with_0() {
 
 #[tokio::test]
 async fn a_lease_expires_but_not_before_its_ttl() {
-    let (server, clock) = start_with_clock().await;
+    let (server, clock) = Server::start_with_clock().await;
     let (mut lease, mut kv) = (server.lease(), server.kv());
     grant(&mut lease, 7, 60).await.unwrap();
     grant(&mut lease, 8, 61).await.unwrap();
@@ -208,9 +197,7 @@ async fn clients_that_require_a_leader_get_an_error_without_one() {
     until("it knows the leader", || left.node.leader().is_some()).await;
     let began = left.lease().lease_keep_alive(needs_leader("true")).await;
     let mut answers = began.unwrap().into_inner();
-    for server in servers {
-        server.stop().await;
-    }
+    Server::stop_all(servers).await;
     let ended = timeout(DEADLINE, answers.message()).await.unwrap();
     assert_eq!(refusal(ended), no_leader);
     left.stop().await;
@@ -223,7 +210,7 @@ async fn leases_are_counted() {
 }
 
 async fn count_leases() {
-    let server = Server::start().await;
+    let (server, clock) = Server::start_with_clock().await;
     let count = async |name: &str| -> f64 {
         let page = server.get("/metrics").await;
         let line = page
@@ -251,6 +238,7 @@ async fn count_leases() {
         .lease_revoke(pb::LeaseRevokeRequest { id: 1 })
         .await
         .unwrap();
+    clock.advance(Duration::from_secs(2));
     until("the other is over", || {
         server.node.store().with_state(|state| state.lease(2).is_none())
     })

@@ -2,6 +2,8 @@
 //! lease that ends while its client waits: etcd keeps waiting in that case, and then reports that the election was
 //! won.
 
+use std::time::Duration;
+
 use kv_proto::{
     etcdserverpb as pb,
     v3electionpb::{self as epb, election_client::ElectionClient},
@@ -116,7 +118,7 @@ async fn a_lock_goes_from_one_to_the_next_in_order() {
 
 #[tokio::test]
 async fn a_lock_is_free_when_its_lease_ends_and_lost_where_the_own_one_does() {
-    let server = Server::start().await;
+    let (server, clock) = Server::start_with_clock().await;
     server.granted(1, 3).await;
     server.granted(2, 60).await;
     server.granted(3, 2).await;
@@ -125,7 +127,10 @@ async fn a_lock_is_free_when_its_lease_ends_and_lost_where_the_own_one_does() {
     server.places("l", 2).await;
     let third = server.lock(3);
     server.places("l", 3).await;
+    clock.advance(Duration::from_secs(2));
     unknown(done(third).await, "mutex: session is expired");
+    assert!(!second.is_finished());
+    clock.advance(Duration::from_secs(1));
     assert_eq!(done(second).await.unwrap(), b"l/2");
     server.stop().await;
 }

@@ -1,5 +1,7 @@
 //! Watches as server-sent events.
 
+use std::time::Duration;
+
 use kv_proto::etcdserverpb::CompactionRequest;
 use serde_json::{Value, json};
 
@@ -87,6 +89,10 @@ async fn values_are_plain_and_an_idle_watch_keeps_up_with_compactions() {
     let (id, data) = events.message().await;
     assert_eq!((id.as_str(), &data["value_base64"]), ("3", &json!("/w==")));
     assert_eq!(data["prev"]["value"], "one\n\ndata: two");
+    // An idle watch reports its revision every five seconds.
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(5)).await;
+    tokio::time::resume();
     assert_eq!(events.message().await, ("4".to_owned(), Value::Null));
 
     server

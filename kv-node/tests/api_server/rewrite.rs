@@ -94,9 +94,7 @@ async fn ten_thousand_keys_return_in_one_revision_through_a_follower() {
             "9999"
         );
     }
-    for server in servers {
-        server.stop().await;
-    }
+    Server::stop_all(servers).await;
 }
 
 #[tokio::test]

@@ -129,7 +129,5 @@ async fn watches_on_all_nodes_agree_while_the_leader_changes() {
     let (late, _) = tokio::time::timeout(DEADLINE, late).await.unwrap().unwrap();
     assert_eq!(late, first[first.len() - late.len()..]);
     assert_eq!(late[0].0, revision);
-    for server in servers {
-        server.stop().await;
-    }
+    Server::stop_all(servers).await;
 }

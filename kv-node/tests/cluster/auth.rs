@@ -205,9 +205,7 @@ async fn a_node_that_comes_later_knows_the_users() {
     client.with(&root).grant().await;
     let alice = client.login("alice", "alice's").await;
     // Write far more than `snapshot_count` entries, so that the log no longer reaches back to the beginning.
-    for i in 0..400 {
-        first.put("filler", &i.to_string()).await;
-    }
+    first.put_keys(400, "v").await;
     until("a purged log", || first.node.wal().purged().is_some()).await;
     let join = Bootstrap::Dynamic {
         join: vec![machines[0].peer.clone()],
@@ -218,6 +216,5 @@ async fn a_node_that_comes_later_knows_the_users() {
     assert_eq!(there.with(&alice).get().await, Ok(()));
     assert_eq!(there.with(&alice).put().await, Ok(()));
     assert_eq!(there.get().await, Err(Code::InvalidArgument));
-    late.stop().await;
-    first.stop().await;
+    stop_all(vec![first, late]).await;
 }

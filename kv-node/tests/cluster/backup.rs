@@ -53,11 +53,8 @@ async fn a_cluster_is_made_of_a_backup_taken_under_writes() {
         ttl_s: 600,
         now_ms: 0,
     });
-    let granted = up.node.propose(grant, Instant::now() + DEADLINE).await.unwrap();
-    granted.result.unwrap();
-    for number in 0..200 {
-        up.put(&format!("k{number:03}"), &"v".repeat(2000)).await;
-    }
+    up.ask(grant).await;
+    up.put_keys(200, &"v".repeat(2000)).await;
     let (stop, mut stopped) = tokio::sync::watch::channel(false);
     let node = up.node.clone();
     let writing = tokio::spawn(async move {
@@ -105,7 +102,7 @@ async fn a_cluster_is_made_of_a_backup_taken_under_writes() {
     nodes[0].put("new", "1").await;
     // Nodes that join later, and nodes that restart, have all data.
     nodes.push(start(new[3].config("n3", dynamic(&new, 3))).await);
-    assert_eq!(nodes[3].get("k000").await.unwrap().len(), 2000);
+    assert_eq!(nodes[3].get("k0").await.unwrap().len(), 2000);
     until_equal(&nodes).await;
     nodes.remove(2).stop().await;
     nodes.push(start(new[2].config("n2", static_list(&new[..3]))).await);
@@ -163,6 +160,31 @@ async fn members_that_do_not_have_the_same_backup_refuse_each_other() {
     let refused = refusal(new[2].config("n2", static_list(&new))).await;
     assert!(refused.contains("its data directory is lost"), "{refused}");
     stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founder_without_the_backup_does_not_stop_the_majority() {
+    let root = tempfile::tempdir().unwrap();
+    let file = small_backup(&root.path().join("a"), "1").await;
+    let other = small_backup(&root.path().join("b"), "2").await;
+    for (case, third) in [("none", None), ("other", Some(&other))] {
+        let new = machines(&root.path().join(case), 3);
+        let config = |i: usize| new[i].config(&format!("n{i}"), static_list(&new));
+        restore(&file, &new[0]);
+        restore(&file, &new[1]);
+        if let Some(file) = third {
+            restore(file, &new[2]);
+        }
+        // The third founder only responds, as if it had not asked the others yet.
+        let _third = Running::open(config(2)).await.unwrap();
+        let second = async {
+            until_waiting_for("has another backup or none", &new[0].client).await;
+            start(config(1)).await
+        };
+        let (first, second) = tokio::join!(start(config(0)), second);
+        assert_eq!(first.get("a").await.unwrap(), "1", "{case}");
+        stop_all(vec![first, second]).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

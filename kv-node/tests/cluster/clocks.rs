@@ -46,6 +46,5 @@ async fn the_leader_corrects_the_time_of_a_follower() {
     assert_eq!(changes.time_of(from.revision + 1), Some(LEADER_MS));
     changes.end_at(i64::MAX, LEADER_MS);
     assert_eq!(changes.metadata.len(), 1, "a restore to that time has the lease");
-    follower.stop().await;
-    leader.stop().await;
+    stop_all(vec![leader, follower]).await;
 }

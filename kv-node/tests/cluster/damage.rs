@@ -69,8 +69,9 @@ async fn filled(launcher: &Launcher) -> Vec<Up> {
         nodes[0].put(&large_key(number), &large_value(number)).await;
     }
     while nodes.iter().any(|up| up.node.wal().purged().is_none()) {
-        nodes[0].put("intact", "v").await;
+        nodes[0].put_keys(25, "v").await;
     }
+    nodes[0].put("intact", "v").await;
     until_equal(&nodes).await;
     nodes
 }
@@ -84,7 +85,8 @@ async fn until_whole(nodes: &[Up]) {
 /// Runs a node as the program does, with its restarts, until it returns this value for a key.
 async fn run_until_it_serves(launcher: &Launcher, at: usize, key: &str, expected: Bytes) {
     let url = format!("http://{}/v1/kv/{key}", launcher.machines[at].client);
-    let get = || async { reqwest::get(&url).await?.error_for_status()?.bytes().await };
+    let http = reqwest::Client::new();
+    let get = || async { http.get(&url).send().await?.error_for_status()?.bytes().await };
     let serves = async {
         let deadline = Instant::now() + DEADLINE;
         while get().await.inspect(|value| assert_eq!(*value, expected)).is_err() {
@@ -92,7 +94,10 @@ async fn run_until_it_serves(launcher: &Launcher, at: usize, key: &str, expected
             tokio::time::sleep(common::POLL).await;
         }
     };
-    let run = kv_node::internals::run(launcher.settings(at), launcher.env(at), serves);
+    let mut settings = launcher.settings(at);
+    // The node waits ten election timeouts for the missing value before it replaces its store.
+    settings.election_timeout_ms = SHORT_ELECTION_TIMEOUT_MS;
+    let run = kv_node::internals::run(settings, launcher.env(at), serves);
     Box::pin(run).await.unwrap();
 }
 

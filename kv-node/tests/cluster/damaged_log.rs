@@ -62,7 +62,10 @@ fn files_of_log(machine: &Machine) -> BTreeMap<PathBuf, Vec<u8>> {
 
 /// Runs a node that must exit, and returns why.
 async fn failure(launcher: &Launcher, at: usize) -> String {
-    let run = kv_node::internals::run(launcher.settings(at), launcher.env(at), std::future::pending());
+    let mut settings = launcher.settings(at);
+    // Before it exits, the node waits ten election timeouts for a quorum of the others.
+    settings.election_timeout_ms = SHORT_ELECTION_TIMEOUT_MS;
+    let run = kv_node::internals::run(settings, launcher.env(at), std::future::pending());
     let ended = tokio::time::timeout(DEADLINE, Box::pin(run)).await;
     with_causes(&ended.expect("the node stops").unwrap_err())
 }

@@ -21,6 +21,7 @@ use super::{
     switches::{Passage, Switches, port},
     *,
 };
+use crate::common::ELECTION_TIMEOUT_MS;
 
 /// Three nodes behind switches, with a leader.
 struct Cluster {
@@ -31,23 +32,29 @@ struct Cluster {
 }
 
 impl Cluster {
+    /// No request times out, so each error comes from the fault that the test causes, and not from a slow machine.
     async fn start(election_timeout_ms: u64) -> Cluster {
+        Cluster::with_timeouts(election_timeout_ms, DEADLINE).await
+    }
+
+    async fn with_timeouts(election_timeout_ms: u64, request_timeout: Duration) -> Cluster {
         let switches = Switches::default();
         let launcher = Launcher::new(3)
             .behind(&switches)
-            .with_settings(move |_, settings| settings.election_timeout_ms = election_timeout_ms);
+            .with_settings(move |_, settings| {
+                settings.election_timeout_ms = election_timeout_ms;
+                settings.limits.request_timeout = request_timeout;
+            });
         let nodes = launcher.found().await;
-        until("a leader", || leader_of(&nodes, None).is_some()).await;
-        let leader = leader_of(&nodes, None).unwrap();
-        nodes[leader].put("first", "").await;
+        nodes[0].put("first", "").await;
         // Wait until no node adds entries to the log without a request.
-        let members = || nodes[leader].node.members();
         until("all announced", || {
-            members().iter().all(|member| !member.client_urls.is_empty())
+            let mut members = nodes.iter().flat_map(|up| up.node.members());
+            members.all(|member| !member.client_urls.is_empty())
         })
         .await;
         Cluster {
-            leader,
+            leader: until_leader(&nodes).await,
             switches,
             nodes,
             launcher,
@@ -138,23 +145,31 @@ async fn until_error(client: &Client, expected: (Code, String)) {
 }
 
 impl Cluster {
+    /// Breaks the leader's connections once it has appended another entry, and heals them when another node leads.
+    /// `change` must cause that entry.
+    async fn replace_leader_during<T>(&self, change: impl Future<Output = T>) -> T {
+        let wal = self.nodes[self.leader].node.wal().clone();
+        let leader = self.port(self.leader);
+        let last = wal.last();
+        self.switches.set(move |from, to| {
+            let is_cut = (from == leader || to == leader) && wal.last() > last;
+            if is_cut { Passage::Broken } else { Passage::Open }
+        });
+        let heal = async {
+            let others = || leader_of(&self.nodes, Some(self.leader)).is_some();
+            until("another leader", others).await;
+            self.switches.heal();
+        };
+        tokio::join!(change, heal).0
+    }
+
     /// Returns the response to a change whose entry is only in the log of the old leader when another node takes
     /// over.
     async fn error_from_a_replaced_leader(
         self,
-        change: impl Future<Output = Result<(), Status>> + Send + 'static,
+        change: impl Future<Output = Result<(), Status>>,
     ) -> (Code, String) {
-        let wal = self.nodes[self.leader].node.wal().clone();
-        let (leader, last) = (self.port(self.leader), wal.last());
-        self.switches.set(move |from, to| {
-            let is_cut = (from == leader || to == leader) && wal.last() > last;
-            if is_cut { Passage::Still } else { Passage::Open }
-        });
-        let asked = tokio::spawn(change);
-        let others = || leader_of(&self.nodes, Some(self.leader)).is_some();
-        until("another leader", others).await;
-        self.switches.heal();
-        let error = error_of(asked.await.unwrap());
+        let error = error_of(self.replace_leader_during(change).await);
         self.stop().await;
         error
     }
@@ -163,7 +178,7 @@ impl Cluster {
 /// The next leader may or may not have the entries that the old leader appended.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_write() {
-    let cluster = Cluster::start(300).await;
+    let cluster = Cluster::start(ELECTION_TIMEOUT_MS).await;
     let write = put(cluster.client(cluster.leader));
     assert_eq!(
         Box::pin(cluster.error_from_a_replaced_leader(write)).await,
@@ -171,9 +186,24 @@ async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_write() {
     );
 }
 
+/// The other tests rely on [`Up::put`] to resolve an unknown outcome, and some of them count revisions.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conditional_write_that_is_repeated_after_a_lost_leader_takes_one_revision() {
+    let cluster = Cluster::start(ELECTION_TIMEOUT_MS).await;
+    let old = &cluster.nodes[cluster.leader];
+    old.put("key", "same").await;
+    let before = old.node.store().revision();
+    cluster.replace_leader_during(old.put("key", "same")).await;
+    for up in &cluster.nodes {
+        assert_eq!(up.get("key").await.unwrap(), "same");
+        assert_eq!(up.node.store().revision(), before + 1);
+    }
+    cluster.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_replaced_does_not_know_what_became_of_a_change_of_members() {
-    let cluster = Cluster::start(300).await;
+    let cluster = Cluster::start(ELECTION_TIMEOUT_MS).await;
     let mut members = ClusterClient::new(cluster.client(cluster.leader).channel());
     let add = async move {
         let add = MemberAddRequest {
@@ -313,8 +343,8 @@ async fn a_leader_that_stops_executes_or_refuses_what_others_forward() {
 /// A follower that has not learned that authentication was enabled must not let strangers change the members: the leader trusts it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lagging_follower_rejects_membership_changes() {
-    // The timeout is long enough to prevent an election, although the follower receives nothing.
-    let cluster = Cluster::start(3000).await;
+    // The follower refuses only when the request times out.
+    let cluster = Cluster::with_timeouts(ELECTION_TIMEOUT_MS, Duration::from_secs(5)).await;
     let (leader, follower) = (cluster.leader, cluster.follower());
     let node = &cluster.nodes[follower].node;
     node.read_barrier(Instant::now() + DEADLINE).await.unwrap();
@@ -340,7 +370,7 @@ async fn a_lagging_follower_rejects_membership_changes() {
 /// Not with an error of etcd, at which its client libraries would end the watch for which they log in.
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_fail_without_a_leader() {
-    let cluster = Cluster::start(300).await;
+    let cluster = Cluster::start(SHORT_ELECTION_TIMEOUT_MS).await;
     cluster.switches.set(|_, _| Passage::Broken);
     let login = AuthenticateRequest::default();
     let client = cluster.client(cluster.follower());

@@ -37,8 +37,7 @@ async fn a_new_field_of_a_member_is_passed_on() {
         members.len() == 3 && members.iter().all(|member| !member.client_urls.is_empty())
     })
     .await;
-    until("a leader", || nodes.iter().any(Up::leads)).await;
-    let leader = nodes.iter().position(Up::leads).unwrap();
+    let leader = until_leader(&nodes).await;
     let (later, away) = ((leader + 1) % 3, (leader + 2) % 3);
 
     let http = reqwest::Client::new();
@@ -67,9 +66,7 @@ async fn a_new_field_of_a_member_is_passed_on() {
     let was = nodes[away].node.status().applied_index;
     let up = nodes.remove(away);
     up.stop().await;
-    for i in 0..400 {
-        nodes[0].put(&format!("k{i}"), "v").await;
-    }
+    nodes[0].put_keys(400, "v").await;
     until("the log is purged past where the node was", || {
         let purged = |up: &Up| up.node.wal().purged().is_some_and(|purged| purged.index > was);
         nodes.iter().all(purged)
@@ -254,6 +251,5 @@ async fn a_store_keeps_its_format_until_all_members_can_open_the_new_one() {
     assert_eq!(second.get("a").await.unwrap(), "1");
     assert_eq!(undo().await.status(), 200);
     server.abort();
-    first.stop().await;
-    second.stop().await;
+    stop_all(vec![first, second]).await;
 }

@@ -44,6 +44,8 @@ async fn the_same_data_twice_are_refused() {
     let machines = machines(root.path(), 2);
     let up = static_cluster(&machines[..1]).await.remove(0);
     up.put("a", "1").await;
+    // A copy of a log that is being written can be damaged, and would be refused for that.
+    up.stop().await;
     std::fs::create_dir_all(&machines[1].dir).unwrap();
     std::fs::copy(
         machines[0].dir.join("identity.json"),
@@ -51,6 +53,7 @@ async fn the_same_data_twice_are_refused() {
     )
     .unwrap();
     copy_all(&machines[0].dir.join("wal"), &machines[1].dir.join("wal"));
+    let up = static_cluster(&machines[..1]).await.remove(0);
     let refused = refusal(machines[1].config("n0", join(&[&machines[0]]))).await;
     assert!(refused.contains("a member must not run twice"), "{refused}");
     up.stop().await;
@@ -89,8 +92,7 @@ async fn a_founder_without_a_log_does_not_need_its_list_again() {
     first.put("a", "1").await;
     assert_eq!(second.get("a").await.unwrap(), "1");
     assert_eq!(first.node.members().len(), 3);
-    first.stop().await;
-    second.stop().await;
+    stop_all(vec![first, second]).await;
 }
 
 fn copy_all(from: &Path, to: &Path) {

@@ -20,7 +20,7 @@ fn stale_flags(machines: &[Machine], i: usize, listen: &str) -> Config {
 async fn update_all(nodes: &[Up]) -> Vec<String> {
     nodes[0].put("a", "1").await;
     let addresses: Vec<String> = nodes.iter().map(|_| free_address()).collect();
-    let leader = nodes.iter().position(Up::leads).unwrap_or(0);
+    let leader = until_leader(nodes).await;
     for i in (leader..leader + 3).map(|i| i % 3) {
         let update = Change::Update {
             id: nodes[i].node.identity().member_id,
@@ -119,7 +119,7 @@ async fn all_members_move_at_once_after_their_updates() {
     let nodes = static_cluster(&machines).await;
     let addresses = update_all(&nodes).await;
     all_serve(&nodes, &addresses, "updated").await;
-    futures::future::join_all(nodes.into_iter().map(Up::stop)).await;
+    stop_all(nodes).await;
 
     let started = (0..3).map(|i| start(stale_flags(&machines, i, &addresses[i])));
     let nodes = futures::future::join_all(started).await;

@@ -27,9 +27,7 @@ async fn a_new_cluster_is_made_of_the_best_survivor() {
     let old_cluster = nodes[0].node.identity().cluster_id;
     // The first member misses the last writes. Of the others, only the second survives.
     nodes.remove(0).stop().await;
-    for i in 0..100 {
-        nodes[0].put(&format!("k{i}"), "v").await;
-    }
+    nodes[0].put_keys(100, "v").await;
     until_equal(&nodes).await;
     let revision = nodes[0].node.store().revision();
     let running = refused(&args(&[&machines[1]], &["n2"], None));
@@ -96,8 +94,7 @@ async fn what_was_never_acknowledged_is_kept_too() {
     let machines = machines(root.path(), 3);
     let mut nodes = static_cluster(&machines).await;
     nodes[0].put("a", "1").await;
-    until("a leader", || nodes.iter().any(Up::leads)).await;
-    let leader = nodes.iter().position(Up::leads).unwrap();
+    let leader = until_leader(&nodes).await;
     let leader_up = nodes.remove(leader);
     stop_all(nodes).await;
     // This write is only in the leader's log, and no other node can acknowledge it.

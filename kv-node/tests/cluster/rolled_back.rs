@@ -1,8 +1,10 @@
-//! Members that return with an older copy of their data directory.
+//! A member that returns with an older copy of its data directory.
+//!
+//! The simulation has the tests about the order of events: `tests/sim/src/scenarios/rolled_back.rs`.
 
 use kv_node::RunError;
 
-use super::*;
+use super::{membership::existing, *};
 
 fn copy_dir(from: &Path, to: &Path) {
     let copied = std::process::Command::new("cp")
@@ -19,8 +21,8 @@ async fn roll_back(nodes: &mut Vec<Up>, config: &Config) -> u64 {
     nodes.pop().unwrap().stop().await;
     copy_dir(dir, &copy);
     // With the second node down, a write needs the confirmation of the third.
-    let (third, second) = (start(config.clone()).await, nodes.pop().unwrap());
-    second.stop().await;
+    let third = start(config.clone()).await;
+    nodes.pop().unwrap().stop().await;
     until("the first node leads", || nodes[0].leads() || third.leads()).await;
     let first = nodes[0].node.identity().member_id;
     while !nodes[0].leads() {
@@ -37,29 +39,14 @@ async fn roll_back(nodes: &mut Vec<Up>, config: &Config) -> u64 {
     id
 }
 
-async fn run(config: Config) -> Result<(), RunError> {
+/// Runs a node that must exit because the data of the member with this ID is an older copy.
+async fn assert_exits(config: Config, id: u64) {
     let run = Box::pin(kv_node::run_node(config, Env::real(), std::future::pending()));
-    tokio::time::timeout(DEADLINE, run).await.expect("the node stops")
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_of_a_static_list_exits_with_the_cure_and_does_so_again_without_witnesses() {
-    let root = tempfile::tempdir().unwrap();
-    let machines = machines(root.path(), 3);
-    let config = |i: usize| machines[i].config(&format!("n{i}"), static_list(&machines));
-    let mut nodes = static_cluster(&machines).await;
-    let id = roll_back(&mut nodes, &config(2)).await;
-    nodes.push(start(config(1)).await);
-
-    let error = run(config(2)).await.unwrap_err().to_string();
+    let ended = tokio::time::timeout(DEADLINE, run).await.expect("the node stops");
     assert!(
-        error.contains("older copy") && error.contains(&format!("member remove {id:x}")),
-        "{error}"
+        matches!(ended, Err(RunError::RolledBack(same)) if same == id),
+        "{ended:?}"
     );
-    assert_eq!(nodes[1].get("after").await.unwrap(), "the copy");
-
-    stop_all(nodes).await;
-    assert!(matches!(run(config(2)).await, Err(RunError::RolledBack(same)) if same == id));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,7 +57,19 @@ async fn a_member_that_found_its_cluster_replaces_itself_once_the_others_have_a_
     let mut nodes = futures::future::join_all((0..3).map(|i| start(config(i)))).await;
     let id = roll_back(&mut nodes, &config(2)).await;
 
-    assert!(matches!(run(config(2)).await, Err(RunError::RolledBack(_))));
+    // The node waits half an election timeout for its peers to report the rollback, so this timeout only ends a hung test.
+    let listed = Config {
+        election_timeout_ms: 2 * DEADLINE.as_millis() as u64,
+        ..machines[2].config("n2", existing(&machines))
+    };
+    assert_exits(listed.clone(), id).await;
+    // The node waits ten election timeouts for a quorum of the others, which cannot exist while the second node is down.
+    let without_quorum = Config {
+        heartbeat_interval_ms: 25,
+        election_timeout_ms: 100,
+        ..config(2)
+    };
+    assert_exits(without_quorum, id).await;
     assert!(
         machines[2].dir.join("store").exists(),
         "even old data may be needed"
@@ -78,6 +77,9 @@ async fn a_member_that_found_its_cluster_replaces_itself_once_the_others_have_a_
 
     nodes.push(start(config(1)).await);
     nodes[0].put("with", "a quorum").await;
+    // With a static list, only the operator may replace the member.
+    assert_exits(listed, id).await;
+
     let replaced = until("a new member has replaced the old one", || {
         let members = nodes[0].node.members();
         members.len() == 3 && members.iter().all(|member| member.id != id && !member.is_learner)

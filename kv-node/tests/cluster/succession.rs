@@ -1,10 +1,8 @@
-//! Who leads: priorities, and a leader that cannot be called. The simulation has the other faults.
+//! Priorities decide which member leads.
+//!
+//! The simulation has the tests about the order of events: `tests/sim/src/scenarios/succession.rs`.
 
-use crate::common::{
-    Launcher, Up, leader_of, stop_all,
-    switches::{Passage, Switches, port},
-    until, until_ready,
-};
+use crate::common::{Launcher, Up, stop_all, until, until_ready};
 
 async fn set_priority(launcher: &Launcher, member: &str, priority: &str) -> u16 {
     let address = &launcher.machines[0].client;
@@ -31,35 +29,5 @@ async fn the_highest_priority_leads_and_can_be_changed() {
     assert_eq!(set_priority(&launcher, "1", "2").await, 404);
     assert_eq!(set_priority(&launcher, &id(&nodes[1]), "2").await, 204);
     until("the change counts", || nodes[1].leads()).await;
-    stop_all(nodes).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_accepts_no_connections_hands_over() {
-    let switches = Switches::default();
-    let launcher = Launcher::new(3).behind(&switches);
-    let nodes = launcher.found().await;
-    nodes[0].put("key", "value").await;
-    until("there is a leader", || leader_of(&nodes, None).is_some()).await;
-    let leader = leader_of(&nodes, None).unwrap();
-    let closed = port(&launcher.machines[leader]);
-    switches.set(move |_, to| {
-        if to == closed {
-            Passage::Still
-        } else {
-            Passage::Open
-        }
-    });
-
-    let follower = &nodes[(leader + 1) % 3];
-    let deadline = tokio::time::Instant::now() + crate::common::DEADLINE;
-    // Its outcome depends on how soon the handover comes, but it makes the follower notice the fault.
-    let _ = follower.node.read_barrier(deadline).await;
-    until("another member leads", || {
-        leader_of(&nodes, Some(leader)).is_some()
-    })
-    .await;
-    assert_eq!(follower.get("key").await.unwrap(), "value");
-    switches.heal();
     stop_all(nodes).await;
 }

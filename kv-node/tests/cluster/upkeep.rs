@@ -79,7 +79,12 @@ async fn a_leader_whose_disk_stands_still_hands_over() {
         .enumerate()
         .map(|(i, (machine, stuck))| {
             let stuck = stuck.clone();
-            start_with_log(machine.config(&format!("n{i}"), list.clone()), move |options| {
+            // The leader gives up after three election timeouts. Values below a second do not shorten that.
+            let config = Config {
+                election_timeout_ms: 1000,
+                ..machine.config(&format!("n{i}"), list.clone())
+            };
+            start_with_log(config, move |options| {
                 let (stuck, observe) = (stuck.clone(), options.on_sync.clone());
                 let on_sync = move |took| {
                     while stuck.load(Ordering::SeqCst) {
@@ -94,19 +99,18 @@ async fn a_leader_whose_disk_stands_still_hands_over() {
             })
         });
     let nodes = futures::future::join_all(starting).await;
-    until("a leader", || nodes.iter().any(Up::leads)).await;
-    let leader = nodes.iter().position(Up::leads).unwrap();
+    let leader = until_leader(&nodes).await;
     let follower = &nodes[(leader + 1) % 3];
     let standstill = Standstill::of(&stuck[leader]);
-    put_despite_handover(follower, "the others have it").await;
+    follower.put("k", "the others have it").await;
     until("another node leads", || {
         nodes.iter().enumerate().any(|(i, up)| i != leader && up.leads())
     })
     .await;
-    put_despite_handover(follower, "and go on").await;
+    follower.put("k", "and go on").await;
     drop(standstill);
     assert_eq!(nodes[leader].get("k").await.unwrap(), "and go on");
-    futures::future::join_all(nodes.into_iter().map(Up::stop)).await;
+    stop_all(nodes).await;
 }
 
 /// Stops a disk until it is dropped. A failed test could otherwise never close its log.
@@ -122,23 +126,6 @@ impl Standstill<'_> {
 impl Drop for Standstill<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::SeqCst);
-    }
-}
-
-/// A write that the old leader has at its handover rightly ends with an unknown outcome. The next one must succeed.
-async fn put_despite_handover(up: &Up, value: &'static str) {
-    let put = kv_core::Command::Put(kv_core::Put {
-        key: "k".into(),
-        value: value.into(),
-        ..kv_core::Put::default()
-    });
-    match up
-        .node
-        .propose(put, tokio::time::Instant::now() + crate::common::DEADLINE)
-        .await
-    {
-        Err(kv_node::ProposeError::LeaderLost | kv_node::ProposeError::NoLeader) => up.put("k", value).await,
-        outcome => assert!(outcome.unwrap().result.is_ok()),
     }
 }
 

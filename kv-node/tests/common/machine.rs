@@ -10,9 +10,14 @@ use kv_node::{AuthOptions, Bootstrap, Browsers, Config, CorruptionChecks, Limits
 
 use super::free_address;
 
-// Elections and snapshots come much sooner than by default.
+/// A leader whose connections close is replaced after about two heartbeat intervals, whatever the election timeout is.
 pub(super) const HEARTBEAT_INTERVAL_MS: u64 = 75;
-pub(super) const ELECTION_TIMEOUT_MS: u64 = 300;
+/// Long enough that a busy machine causes no election.
+pub(crate) const ELECTION_TIMEOUT_MS: u64 = 2000;
+/// For tests that wait for several election timeouts, as until a lost quorum is noticed. They must tolerate an election at
+/// any time.
+pub(crate) const SHORT_ELECTION_TIMEOUT_MS: u64 = 300;
+/// Far below the default, so that a few hundred writes purge the log.
 pub(super) const SNAPSHOT_COUNT: u64 = 50;
 pub(super) const QUOTA_BYTES: u64 = 1 << 30;
 pub(super) const TOKEN: &str = "test";

@@ -18,13 +18,15 @@ use std::{
 use tokio::time::Instant;
 
 pub(crate) use launcher::Launcher;
-pub(crate) use machine::{Machine, dynamic, machines, static_list};
+pub(crate) use machine::{
+    ELECTION_TIMEOUT_MS, Machine, SHORT_ELECTION_TIMEOUT_MS, dynamic, machines, static_list,
+};
 pub(crate) use up::{
-    OwnRuntime, Up, killable, leader_of, refusal, start, start_in, static_cluster, stop_all, until_equal,
+    Up, leader_of, refusal, start, start_in, static_cluster, stop_all, until_equal, until_leader,
 };
 
-/// Timeout for every step of these tests.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+/// Timeout for every step of these tests. It only ends a test that hangs.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Pause between two checks of a condition.
 pub(crate) const POLL: Duration = Duration::from_millis(10);

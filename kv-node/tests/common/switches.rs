@@ -4,7 +4,10 @@ use std::{
     collections::BTreeMap,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, Weak},
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
     task::{Context, Poll, Waker, ready},
 };
 
@@ -42,8 +45,8 @@ struct Board {
     sent_bytes: BTreeMap<u16, usize>,
     /// Until the rule is replaced, nothing more reaches this peer port once it has been sent so many bytes.
     allowance: Option<(u16, usize)>,
-    /// The connections, by the peer port that they lead to.
-    lines: BTreeMap<u16, Vec<Weak<()>>>,
+    /// The bytes sent over each open connection, by the peer port that it leads to.
+    lines: BTreeMap<u16, Vec<Weak<AtomicUsize>>>,
 }
 
 impl Default for Switches {
@@ -89,11 +92,14 @@ impl Switches {
         self.0.lock().unwrap().sent_bytes.get(&to).copied().unwrap_or(0)
     }
 
-    /// Waits until all present connections to a node are closed.
-    pub(crate) async fn until_closed(&self, to: u16) {
+    /// Waits until the connections that have sent more than `bytes` to a node are closed.
+    ///
+    /// A connection that opens while data is held back may never close: unlike a socket, it cannot even buffer its first bytes.
+    pub(crate) async fn until_closed(&self, to: u16, bytes: usize) {
         let lines = self.0.lock().unwrap().lines.remove(&to).unwrap_or_default();
         until("the connections are closed", || {
-            lines.iter().all(|line| line.strong_count() == 0)
+            let mut open = lines.iter().filter_map(Weak::upgrade);
+            open.all(|sent| sent.load(Ordering::Relaxed) <= bytes)
         })
         .await;
     }
@@ -124,16 +130,20 @@ impl Switches {
                 async move {
                     let stream = TcpStream::connect(("127.0.0.1", to)).await?;
                     stream.set_nodelay(true)?;
-                    let open = Arc::new(());
+                    let sent_bytes = Arc::default();
                     let mut board = switches.0.lock().unwrap();
-                    board.lines.entry(to).or_default().push(Arc::downgrade(&open));
+                    board
+                        .lines
+                        .entry(to)
+                        .or_default()
+                        .push(Arc::downgrade(&sent_bytes));
                     drop(board);
                     Ok::<_, io::Error>(TokioIo::new(Line {
                         stream,
                         switches,
                         from,
                         to,
-                        _open: open,
+                        sent_bytes,
                     }))
                 }
             })))
@@ -147,8 +157,8 @@ struct Line {
     switches: Switches,
     from: u16,
     to: u16,
-    /// Shows that the connection is open.
-    _open: Arc<()>,
+    /// The only lasting reference, so it also shows that the connection is open.
+    sent_bytes: Arc<AtomicUsize>,
 }
 
 impl Line {
@@ -173,10 +183,15 @@ impl AsyncRead for Line {
 }
 
 impl AsyncWrite for Line {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let (switches, to) = (self.switches.clone(), self.to);
-        let sent = ready!(ready!(self.open(context))?.poll_write(context, bytes))?;
-        *switches.0.lock().unwrap().sent_bytes.entry(to).or_default() += sent;
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let sent = ready!(ready!(self.as_mut().open(context))?.poll_write(context, bytes))?;
+        self.sent_bytes.fetch_add(sent, Ordering::Relaxed);
+        let mut board = self.switches.0.lock().unwrap();
+        *board.sent_bytes.entry(self.to).or_default() += sent;
         Poll::Ready(Ok(sent))
     }
 

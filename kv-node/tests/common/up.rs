@@ -1,21 +1,19 @@
 //! Running nodes: how they start and end, and what most tests ask of them.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use kv_core::{Command, Put, Range, Response};
+use futures::future::{BoxFuture, join_all, maybe_done};
+use kv_core::{Command, Compare, CompareResult, CompareTarget, KeyValue, Op, Put, Range, Response, Txn};
 use kv_node::{
-    Env, Node, Running,
+    Env, Node, ProposeError, ReadBarrierError, Running,
     internals::{self, Settings},
 };
 use kv_process::words::with_causes;
-use tokio::{
-    runtime::{Builder, Runtime},
-    time::Instant,
-};
+use tokio::time::Instant;
 
-use super::{DEADLINE, Machine, static_list, until};
+use super::{DEADLINE, Machine, POLL, static_list, until};
+
+/// How many writes [`Up::put_keys`] has in progress. It is below the snapshot count, so that snapshots are taken meanwhile.
+const CONCURRENT_PUTS: usize = 25;
 
 /// A running node.
 pub(crate) struct Up {
@@ -42,77 +40,107 @@ pub(crate) async fn refusal(settings: impl Into<Settings>) -> String {
     with_causes(&Box::pin(run).await.unwrap_err())
 }
 
-/// A node's runtime. Dropping it ends all tasks of the node immediately.
-pub(crate) struct OwnRuntime(Option<Runtime>);
-
-impl Drop for OwnRuntime {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
-/// Starts a node on a runtime of its own. Dropping both ends it as if its process were killed.
-pub(crate) async fn killable(start: BoxFuture<'static, Up>) -> (Up, OwnRuntime) {
-    let runtime = Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .unwrap();
-    let up = runtime.spawn(start);
-    let runtime = OwnRuntime(Some(runtime));
-    (up.await.unwrap(), runtime)
-}
-
 impl Up {
     pub(crate) async fn stop(self) {
         self.running.stop(&self.node).await;
     }
 
+    /// Writes a key in exactly one revision, even if the leader changes meanwhile.
+    ///
+    /// A proposal with an unknown outcome can still be applied after a read has missed it. Each attempt therefore requires
+    /// that the key is unchanged, so at most one of them takes effect. Nobody else may write the key at the same time.
     pub(crate) async fn put(&self, key: &str, value: &(impl AsRef<[u8]> + ?Sized)) {
-        let put = Put {
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            value: Bytes::copy_from_slice(value.as_ref()),
-            ..Put::default()
-        };
-        self.ask(Command::Put(put)).await;
+        let give_up = Instant::now() + DEADLINE;
+        let value = value.as_ref();
+        let mod_revision = self.read(key).await.map_or(0, |kv| kv.mod_revision);
+        let put = put_if_unchanged(key, value, mod_revision);
+        loop {
+            match self.node.propose(put.clone(), give_up).await {
+                Ok(outcome) => {
+                    if let Response::Txn { succeeded: true, .. } = outcome.result.unwrap() {
+                        return;
+                    }
+                }
+                Err(error) => assert!(
+                    error.is_unknown() || error == ProposeError::NoLeader,
+                    "{key}: {error}"
+                ),
+            }
+            if let Some(written) = self.read(key).await.filter(|kv| kv.mod_revision != mod_revision) {
+                assert!(written.value == value, "{key} has another writer");
+                return;
+            }
+            assert!(Instant::now() < give_up, "timed out writing {key}");
+            tokio::time::sleep(POLL).await;
+        }
     }
 
+    /// Writes the keys `k0`, `k1`, … with one log entry each, in no particular order.
+    pub(crate) async fn put_keys(&self, count: usize, value: &str) {
+        let keys: Vec<String> = (0..count).map(|i| format!("k{i}")).collect();
+        for keys in keys.chunks(CONCURRENT_PUTS) {
+            join_all(keys.iter().map(|key| self.put(key, value))).await;
+        }
+    }
+
+    /// Executes a command once there is a leader. Unlike [`Up::put`], it panics if the outcome is unknown.
     pub(crate) async fn ask(&self, command: Command) -> Response {
         let give_up = Instant::now() + DEADLINE;
         loop {
             match self.node.propose(command.clone(), give_up).await {
-                // It was not executed. On a busy machine, there can be an election at any time.
-                Err(kv_node::ProposeError::NoLeader) if Instant::now() < give_up => {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
+                // The command was not executed, so it can be proposed again.
+                Err(ProposeError::NoLeader) if Instant::now() < give_up => tokio::time::sleep(POLL).await,
                 outcome => return outcome.unwrap().result.unwrap(),
             }
         }
     }
 
     pub(crate) async fn get(&self, key: &str) -> Option<Bytes> {
+        self.read(key).await.map(|kv| kv.value)
+    }
+
+    /// A linearizable read, which waits for a leader.
+    async fn read(&self, key: &str) -> Option<KeyValue> {
         let give_up = Instant::now() + DEADLINE;
         while let Err(error) = self.node.read_barrier(give_up).await {
-            // As in `ask`.
             assert!(
-                error == kv_node::ReadBarrierError::NoLeader && Instant::now() < give_up,
+                error == ReadBarrierError::NoLeader && Instant::now() < give_up,
                 "{error}"
             );
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(POLL).await;
         }
         let range = Range {
             key: Bytes::copy_from_slice(key.as_bytes()),
             ..Range::default()
         };
         let read = self.node.store().range(&range).unwrap();
-        read.result.kvs.into_iter().next().map(|kv| kv.value)
+        read.result.kvs.into_iter().next()
     }
 
     pub(crate) fn leads(&self) -> bool {
         self.node.status().leader == Some(self.node.identity().member_id)
     }
+}
+
+/// A put that has no effect unless the key was last changed at `mod_revision`, which is 0 for a missing key.
+fn put_if_unchanged(key: &str, value: &[u8], mod_revision: i64) -> Command {
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    let unchanged = Compare {
+        key: key.clone(),
+        range_end: Bytes::new(),
+        result: CompareResult::Equal,
+        target: CompareTarget::Mod(mod_revision),
+    };
+    let put = Put {
+        key,
+        value: Bytes::copy_from_slice(value),
+        ..Put::default()
+    };
+    Command::Txn(Txn {
+        compare: vec![unchanged],
+        success: vec![Op::Put(put)],
+        failure: Vec::new(),
+    })
 }
 
 pub(crate) async fn static_cluster(machines: &[Machine]) -> Vec<Up> {
@@ -121,7 +149,7 @@ pub(crate) async fn static_cluster(machines: &[Machine]) -> Vec<Up> {
         .iter()
         .enumerate()
         .map(|(i, m)| start(m.config(&format!("n{i}"), list.clone())));
-    futures::future::join_all(started).await
+    join_all(started).await
 }
 
 fn hashes(nodes: &[Up]) -> Vec<(i64, u32)> {
@@ -142,10 +170,33 @@ pub(crate) async fn until_equal(nodes: &[Up]) {
     .await;
 }
 
+/// Stops nodes without waiting for a timeout.
+///
+/// A leader that stops waits up to an election timeout for a follower to take over. If nodes stopped one after another,
+/// the last one would always wait that long. So the followers begin to stop, which they do without a leader transfer,
+/// and are not polled again until the leader has transferred its leadership to one of them.
 pub(crate) async fn stop_all(nodes: Vec<Up>) {
-    for up in nodes {
-        up.stop().await;
+    let (leaders, followers): (Vec<Up>, Vec<Up>) = nodes.into_iter().partition(Up::leads);
+    let mut stopping: Vec<_> = followers
+        .into_iter()
+        .map(|up| Box::pin(maybe_done(up.stop())))
+        .collect();
+    for follower in &mut stopping {
+        let _ = futures::poll!(follower);
     }
+    join_all(leaders.into_iter().map(Up::stop)).await;
+    join_all(stopping).await;
+}
+
+/// Waits until one of the nodes leads, and returns its index.
+pub(crate) async fn until_leader(nodes: &[Up]) -> usize {
+    let mut leader = None;
+    until("a leader", || {
+        leader = leader_of(nodes, None);
+        leader.is_some()
+    })
+    .await;
+    leader.unwrap()
 }
 
 /// The node that leads, ignoring one of them.

@@ -128,9 +128,14 @@ async fn a_client_that_does_not_read_does_not_delay_others() {
     }
     let other = rig.http2().await;
     for _ in 0..20 {
-        let reply = tokio::time::timeout(Duration::from_secs(5), other.call("/small", "x"));
-        assert_eq!(&reply.await.expect("a response without delay").body[..], b"small");
+        assert_eq!(&other.call("/small", "x").await.body[..], b"small");
     }
+    // The small responses did not wait for the end of the large ones. Only a few of those fit into the client's window.
+    let in_flight = rig.pool(Kind::Node).backends[0].in_flight;
+    assert!(
+        in_flight > unread.len() / 2,
+        "{in_flight} requests are in progress"
+    );
 }
 
 #[tokio::test]

@@ -383,7 +383,7 @@ async fn a_stream_whose_node_dies_ends_with_a_status() {
 async fn no_answer_in_time() {
     let app = TestBackend::start(|_| std::future::pending()).await;
     let mut config = config();
-    config.limits.response_timeout = Duration::from_millis(50);
+    config.limits.response_timeout = RESPONSE_TIMEOUT;
     let rig = Rig::start(config).await;
     rig.names.set("apps", [app.addr]);
     rig.until_usable(Kind::Web, 1).await;
@@ -391,7 +391,7 @@ async fn no_answer_in_time() {
         .header("host", "a")
         .body(full("x"))
         .unwrap();
-    let (response, body) = rig.http1(Kind::Web, request).await;
+    let (response, body) = rig.time_out(&app, request).await;
     assert_eq!(response.status(), 504);
     assert!(body.contains("\"unknown\""), "{body}");
     assert_eq!(app.count(), 1);
@@ -424,7 +424,7 @@ async fn a_frozen_node_loses_its_requests_to_the_others() {
     });
     let good = TestBackend::echo("good").await;
     let mut config = config();
-    config.check.timeout = Duration::from_millis(100);
+    config.check.timeout = Duration::from_millis(500);
     let rig = Rig::start(config).await;
     rig.names.set("nodes", [addr, good.addr]);
     rig.until_usable(Kind::Node, 2).await;

@@ -323,7 +323,23 @@ impl Rig {
     pub(crate) async fn http1(&self, kind: Kind, request: Request<Body>) -> (Response<()>, String) {
         http1(self.addr(kind), request).await
     }
+
+    /// Sends a request to a web app that does not respond. Once it has arrived there, the clock skips [`RESPONSE_TIMEOUT`].
+    pub(crate) async fn time_out(&self, app: &TestBackend, request: Request<Body>) -> (Response<()>, String) {
+        let before = app.count();
+        let skip = async {
+            self.until(Kind::Web, "the request arrives", |_| app.count() > before)
+                .await;
+            tokio::time::pause();
+            tokio::time::advance(RESPONSE_TIMEOUT).await;
+            tokio::time::resume();
+        };
+        tokio::join!(self.http1(Kind::Web, request), skip).0
+    }
 }
+
+/// A response timeout that only expires in [`Rig::time_out`].
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn http1(addr: SocketAddr, request: Request<Body>) -> (Response<()>, String) {
     let stream = TcpStream::connect(addr).await.unwrap();

@@ -147,9 +147,8 @@ async fn http_is_redirected_to_https() {
     );
 }
 
-/// While a service does not respond, its clients do not wait for it. As soon as it has recovered, they are served again.
-#[tokio::test]
-async fn a_service_that_hangs_is_left_alone() {
+/// A balancer whose only backend has let five requests time out, and is ejected for `pause`. Later requests would succeed.
+async fn after_timeouts(pause: Duration) -> (Rig, TestBackend) {
     let is_hanging = Arc::new(AtomicBool::new(true));
     let switch = Arc::clone(&is_hanging);
     let backend = TestBackend::start(move |_| {
@@ -163,23 +162,37 @@ async fn a_service_that_hangs_is_left_alone() {
     })
     .await;
     let mut config = config();
-    config.limits.response_timeout = Duration::from_millis(100);
-    config.thresholds.eject_base = Duration::from_millis(500);
+    config.limits.response_timeout = RESPONSE_TIMEOUT;
+    // A single health check, because another one could time out when the clock skips ahead.
+    config.check.interval = Duration::from_secs(3600);
+    config.thresholds.eject_base = pause;
+    config.thresholds.eject_max = pause;
     let rig = Rig::start(config).await;
     rig.names.set("apps", [backend.addr]);
     rig.until_usable(Kind::Web, 1).await;
 
     for _ in 0..5 {
-        assert_eq!(rig.http1(Kind::Web, get("/")).await.0.status(), 504);
+        assert_eq!(rig.time_out(&backend, get("/")).await.0.status(), 504);
     }
+    is_hanging.store(false, SeqCst);
+    (rig, backend)
+}
+
+/// While a service does not respond, its clients do not wait for it.
+#[tokio::test]
+async fn a_service_that_hangs_is_left_alone() {
+    let (rig, backend) = after_timeouts(Duration::from_secs(600)).await;
     let before = backend.count();
     assert_eq!(rig.pool(Kind::Web).circuit, "open");
     let (response, _) = rig.http1(Kind::Web, get("/")).await;
     assert_eq!(response.status(), 503);
     assert_eq!(response.headers()["retry-after"], "1");
     assert_eq!(backend.count(), before, "it was not asked");
+}
 
-    is_hanging.store(false, SeqCst);
+#[tokio::test]
+async fn a_service_that_has_recovered_is_used_again_after_a_trial() {
+    let (rig, _backend) = after_timeouts(Duration::from_millis(50)).await;
     rig.until(Kind::Web, "a trial", |pool| {
         pool.backends[0].state == State::HalfOpen
     })

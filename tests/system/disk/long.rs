@@ -1,7 +1,6 @@
 //! The long form: all cases, with a line for each and a summary.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -10,10 +9,9 @@ use regex::Regex;
 use super::damage::{self, Damage, When};
 use super::phase::Phase;
 use super::prepared::Bench;
+use super::summary::Summary;
 use super::{Outcome, Verdict, draw, operations, setting};
 use crate::harness::{Fault, Point};
-
-const FAILED: &str = "FAILED";
 
 enum Work {
     Operation(Phase, Point),
@@ -97,8 +95,7 @@ async fn cases(bench: &mut Bench) -> Vec<Case> {
 struct Sweep {
     /// The next one is the last.
     waiting: RefCell<Vec<Case>>,
-    /// By group and outcome.
-    counts: RefCell<BTreeMap<String, BTreeMap<String, usize>>>,
+    summary: RefCell<Summary>,
     end: Option<Instant>,
 }
 
@@ -113,30 +110,22 @@ impl Sweep {
             bench.rig.kill(&bench.rig.all());
             let outcome = verdict
                 .as_ref()
-                .map_or(FAILED.to_owned(), |outcome| format!("{outcome:?}"));
+                .map_or("FAILED".to_owned(), |outcome| format!("{outcome:?}"));
             println!(
                 "[{} left] {}: {outcome}",
                 self.waiting.borrow().len(),
                 case.name()
             );
-            if let Err(finding) = verdict {
+            if let Err(finding) = &verdict {
                 let logs =
                     Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("sweep-{:x}.log", draw(case.name())));
                 std::fs::write(&logs, format!("{}: {finding}\n{}", case.name(), bench.rig.logs())).unwrap();
                 println!("    {finding}\n    {}", logs.display());
             }
-            self.count(case, outcome);
+            self.summary
+                .borrow_mut()
+                .add(&case.group, case.name(), verdict.ok());
         }
-    }
-
-    fn count(&self, case: Case, outcome: String) {
-        *self
-            .counts
-            .borrow_mut()
-            .entry(case.group)
-            .or_default()
-            .entry(outcome)
-            .or_default() += 1;
     }
 }
 
@@ -156,17 +145,11 @@ async fn every_case() {
     assert!(!waiting.is_empty(), "no case matches");
     let sweep = Sweep {
         waiting: waiting.into(),
-        counts: RefCell::default(),
+        summary: RefCell::default(),
         end: setting("SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds)),
     };
     futures::future::join_all(jobs.into_iter().map(|benches| sweep.work(benches))).await;
-    for case in sweep.waiting.take() {
-        sweep.count(case, "NotRun".to_owned());
-    }
-    let counts = sweep.counts.take();
-    for (group, outcomes) in &counts {
-        println!("{group:16} {:5} {outcomes:?}", outcomes.values().sum::<usize>());
-    }
-    let failed: usize = counts.values().filter_map(|outcomes| outcomes.get(FAILED)).sum();
-    assert_eq!(failed, 0, "cases have failed");
+    let summary = sweep.summary.take();
+    println!("{summary}; {} not run", sweep.waiting.take().len());
+    assert_eq!(summary.failures(), [""; 0]);
 }

@@ -2,7 +2,7 @@
 //!
 //! `operations` makes each file operation of a `phase` fail, and `damage` does each `harm` to each kind of file. Both run on a `rig`,
 //! which starts from an `image` of prepared directories, and compare the answers with a `ledger`. `short` has a few fixed cases,
-//! and `long` all.
+//! and `long` all, whose `summary` decides whether they have proved enough.
 
 mod damage;
 mod harm;
@@ -15,9 +15,10 @@ mod prepared;
 mod rig;
 mod salvage;
 mod short;
+mod summary;
 
 /// How a case has ended that kept all promises.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     /// This run did not have the operation or the file.
     NotReached,

@@ -5,12 +5,12 @@ run etcdctl lock mine echo held
 run etcdctl lock mine -- sh -c 'exit 3'
 run etcdctl lock mine -- sh -c 'etcdctl get "$ETCD_LOCK_KEY" -w fields'
 follow first etcdctl lock shared
-shown first 1
+shown first 2
 follow second etcdctl lock shared
 until_printed '"Count" : 2' etcdctl get shared/ --prefix --count-only -w fields
 run etcdctl get shared/ --prefix --count-only -w fields
 stop first
-shown second 1
+shown second 2
 stop second
 run etcdctl lock
 run etcdctl lock mine --ttl=0 echo held

@@ -29,13 +29,20 @@ follow() {
     printf '%s' $! >"$WORK/$name.pid"
 }
 
-# shown NAME LINES: waits until a command in the background has printed this many lines.
+# lines_of NAME: counts the lines that a command in the background has printed, without the log of the client.
+lines_of() {
+    grep -vc '^{"level"' "$WORK/$1"
+}
+
+# shown NAME LINES: waits until a command in the background has printed this many lines, which must be all that it has to print.
+# If the number were too low, the command could be stopped before its last lines, so that is reported too.
 shown() {
     local deadline=$((SECONDS + SHOWN_WITHIN_SECONDS))
-    until [ "$(grep -vc '^{"level"' "$WORK/$1")" -ge "$2" ]; do
+    until [ "$(lines_of "$1")" -ge "$2" ]; do
         [ $SECONDS -lt $deadline ] || { echo "$1: fewer than $2 lines"; break; }
         sleep 0.05
     done
+    [ "$(lines_of "$1")" -le "$2" ] || echo "$1: more than $2 lines"
 }
 
 # until_printed TEXT COMMAND…: repeats a command until its output contains TEXT.

@@ -16,6 +16,9 @@ use target::Target;
 /// The directory of the scripts.
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/etcdctl");
 
+/// What `lib.sh` prints if a script waits for other output than etcdctl produces.
+const WRONG_WAITS: [&str; 3] = ["never printed", ": fewer than ", ": more than "];
+
 /// Runs a script and returns its masked output.
 fn transcript(script: &str, target: &Target) -> String {
     transcript_with(script, target, &[])
@@ -81,9 +84,9 @@ async fn same_as_etcd(script: &'static str, members: usize) {
         expected.contains("$ etcdctl"),
         "the script must run etcdctl:\n{expected}"
     );
-    let waited_in_vain = |line: &&str| line.contains("never printed") || line.contains("fewer than");
-    let in_vain: Vec<&str> = expected.lines().filter(waited_in_vain).collect();
-    assert!(in_vain.is_empty(), "{in_vain:?} in\n{expected}");
+    let is_wrong_wait = |line: &&str| WRONG_WAITS.iter().any(|text| line.contains(text));
+    let wrong_waits: Vec<&str> = expected.lines().filter(is_wrong_wait).collect();
+    assert!(wrong_waits.is_empty(), "{wrong_waits:?} in\n{expected}");
     let dir = tempfile::tempdir().unwrap();
     let differences: Vec<String> = transcripts[1..]
         .iter()

@@ -8,11 +8,11 @@ run etcdctl put w/a 2
 run etcdctl del w/b
 
 follow from-2 etcdctl watch w/ --prefix --rev=2
-shown from-2 11
+shown from-2 12
 stop from-2
 
 follow previous etcdctl watch w/a --rev=2 --prev-kv
-shown previous 7
+shown previous 8
 stop previous
 
 follow json etcdctl watch w/ --prefix --rev=5 --prev-kv -w json
@@ -20,11 +20,11 @@ shown json 1
 stop json
 
 follow fields etcdctl watch w/ --prefix --rev=6 -w fields
-shown fields 6
+shown fields 11
 stop fields
 
 follow command etcdctl watch w/ --prefix --rev=2 -- sh -c 'echo "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY=$ETCD_WATCH_VALUE"'
-shown command 15
+shown command 16
 stop command
 
 follow live etcdctl watch other --rev=7

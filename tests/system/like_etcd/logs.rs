@@ -115,16 +115,19 @@ async fn an_unusable_output_and_the_reason_for_an_exit_are_logged() {
 #[tokio::test]
 async fn strangers_cannot_flood_the_log() {
     let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let started = std::time::Instant::now();
     let mut node = node(dir.path(), port, "");
     for _ in 0..100 {
         fail_a_handshake(port).await;
     }
     assert!(node.terminate(WITHIN).await.success());
     let log = node.log();
-    let (before, _) = log
-        .split_once("for the rest of this minute it is only counted")
-        .expect(&log);
-    assert_eq!(before.matches("TLS handshake failed").count(), 20, "{log}");
-    // A second minute may have begun on a busy machine.
-    assert!(log.matches("TLS handshake failed").count() <= 40, "{log}");
+    assert!(
+        log.contains("for the rest of this minute it is only counted"),
+        "{log}"
+    );
+    // With several threads, a line within the limit can be written after that notice, so only the total is certain.
+    let lines = log.matches("TLS handshake failed").count() as u64;
+    let minutes = 1 + started.elapsed().as_secs() / 60;
+    assert!((20..=20 * minutes).contains(&lines), "{log}");
 }

@@ -4,6 +4,9 @@
 //! the real `etcd` and `etcdutl`, and with `quorate` under these names. The script states the outcome that both must
 //! reach: which machines serve, with which members, URLs and keys. So two equal failures do not pass. Intended
 //! differences are marked with `either` or `is_etcd`; `lib.sh` has these and the other functions.
+//!
+//! The runs on etcd check the scripts and not the product, so they are in `scripts/test nightly`. After changing a script, run
+//! `cargo nextest run --workspace procedures::on_etcd::NAME`.
 
 use std::{os::unix::fs::symlink, time::Duration};
 
@@ -58,12 +61,6 @@ impl Run {
         let script = Process::start_program("env".as_ref(), &name, dir.path(), args);
         Run { script, _dir: dir }
     }
-
-    /// Waits for the end, and returns the output if the procedure has failed.
-    async fn failure(mut self) -> Option<String> {
-        let status = self.script.wait_for_exit(DONE_WITHIN).await;
-        (!status.success()).then(|| format!("=== with {} ===\n{}", self.script.name, self.script.log()))
-    }
 }
 
 fn has_curl() -> bool {
@@ -75,24 +72,34 @@ fn has_curl() -> bool {
     need.is_met(version.is_ok())
 }
 
-async fn same_outcome(procedure: &str) {
+async fn reaches_its_outcome(procedure: &str, system: System) {
     if !oracle::is_here() || !has_curl() {
         return;
     }
-    let runs = [System::Etcd, System::Quorate].map(|system| Run::start(procedure, system));
-    let mut failures = Vec::new();
-    for run in runs {
-        failures.extend(run.failure().await);
-    }
-    assert!(failures.is_empty(), "{procedure}.sh\n{}", failures.join("\n"));
+    let mut run = Run::start(procedure, system);
+    let status = run.script.wait_for_exit(DONE_WITHIN).await;
+    assert!(
+        status.success(),
+        "{procedure}.sh on {system:?}\n{}",
+        run.script.log()
+    );
 }
 
-/// Makes a test for each script.
+/// Makes a test for each script and system.
 macro_rules! procedures {
-    ($($procedure:ident,)*) => {$(
+    ($($procedure:ident,)*) => {
+        procedures!(Quorate: $($procedure)*);
+
+        mod on_etcd {
+            use super::{System, reaches_its_outcome};
+
+            procedures!(Etcd: $($procedure)*);
+        }
+    };
+    ($system:ident: $($procedure:ident)*) => {$(
         #[tokio::test]
         async fn $procedure() {
-            same_outcome(stringify!($procedure)).await;
+            reaches_its_outcome(stringify!($procedure), System::$system).await;
         }
     )*};
 }

@@ -147,3 +147,35 @@ async fn an_encrypted_archive_of_an_earlier_build_is_restored_and_continued() {
         );
     }
 }
+
+/// The lineage ID of each timeline in the output of `quorate archive list`.
+fn lineage_ids(listing: &Value) -> Vec<Value> {
+    let timelines = listing["timelines"].as_array().unwrap();
+    timelines
+        .iter()
+        .map(|timeline| timeline["history"].clone())
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_an_earlier_build_keeps_its_lineage_id() {
+    let (peer_urls, _turn) = peers(NETWORK).await;
+    for dir in with_and_without_store("lineage", "west1") {
+        let dir = dir.path();
+        let recorded_ids = lineage_ids(&recorded(&dir.join("timelines.jsonl"))[0]);
+        let own_id = recorded_ids.last().unwrap();
+        assert!(own_id.is_string(), "the fixture has no lineage ID");
+
+        // The archive is new, so the ID can only come from the data directory.
+        fs::create_dir(dir.join("archive")).unwrap();
+        let url = format!("file://{}", dir.join("archive").display());
+        let mut west = prepared("west", dir, &peer_urls[1]);
+        let recipient = fs::read_to_string(dir.join("archive.pub")).unwrap();
+        west.cluster.nodes[0].add_flags(["--archive", &url, "--encrypt-to", recipient.trim()]);
+        west.start(0..1).await;
+        let revision = west.json(0, &["put", "greeting", "continued"])["header"]["revision"].take();
+        reports(&west, json!({"archive": {"revision": revision}})).await;
+        let listing = west.json(0, &["archive", "list", &url]);
+        assert_eq!(lineage_ids(&listing), std::slice::from_ref(own_id));
+    }
+}

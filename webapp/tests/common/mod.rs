@@ -25,6 +25,25 @@ use webapp::Clock;
 use webapp::Registry;
 use webapp::Server;
 
+/// The timeout for calls to the store, as in the program.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Awaits a request, and lets each call time out at once that hangs in the store or finds no leader there.
+pub async fn skipping_timeouts<T>(store: &Store, request: impl Future<Output = T>) -> T {
+    let mut stalls = store.stalls();
+    let mut request = Box::pin(request);
+    loop {
+        tokio::select! {
+            output = &mut request => return output,
+            _ = stalls.changed() => {
+                tokio::time::pause();
+                tokio::time::advance(CALL_TIMEOUT).await;
+                tokio::time::resume();
+            }
+        }
+    }
+}
+
 /// A clock that tests set manually.
 pub struct HandClock(AtomicI64);
 
@@ -56,7 +75,7 @@ impl Web {
 
     pub async fn start_at(endpoint: &str, host: &str, requests_max: Option<usize>) -> Web {
         let config = Config {
-            request_timeout: Duration::from_secs(1),
+            request_timeout: CALL_TIMEOUT,
             ..Config::new([endpoint])
         };
         let client = Client::new(config).expect("an endpoint");

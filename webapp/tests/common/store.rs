@@ -49,6 +49,8 @@ struct State {
     range_faults: VecDeque<Fault>,
     delayed: Option<TxnRequest>,
     has_no_leader: bool,
+    /// See [`Store::stalls`].
+    stalls: watch::Sender<()>,
     /// Number of keys that each range returned.
     ranges: Vec<usize>,
     txns: usize,
@@ -135,6 +137,11 @@ impl Store {
         self.state().txns
     }
 
+    /// Changes whenever a call meets [`Fault::Hang`], or is rejected after [`Store::set_no_leader`].
+    pub fn stalls(&self) -> watch::Receiver<()> {
+        self.state().stalls.subscribe()
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no test panics with the lock")
     }
@@ -146,11 +153,17 @@ impl Service {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("no test panics with the lock")
     }
+
+    async fn hang(&self) {
+        self.state().stalls.send_replace(());
+        std::future::pending().await
+    }
 }
 
 impl State {
     fn check_leader(&self) -> Result<(), Status> {
         if self.has_no_leader {
+            self.stalls.send_replace(());
             Err(no_leader())
         } else {
             Ok(())
@@ -269,7 +282,7 @@ impl Kv for Service {
         match fault {
             None => {}
             Some(Fault::NoLeader) => return Err(no_leader()),
-            Some(Fault::Hang) => std::future::pending().await,
+            Some(Fault::Hang) => self.hang().await,
             Some(Fault::Wait { begun, go }) => {
                 begun.notify_one();
                 go.notified().await;
@@ -310,7 +323,7 @@ impl Kv for Service {
                 }
                 return Err(lost());
             }
-            Some(Fault::Hang) => std::future::pending().await,
+            Some(Fault::Hang) => self.hang().await,
             Some(Fault::Wait { begun, go }) => {
                 begun.notify_one();
                 go.notified().await;

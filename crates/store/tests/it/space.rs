@@ -1,6 +1,6 @@
 //! Disk usage stays proportional to the data that can be read, despite overwrites, deletions and compactions.
 //!
-//! `QUORATE_SOAK_SECONDS` sets the duration, and `QUORATE_SEED` the random choices.
+//! `QUORATE_SOAK_SECONDS` makes it a soak test of that duration, and `QUORATE_SEED` sets the random choices.
 
 use std::{
     fs,
@@ -16,15 +16,18 @@ use kv_store::Store;
 
 use crate::common::{Numbers, options, sweep};
 
-const SECONDS: u64 = 12;
+/// Enough to write more than three times what the store may take.
+const ROUNDS_MIN: u64 = 20;
 const KEYS: u64 = 300;
 const WRITES_PER_ROUND: u64 = 250;
 /// Values have 1 B to 1.5 MB. All orders of magnitude are equally likely.
 const VALUE_BYTES_MAX: f64 = 1.5e6;
 /// A store may take this much more than twice its live bytes …
 const SLACK_BYTES: u64 = 64 << 20;
-/// … at the latest this long after a compaction.
+/// … at the latest this long after a compaction. Only the soak test asserts that, because a busy machine takes longer.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(20);
+/// Only ends a test that hangs.
+const DEADLINE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(20);
 
 fn number(name: &str, default: u64) -> u64 {
@@ -67,7 +70,8 @@ fn change(numbers: &mut Numbers, noise: &Bytes) -> Command {
 
 #[test]
 fn disk_use_is_in_proportion_to_what_can_be_read() {
-    let seconds = number("QUORATE_SOAK_SECONDS", SECONDS);
+    let seconds = number("QUORATE_SOAK_SECONDS", 0);
+    let settle_time_max = if seconds > 0 { SETTLE_TIME_MAX } else { DEADLINE };
     let mut numbers = Numbers::new(number("QUORATE_SEED", 1));
     let noise: Bytes = (0..2 * VALUE_BYTES_MAX as usize)
         .map(|_| numbers.next() as u8)
@@ -78,7 +82,7 @@ fn disk_use_is_in_proportion_to_what_can_be_read() {
     let start = Instant::now();
     let (mut index, mut written, mut longest) = (0, 0, Duration::ZERO);
     let mut round = 0;
-    while round < 3 || start.elapsed() < Duration::from_secs(seconds) {
+    while round < ROUNDS_MIN || start.elapsed() < Duration::from_secs(seconds) {
         round += 1;
         for _ in 0..WRITES_PER_ROUND {
             index += 1;
@@ -107,7 +111,7 @@ fn disk_use_is_in_proportion_to_what_can_be_read() {
         let mut taken = disk_bytes(&path);
         while taken > bound {
             assert!(
-                settled.elapsed() < SETTLE_TIME_MAX,
+                settled.elapsed() < settle_time_max,
                 "round {round}: {taken} bytes on disk, but at most {bound} are allowed"
             );
             thread::sleep(POLL);
@@ -121,7 +125,7 @@ fn disk_use_is_in_proportion_to_what_can_be_read() {
     let settled = Instant::now();
     while disk_bytes(&path) > live + live / 10 + (8 << 20) {
         assert!(
-            settled.elapsed() < SETTLE_TIME_MAX,
+            settled.elapsed() < settle_time_max,
             "{} bytes on disk for {live} after defragment",
             disk_bytes(&path)
         );

@@ -159,8 +159,8 @@ fn damage_says_where_it_is_and_what_to_do() {
         text,
         format!(
             "the log is damaged: segment {name}, byte 4096: the checksum of a record is wrong; the log of this \
-             node cannot be trusted: remove the member from the cluster and let it join again with an empty \
-             data directory (\"Replacing a disk\" in the manual). That needs a quorum of the others: start them first, or \
+             node cannot be trusted: remove the member from the cluster, move its data directory aside, and let \
+             it join again (\"Replacing a disk\" in the manual). That needs a quorum of the others: start them first, or \
              run `quorate recover` with those that are intact. If none is, save what can be read: \
              `quorate salvage DATA_DIR --to FILE`"
         )

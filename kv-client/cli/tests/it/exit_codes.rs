@@ -2,17 +2,18 @@
 
 use std::process::Output;
 
+use futures::future::join_all;
 use tonic::Code;
 
 use crate::process::{kv_client, output};
 use crate::support::{Scripted, Step, http_server, refusing, web_server};
 
-/// Runs the command against an endpoint, with short timeouts and this standard input.
+/// Runs the command against an endpoint, with this standard input. The timeouts only end a test that hangs.
 async fn run(endpoint: &str, args: &[&str], input: &str) -> Output {
     let mut command = kv_client(endpoint, args);
     command
-        .env("ETCDCTL_DIAL_TIMEOUT", "500ms")
-        .env("ETCDCTL_COMMAND_TIMEOUT", "10s");
+        .env("ETCDCTL_DIAL_TIMEOUT", "30s")
+        .env("ETCDCTL_COMMAND_TIMEOUT", "60s");
     output(&mut command, input).await
 }
 
@@ -145,42 +146,46 @@ async fn an_empty_variable_is_like_none() {
 }
 
 #[tokio::test]
-async fn no_quorum_timeout_and_unknown_outcome() {
+async fn an_unreachable_store_has_no_quorum() {
     let (_socket, down) = refusing();
-    for args in [
+    let commands = [
         &["get", "k"][..],
         &["put", "k", "v"],
         &["status"],
         &["member", "list"],
         &["bench", "put"],
-    ] {
-        assert_eq!(exit_code(&down, args, "").await, 5, "{args:?}");
-    }
-    let short = "--command-timeout=500ms";
-    let no_leader = Scripted::start([Step::Fail(Code::Unavailable, "etcdserver: no leader"); 100]).await;
-    assert_eq!(
-        exit_code(&no_leader.endpoint(), &["get", "k", short], "").await,
-        5
-    );
-    assert_eq!(
-        exit_code(&no_leader.endpoint(), &["put", "k", "v", short], "").await,
-        5
-    );
+    ];
+    let checks = commands.map(async |args| {
+        let args = [args, &["--dial-timeout=500ms"]].concat();
+        assert_eq!(exit_code(&down, &args, "").await, 5, "{args:?}");
+    });
+    join_all(checks).await;
+}
+
+#[tokio::test]
+async fn no_quorum_timeout_and_unknown_outcome() {
     const NO_NODE: &str = "no storage node could take the request: it was not executed";
-    let balancer = Scripted::start([Step::Fail(Code::Unavailable, NO_NODE); 100]).await;
-    for args in [&["get", "k", short][..], &["put", "k", "v", short]] {
-        assert_eq!(exit_code(&balancer.endpoint(), args, "").await, 5, "{args:?}");
-    }
-    let silent = Scripted::start([Step::Hang; 3]).await;
-    assert_eq!(exit_code(&silent.endpoint(), &["get", "k", short], "").await, 6);
-    assert_eq!(
-        exit_code(&silent.endpoint(), &["put", "k", "v", short], "").await,
-        7
-    );
-    assert_eq!(
-        exit_code(&silent.endpoint(), &["txn", short], "\nput k v\n").await,
-        7
-    );
+    const GET: &[&str] = &["get", "k"];
+    const PUT: &[&str] = &["put", "k", "v"];
+    let no_leader = Step::Fail(Code::Unavailable, "etcdserver: no leader");
+    let no_node = Step::Fail(Code::Unavailable, NO_NODE);
+    let cases = [
+        (no_leader, GET, "", 5),
+        (no_leader, PUT, "", 5),
+        (no_node, GET, "", 5),
+        (no_node, PUT, "", 5),
+        (Step::Hang, GET, "", 6),
+        (Step::Hang, PUT, "", 7),
+        (Step::Hang, &["txn"], "\nput k v\n", 7),
+    ];
+    // Each command waits for its whole timeout, so they run at the same time.
+    let checks = cases.map(async |(step, args, input, expected)| {
+        let server = Scripted::start([step; 100]).await;
+        let args = [args, &["--command-timeout=3s"]].concat();
+        let code = exit_code(&server.endpoint(), &args, input).await;
+        assert_eq!(code, expected, "{step:?} {args:?}");
+    });
+    join_all(checks).await;
 }
 
 #[tokio::test]

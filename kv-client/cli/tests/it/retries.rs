@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::support::{DIAL, Scripted, Step, client, impatient, persistent, refusing};
+use crate::support::{DIAL, REQUEST, Scripted, Step, client, client_in_memory, refusing};
 use kv_client::{Client, Config, Error};
 use kv_proto::etcdserverpb::request_op::Request;
 use kv_proto::etcdserverpb::{
@@ -57,32 +57,47 @@ async fn get(client: &Client) -> Result<(), Error> {
     client.range(RangeRequest::default()).await.map(drop)
 }
 
+/// Creates a client of two servers.
+type Connect = fn([&Scripted; 2]) -> Client;
+
+fn over_sockets(servers: [&Scripted; 2]) -> Client {
+    client(servers.map(Scripted::endpoint))
+}
+
+async fn check_that_no_write_is_sent_again(step: Step, connect: Connect) {
+    let first = Scripted::start([step; 4]).await;
+    let second = Scripted::start([]).await;
+    for write in Write::ALL {
+        // A new client each time, because it prefers the second server after the first failure.
+        let client = connect([&first, &second]);
+        let before = first.calls();
+        let result = write.run(&client).await;
+        assert!(
+            matches!(result, Err(Error::OutcomeUnknown { .. })),
+            "{write:?} {step:?}: {result:?}"
+        );
+        assert_eq!(
+            (first.calls() - before, second.calls()),
+            (1, 0),
+            "{write:?} {step:?}"
+        );
+    }
+}
+
 #[tokio::test]
 async fn a_write_that_may_have_been_executed_is_not_sent_again() {
     for step in [
         Step::Cut,
-        Step::Hang,
         Step::Fail(Code::Unavailable, TIMED_OUT),
         Step::Fail(Code::Internal, "oops"),
     ] {
-        let first = Scripted::start([step; 4]).await;
-        let second = Scripted::start([]).await;
-        for write in Write::ALL {
-            // A new client each time, because it prefers the second server after the first failure.
-            let client = impatient([first.endpoint(), second.endpoint()]);
-            let before = first.calls();
-            let result = write.run(&client).await;
-            assert!(
-                matches!(result, Err(Error::OutcomeUnknown { .. })),
-                "{write:?} {step:?}: {result:?}"
-            );
-            assert_eq!(
-                (first.calls() - before, second.calls()),
-                (1, 0),
-                "{write:?} {step:?}"
-            );
-        }
+        check_that_no_write_is_sent_again(step, over_sockets).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_times_out_is_not_sent_again() {
+    check_that_no_write_is_sent_again(Step::Hang, client_in_memory).await;
 }
 
 #[tokio::test]
@@ -118,10 +133,10 @@ async fn an_election_is_waited_for() {
     assert_eq!(only.calls(), 4);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_leader_the_error_is_no_quorum() {
-    let only = Scripted::start([NO_LEADER; 100]).await;
-    let client = persistent([only.endpoint()]);
+    let only = Scripted::start(std::iter::repeat_n(NO_LEADER, 2000)).await;
+    let client = client_in_memory([&only]);
     for result in [put(&client).await, get(&client).await] {
         let Err(Error::NoQuorum { message }) = result else {
             panic!("{result:?}")
@@ -133,28 +148,28 @@ async fn without_a_leader_the_error_is_no_quorum() {
     }
 }
 
-/// Takes half of the timeout of [`client`], as with the defaults of nodes and clients.
-const SLOW_REFUSAL: Step = Step::Unled(Duration::from_secs(3));
+/// Takes half of the request timeout, as with the defaults of nodes and clients.
+const SLOW_REFUSAL: Step = Step::Unled(Duration::from_secs(REQUEST.as_secs() / 2));
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_goes_on_after_a_slow_refusal() {
     let cut_off = Scripted::start([SLOW_REFUSAL]).await;
     let good = Scripted::start([]).await;
-    put(&client([cut_off.endpoint(), good.endpoint()])).await.unwrap();
+    put(&client_in_memory([&cut_off, &good])).await.unwrap();
     assert_eq!((cut_off.calls(), good.calls()), (1, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_that_has_no_time_for_another_refusal_reports_the_first() {
     let only = Scripted::start([SLOW_REFUSAL; 2]).await;
-    let result = get(&client([only.endpoint()])).await;
+    let result = get(&client_in_memory([&only])).await;
     assert!(matches!(result, Err(Error::NoQuorum { .. })), "{result:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_earlier_refusal_does_not_hide_an_unknown_outcome() {
     let only = Scripted::start([NO_LEADER, Step::Hang]).await;
-    let result = put(&persistent([only.endpoint()])).await;
+    let result = put(&client_in_memory([&only])).await;
     assert!(matches!(result, Err(Error::OutcomeUnknown { .. })), "{result:?}");
     assert_eq!(only.calls(), 2);
 }
@@ -205,37 +220,45 @@ async fn a_refusal_is_final() {
     }
 }
 
-#[tokio::test]
-async fn a_read_is_tried_elsewhere_after_any_failure() {
-    for step in [
-        Step::Cut,
-        Step::Hang,
-        NO_LEADER,
-        Step::Fail(Code::Unavailable, TIMED_OUT),
-        Step::Fail(Code::Internal, ""),
-    ] {
-        for is_txn in [false, true] {
-            let first = Scripted::start([step]).await;
-            let second = Scripted::start([]).await;
-            let client = client([first.endpoint(), second.endpoint()]);
-            if is_txn {
-                client.txn(TxnRequest::default()).await.map(drop)
-            } else {
-                get(&client).await
-            }
-            .unwrap();
-            assert_eq!((first.calls(), second.calls()), (1, 1), "{step:?}");
+async fn check_that_reads_are_tried_elsewhere(step: Step, connect: Connect) {
+    for is_txn in [false, true] {
+        let first = Scripted::start([step]).await;
+        let second = Scripted::start([]).await;
+        let client = connect([&first, &second]);
+        if is_txn {
+            client.txn(TxnRequest::default()).await.map(drop)
+        } else {
+            get(&client).await
         }
+        .unwrap();
+        assert_eq!((first.calls(), second.calls()), (1, 1), "{step:?}");
     }
 }
 
 #[tokio::test]
+async fn a_read_is_tried_elsewhere_after_any_failure() {
+    for step in [
+        Step::Cut,
+        NO_LEADER,
+        Step::Fail(Code::Unavailable, TIMED_OUT),
+        Step::Fail(Code::Internal, ""),
+    ] {
+        check_that_reads_are_tried_elsewhere(step, over_sockets).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_is_tried_elsewhere_while_a_server_hangs() {
+    check_that_reads_are_tried_elsewhere(Step::Hang, client_in_memory).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unanswered_read_times_out() {
     let (first, second) = (
         Scripted::start([Step::Hang]).await,
         Scripted::start([Step::Hang]).await,
     );
-    let result = get(&impatient([first.endpoint(), second.endpoint()])).await;
+    let result = get(&client_in_memory([&first, &second])).await;
     assert!(matches!(result, Err(Error::Timeout { .. })), "{result:?}");
     assert_eq!(
         (first.calls(), second.calls()),
@@ -244,21 +267,21 @@ async fn an_unanswered_read_times_out() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_read_is_not_cut_short_by_a_second_attempt() {
     // The first server never responds, and the second has no leader at first. The read must keep trying
     // instead of failing early.
     let first = Scripted::start([Step::Hang]).await;
     let second = Scripted::start([NO_LEADER, NO_LEADER]).await;
-    get(&client([first.endpoint(), second.endpoint()])).await.unwrap();
+    get(&client_in_memory([&first, &second])).await.unwrap();
     assert_eq!((first.calls(), second.calls()), (1, 3));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_that_failed_is_not_tried_first_again() {
     let first = Scripted::start([Step::Hang]).await;
     let second = Scripted::start([]).await;
-    let client = client([first.endpoint(), second.endpoint()]);
+    let client = client_in_memory([&first, &second]);
     get(&client).await.unwrap();
     for _ in 0..5 {
         put(&client).await.unwrap();

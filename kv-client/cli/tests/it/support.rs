@@ -6,14 +6,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::channel::mpsc;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use kv_client::internals::connect_with;
 use kv_client::{Client, Config};
 use kv_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use kv_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tonic::transport::Server;
@@ -40,6 +43,8 @@ pub(crate) struct Scripted {
     pub(crate) address: SocketAddr,
     calls: Arc<AtomicUsize>,
     relay: Arc<Relay>,
+    /// Takes the server's ends of connections in memory, which bypass the relay.
+    in_memory: mpsc::UnboundedSender<DuplexStream>,
 }
 
 #[derive(Clone)]
@@ -68,13 +73,15 @@ impl Scripted {
             script,
             relay: relay.clone(),
         };
-        let address = relay
-            .serve(Server::builder().add_service(KvServer::new(service)))
-            .await;
+        let router = || Server::builder().add_service(KvServer::new(service.clone()));
+        let address = relay.serve(router()).await;
+        let (in_memory, incoming) = mpsc::unbounded();
+        tokio::spawn(router().serve_with_incoming(incoming.map(Ok::<_, std::io::Error>)));
         Scripted {
             address,
             calls,
             relay,
+            in_memory,
         }
     }
 
@@ -223,29 +230,33 @@ pub(crate) fn refusing() -> (TcpSocket, String) {
     (socket, address)
 }
 
-/// A client with a timeout that is long enough for a busy machine.
+/// Dial timeout of the clients.
+pub(crate) const DIAL: Duration = Duration::from_secs(10);
+
+/// Request timeout of the clients.
+pub(crate) const REQUEST: Duration = Duration::from_secs(60);
+
+/// A client that uses sockets. Its timeouts only end a test that hangs.
 pub(crate) fn client<const N: usize>(endpoints: [String; N]) -> Client {
-    client_within(Duration::from_secs(6), endpoints)
-}
-
-/// A client for tests in which the server does not respond.
-pub(crate) fn impatient<const N: usize>(endpoints: [String; N]) -> Client {
-    client_within(Duration::from_millis(600), endpoints)
-}
-
-/// A client for tests in which the server always sends the same response.
-pub(crate) fn persistent<const N: usize>(endpoints: [String; N]) -> Client {
-    client_within(Duration::from_millis(2500), endpoints)
-}
-
-/// Dial timeout of all clients. A busy machine needs some time for the first byte of a connection.
-pub(crate) const DIAL: Duration = Duration::from_millis(500);
-
-fn client_within<const N: usize>(request_timeout: Duration, endpoints: [String; N]) -> Client {
     let config = Config {
-        request_timeout,
+        request_timeout: REQUEST,
         dial_timeout: DIAL,
         ..Config::new(endpoints)
     };
     Client::new(config).unwrap()
+}
+
+/// A client for tests of timeouts, which run on a paused clock. That clock would not wait for data in a socket, so the
+/// connections are in memory, and [`Step::Cut`] does not affect them.
+pub(crate) fn client_in_memory<const N: usize>(servers: [&Scripted; N]) -> Client {
+    let hosts: [String; N] = std::array::from_fn(|at| format!("server-{at}.test"));
+    let client = client(hosts.each_ref().map(|host| format!("{host}:2379")));
+    let listeners = servers.map(|server| server.in_memory.clone());
+    connect_with(&client, move |host| {
+        let at = hosts.iter().position(|known| known == host).unwrap();
+        let (near, far) = duplex(64 << 10);
+        listeners[at].unbounded_send(far).unwrap();
+        Box::new(near)
+    });
+    client
 }

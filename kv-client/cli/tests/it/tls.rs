@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::process::Output;
 
+use futures::future::join_all;
 use kv_client::{Client, Config, Error, Tls};
 use kv_proto::etcdserverpb::PutRequest;
 use kv_tls::testing::{Authority, Pair, Wanted};
@@ -128,7 +129,7 @@ async fn what_is_refused_was_not_executed() {
         ca: Some(stranger.cert()),
         ..Tls::default()
     };
-    for (tls, expected) in [
+    let cases = [
         (world.trusting(None), "requires a client certificate"),
         (
             world.trusting(Some(foreign)),
@@ -136,16 +137,16 @@ async fn what_is_refused_was_not_executed() {
         ),
         (world.trusting(Some(expired)), "our certificate has expired"),
         (distrusting, "not from a trusted CA"),
-    ] {
+    ];
+    let checks = cases.map(async |(tls, expected)| {
         let error = world.put(world.address.clone(), tls).await.unwrap_err();
         assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
         assert!(error.to_string().contains(expected), "{error}");
-    }
+    });
     // Plain HTTP: the server closes the connection, possibly after the request was sent.
-    world
-        .put(format!("http://{}", world.address), Tls::default())
-        .await
-        .unwrap_err();
+    let plain = world.put(format!("http://{}", world.address), Tls::default());
+    // Each client retries until its dial timeout, so they run at the same time.
+    tokio::join!(join_all(checks), plain).1.unwrap_err();
     assert_eq!(world.server.calls(), 0);
 }
 

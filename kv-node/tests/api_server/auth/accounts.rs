@@ -137,7 +137,7 @@ async fn users_from_etcd_get_a_new_hash_when_they_log_in() {
         password: Some(PasswordHash(etcds.into())),
         no_password: false,
     });
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
+    let deadline = tokio::time::Instant::now() + crate::common::DEADLINE;
     server.node.propose(add, deadline).await.unwrap().result.unwrap();
     let hash = || {
         let store = server.node.store();

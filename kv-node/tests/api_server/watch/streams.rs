@@ -44,12 +44,13 @@ async fn what_is_too_large_for_a_message_comes_in_fragments() {
 async fn idle_watches_get_progress_notifications() {
     compare(
         async |mut talk| {
+            talk.create(of("b")).await;
+            // Created last, because a notification could otherwise precede the response to the other request.
             talk.create(WatchCreateRequest {
                 progress_notify: true,
                 ..of("a")
             })
             .await;
-            talk.create(of("b")).await;
             talk.put("c", "1").await;
             // A notification from before the put may still arrive.
             let mut report = talk.answer().await;
@@ -59,12 +60,12 @@ async fn idle_watches_get_progress_notifications() {
             talk.said.push_str(&describe(&report, talk.began));
             talk.said
         },
-        r#"> watch "a" ""
+        r#"> watch "b" ""
 0 at +0 created
-> watch "b" ""
+> watch "a" ""
 1 at +0 created
 > put c 1
-0 at +1
+1 at +1
 "#,
     )
     .await;
