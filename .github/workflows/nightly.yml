@@ -4,91 +4,49 @@ on:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
-env:
-  # Each run has another number, and so other seeds. Running it again repeats them.
-  RUN: ${{ github.run_number }}
 jobs:
-  simulation:
+  # The script installs the Debian packages that are missing, which takes root.
+  tests:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    # The builds take up to two hours beside the budget.
+    timeout-minutes: 340
+    env:
+      # For a later etcd. Ubuntu's apt knows no mirror of Debian.
+      DEBIAN_MIRROR: ${{ vars.DEBIAN_MIRROR || 'https://deb.debian.org/debian' }}
     steps:
       - uses: actions/checkout@v4
-      - uses: Swatinem/rust-cache@v2
-      - run: cargo run --release --locked -p quorate-sim -- simulate --from $((RUN * 10000)) --seeds 1000 --seconds 60 --jobs 4
-      - run: cargo run --release --locked -p quorate-sim -- simulate --sites --from $((RUN * 10000)) --seeds 2000 --jobs 4
-      - run: cargo run --release --locked -p quorate-sim -- simulate --outage --from $((RUN * 10000)) --seeds 1000 --jobs 4
-
-  properties:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 45
-    steps:
-      - uses: actions/checkout@v4
-      - uses: Swatinem/rust-cache@v2
-      - run: PROPTEST_RNG_SEED=$RUN scripts/test quick
-
-  etcd:
-    runs-on: ubuntu-24.04
-    # Debian, whose archive has the etcd to compare with.
-    container: rust:1-trixie
-    timeout-minutes: 120
-    steps:
-      - uses: actions/checkout@v4
-      - uses: Swatinem/rust-cache@v2
-      - run: etcd=$(scripts/oracle 3.5) && echo "ETCD=$etcd/etcd" >>"$GITHUB_ENV"
-      - run: QUORATE_SEED=$RUN QUORATE_SEQUENCES=5000 cargo test --profile ci --locked -p kv-node-tests --test it the_same_answers
-
-  kubernetes:
-    runs-on: ubuntu-24.04
-    # Debian, whose archive has the etcd to compare with.
-    container: rust:1-trixie
-    timeout-minutes: 120
-    steps:
-      - uses: actions/checkout@v4
+        with:
+          # The upgrades begin with a build of the latest release.
+          fetch-depth: 0
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest,cargo-deny
+      - run: cargo install --locked cargo-fuzz
+      - run: rustup target add aarch64-unknown-linux-gnu
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
       - uses: Swatinem/rust-cache@v2
-      - run: scripts/kubernetes >>"$GITHUB_STEP_SUMMARY"
-      - if: failure()
+        with:
+          cache-on-failure: true
+      # The four builds and the images need more than the 14 GB that a runner guarantees.
+      - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      # Each run has another number, and so other seeds. Running it again repeats them.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/test nightly --budget 3h --seed "$GITHUB_RUN_NUMBER"
+      # Otherwise neither the cache nor the logs could be saved.
+      - if: always()
+        run: sudo chown -R "$USER" target ~/.cargo
+      - if: always() && hashFiles('target/nightly/summary.md') != ''
+        run: cat target/nightly/summary.md >>"$GITHUB_STEP_SUMMARY"
+      - if: failure() || cancelled()
         uses: actions/upload-artifact@v4
         with:
-          name: kubernetes-logs
-          path: target/kubernetes-logs
-
-  disk-sweeps:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 240
-    strategy:
-      fail-fast: false
-      matrix:
-        nodes: [1, 3]
-    steps:
-      - uses: actions/checkout@v4
-      - uses: Swatinem/rust-cache@v2
-      - run: QUORATE_SWEEP_SEED=$RUN cargo test --profile ci --locked --test system disk::long -- --ignored --nocapture
-        env:
-          QUORATE_SWEEP_GROUPS: ^${{ matrix.nodes }}/
-      - if: failure()
-        uses: actions/upload-artifact@v4
-        with:
-          name: disk-sweep-logs-${{ matrix.nodes }}
-          path: target/tmp/sweep-*.log
-
-  power-cuts:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    steps:
-      - uses: actions/checkout@v4
-      - uses: Swatinem/rust-cache@v2
-      - run: cargo build --release --locked
-      - run: sudo QUORATE_BINARY=target/release/quorate scripts/chaos/power-cut --rounds 1000 --seed "$RUN" --out power-cuts
-      - if: failure()
-        run: sudo tar czf power-cuts.tar.gz power-cuts
-      - if: failure()
-        uses: actions/upload-artifact@v4
-        with:
-          name: power-cuts
-          path: power-cuts.tar.gz
+          name: nightly
+          path: |
+            target/nightly
+            target/kubernetes-logs
+            target/tmp/sweep-*.log
+            tests/fuzzing/fuzz/artifacts
 
   # Shows what to change before the job lint of test.yml gets a later Rust.
   newest-lints:

@@ -10,11 +10,23 @@ jobs:
   package:
     strategy:
       matrix:
-        # Not the newest: the program needs a C library as new as here.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
+    # The program needs a C library as new as that of its build, and the manual promises glibc 2.35. The runner mounts its
+    # Docker socket into this container, for the image.
+    container: ubuntu:22.04
     steps:
+      # Before the checkout, which would otherwise download an archive without the commit.
+      - name: Install the tools
+        run: |
+          apt-get update
+          DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
+            build-essential ca-certificates curl docker-buildx docker.io git
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          # scripts/release would leave out the image if Docker did not answer.
+          docker version
       - uses: actions/checkout@v4
+      - uses: dtolnay/rust-toolchain@stable
       # Without a cache, so that a release is built from its sources alone.
       - run: scripts/release
       - run: scripts/try-demo target/dist/quorate

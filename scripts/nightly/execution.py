@@ -1,0 +1,96 @@
+"""Runs the command of a step, and reads its result from the exit code and the log."""
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from launcher.processes import ROOT, TERMINATE_SECONDS_MAX, say
+
+from .model import Context, Result, Step
+
+# Only ends a step that hangs. The longest steps are first builds.
+STEP_SECONDS_MAX = 3600
+PROGRESS_SECONDS = 60
+COUNTS = re.compile(r"^\s*(\d+) \w+, \d+ failed", re.MULTILINE)
+# The lines in which the simulation, nextest and the drills name a failure.
+FAILURE = re.compile(r"^(?:seed \d+: |\S+\.json: | +(?:FAIL|TIMEOUT|SIG[A-Z]+) \[|FAILED|UNDECIDED|[Ee]rror: |\[\d+ left\] .*FAILED$).*", re.MULTILINE)
+LINE_LENGTH_MAX = 200
+
+
+def execute(context: Context, step: Step) -> Result:
+    context.folder.mkdir(parents=True, exist_ok=True)
+    log = context.folder / f"{step.name}.log"
+    title = f"{context.section}: {step.name}"
+    say(title)
+    began = time.monotonic()
+    problem = _run(step, log, title)
+    result = read_result(step, log, problem, time.monotonic() - began)
+    for failure in result.failures:
+        say(f"  {failure}")
+    return result
+
+
+def read_result(step: Step, log: Path, problem: str | None, seconds: float) -> Result:
+    output = log.read_text(errors="replace")
+    amount = step.amount
+    if amount is None:
+        counts = COUNTS.findall(output)
+        amount = int(counts[-1]) if counts else 0
+        if not amount:
+            problem = problem or "has not reported any work"
+    if not problem:
+        return Result(step.name, amount, seconds, [])
+    details = dict.fromkeys(line.strip()[:LINE_LENGTH_MAX] for line in FAILURE.findall(output))
+    return Result(step.name, amount, seconds, [f"step {step.name} {problem}; see {os.path.relpath(log, ROOT)}", *details])
+
+
+def _run(step: Step, log: Path, title: str) -> str | None:
+    """Returns what went wrong. The first line of the log is the command that repeats the step."""
+    command = [str(word) for word in step.command]
+    variables = [f"{name}={value}" for name, value in step.env.items()]
+    log.write_text(f"$ {shlex.join([*variables, *command])}\n")
+    with log.open("ab") as output:
+        try:
+            child = subprocess.Popen(
+                command,
+                cwd=ROOT,
+                env={**os.environ, **step.env},
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+                # The step inherits the lock of the run.
+                close_fds=False,
+            )
+        except OSError as error:
+            return f"cannot be started: {error}"
+    try:
+        return _wait(child, title)
+    finally:
+        _stop(child)
+
+
+def _wait(child: subprocess.Popen[bytes], title: str) -> str | None:
+    for waited in range(PROGRESS_SECONDS, STEP_SECONDS_MAX + 1, PROGRESS_SECONDS):
+        try:
+            code = child.wait(PROGRESS_SECONDS)
+        except subprocess.TimeoutExpired:
+            say(f"{title} has been running for {waited // 60} min")
+        else:
+            return f"has exited with {code}" if code else None
+    return f"has not finished within {STEP_SECONDS_MAX // 60} min"
+
+
+def _stop(child: subprocess.Popen[bytes]) -> None:
+    """Drills get time to remove their mounts and containers before the rest of the process group is killed."""
+    with suppress(ProcessLookupError):
+        os.killpg(child.pid, signal.SIGTERM)
+        with suppress(subprocess.TimeoutExpired):
+            child.wait(TERMINATE_SECONDS_MAX)
+        os.killpg(child.pid, signal.SIGKILL)
+    child.wait()

@@ -1,0 +1,53 @@
+"""The record of a run, which is saved after every step so that the run can be resumed."""
+
+import json
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+from .model import Result
+
+
+@dataclass
+class Record:
+    """What one section has done."""
+
+    results: list[Result] = field(default_factory=list)
+    # The amount of work in a section that has a fixed list of steps.
+    total: int | None = None
+
+    @property
+    def seconds(self) -> float:
+        return sum(result.seconds for result in self.results)
+
+    @property
+    def amount(self) -> int:
+        return sum(result.amount for result in self.results)
+
+    @property
+    def failures(self) -> list[str]:
+        return [failure for result in self.results for failure in result.failures]
+
+
+@dataclass
+class Journal:
+    # Identifies the code under test. Results for different code must not add up to a pass.
+    code: str
+    seed: int
+    plant: str | None
+    budget_seconds: int
+    sections: dict[str, Record]
+
+    def save(self, path: Path) -> None:
+        """Replaces the file atomically, because the run may be interrupted at any time."""
+        new = path.with_suffix(".new")
+        new.write_text(json.dumps(asdict(self), indent=1))
+        new.replace(path)
+
+
+def load(path: Path) -> Journal:
+    fields = json.loads(path.read_text())
+    sections = {
+        name: Record([Result(**result) for result in record["results"]], record["total"])
+        for name, record in fields.pop("sections").items()
+    }
+    return Journal(sections=sections, **fields)

@@ -1,0 +1,159 @@
+"""The command line of `scripts/test nightly`."""
+
+import argparse
+import fcntl
+import hashlib
+import os
+import re
+import secrets
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from failover.main import Verdict
+from launcher.processes import ROOT, Failure, exit_on_signals, say
+
+from . import journal, report
+from .execution import execute
+from .journal import Journal, Record
+from .schedule import Schedule
+from .sections import SECTIONS, SIMULATION, TARGET
+
+DESCRIPTION = """Runs the long forms of the tests, and prints a table of what has run and what has failed.
+
+Each section gets a share of the budget. Builds do not count, and a step that has begun is finished. Most sections need root,
+Docker or micromamba; with CI=true, missing Debian packages are installed. Logs, failing plans and the journal are in
+target/nightly, and those of the run before it in target/nightly.previous.
+Exit code: 0 if all sections passed, 1 if one failed, 2 if one did not run."""
+FOLDER = TARGET / "nightly"
+JOURNAL = FOLDER / "journal.json"
+BUDGET_SECONDS = 2 * 3600
+BUDGET_SECONDS_MAX = 7 * 24 * 3600
+UNITS = {"h": 3600, "m": 60, "s": 1}
+
+
+def main() -> int:
+    args = _parse()
+    exit_on_signals()
+    try:
+        if not shutil.which("cargo-nextest"):
+            raise Failure("cargo-nextest is missing: run cargo install --locked cargo-nextest")
+        with _lock():
+            if subprocess.run([ROOT / "scripts/test", "setup", "build"], check=False).returncode:
+                raise Failure("the tests cannot be built")
+            return _run(_resumed(args) if args.resume else _new(args), args.complete)
+    except (Failure, OSError) as error:
+        print(f"UNDECIDED: {error}")
+        return Verdict.UNDECIDED
+
+
+@contextmanager
+def _lock() -> Iterator[None]:
+    """Steps inherit the lock, so that no run begins beside a step that has outlived a killed run."""
+    TARGET.mkdir(exist_ok=True)
+    with (TARGET / "nightly.lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Failure(f"another nightly run, or a process that it started, still has {lock.name} open") from None
+        os.set_inheritable(lock.fileno(), True)
+        yield
+
+
+def _run(run: Journal, is_complete: bool) -> int:
+    sections = [section for section in SECTIONS if section.name in run.sections]
+    say(f"seed {run.seed}, budget {report.duration(run.budget_seconds)}")
+    run.save(JOURNAL)
+    os.environ.setdefault("QUORATE_BINARY", str(TARGET / "ci/quorate"))
+    try:
+        Schedule(run, FOLDER, is_complete, execute, lambda: run.save(JOURNAL)).run(sections)
+        verdict = report.verdict(run)
+        conclusion = report.conclusion(run)
+    except SystemExit:
+        verdict = Verdict.UNDECIDED
+        conclusion = "UNDECIDED: interrupted. Continue with --resume."
+    summary = f"{report.table(run, sections)}\n{report.failures(run)}\n\n{conclusion}\n"
+    (FOLDER / "summary.md").write_text(summary)
+    print(f"\n{summary}", end="")
+    return verdict
+
+
+def _resumed(args: argparse.Namespace) -> Journal:
+    try:
+        run = journal.load(JOURNAL)
+    except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
+        raise Failure(f"cannot read {JOURNAL} ({error!r}): begin a new run without --resume") from None
+    if run.code != _code():
+        raise Failure("the code has changed since the last run: begin a new one without --resume")
+    if args.seed not in (None, run.seed) or args.plant not in (None, run.plant):
+        raise Failure("--seed or --plant differs from the last run: leave them out, or begin a new run without --resume")
+    run.budget_seconds = args.budget or run.budget_seconds
+    wanted = args.sections or ([section.name for section in SECTIONS] if args.complete else [])
+    run.sections = {name: Record() for name in wanted} | run.sections
+    return run
+
+
+def _check_mistake(name: str) -> None:
+    """A misspelled name would fail the run, which looks as if the mistake had been found."""
+    trial = subprocess.run([SIMULATION, "run", "0", "--seconds", "0", "--json", "--plant", name], capture_output=True, text=True, check=False)
+    if not trial.stdout:
+        raise Failure(f"--plant: {trial.stderr.partition(os.linesep)[0]}")
+
+
+def _new(args: argparse.Namespace) -> Journal:
+    if args.plant:
+        _check_mistake(args.plant)
+    if FOLDER.exists():
+        previous = FOLDER.with_suffix(".previous")
+        shutil.rmtree(previous, ignore_errors=True)
+        FOLDER.rename(previous)
+    FOLDER.mkdir()
+    seed = secrets.randbits(31) if args.seed is None else args.seed
+    names = args.sections or [section.name for section in SECTIONS]
+    return Journal(_code(), seed, args.plant, args.budget or BUDGET_SECONDS, {name: Record() for name in names})
+
+
+def _code() -> str:
+    """A hash of the programs under test and, in a git checkout, of all tracked files."""
+    digest = hashlib.sha256()
+    for program in [os.environ.get("QUORATE_BINARY") or TARGET / "ci/quorate", SIMULATION]:
+        with open(shutil.which(program) or program, "rb") as file:
+            while block := file.read(1 << 20):
+                digest.update(block)
+    for command in ["git rev-parse HEAD", "git diff HEAD"]:
+        digest.update(subprocess.run(command, shell=True, cwd=ROOT, capture_output=True, check=False).stdout)
+    return digest.hexdigest()
+
+
+def _parse() -> argparse.Namespace:
+    listed = "".join(f"\n  {section.name:15} {section.description}" for section in SECTIONS)
+    parser = argparse.ArgumentParser(
+        prog="scripts/test nightly", description=DESCRIPTION, epilog=f"sections:{listed}", formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add = parser.add_argument
+    add("sections", nargs="*", metavar="SECTION", type=_section, help="run only these sections (default: all)")
+    add("--budget", type=budget, metavar="TIME", help="such as 90s, 20m or 1h30m (default: 2h)")
+    add("--seed", type=int, metavar="N", help="repeats the choices of a run (default: random)")
+    add("--resume", action="store_true", help="continue the last run of this code; finished steps keep their results")
+    add("--complete", action="store_true", help="run every test and drill of the fixed lists, even beyond the budget")
+    add("--plant", metavar="NAME", help="enable a mistake of tests/planted in the sections sim…; such a run never passes")
+    return parser.parse_intermixed_args()
+
+
+def _section(name: str) -> str:
+    names = [section.name for section in SECTIONS]
+    if name not in names:
+        raise argparse.ArgumentTypeError(f"{name!r} is none of {', '.join(names)}")
+    return name
+
+
+def budget(text: str) -> int:
+    """Returns seconds."""
+    compact = text.replace(" ", "").lower().replace("min", "m")
+    if not re.fullmatch(r"([0-9]{1,6}[hms]){1,3}", compact):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a time with units, such as 90s, 20m or 1h30m")
+    seconds = sum(int(number) * UNITS[unit] for number, unit in re.findall(r"(\d+)(\w)", compact))
+    if not 1 <= seconds <= BUDGET_SECONDS_MAX:
+        raise argparse.ArgumentTypeError(f"{text!r} is not between 1s and {BUDGET_SECONDS_MAX // 3600}h")
+    return seconds

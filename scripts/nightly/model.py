@@ -1,0 +1,56 @@
+"""Sections, their steps, and the results of steps."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from random import Random
+
+
+@dataclass(frozen=True)
+class Step:
+    """One command, which passes if it exits with 0. An interrupted run is resumed with the step that did not finish."""
+
+    # Unique within its section, and equal in all runs with the same seed.
+    name: str
+    command: Sequence[str | Path]
+    env: Mapping[str, str] = field(default_factory=dict)
+    # How many of the section's units the step runs. With `None`, the command prints a line that begins with "N UNIT, M failed".
+    amount: int | None = 1
+
+
+@dataclass(frozen=True)
+class Context:
+    """What a section needs to make its steps."""
+
+    section: str
+    run_seed: int
+    # For logs, failing plans and evidence.
+    folder: Path
+    plant: str | None
+    seconds_left: Callable[[], float]
+
+    def seed(self, step: str | int) -> int:
+        """Some tests accept only 31 bits."""
+        return Random(f"{self.run_seed}/{self.section}/{step}").getrandbits(31)
+
+
+@dataclass(frozen=True)
+class Section:
+    name: str
+    description: str
+    # The section's share of the default budget.
+    minutes: int
+    unit: str
+    # Returns a list if the section has a fixed amount of work, and otherwise an endless iterator.
+    steps: Callable[[Context], Iterable[Step]]
+    # A command that builds or installs what the steps need. Its time does not count against the budget.
+    preparation: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class Result:
+    step: str
+    amount: int
+    seconds: float
+    # Empty if the step has passed.
+    failures: list[str]

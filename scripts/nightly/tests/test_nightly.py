@@ -1,0 +1,118 @@
+"""The budget, the resumption of a run, and its verdict. Steps of the schedule take simulated time."""
+
+import argparse
+import unittest
+from itertools import count
+
+from failover.main import Verdict
+from launcher.processes import temporary_folder
+from nightly import journal, report
+from nightly.execution import execute
+from nightly.journal import Journal, Record
+from nightly.main import BUDGET_SECONDS, budget
+from nightly.model import Context, Result, Section, Step
+from nightly.schedule import Schedule
+from nightly.sections import SECTIONS
+
+
+def listed(name, length, preparation=()):
+    return Section(name, "", 1, "drills", lambda _: [Step(str(index), []) for index in range(length)], preparation)
+
+
+def endless(name):
+    return Section(name, "", 1, "seeds", lambda _: (Step(str(index), []) for index in count()))
+
+
+class Scheduling(unittest.TestCase):
+    def setUp(self):
+        self.folder = self.enterContext(temporary_folder("test"))
+        self.path = self.folder / "journal.json"
+        self.executed = []
+        self.failing = set()
+        self.interrupted_at = None
+
+    def execute(self, context, step):
+        name = f"{context.section}/{step.name}"
+        if name == self.interrupted_at:
+            raise SystemExit
+        self.executed.append(name)
+        return Result(step.name, 1, 10, ["broken"] if name in self.failing else [])
+
+    def run_sections(self, sections, seconds, is_complete=False):
+        """Resumes the saved run, if there is one."""
+        new = Journal("code", 1, None, seconds, {section.name: Record() for section in sections})
+        run = journal.load(self.path) if self.path.exists() else new
+        run.budget_seconds = seconds
+        Schedule(run, self.folder, is_complete, self.execute, lambda: run.save(self.path)).run(sections)
+        return run
+
+    def test_unused_time_passes_on_to_later_sections(self):
+        run = self.run_sections([listed("a", 1), endless("b"), endless("c")], 90)
+        self.assertEqual([record.amount for record in run.sections.values()], [1, 4, 4])
+        self.assertEqual(report.verdict(run), Verdict.PASSED)
+
+    def test_the_table_shows_how_much_of_a_list_has_run(self):
+        sections = [listed("a", 9), endless("b")]
+        self.assertIn("| 2 of 9 drills |", report.table(self.run_sections(sections, 40), sections))
+
+    def test_a_section_that_the_budget_does_not_reach_is_no_pass(self):
+        sections = [listed("a", 1), endless("b")]
+        self.assertEqual(report.verdict(self.run_sections(sections, 5)), Verdict.UNDECIDED)
+        self.assertEqual(report.verdict(self.run_sections(sections, 20)), Verdict.PASSED)
+        self.assertEqual(self.executed, ["a/0", "b/0"])
+
+    def test_a_complete_run_ignores_the_budget_for_lists(self):
+        self.run_sections([listed("a", 3), endless("b")], 5, is_complete=True)
+        self.assertEqual(self.executed, ["a/0", "a/1", "a/2", "b/0"])
+
+    def test_a_resumed_run_repeats_no_step_and_keeps_its_failures(self):
+        sections = [listed("a", 2), endless("b")]
+        self.failing = {"a/0"}
+        self.interrupted_at = "b/1"
+        self.assertRaises(SystemExit, self.run_sections, sections, 50)
+        self.failing = set()
+        self.interrupted_at = None
+        self.assertEqual(report.verdict(self.run_sections(sections, 50)), Verdict.FAILED)
+        self.assertEqual(self.executed, ["a/0", "a/1", "b/0", "b/1", "b/2"])
+
+    def test_a_failed_preparation_fails_its_section_until_it_succeeds(self):
+        sections = [listed("a", 1, ["build"])]
+        self.failing = {"a/preparation"}
+        self.assertEqual(report.verdict(self.run_sections(sections, 10)), Verdict.FAILED)
+        self.failing = set()
+        self.assertEqual(report.verdict(self.run_sections(sections, 10)), Verdict.PASSED)
+        self.assertEqual(self.executed, ["a/preparation", "a/preparation", "a/0"])
+
+    def test_a_run_that_misses_its_planted_mistake_is_no_pass(self):
+        run = self.run_sections([endless("a")], 10)
+        run.plant = "range-torn"
+        self.assertEqual(report.verdict(run), Verdict.UNDECIDED)
+        self.assertIn("range-torn", report.conclusion(run))
+
+    def test_the_shares_add_up_to_the_default_budget(self):
+        self.assertEqual(60 * sum(section.minutes for section in SECTIONS), BUDGET_SECONDS)
+
+
+class Results(unittest.TestCase):
+    def result_of(self, command, amount=1):
+        folder = self.enterContext(temporary_folder("test"))
+        return execute(Context("test", 1, folder, None, lambda: 1), Step("step", command, amount=amount))
+
+    def test_a_failure_names_its_seeds(self):
+        result = self.result_of(["sh", "-c", "echo 'seed 7: a write is lost'; echo '12 seeds, 1 failed; more'; exit 1"], None)
+        self.assertEqual(result.amount, 12)
+        self.assertEqual(result.failures[1:], ["seed 7: a write is lost"])
+
+    def test_an_undecided_drill_and_a_missing_program_fail(self):
+        self.assertIn("has exited with 2", self.result_of(["sh", "-c", "exit 2"]).failures[0])
+        self.assertIn("cannot be started", self.result_of(["./missing"]).failures[0])
+
+    def test_a_step_that_has_done_nothing_fails(self):
+        self.assertIn("has not reported any work", self.result_of(["echo", "0 seeds, 0 failed"], None).failures[0])
+
+
+class Budget(unittest.TestCase):
+    def test_it_needs_units(self):
+        self.assertEqual([budget(text) for text in ["90s", "20m", "20 min", "1H30m"]], [90, 1200, 1200, 5400])
+        for text in ["", "20", "0s", "-1m", "1.5h", "999h"]:
+            self.assertRaises(argparse.ArgumentTypeError, budget, text)
