@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{POLL, deadline, until};
 use crate::{
-    host::{Opened, bring_into_engine},
+    host::{Opened, disks::bring_into_engine},
     net::{Host, Net, Process},
 };
 

@@ -1,5 +1,8 @@
 //! A simulated machine, with disks that outlive its processes, and the node process if it is running.
 
+pub(crate) mod disks;
+mod life;
+
 use std::{
     sync::{
         Arc,
@@ -10,22 +13,29 @@ use std::{
 
 use kv_node::{
     Env, Node, RunError, Running,
-    internals::{DataDir, Names, StoredIdentity, rejoins_after, without_ports},
+    internals::{DataDir, Names, StoredIdentity, without_ports},
 };
-use kv_process::words::with_causes;
-use kv_store::{Store, sim::SimDir};
+use kv_store::sim::SimDir;
 use kv_wal::{
-    Drive, Driven, Wal,
+    Wal,
     sim::{Crash, Fault as DiskFault, SimDisk},
 };
 use parking_lot::Mutex;
 use tokio::{
     sync::{Mutex as AsyncMutex, Notify, oneshot},
     task::JoinHandle,
-    time::{Instant, sleep},
+    time::Instant,
 };
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::{
+    disks::{DiskPace, Disks},
+    life::Exit,
+};
+use self::{
+    disks::{drive_log, log_options, store_options},
+    life::{ExitSlot, How, Life},
+};
 use crate::{
     net::{Host, Net, Ports, Process},
     plan::ClusterSettings,
@@ -38,15 +48,6 @@ use crate::{
 
 /// The time of day at which a run begins, in milliseconds since 1970.
 pub(crate) const START_MS: u64 = 1_700_000_000_000;
-/// Small, so that segments are filled and deleted during a run.
-const SEGMENT_BYTES_MIN: u64 = 64 << 10;
-/// How often the store writes applied changes to its engine.
-const STORE_PACE: Duration = Duration::from_millis(20);
-/// Pause before the log retries after its disk was full.
-const FULL_RETRY: Duration = Duration::from_millis(250);
-/// Parts of the messages of a running node after which the program restarts it instead of exiting.
-const RESTARTS_AFTER: [&str; 2] = ["the history of this member has forked", "older copy"];
-
 /// All machines of a run, by their numbers.
 pub(crate) type Machines = Arc<AsyncMutex<Vec<Machine>>>;
 
@@ -77,80 +78,6 @@ pub(crate) struct Machine {
     exit: Option<ExitSlot>,
 }
 
-/// Why a process on a supervised machine has ended by itself.
-pub(crate) enum Exit {
-    /// The program would start its node again at once.
-    Restart(String),
-    /// The program would exit with this message.
-    Error(String),
-}
-
-type ExitSlot = Arc<Mutex<Option<Exit>>>;
-
-/// A copy of everything that a machine has written.
-pub(crate) struct Disks {
-    log: SimDisk,
-    store: SimDir,
-    identity: StoredIdentity,
-}
-
-impl Disks {
-    /// Empty disks.
-    pub(crate) fn empty() -> Disks {
-        Disks {
-            log: SimDisk::new(),
-            store: SimDir::new(),
-            identity: StoredIdentity::default(),
-        }
-    }
-
-    /// An independent copy, so that an image can be restored more than once.
-    pub(crate) fn fork(&self) -> Disks {
-        Disks {
-            log: self.log.fork(),
-            store: self.store.fork(),
-            identity: Arc::new(Mutex::new(self.identity.lock().clone())),
-        }
-    }
-
-    /// Opens the log and the store without a node, to read them. `None` if no node has used the disks.
-    ///
-    /// # Errors
-    /// If they are damaged.
-    pub(crate) fn open(self, cluster: &ClusterSettings) -> anyhow::Result<Option<(Wal, Store)>> {
-        let Some(identity) = self.identity.lock().clone().filter(|it| it.log_created) else {
-            return Ok(None);
-        };
-        let of_log = kv_wal::Options {
-            log_id: identity.node_id,
-            ..kv_wal::Options::default()
-        };
-        let (wal, _) = Wal::open(self.log.mount(), log_options(cluster.record_bytes_max(), of_log))?;
-        let store = Store::open_simulated(&self.store, store_options(identity.cluster_id))?;
-        Ok(Some((wal, store)))
-    }
-}
-
-fn log_options(max_record_bytes: usize, others: kv_wal::Options) -> kv_wal::Options {
-    kv_wal::Options {
-        segment_bytes: SEGMENT_BYTES_MIN.max(2 * max_record_bytes as u64),
-        max_record_bytes,
-        cache_bytes: 8 << 10,
-        full_retry: Duration::ZERO,
-        drive: Drive::Caller,
-        ..others
-    }
-}
-
-fn store_options(cluster_id: Option<u64>) -> kv_store::Options {
-    kv_store::Options {
-        cluster_id,
-        cache_bytes: 64 << 10,
-        drive: kv_store::Drive::Caller,
-        ..kv_store::Options::default()
-    }
-}
-
 /// A process that is connected to the network, but whose node has not started yet.
 pub(crate) struct Opened {
     pub running: Running,
@@ -162,17 +89,6 @@ pub(crate) struct Opened {
     wal: Arc<Mutex<Option<Wal>>>,
 }
 
-/// The speed of a disk.
-pub(crate) struct DiskPace {
-    random: Mutex<Random>,
-    sync_ms_max: AtomicU64,
-    /// The number of faults that currently freeze the disk.
-    frozen: AtomicU64,
-    thawed: Notify,
-    /// Whether the store's thread waits for its disk.
-    is_store_stalled: AtomicBool,
-}
-
 /// The running process.
 struct Up {
     node: Arc<Mutex<Option<Node>>>,
@@ -180,11 +96,6 @@ struct Up {
     killed: CancellationToken,
     stop: oneshot::Sender<How>,
     task: JoinHandle<()>,
-}
-
-enum How {
-    Abruptly,
-    Orderly,
 }
 
 /// What happens to the disks when the process is killed.
@@ -559,142 +470,5 @@ impl Machine {
     pub(crate) fn thaw_disk(&self) {
         self.disk.frozen.fetch_sub(1, Ordering::Relaxed);
         self.disk.thawed.notify_waiters();
-    }
-}
-
-impl DiskPace {
-    async fn sync(&self) {
-        let sync_ms_max = self.sync_ms_max.load(Ordering::Relaxed);
-        let sync = Duration::from_millis(self.random.lock().among(0..sync_ms_max + 1));
-        sleep(sync).await;
-        while self.frozen.load(Ordering::Relaxed) > 0 {
-            self.thawed.notified().await;
-        }
-    }
-}
-
-/// Does the work of the log's thread.
-async fn drive_log(
-    wal: Wal,
-    promise: Arc<Promise>,
-    requested: Arc<Notify>,
-    pace: Arc<DiskPace>,
-    killed: CancellationToken,
-) {
-    let driving = async {
-        loop {
-            requested.notified().await;
-            pace.sync().await;
-            loop {
-                match wal.drive() {
-                    Driven::Worked => {}
-                    Driven::Idle => {
-                        promise.given(&wal);
-                        break;
-                    }
-                    Driven::Full => sleep(FULL_RETRY).await,
-                    Driven::Failed => return,
-                }
-            }
-        }
-    };
-    tokio::select! { biased; () = killed.cancelled() => {}, () = driving => {} }
-}
-
-/// The life of a process.
-struct Life {
-    running: Running,
-    env: Env,
-    node: Arc<Mutex<Option<Node>>>,
-    stopped: oneshot::Receiver<How>,
-    verdict: Arc<Verdict>,
-    net: Arc<Net>,
-    disk: Arc<DiskPace>,
-    process: Process,
-    exit: Option<ExitSlot>,
-}
-
-impl Life {
-    async fn run(self) {
-        let slot = self.exit.clone();
-        let exit = Box::pin(self.until_exit()).await;
-        if let Some(slot) = slot {
-            *slot.lock() = exit;
-        }
-    }
-
-    /// Returns `None` if the process was stopped or killed.
-    async fn until_exit(mut self) -> Option<Exit> {
-        let is_supervised = self.exit.is_some();
-        let host = self.process.host;
-        let started = tokio::select! {
-            biased;
-            _ = &mut self.stopped => Err(None),
-            started = start(&mut self.running, &self.env, is_supervised) => started.map_err(Some),
-        };
-        let node = match started {
-            Ok(node) => node,
-            Err(exit) => {
-                if !is_supervised && let Some(Exit::Error(why)) = &exit {
-                    self.verdict
-                        .node_failed(host, &format!("it does not start: {why}"));
-                }
-                self.net.detach(self.process, true);
-                self.running.abandon(None).await;
-                return exit;
-            }
-        };
-        *self.node.lock() = Some(node.clone());
-        let (how, failure) = tokio::select! {
-            biased;
-            how = &mut self.stopped => (how, None),
-            () = bring_into_engine(node.store().clone(), &self.disk) => (Ok(How::Abruptly), None),
-            // The program shuts down in this case as well.
-            why = node.failed() => (Ok(How::Orderly), Some(why)),
-        };
-        if !is_supervised && let Some(why) = &failure {
-            self.verdict.node_failed(host, why);
-        }
-        *self.node.lock() = None;
-        match how {
-            Ok(How::Orderly) => {
-                self.running.stop(&node).await;
-                self.net.detach(self.process, true);
-            }
-            Ok(How::Abruptly) | Err(_) => self.running.abandon(Some(node)).await,
-        }
-        let why = failure?;
-        let restarts = RESTARTS_AFTER.iter().any(|part| why.contains(part));
-        Some(if restarts {
-            Exit::Restart(why)
-        } else {
-            Exit::Error(why)
-        })
-    }
-}
-
-/// Starts a node. If that fails and it `may_rejoin`, it decides as the program does whether it gives up its membership.
-async fn start(running: &mut Running, env: &Env, may_rejoin: bool) -> Result<Node, Exit> {
-    let error = match running.start(env.clone()).await {
-        Ok(node) => return Ok(node),
-        Err(error) if may_rejoin => error,
-        Err(error) => return Err(Exit::Error(with_causes(&error))),
-    };
-    Err(match rejoins_after(running, &error, env).await {
-        Ok(true) => Exit::Restart("it joins as a new member".to_owned()),
-        Ok(false) => Exit::Error(with_causes(&error)),
-        Err(later) => Exit::Error(with_causes(&later)),
-    })
-}
-
-/// Does the work of the store's thread.
-pub(crate) async fn bring_into_engine(store: Store, disk: &DiskPace) {
-    loop {
-        sleep(STORE_PACE).await;
-        if disk.is_store_stalled.load(Ordering::Relaxed) {
-            continue;
-        }
-        // If the store fails, the next apply reports it.
-        while let Ok(true) = store.drive() {}
     }
 }

@@ -1,0 +1,151 @@
+//! The disks of a simulated machine, and the work of the threads that write them.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use kv_node::internals::StoredIdentity;
+use kv_store::{Store, sim::SimDir};
+use kv_wal::{Drive, Driven, Wal, sim::SimDisk};
+use parking_lot::Mutex;
+use tokio::{sync::Notify, time::sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::{plan::ClusterSettings, promise::Promise, random::Random};
+
+/// Small, so that segments are filled and deleted during a run.
+const SEGMENT_BYTES_MIN: u64 = 64 << 10;
+/// How often the store writes applied changes to its engine.
+const STORE_PACE: Duration = Duration::from_millis(20);
+/// Pause before the log retries after its disk was full.
+const FULL_RETRY: Duration = Duration::from_millis(250);
+
+/// A copy of everything that a machine has written.
+pub(crate) struct Disks {
+    pub(super) log: SimDisk,
+    pub(super) store: SimDir,
+    pub(super) identity: StoredIdentity,
+}
+
+impl Disks {
+    /// Empty disks.
+    pub(crate) fn empty() -> Disks {
+        Disks {
+            log: SimDisk::new(),
+            store: SimDir::new(),
+            identity: StoredIdentity::default(),
+        }
+    }
+
+    /// An independent copy, so that an image can be restored more than once.
+    pub(crate) fn fork(&self) -> Disks {
+        Disks {
+            log: self.log.fork(),
+            store: self.store.fork(),
+            identity: Arc::new(Mutex::new(self.identity.lock().clone())),
+        }
+    }
+
+    /// Opens the log and the store without a node, to read them. `None` if no node has used the disks.
+    ///
+    /// # Errors
+    /// If they are damaged.
+    pub(crate) fn open(self, cluster: &ClusterSettings) -> anyhow::Result<Option<(Wal, Store)>> {
+        let Some(identity) = self.identity.lock().clone().filter(|it| it.log_created) else {
+            return Ok(None);
+        };
+        let of_log = kv_wal::Options {
+            log_id: identity.node_id,
+            ..kv_wal::Options::default()
+        };
+        let (wal, _) = Wal::open(self.log.mount(), log_options(cluster.record_bytes_max(), of_log))?;
+        let store = Store::open_simulated(&self.store, store_options(identity.cluster_id))?;
+        Ok(Some((wal, store)))
+    }
+}
+
+pub(super) fn log_options(max_record_bytes: usize, others: kv_wal::Options) -> kv_wal::Options {
+    kv_wal::Options {
+        segment_bytes: SEGMENT_BYTES_MIN.max(2 * max_record_bytes as u64),
+        max_record_bytes,
+        cache_bytes: 8 << 10,
+        full_retry: Duration::ZERO,
+        drive: Drive::Caller,
+        ..others
+    }
+}
+
+pub(super) fn store_options(cluster_id: Option<u64>) -> kv_store::Options {
+    kv_store::Options {
+        cluster_id,
+        cache_bytes: 64 << 10,
+        drive: kv_store::Drive::Caller,
+        ..kv_store::Options::default()
+    }
+}
+
+/// The speed of a disk.
+pub(crate) struct DiskPace {
+    pub(super) random: Mutex<Random>,
+    pub(super) sync_ms_max: AtomicU64,
+    /// The number of faults that currently freeze the disk.
+    pub(super) frozen: AtomicU64,
+    pub(super) thawed: Notify,
+    /// Whether the store's thread waits for its disk.
+    pub(super) is_store_stalled: AtomicBool,
+}
+
+impl DiskPace {
+    pub(super) async fn sync(&self) {
+        let sync_ms_max = self.sync_ms_max.load(Ordering::Relaxed);
+        let sync = Duration::from_millis(self.random.lock().among(0..sync_ms_max + 1));
+        sleep(sync).await;
+        while self.frozen.load(Ordering::Relaxed) > 0 {
+            self.thawed.notified().await;
+        }
+    }
+}
+
+/// Does the work of the log's thread.
+pub(super) async fn drive_log(
+    wal: Wal,
+    promise: Arc<Promise>,
+    requested: Arc<Notify>,
+    pace: Arc<DiskPace>,
+    killed: CancellationToken,
+) {
+    let driving = async {
+        loop {
+            requested.notified().await;
+            pace.sync().await;
+            loop {
+                match wal.drive() {
+                    Driven::Worked => {}
+                    Driven::Idle => {
+                        promise.given(&wal);
+                        break;
+                    }
+                    Driven::Full => sleep(FULL_RETRY).await,
+                    Driven::Failed => return,
+                }
+            }
+        }
+    };
+    tokio::select! { biased; () = killed.cancelled() => {}, () = driving => {} }
+}
+
+/// Does the work of the store's thread.
+pub(crate) async fn bring_into_engine(store: Store, disk: &DiskPace) {
+    loop {
+        sleep(STORE_PACE).await;
+        if disk.is_store_stalled.load(Ordering::Relaxed) {
+            continue;
+        }
+        // If the store fails, the next apply reports it.
+        while let Ok(true) = store.drive() {}
+    }
+}
