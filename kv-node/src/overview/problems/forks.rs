@@ -13,7 +13,7 @@ const WITHHELD_MS_MIN: u64 = 5_000;
 
 const PROCEDURE: &str = "See \"Restoring machines from disk snapshots\" in the manual.";
 
-/// Members that all conflict with one member of the other side.
+/// The members with one history, or all that conflict with one member.
 struct Side<'a> {
     members: Vec<Witness<'a>>,
     /// The member with the highest revision, and among those with the latest entry.
@@ -21,14 +21,25 @@ struct Side<'a> {
 }
 
 impl<'a> Side<'a> {
-    fn against(case: &Case<'a>, other: Witness<'a>) -> Option<Side<'a>> {
-        let theirs = log_of(other)?;
-        let conflicts = |it: &Witness<'a>| log_of(*it).is_some_and(|log| log.conflicts_with(theirs));
-        let members: Vec<_> = case.witnesses().filter(conflicts).collect();
+    fn of(members: impl Iterator<Item = Witness<'a>>) -> Option<Side<'a>> {
+        let members: Vec<_> = members.collect();
         let newest = *members
             .iter()
             .max_by_key(|it| (it.node.revision, log_of(**it).and_then(LogSummary::end)))?;
         Some(Side { members, newest })
+    }
+
+    fn against(case: &Case<'a>, other: Witness<'a>) -> Option<Side<'a>> {
+        Side::of(case.witnesses().filter(|it| conflict(*it, other)))
+    }
+
+    /// Divides the members by history. After several restores, those that conflict with one member can also conflict with each other.
+    fn by_history(&self) -> Vec<Side<'a>> {
+        let members = || self.members.iter().copied();
+        let is_apart = |it: &Witness<'a>| conflict(*it, self.newest);
+        let first = Side::of(members().filter(|it| !is_apart(it)));
+        let rest = Side::of(members().filter(is_apart)).map(|rest| rest.by_history());
+        first.into_iter().chain(rest.unwrap_or_default()).collect()
     }
 
     fn ids(&self) -> impl Iterator<Item = &'a str> {
@@ -65,6 +76,11 @@ fn log_of(witness: Witness<'_>) -> Option<&LogSummary> {
     witness.evidence.log.as_ref()?.log.as_ref()
 }
 
+fn conflict(one: Witness<'_>, other: Witness<'_>) -> bool {
+    let logs = log_of(one).zip(log_of(other));
+    logs.is_some_and(|(one, other)| one.conflicts_with(other))
+}
+
 pub(super) fn find(case: &Case<'_>) -> Option<Finding> {
     planted!("fork-unreported" => return None);
     forked(case).or_else(|| withheld(case))
@@ -86,8 +102,12 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
         .filter(|it| rank(it).is_some())
         .min_by_key(rank)?;
     let apart = Side::against(case, first)?;
-    let main = Side::against(case, apart.newest)?;
-    let common = log_of(main.newest)?.last_common_revision(log_of(apart.newest)?);
+    let others = apart.by_history();
+    // A member whose log ends before one of several forks agrees with both of its sides, so it belongs to neither.
+    let is_main = |it: &Witness<'_>| others.iter().all(|side| conflict(*it, side.newest));
+    let main = Side::of(case.witnesses().filter(is_main))?;
+    let fork_of = |side: &Side<'_>| log_of(main.newest)?.last_common_revision(log_of(side.newest)?);
+    let common = others.iter().map(fork_of).min()?;
     let after = common.map_or("at an unknown revision".to_owned(), |at| {
         format!("after revision {at}")
     });
@@ -97,20 +117,21 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
         case.names(main.ids()),
     );
     let has_majority = main.has_quorum(case, &[]);
-    let (keep_main, keep_apart) = match has_majority {
-        true => (replacement(case, &apart), recovery(case, &apart)),
-        false => (election(case, &main, &apart), election(case, &apart, &main)),
+    let choice = |side: &Side<'_>| {
+        let steps = match has_majority {
+            true if side.newest.id == main.newest.id => replacement(case, &apart),
+            true => recovery(case, side),
+            false => election(case, side),
+        };
+        format!("To keep the data of {}: {steps}.", case.names(side.ids()))
     };
-    // Clients print the remedy as one paragraph, but each item of the evidence on a line of its own.
-    let choices = [
-        format!("To keep the data of {}: {keep_main}.", case.names(main.ids())),
-        format!("To keep the data of {}: {keep_apart}.", case.names(apart.ids())),
-        copying(common),
-    ];
+    let sides = || std::iter::once(&main).chain(&others);
     let fix = format!("Save this output, choose one side, and delete no data directory. {PROCEDURE}");
+    // Clients print the remedy as one paragraph, but each item of the evidence on a line of its own.
     let finding = Finding::error(Code::HistoryForked, text, fix)
-        .evidence([&main, &apart].map(|side| side.evidence(case, common)))
-        .evidence(choices);
+        .evidence(sides().map(|side| side.evidence(case, common)))
+        .evidence(sides().map(choice))
+        .evidence([copying(common)]);
     Some(match has_majority {
         true => finding.culprits(apart.ids()),
         false => finding.suspects(main.ids().chain(apart.ids())),
@@ -135,7 +156,10 @@ fn replacement(case: &Case<'_>, side: &Side<'_>) -> String {
 }
 
 /// How to keep a side that has no quorum. Members whose logs end before the fork vote for neither side while both are running.
-fn election(case: &Case<'_>, kept: &Side<'_>, other: &Side<'_>) -> String {
+fn election(case: &Case<'_>, kept: &Side<'_>) -> String {
+    let Some(other) = Side::against(case, kept.newest) else {
+        return recovery(case, kept);
+    };
     let has_no_side = |it: &Witness<'_>| !kept.ids().chain(other.ids()).any(|id| id == it.id);
     let with_log = case.witnesses().filter(|it| log_of(*it).is_some());
     let undecided: Vec<&str> = with_log.filter(has_no_side).map(|it| it.id).collect();
@@ -145,7 +169,7 @@ fn election(case: &Case<'_>, kept: &Side<'_>, other: &Side<'_>) -> String {
     format!(
         "stop {}, and wait until the others have a leader. Then {}",
         case.names(other.ids()),
-        replacement(case, other)
+        replacement(case, &other)
     )
 }
 

@@ -415,6 +415,23 @@ fn a_fork_is_explained_with_the_commands_for_both_sides() {
 }
 
 #[test]
+fn each_of_three_histories_is_a_side_of_its_own() {
+    let scene = forked(&[8, 9, 10]);
+    assert_eq!(scene.verdict(), "history-forked ?012");
+    let text = scene.text();
+    assert!(
+        text.contains("n1 and n2 has forked from that of n0 after"),
+        "{text}"
+    );
+    let lines = scene.findings().remove(0).evidence;
+    for (line, kept) in lines[3..6].iter().zip(["n0", "n2", "n1"]) {
+        let advice = format!("To keep the data of {kept}: stop all members");
+        assert!(line.starts_with(&advice), "{line}");
+    }
+    assert_eq!(forked(&[8, 8, 8, 9, 10]).verdict(), "history-forked 34");
+}
+
+#[test]
 fn a_forked_member_is_neither_healthy_nor_silent() {
     for health in ["healthy", "silent", "no_leader", "unstarted"] {
         let mut scene = forked(&[8, 8, 9]);
