@@ -137,9 +137,11 @@ impl PeerLogs {
     /// Decides from the latest reports whether this node is outvoted. `is_led` says whether it leads or follows a leader.
     pub(crate) fn judge(&self, voters: &BTreeSet<u64>, is_led: bool) {
         let was_outvoted = self.history.is_outvoted();
-        // An election among the others must not let this node serve again.
-        let is_outvoted =
-            is_outvoted(voters, is_led, &self.conflicting()) || (was_outvoted && self.has_rival());
+        let own = self.history.summary().unwrap_or_default();
+        let reports = self.reports();
+        let voters = later_voters(&own, &reports).unwrap_or(voters);
+        let is_outvoted = is_outvoted(voters, is_led, &self.conflicting())
+            || (was_outvoted && stays_outvoted(&own, voters, &reports));
         self.history.set_outvoted(is_outvoted);
         if is_outvoted && !was_outvoted {
             tracing::error!(
@@ -191,6 +193,19 @@ fn is_ahead(member: &LogReport, candidate: &LogSummary, own: &LogSummary, is_in_
     candidate.lacks_committed(log) || (is_in_grace && !is_learner && log.end() > candidate.end())
 }
 
+/// The voters according to the longest log that continues this node's `own`. An older copy of a disk does not know that its side has grown.
+fn later_voters<'a>(own: &LogSummary, reports: &'a [LogReport]) -> Option<&'a BTreeSet<u64>> {
+    let end = |report: &LogReport| report.log.as_ref().and_then(LogSummary::end);
+    let is_later = |report: &&LogReport| end(report) > own.end() && !report.conflicts_with(own);
+    let later = reports
+        .iter()
+        .filter(|report| !report.voters.is_empty())
+        .filter(is_later);
+    later
+        .max_by_key(|report| end(report))
+        .map(|report| &report.voters)
+}
+
 /// Whether a node has to give way to the members that conflict with it: they leave its `voters` no quorum, or they have a leader and more
 /// voters. Both sides can have a quorum if one was restored to a time when the cluster was smaller.
 fn is_outvoted(voters: &BTreeSet<u64>, is_led: bool, conflicting: &[LogReport]) -> bool {
@@ -201,6 +216,22 @@ fn is_outvoted(voters: &BTreeSet<u64>, is_led: bool, conflicting: &[LogReport]) 
         other.has_quorum && !other.is_outvoted && is_larger
     };
     (against > 0 && voters.len() - against <= voters.len() / 2) || conflicting.iter().any(prevails)
+}
+
+/// Whether a node that was outvoted remains so although its rivals have no leader, which may only mean that they hold an election. It is
+/// released once the running voters with its own history outnumber them, because a minority must not stop a majority.
+fn stays_outvoted(own: &LogSummary, voters: &BTreeSet<u64>, reports: &[LogReport]) -> bool {
+    let mut rivals = BTreeSet::new();
+    let mut allies = BTreeSet::new();
+    for report in reports.iter().filter(|report| report.log.is_some()) {
+        match report.conflicts_with(own) {
+            true if !report.is_outvoted => rivals.insert(report.member_id),
+            false if voters.contains(&report.member_id) => allies.insert(report.member_id),
+            _ => continue,
+        };
+    }
+    // The node's side has one member more than `allies`, and a tie does not release it.
+    rivals.len() > allies.len()
 }
 
 #[cfg(test)]
@@ -292,6 +323,29 @@ mod tests {
         ] {
             let voters = (1..=voters).collect();
             assert_eq!(is_outvoted(&voters, is_led, &conflicting), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn an_outvoted_node_is_released_when_its_side_outnumbers_its_rivals() {
+        let own = summary(&LOG, 3);
+        let ally = |id| report(id, 5, Some(own.clone()));
+        let rival = |id| report(id, 5, Some(summary(&[(0, 0), (1, 9), (1, 9)], 2)));
+        let outvoted_rival = LogReport {
+            is_outvoted: true,
+            ..rival(2)
+        };
+        for (case, reports, expected) in [
+            ("alone", vec![], false),
+            ("one against one", vec![rival(2)], true),
+            ("against an outvoted member", vec![outvoted_rival], false),
+            ("two against one", vec![rival(2), ally(3)], false),
+            ("two against two", vec![rival(2), ally(3), rival(4)], true),
+            ("with a learner", vec![rival(2), ally(6)], true),
+            ("with an unopened log", vec![rival(2), report(3, 0, None)], true),
+        ] {
+            let voters = (1..=5).collect();
+            assert_eq!(stays_outvoted(&own, &voters, &reports), expected, "{case}");
         }
     }
 

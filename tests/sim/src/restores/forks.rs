@@ -54,6 +54,18 @@ impl World {
         Some(status.problems)
     }
 
+    /// Replaces the recorded findings with the current ones. A status includes responses of the last seconds, so the first report of a
+    /// fork can count members that have died since.
+    pub(super) async fn refresh_reports(&self) {
+        let hosts: Vec<Host> = self.forks.borrow().reported.keys().copied().collect();
+        for host in hosts {
+            let findings = self.findings(host).await.unwrap_or_default();
+            if let Some(finding) = findings.into_iter().find(|finding| finding.code == FORKED) {
+                self.forks.borrow_mut().reported.insert(host, finding);
+            }
+        }
+    }
+
     /// Returns only with a violation.
     pub(super) async fn watch_forks(&self) -> Checked {
         loop {

@@ -108,6 +108,9 @@ impl World {
         let began = Instant::now();
         loop {
             sleep(POLL).await;
+            if began.elapsed() > DEADLINE {
+                self.refresh_reports().await;
+            }
             let sides = sides(&self.answers.borrow());
             let pending = self.pending(&sides, has_intact_majority);
             if let Some(what) = pending.filter(|_| began.elapsed() > DEADLINE) {

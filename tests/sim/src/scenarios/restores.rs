@@ -152,6 +152,38 @@ fn a_member_whose_store_lacks_the_last_promotion_is_not_outvoted_by_a_minority()
     });
 }
 
+/// Only the log of the third member says that the second one belongs to a majority.
+#[test]
+fn a_copy_from_before_the_cluster_grew_is_not_outvoted_by_a_minority() {
+    simulate(async |world| {
+        let cluster = Cluster::new(world, 3, 1);
+        let founder = cluster.found().await.remove(0);
+        founder.add(1, false).await.unwrap();
+        let second = cluster.start(1).await;
+        until("two voters", || second.node.voters() == 2).await;
+        founder.put("a", "1").await;
+        assert_eq!(second.get("a").await.unwrap(), "1");
+        second.stop().await;
+        let copy = cluster.machine(1).copy_disks();
+
+        let second = cluster.start(1).await;
+        cluster.until_ready(1).await;
+        founder.add(2, false).await.unwrap();
+        let third = cluster.start(2).await;
+        until("three voters", || third.node.voters() == 3).await;
+        stop_all(vec![founder, second, third]).await;
+        cluster.machine(0).wipe();
+        cluster.machine(1).restore_disks(copy);
+
+        let founder = cluster.start(0).await;
+        founder.put("a", "2").await;
+        let mut nodes = cluster.start_all(1..3).await;
+        assert_eq!(nodes[0].get("a").await.unwrap(), "1");
+        nodes.push(founder);
+        stop_all(nodes).await;
+    });
+}
+
 #[test]
 fn a_cluster_has_a_lineage_although_a_founder_never_starts() {
     simulate(async |world| {

@@ -35,6 +35,16 @@ fn seeds_hold_and_reach_each_case() {
     panic!("some cases are not reached: {counts:?}");
 }
 
+/// The seeds have a member that is outvoted before the rest of its side starts, three histories, a copy with fewer voters than its
+/// side has, and a majority that loses a member.
+#[test]
+fn a_side_with_the_majority_serves() {
+    for seed in [430_157, 430_127, 500_898, 500_959] {
+        let outcome = run_with(seed, 0, &["--restores"]);
+        assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
+    }
+}
+
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     let [first, second] = [(); 2].map(|()| run_with(11, 0, &["--restores"]));
