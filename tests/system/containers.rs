@@ -24,6 +24,8 @@ use crate::harness::{Browser, Load, Outcome, StateHash, eventually, free_ports, 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Timeout for containers to become healthy, or for a name to be accepted.
 const WITHIN: Duration = Duration::from_secs(90);
+/// Pause between two inspections of the containers. Without it, Docker's processes take a whole core from the nodes.
+const INSPECT_PAUSE: Duration = Duration::from_millis(500);
 /// `--reap-after`. The default is ten minutes.
 const REAP_AFTER: &str = "5s";
 /// Clients that write during the test.
@@ -190,10 +192,11 @@ impl Project {
                     .iter()
                     .map(|id| docker(&["inspect", "--format", "{{.State.Health.Status}}", id]))
                     .collect();
-                match states.len() == count && states.iter().all(|state| state == "healthy") {
-                    true => Ok(()),
-                    false => Err(format!("{states:?}")),
+                if states.len() == count && states.iter().all(|state| state == "healthy") {
+                    return Ok(());
                 }
+                tokio::time::sleep(INSPECT_PAUSE).await;
+                Err(format!("{states:?}"))
             },
         )
         .await;
