@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kv_core::internals::LogCommand;
 
 pub use crate::apply::LogEntry;
+pub use crate::disk_space::free_bytes;
 pub use crate::erase::{EraseStep, erase, erase_step, free_space};
 pub use crate::times::{AmbiguousTime, Times};
 use crate::{

@@ -28,6 +28,7 @@ mod compression;
 mod copies;
 mod current;
 mod damage;
+mod disk_space;
 mod engine;
 mod erase;
 mod erasure;

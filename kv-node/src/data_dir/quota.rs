@@ -197,7 +197,11 @@ impl Space {
         // `look` reports the error.
         let Ok(free) = free_bytes(&dir) else { return };
         let held = reserve::held_bytes(&dir);
-        let Some(step) = Step::due(Room::of(free + held, FREE_BYTES_MIN), held, is_needed) else {
+        let Some(step) = Step::due(
+            Room::of(free.saturating_add(held), FREE_BYTES_MIN),
+            held,
+            is_needed,
+        ) else {
             return;
         };
         match spawn_blocking(move || step.run(&dir)).await {
@@ -274,13 +278,12 @@ fn is_near_quota(used_bytes: u64, quota_bytes: u64, was_near: bool) -> bool {
     used_bytes >= quota_bytes / 100 * percent
 }
 
-/// The free disk space for a directory, from the file system.
+/// The free disk space for a directory, or `u64::MAX` if its file system reports no size.
 ///
 /// # Errors
 /// When `statvfs` fails.
 pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
-    let stat = noted(dir, "examine", rustix::fs::statvfs(dir).map_err(Into::into))?;
-    Ok(stat.f_bavail * stat.f_frsize)
+    noted(dir, "examine", kv_store::internals::free_bytes(dir))
 }
 
 /// The free disk space of a node: that of its store with the reserve, or of its log, which may have a disk of its own, whichever is less.
@@ -289,14 +292,14 @@ pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
 /// When `statvfs` fails.
 pub(crate) fn free_bytes_of_node(data_dir: &Path) -> std::io::Result<u64> {
     let held = reserve::held_bytes(data_dir);
-    let of_store = free_bytes(data_dir)? + held;
+    let of_store = free_bytes(data_dir)?.saturating_add(held);
     let log = data_dir.join(LOG);
     if !exists(&log) {
         return Ok(of_store);
     }
     let device = |dir: &Path| noted(dir, "examine", dir.metadata()).map(|found| found.dev());
     let shares_disk = device(&log)? == device(data_dir)?;
-    let of_log = free_bytes(&log)? + if shares_disk { held } else { 0 };
+    let of_log = free_bytes(&log)?.saturating_add(if shares_disk { held } else { 0 });
     Ok(of_store.min(of_log))
 }
 

@@ -45,7 +45,9 @@ impl Overview {
             writes: node.instruments().writes().total(),
             reads: node.instruments().reads().total(),
             used_bytes: node.inner.space.used_bytes(),
-            free_bytes: (machine.free_bytes)(&machine.data_dir).ok(),
+            free_bytes: (machine.free_bytes)(&machine.data_dir)
+                .ok()
+                .filter(|free| *free < u64::MAX),
             compacted: node.store().compacted(),
             rejected_connections: machine.clients.as_ref().map_or(0, Clients::connections_refused),
             resources: (machine.resources)(),

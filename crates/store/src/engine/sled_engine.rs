@@ -15,7 +15,6 @@ use std::{
 use bytes::Bytes;
 use kv_wal::internals::incidents;
 use parking_lot::Mutex;
-use rustix::fs::statvfs;
 
 use super::{
     Batch, Engine, EngineError, KeyRange, Scan, Size,
@@ -23,6 +22,7 @@ use super::{
     is_empty,
     sled_waker::Waker,
 };
+use crate::disk_space;
 
 /// Bytes that can wait in sled's write buffers. Once there are more, the next batch first flushes them to the
 /// kernel. sled itself has no limit, so a writer that is faster than the disk would fill the memory.
@@ -236,8 +236,7 @@ fn free_replaced_pages(writes: usize) {
 
 /// Returns an error if less than `needed_bytes` are free.
 pub(super) fn check_space(dir: &Path, needed_bytes: u64) -> Result<(), EngineError> {
-    let fs = incidents::noted(dir, "examine", statvfs(dir).map_err(io::Error::from))?;
-    let free_bytes = fs.f_bavail.saturating_mul(fs.f_frsize);
+    let free_bytes = incidents::noted(dir, "examine", disk_space::free_bytes(dir))?;
     if free_bytes < needed_bytes {
         return Err(EngineError::NoSpace {
             free_bytes,

@@ -3,6 +3,7 @@
 use std::io;
 
 use super::{Home, generations};
+use crate::disk_space;
 
 impl Home {
     /// Whether a snapshot is being received, or a reader keeps the generation that one has replaced.
@@ -16,10 +17,7 @@ impl Home {
     pub(crate) fn free_bytes(&self) -> io::Result<u64> {
         match self {
             Home::Memory | Home::Simulated(_) => Ok(u64::MAX),
-            Home::Disk(home) => {
-                let disk = rustix::fs::statvfs(&home.dir)?;
-                Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
-            }
+            Home::Disk(home) => disk_space::free_bytes(&home.dir),
         }
     }
 }
