@@ -74,7 +74,7 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
 
 /// What to do about a rejected request, depending on etcd's message.
 pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
-    const HINTS: [(&str, &str); 35] = [
+    const HINTS: [(&str, &str); 36] = [
         (
             "it runs etcd or an older release",
             "this command needs a server that runs this release of Quorate",
@@ -192,6 +192,10 @@ pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
         (
             "Active Alarm",
             "writes are rejected until the cause is fixed: `status` shows the member and what to do",
+        ),
+        (
+            "no space left on the disk",
+            "free space on that node's disk, and try again",
         ),
         (
             "space exceeded",

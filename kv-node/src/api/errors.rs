@@ -6,7 +6,7 @@
 
 use http::StatusCode;
 use kv_core::{AuthError, StandbyError};
-use kv_store::{ReadError, StoreFault};
+use kv_store::{EngineError, ReadError, StoreFault};
 use tonic::{Code, Status};
 
 use crate::{
@@ -118,7 +118,12 @@ impl From<StoreFault> for ApiError {
     /// Logs the fault, because the client is only referred to the log.
     fn from(fault: StoreFault) -> ApiError {
         tracing::error!(%fault, "a request failed in the store");
-        ApiError::Store(fault.to_string())
+        match fault {
+            StoreFault::NoSpace { .. } | StoreFault::Engine(EngineError::SpaceRanOut(_)) => {
+                UpkeepError::DiskFull.into()
+            }
+            _ => ApiError::Store(fault.to_string()),
+        }
     }
 }
 
@@ -593,6 +598,22 @@ mod tests {
         for error in REFUSALS {
             assert_eq!(refused(error).message, error.to_string());
         }
+    }
+
+    #[test]
+    fn a_full_disk_is_not_called_unreadable() {
+        let before_writing = StoreFault::NoSpace {
+            free_bytes: 1,
+            needed_bytes: 2,
+        };
+        let while_writing = StoreFault::Engine(EngineError::SpaceRanOut(String::new()));
+        for fault in [before_writing, while_writing] {
+            assert_eq!(ApiError::from(fault).row().name, "disk_full");
+        }
+        assert_eq!(
+            ApiError::from(StoreFault::Damaged(String::new())).row().name,
+            "store_failed"
+        );
     }
 
     #[test]

@@ -33,6 +33,9 @@ pub enum UpkeepError {
     /// An open snapshot keeps compacted data on disk.
     #[error("a snapshot is being read")]
     SnapshotRead,
+    /// The store needs more space on the disk of this node.
+    #[error("the disk is full")]
+    DiskFull,
 }
 
 pub(super) fn change(error: &ChangeError) -> Row {
@@ -119,6 +122,12 @@ pub(super) fn upkeep(error: UpkeepError) -> Row {
             "snapshot_read",
             "quorate: not all space is free yet: a backup or snapshot is being read",
         ),
+        UpkeepError::DiskFull => row(
+            Code::ResourceExhausted,
+            Http::INSUFFICIENT_STORAGE,
+            "disk_full",
+            "quorate: no space left on the disk of this node",
+        ),
     }
 }
 
@@ -146,6 +155,7 @@ pub(super) fn all() -> Vec<super::ApiError> {
         UpkeepError::NoDowngrade,
         UpkeepError::UnknownAction,
         UpkeepError::SnapshotRead,
+        UpkeepError::DiskFull,
     ];
     let changes = [ChangeError::NoLeader, ChangeError::Unknown];
     let mut all: Vec<ApiError> = changes.map(ApiError::from).into();
