@@ -60,8 +60,6 @@ impl Sources {
 /// The figures of this process.
 pub(crate) fn of_this_process() -> Resources {
     let read = |path: &PathBuf| fs::read_to_string(path).ok();
-    let limits = SOURCES.memory_limits.iter().filter_map(read);
-    let limits = limits.filter_map(|text| text.trim().parse().ok());
     let stats = SOURCES.cpu_stats.iter().filter_map(read);
     let (throttled_periods, cpu_periods) = stats
         .filter_map(|stat| throttling(&stat))
@@ -72,13 +70,20 @@ pub(crate) fn of_this_process() -> Resources {
         sent_segments: tcp_counter(&snmp, "OutSegs").unwrap_or(0),
         resent_segments: tcp_counter(&snmp, "RetransSegs").unwrap_or(0),
         memory_bytes: resident_bytes(),
-        memory_limit_bytes: limits
-            .chain([SOURCES.machine_bytes])
-            .filter(|bytes| *bytes > 0)
-            .min(),
+        memory_limit_bytes: memory_limit_bytes(),
         cpu_periods,
         throttled_periods,
     }
+}
+
+/// The lowest limit of the process's cgroups, or the memory of the machine.
+pub(crate) fn memory_limit_bytes() -> Option<u64> {
+    let read = |path: &PathBuf| fs::read_to_string(path).ok()?.trim().parse().ok();
+    let limits = SOURCES.memory_limits.iter().filter_map(read);
+    limits
+        .chain([SOURCES.machine_bytes])
+        .filter(|bytes| *bytes > 0)
+        .min()
 }
 
 /// How many more files can be created in a directory; `None` if its file system has no such limit.

@@ -1,17 +1,13 @@
 //! How much memory incomplete requests and unread responses may use, and memory that is reserved for a response.
 
-use std::{env, fs, sync::Arc};
+use std::{env, sync::Arc};
 
 use http::Extensions;
 use kv_serve::{Place, ends_with};
-use sysinfo::{MemoryRefreshKind, System};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
-/// Files that contain the memory limit of a container, for cgroups v2 and v1.
-const LIMITS: [&str; 2] = [
-    "/sys/fs/cgroup/memory.max",
-    "/sys/fs/cgroup/memory/memory.limit_in_bytes",
-];
+use crate::runtime::resources::memory_limit_bytes;
+
 /// Clients may use a quarter of the available memory.
 const PART: u64 = 4;
 /// Clients may always use at least this much.
@@ -21,13 +17,7 @@ const READS_VARIABLE: &str = "QUORATE_READ_MEMORY_BYTES";
 
 /// The limit for messages of all clients together, in bytes, except for responses with a [`Reservation`].
 pub(super) fn for_messages() -> usize {
-    let mut system = System::new();
-    system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
-    let machine = system.total_memory();
-    let limits = LIMITS
-        .iter()
-        .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok());
-    let available = limits.chain([machine]).min().unwrap_or(machine);
+    let available = memory_limit_bytes().unwrap_or(0);
     usize::try_from((available / PART).max(BYTES_MIN)).unwrap_or(usize::MAX)
 }
 
