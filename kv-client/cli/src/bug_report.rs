@@ -1,6 +1,11 @@
 //! `status --report`: the evidence of all members in one file.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{self, Write},
+    path::Path,
+};
 
 use futures::future::join_all;
 use kv_client::{Config, Error, internals::document};
@@ -49,17 +54,17 @@ impl Session {
             "client": env!("CARGO_PKG_VERSION"),
             "views": views.iter().map(View::json).collect::<Vec<_>>(),
         });
-        let saved = std::fs::write(file, format!("{report:#}\n"));
-        saved.map_err(|error| {
-            Failure::new(
-                Exit::Other,
-                format!("cannot write {}: {error}", file.display()),
-                "choose another file",
-            )
-        })?;
         let heard = heard(&views).len();
-        let errors = views.iter().filter_map(|view| view.seen.as_ref().err());
-        if let Some(error) = errors.clone().next().filter(|_| heard == 0) {
+        let mut errors = views.iter().filter_map(|view| view.seen.as_ref().err());
+        let failure = errors.next().filter(|_| heard == 0);
+        // A report with nothing but errors must not replace an earlier one.
+        if failure.is_none() || !file.is_file() {
+            save(file, &format!("{report:#}\n")).map_err(|error| {
+                let what = format!("cannot write {}: {error}", file.display());
+                Failure::new(Exit::Other, what, "choose another file")
+            })?;
+        }
+        if let Some(error) = failure {
             return Err(error.clone().into());
         }
         let missing: BTreeSet<String> = self::unheard(&views).map(|(name, _)| name).collect();
@@ -100,6 +105,29 @@ impl Session {
         };
         join_all(endpoints.into_iter().map(view)).await
     }
+}
+
+/// Replaces an existing file only once the new contents are complete. Links and devices, such as `/dev/stdout`, are written in place.
+fn save(file: &Path, text: &str) -> io::Result<()> {
+    let Some(existing) = file.symlink_metadata().ok().filter(fs::Metadata::is_file) else {
+        return fs::write(file, text);
+    };
+    let mut part = file.as_os_str().to_owned();
+    part.push(format!(".{}.part", std::process::id()));
+    let mut new = match fs::File::create_new(&part) {
+        // The user may have the right to write the file, but not its directory.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return fs::write(file, text),
+        new => new?,
+    };
+    let replaced = new
+        .set_permissions(existing.permissions())
+        .and_then(|()| new.write_all(text.as_bytes()))
+        .and_then(|()| fs::rename(&part, file));
+    if replaced.is_err() {
+        // The first error is the one to report.
+        let _ = fs::remove_file(&part);
+    }
+    replaced
 }
 
 impl View {
