@@ -20,6 +20,19 @@ async fn quorate(dir: &Path, endpoint: &str, words: &str) -> String {
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
+/// Waits until `quorate status --check` exits with a code.
+async fn check_exits_with(code: i32, endpoint: &str) {
+    eventually(&format!("exit code {code}"), WITHIN, || async {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command.args(["--endpoints", endpoint, "status", "--check"]);
+        let output = command.output().await.unwrap();
+        (output.status.code() == Some(code))
+            .then_some(())
+            .ok_or(format!("{output:?}"))
+    })
+    .await;
+}
+
 /// Waits for a text that has all of these parts, and returns it.
 async fn says(parts: &[&str], text: impl AsyncFn() -> String) -> String {
     eventually(&format!("{parts:?}"), WITHIN, || async {
@@ -50,7 +63,7 @@ async fn get(url: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_without_its_disks_is_no_election() {
     let mut cluster = Launcher::new(3).joining(3).start().await;
-    status_says(&cluster, 0, &["3 voters: can lose 1 node"]).await;
+    status_says(&cluster, 0, &["Reads and writes work. 3 voters: can lose 1 node"]).await;
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     for at in [1, 2] {
@@ -65,6 +78,7 @@ async fn a_majority_without_its_disks_is_no_election() {
     .await;
     assert!(!said.contains("member remove"), "{said}");
     status_says(&cluster, 1, &["[not-a-member]"]).await;
+    check_exits_with(2, &cluster.members[0].client_url).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -108,6 +122,16 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
         report.contains("member-down") && !report.contains("hidden"),
         "{report}"
     );
+    check_exits_with(1, &url).await;
+    let dead = &cluster.members[2].client_url;
+    let failed = quorate(
+        cluster.dir(),
+        dead,
+        "status --report report.json --command-timeout=1s",
+    )
+    .await;
+    let kept = std::fs::read_to_string(cluster.dir().join("report.json")).unwrap();
+    assert_eq!(kept, report, "{failed}");
 
     cluster.nodes[2].program().arguments.pop();
     cluster.nodes[2].start_again();
@@ -120,6 +144,7 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
         get(&format!("{url}/v1/cluster")).await
     })
     .await;
+    check_exits_with(0, &url).await;
 }
 
 /// A node with TLS on both ports, whose certificate for clients expires within a day. Returns its ports for clients, peers and metrics.

@@ -97,7 +97,7 @@ pub struct Member {
     pub zone: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
-    /// `healthy`, `impaired` if its links or disks are faulty, `catching_up`, `stalled` if it stores nothing, `silent`, `unstarted`, or `no_leader` if it responds, but knows no leader.
+    /// `healthy`, `impaired` if a finding blames it, `catching_up`, `stalled` if it stores nothing, `silent`, `unstarted`, or `no_leader` if it responds, but knows no leader.
     pub health: String,
     /// For how many milliseconds it has been silent, as far as is known.
     pub silent_for_ms: Option<u64>,

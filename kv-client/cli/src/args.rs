@@ -98,6 +98,9 @@ pub(crate) enum Action {
         /// Save the evidence of all members as JSON, for a bug report; it has no keys, values or secrets
         #[arg(long, value_name = "FILE")]
         report: Option<std::path::PathBuf>,
+        /// For monitoring: exit with 0 if the cluster is healthy, 1 for a warning, and 2 for an error or no response
+        #[arg(long, conflicts_with = "report")]
+        check: bool,
     },
     /// Watch the cluster in the terminal
     #[command(after_help = TOP_HELP)]
@@ -209,7 +212,7 @@ pub(crate) enum BenchAction {
 }
 
 pub(crate) const STATUS_HELP: &str = "\
-Any node knows the whole cluster, so one endpoint is enough, and it can be a balancer's. Exit code 5 if there is no leader. \
+Any node knows the whole cluster, so one endpoint is enough, and it can be a balancer's. Without --check, the exit code is 5 if there is no leader, and 0 with any other finding. \
 With etcd, prints the status of each endpoint, as `endpoint status` does.";
 
 pub(crate) const TOP_HELP: &str = "\

@@ -51,7 +51,7 @@ equivalents! {
     [Txn(args)] = [Txn(args)]
     [Compact(CompactArgs { revision, physical })]
         = [Compact { revision: When::Revision(revision), physical }]
-    [Status(args)] = [Status { args, report: None }]
+    [Status(args)] = [Status { args, report: None, check: false }]
     [Top(args)] = [Top(args)]
     [Endpoint(EndpointCommand::Status(args))] = [Endpoint(EndpointAction::Status(args))]
     [Endpoint(EndpointCommand::Health(args))] = [Endpoint(EndpointAction::Health(args))]

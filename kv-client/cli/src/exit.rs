@@ -27,7 +27,7 @@ pub enum Exit {
     Timeout,
     /// 7: a write got no response. It may or may not have been executed.
     OutcomeUnknown,
-    /// The exit code of the command that `lock` ran.
+    /// The exit code of the command that `lock` ran, or the result of `status --check`.
     Program(u8),
 }
 

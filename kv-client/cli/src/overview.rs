@@ -24,12 +24,32 @@ const LOCKED_OUT: &str =
 /// Without a response for this long, the figures of a member are old.
 pub(super) const OLD_MS: u64 = 3_000;
 
+/// The exit codes of `--check`, which are those of monitoring plugins.
+const WARNING: Exit = Exit::Program(1);
+const CRITICAL: Exit = Exit::Program(2);
+
 impl Session {
-    pub(super) async fn overview(&self, args: EndpointArgs) -> Outcome {
+    pub(super) async fn overview(&self, args: EndpointArgs, is_check: bool) -> Outcome {
+        let shown = match self.show_cluster().await {
+            Ok(Some(worst)) if is_check => Ok(worst),
+            Ok(Some(_)) => Ok(Exit::Ok),
+            // Unlike its status, an endpoint's health includes the alarms.
+            Ok(None) if is_check => self.health(args).await,
+            Ok(None) => self.status(args, WriteOut::Table).await,
+            Err(failure) => Err(failure),
+        };
+        shown.map_err(|failure| Failure {
+            exit: if is_check { CRITICAL } else { failure.exit },
+            ..failure
+        })
+    }
+
+    /// Prints the report, and returns the exit code for `--check`. `None` if the server or the output format has no such report.
+    async fn show_cluster(&self) -> Result<Option<Exit>, Failure> {
         let form = self.write_out.unwrap_or(WriteOut::Table);
         // These are etcdctl's forms of its own status.
         if matches!(form, WriteOut::Fields | WriteOut::Protobuf) {
-            return self.status(args, WriteOut::Table).await;
+            return Ok(None);
         }
         let (report, mut unusable) = tokio::join!(cluster_report(&self.client), self.unusable_endpoints());
         let ClusterReport {
@@ -41,15 +61,10 @@ impl Session {
             Err(Error::Rejected {
                 code: Code::Unimplemented,
                 ..
-            }) => return self.status(args, WriteOut::Table).await,
-            Err(error) => {
-                let mut failure = Failure::from(error);
-                if failure.is_of_quorum() && self.config.credentials.is_some() {
-                    failure.hint = LOCKED_OUT.to_owned();
-                }
-                return Err(failure);
-            }
+            }) => return Ok(None),
+            Err(error) => return Err(self.without_report(error)),
         };
+        let worst = severity(&cluster, findings.iter().chain(&unusable));
         // A member with a fault has a finding already, which knows more about anything but its certificate.
         if cluster.members.iter().any(|member| member.health != "healthy") {
             unusable.retain(|finding| finding.problem.text.contains("certificate"));
@@ -63,13 +78,34 @@ impl Session {
             }
         }
         match cluster.leader {
-            Some(_) => Ok(Exit::Ok),
+            Some(_) => Ok(Some(worst)),
             None => Err(Failure::new(
                 Exit::NoQuorum,
                 "there is no leader",
                 "a majority of the voters must run and reach each other",
             )),
         }
+    }
+
+    fn without_report(&self, error: Error) -> Failure {
+        let mut failure = Failure::from(error);
+        if failure.is_of_quorum() && self.config.credentials.is_some() {
+            failure.hint = LOCKED_OUT.to_owned();
+        }
+        failure
+    }
+}
+
+/// The exit code of `--check` for a cluster with a leader. A member can be unhealthy for some seconds before there is a finding.
+fn severity<'a>(cluster: &Cluster, findings: impl Iterator<Item = &'a Finding>) -> Exit {
+    let severities: Vec<&str> = findings.map(|finding| &*finding.problem.severity).collect();
+    if severities.contains(&"error") || cluster.failure_tolerance.is_some_and(|spare| spare < 0) {
+        return CRITICAL;
+    }
+    let are_healthy = cluster.members.iter().all(|member| member.health == "healthy");
+    match severities.is_empty() && are_healthy && cluster.failure_tolerance.is_some() {
+        true => Exit::Ok,
+        false => WARNING,
     }
 }
 
@@ -138,7 +174,7 @@ fn lines(cluster: &Cluster) -> String {
         .collect()
 }
 
-/// `3 voters: can lose 1 node; n2 leads in term 5`
+/// `Reads and writes work. 3 voters: can lose 1 node; n2 leads in term 5`
 pub(super) fn headline(cluster: &Cluster) -> String {
     let leader = cluster
         .members
@@ -262,6 +298,28 @@ pub(super) mod tests {
             }],
             ..Cluster::default()
         }
+    }
+
+    #[test]
+    fn a_check_exits_with_the_worst_severity() {
+        let code = |members: usize, failure_tolerance, severities: &[&str]| {
+            let mut cluster = Cluster {
+                failure_tolerance,
+                ..cluster()
+            };
+            cluster.members.truncate(members);
+            let mut findings = vec![Finding::default(); severities.len()];
+            for (finding, severity) in findings.iter_mut().zip(severities) {
+                finding.problem.severity = (*severity).to_owned();
+            }
+            severity(&cluster, findings.iter()).code()
+        };
+        assert_eq!(code(2, Some(0), &[]), 0);
+        assert_eq!(code(2, Some(0), &["warning"]), 1);
+        assert_eq!(code(3, Some(0), &[]), 1, "a member is silent");
+        assert_eq!(code(2, None, &[]), 1, "the leader has not reported");
+        assert_eq!(code(2, Some(0), &["warning", "error"]), 2);
+        assert_eq!(code(2, Some(-1), &[]), 2);
     }
 
     #[test]

@@ -216,7 +216,11 @@ async fn in_session(global: &Global, command: &Action) -> Outcome {
                 .compact(session.revision_at(*revision).await?, *physical)
                 .await
         }
-        Action::Status { args, report: None } => session.overview(*args).await,
+        Action::Status {
+            args,
+            report: None,
+            check,
+        } => session.overview(*args, *check).await,
         Action::Status {
             report: Some(file), ..
         } => Box::pin(session.save_report(file)).await,

@@ -108,7 +108,8 @@ pub(super) fn merge(gathered: &Gathered) -> Merged {
     cluster.failure_tolerance = cluster
         .failure_tolerance
         .map(|by_leader| problems::tolerance(&case, by_leader));
-    cluster.summary = problems::summary(&cluster);
+    let availability = problems::availability(&cluster, &copies, &findings);
+    cluster.summary = format!("{availability}. {}", problems::summary(&cluster));
     cluster.problems = findings.iter().map(|finding| finding.problem.clone()).collect();
     let impairing = findings.iter().filter(|finding| finding.code.impairs());
     let impaired: Vec<&String> = impairing.flat_map(|finding| &finding.culprits).collect();

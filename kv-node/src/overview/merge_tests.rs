@@ -90,7 +90,10 @@ fn cluster() -> Gathered {
 fn the_leader_says_how_the_members_are() {
     let merged = merge(&cluster());
     assert_eq!((merged.leader.as_deref(), merged.term), (Some("2"), 5));
-    assert_eq!(merged.summary, "2 of 3 voters respond: cannot lose another node");
+    assert_eq!(
+        merged.summary,
+        "Reads and writes work. 2 of 3 voters respond: cannot lose another node"
+    );
     let [n1, n2, n3] = &merged.members[..] else {
         panic!()
     };
@@ -114,12 +117,12 @@ fn a_stalled_member_is_a_problem_but_leaves_the_leader_in_office() {
     for (stalled, summary, severity) in [
         (
             &[2][..],
-            "2 of 3 voters make progress: cannot lose another node",
+            "Reads and writes work. 2 of 3 voters make progress: cannot lose another node",
             "warning",
         ),
         (
             &[0, 2],
-            "1 of 3 voters makes progress: nothing can be written",
+            "Writes fail. 1 of 3 voters makes progress: nothing can be written",
             "error",
         ),
     ] {
@@ -218,7 +221,10 @@ fn a_removed_member_no_longer_adds_to_the_failure_tolerance() {
         .unwrap();
     (report.failure_tolerance, report.members[2].health) = (1, MemberHealth::Healthy);
     gathered.members.pop();
-    assert_eq!(merge(&gathered).summary, "2 voters: cannot lose a node");
+    assert_eq!(
+        merge(&gathered).summary,
+        "Reads and writes work. 2 voters: cannot lose a node"
+    );
 }
 
 /// After an election, the latest report may still be that of the old leader.
@@ -238,7 +244,7 @@ fn a_member_in_a_minority_says_so() {
     assert_eq!((merged.leader, merged.failure_tolerance), (None, None));
     assert_eq!(
         merged.summary,
-        "No leader: 1 of 3 voters responds, but 2 are needed"
+        "Reads and writes fail. No leader: 1 of 3 voters responds, but 2 are needed"
     );
     assert_eq!(
         (&*merged.problems[0].severity, merged.problems.len()),
@@ -285,7 +291,7 @@ fn a_learner_does_not_decide_who_leads() {
     assert_eq!(merged.leader, None);
     assert_eq!(
         merged.summary,
-        "No leader: 1 of 3 voters responds, but 2 are needed"
+        "Reads and writes fail. No leader: 1 of 3 voters responds, but 2 are needed"
     );
     assert_eq!(merged.problems[0].severity, "error");
     let roles: Vec<&str> = merged.members.iter().map(|member| &*member.role).collect();
@@ -309,7 +315,10 @@ fn in_an_asymmetric_partition_the_other_voters_say_who_leads() {
     gathered.own = 1;
     let merged = merge(&gathered);
     assert_eq!(merged.leader.as_deref(), Some("2"));
-    assert_eq!(merged.summary, "3 voters: no report from the leader");
+    assert_eq!(
+        merged.summary,
+        "Reads and writes may fail. 3 voters: no report from the leader"
+    );
     let health: Vec<&str> = merged.members.iter().map(|member| &*member.health).collect();
     assert_eq!(health, ["no_leader", "silent", "healthy", "healthy"]);
 }
@@ -396,10 +405,48 @@ fn a_full_quota_needs_no_defragmentation() {
 }
 
 #[test]
+fn the_summary_begins_with_rejected_writes() {
+    let alarm = |kind: &str| {
+        let mut gathered = cluster();
+        gathered.alarms = vec![Alarm {
+            member: "1".to_owned(),
+            kind: kind.to_owned(),
+        }];
+        gathered
+    };
+    let failing = |at: usize, check: &str| {
+        let mut gathered = cluster();
+        gathered.members[at].latest.as_mut().unwrap().node.failing = vec![check.to_owned()];
+        gathered
+    };
+    let full = "log: the disk has been full for 9 s";
+    for (case, gathered, expected) in [
+        ("no space", alarm("NOSPACE"), "Writes are rejected. "),
+        ("corrupt", alarm("CORRUPT"), "Writes are rejected. "),
+        (
+            "standby",
+            failing(0, "standby: not promoted"),
+            "Writes are rejected. ",
+        ),
+        ("the leader's disk", failing(1, full), "Writes are rejected. "),
+        (
+            "the disk of a member that is down",
+            failing(2, full),
+            "Reads and writes work. ",
+        ),
+    ] {
+        let summary = merge(&gathered).summary;
+        assert!(summary.starts_with(expected), "{case}: {summary}");
+    }
+}
+
+#[test]
 fn a_damaged_store_is_a_problem() {
     let mut gathered = cluster();
     gathered.members[1].latest.as_mut().unwrap().node.failing = vec!["damage: a wrong checksum".to_owned()];
-    let problem = &merge(&gathered).problems[0];
+    let merged = merge(&gathered);
+    assert_eq!(merged.members[1].health, "impaired");
+    let problem = &merged.problems[0];
     assert_eq!(problem.severity, "error");
     assert!(
         problem

@@ -152,7 +152,7 @@ impl Rig {
         self.all_have(pairs).await;
         eventually("a healthy cluster", WITHIN, || async {
             let status = self.run(0, &in_manual("quorate status")).await;
-            let is_healthy = status.starts_with("3 voters: can lose 1 node")
+            let is_healthy = status.starts_with("Reads and writes work. 3 voters: can lose 1 node")
                 && status.matches("| healthy").count() == 3
                 && !status.contains("error:");
             is_healthy.then_some(()).ok_or(status)

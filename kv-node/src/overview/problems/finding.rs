@@ -73,8 +73,17 @@ codes! {
 }
 
 impl Code {
-    /// Whether its culprit must not be called healthy.
+    /// Whether its culprit must not be called healthy. A forecast is no fault yet, and flags differ during any rolling restart that
+    /// changes them, which waits for healthy members.
     pub(in crate::overview) fn impairs(self) -> bool {
+        !matches!(
+            self,
+            Code::DiskFillsUp | Code::CertificateExpires | Code::SettingsDiffer
+        )
+    }
+
+    /// Whether it explains why the leader finds a member silent or stalled.
+    pub(super) fn hinders_replication(self) -> bool {
         use Code::*;
         matches!(
             self,

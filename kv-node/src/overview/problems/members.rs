@@ -85,7 +85,7 @@ pub(super) fn unexplained(case: &Case<'_>, known: &[Finding]) -> Vec<Finding> {
     let is_explained = |id: &str| {
         let mut causes = known
             .iter()
-            .filter(|it| it.code.impairs() || !it.links.is_empty());
+            .filter(|it| it.code.hinders_replication() || !it.links.is_empty());
         causes.any(|finding| finding.involves(id) || finding.links.iter().flatten().any(|end| end == id))
     };
     let open = case.seen.iter().filter(|seen| !is_explained(&seen.id));

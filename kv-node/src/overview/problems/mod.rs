@@ -37,7 +37,7 @@ use kv_proto::copies::Copies;
 pub(super) use case::Case;
 pub(super) use finding::{Code, Finding};
 pub(super) use members::{DAMAGE_CHECK, DISK_CHECK};
-pub(super) use summary::{responding, summary};
+pub(super) use summary::{availability, responding, summary};
 pub(super) use tolerance::tolerance;
 
 /// Everything that needs attention, the most urgent first. `held_back` has the members for each value of `--compatible-with`.

@@ -1,9 +1,47 @@
-//! Says in a sentence how a cluster is.
+//! The first line of the status: whether clients are served, and what the cluster can lose.
 
 use kv_process::words::{count, list};
-use kv_proto::cluster::{Cluster, Member};
+use kv_proto::{
+    cluster::{Cluster, Member},
+    copies::{Copies, Standby, StandbyState},
+};
 
-/// The state of a cluster in a sentence.
+use super::finding::{Code, Finding};
+
+/// Whether clients can read and write, in a sentence without its full stop.
+pub(in crate::overview) fn availability(
+    cluster: &Cluster,
+    copies: &Copies,
+    findings: &[Finding],
+) -> &'static str {
+    let Some(leader) = &cluster.leader else {
+        return "Reads and writes fail";
+    };
+    let is_leader_full = |it: &Finding| it.code == Code::DiskFull && it.culprits.contains(leader);
+    if !cluster.alarms.is_empty() || findings.iter().any(is_leader_full) || is_standby(cluster, copies) {
+        return "Writes are rejected";
+    }
+    match cluster.failure_tolerance {
+        None => "Reads and writes may fail",
+        Some(..0) => "Writes fail",
+        Some(_) => "Reads and writes work",
+    }
+}
+
+/// The leader reports nothing about a copy that `quorate migrate` makes, so the members' checks count as well.
+fn is_standby(cluster: &Cluster, copies: &Copies) -> bool {
+    let state = copies.standby.as_ref().and_then(Standby::state);
+    let nodes = cluster
+        .members
+        .iter()
+        .filter(|member| responds(member))
+        .filter_map(|member| member.node.as_ref());
+    let mut checks = nodes.flat_map(|node| &node.failing);
+    state.is_some_and(|state| state != StandbyState::Primary)
+        || checks.any(|check| check.starts_with("standby: "))
+}
+
+/// How many voters work, and how many the cluster can lose.
 pub(in crate::overview) fn summary(cluster: &Cluster) -> String {
     let voters = count(cluster.voters, "voter");
     let Some(tolerance) = cluster.failure_tolerance else {
