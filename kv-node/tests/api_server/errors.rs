@@ -104,7 +104,8 @@ fn sources(dir: &Path) -> String {
 #[test]
 fn every_error_message_is_covered_by_a_test() {
     let own = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let tests = sources(own) + &sources(&own.join("../../tests/sim/src/scenarios"));
+    let dirs = [".", "../../tests/sim/src/scenarios", "../../tests/system/space"];
+    let tests = dirs.map(|dir| sources(&own.join(dir))).concat();
     let texts = texts();
     assert!(texts.len() > 60, "{texts:?}");
     for text in &texts {

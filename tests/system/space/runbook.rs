@@ -114,6 +114,29 @@ async fn follow_the_runbook(nodes: usize, filler: Filler) {
 }
 
 #[tokio::test]
+async fn a_defragmentation_without_room_names_the_cause() {
+    let mut cluster = Launcher::new(1).prepare();
+    let Some(disks) = SmallDisks::mount(&mut cluster, DISK_MIB) else {
+        return;
+    };
+    cluster.start_all();
+    cluster.ready().await;
+    assert_eq!(write(&cluster, 16).await, 2);
+    disks.take_reserves();
+    quorate(&cluster, "del old/ --prefix").await.unwrap();
+    quorate(&cluster, "compact 18").await.unwrap();
+    let said = quorate(&cluster, "defrag").await.unwrap_err();
+    assert!(
+        said.contains("quorate: no space left on the disk of this node"),
+        "{said}"
+    );
+
+    disks.free();
+    eventually("a defragmentation", WITHIN, || quorate(&cluster, "defrag")).await;
+    assert_eq!(cluster.keys_on(0, "kept/").await.len(), 2);
+}
+
+#[tokio::test]
 async fn one_node_has_filled_its_disk() {
     follow_the_runbook(1, Filler::Node).await;
 }

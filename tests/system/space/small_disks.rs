@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::{BufRead, BufReader, ErrorKind, Write},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
@@ -62,20 +62,22 @@ impl SmallDisks {
     /// Takes the last byte of each.
     pub(super) fn fill(&self) {
         for dir in &self.dirs {
-            let mut file = File::options()
-                .create(true)
-                .append(true)
-                .open(dir.join(FOREIGN))
-                .unwrap();
             // Faster than writing. A segment of the log may be allocated meanwhile.
-            let disk = statvfs(dir).unwrap();
-            let most = (disk.f_bavail * disk.f_frsize).saturating_sub(32 << 20);
-            if most > 0 {
-                let end = file.metadata().unwrap().len();
-                fallocate(&file, FallocateFlags::empty(), end, most).unwrap();
-            }
+            let mut file = take_all_but(32 << 20, dir);
             let error = std::iter::repeat_with(|| file.write_all(&[0; 4096])).find_map(Result::err);
             assert_eq!(error.unwrap().kind(), ErrorKind::StorageFull);
+        }
+    }
+
+    /// Takes the space of each node's reserve, and leaves only enough for its log.
+    pub(super) fn take_reserves(&self) {
+        for dir in &self.dirs {
+            // With so little room, the node does not create its reserve again.
+            take_all_but(32 << 20, dir);
+            if let Err(error) = fs::remove_file(dir.join("store.reserve")) {
+                assert_eq!(error.kind(), ErrorKind::NotFound);
+            }
+            take_all_but(16 << 20, dir);
         }
     }
 
@@ -85,6 +87,22 @@ impl SmallDisks {
             fs::remove_file(dir.join(FOREIGN)).unwrap();
         }
     }
+}
+
+/// Extends the file of another program until only this much space is free.
+fn take_all_but(left_bytes: u64, dir: &Path) -> File {
+    let file = File::options()
+        .create(true)
+        .append(true)
+        .open(dir.join(FOREIGN))
+        .unwrap();
+    let disk = statvfs(dir).unwrap();
+    let taken = (disk.f_bavail * disk.f_frsize).saturating_sub(left_bytes);
+    if taken > 0 {
+        let end = file.metadata().unwrap().len();
+        fallocate(&file, FallocateFlags::empty(), end, taken).unwrap();
+    }
+    file
 }
 
 impl Drop for SmallDisks {
