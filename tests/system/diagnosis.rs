@@ -123,6 +123,11 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
         "{report}"
     );
     check_exits_with(1, &url).await;
+    let refused = quorate(cluster.dir(), &url, "status --check -w fields").await;
+    assert!(
+        refused.contains("does not support this output format"),
+        "{refused}"
+    );
     let dead = &cluster.members[2].client_url;
     let failed = quorate(
         cluster.dir(),

@@ -107,7 +107,7 @@ impl Session {
     }
 }
 
-/// Replaces an existing file only once the new contents are complete. Links and devices, such as `/dev/stdout`, are written in place.
+/// Replaces an existing file only once the new contents are complete. Links and devices are written in place.
 fn save(file: &Path, text: &str) -> io::Result<()> {
     let Some(existing) = file.symlink_metadata().ok().filter(fs::Metadata::is_file) else {
         return fs::write(file, text);

@@ -30,6 +30,17 @@ const CRITICAL: Exit = Exit::Program(2);
 
 impl Session {
     pub(super) async fn overview(&self, args: EndpointArgs, is_check: bool) -> Outcome {
+        // These are etcdctl's forms of its own status.
+        if matches!(self.write_out, Some(WriteOut::Fields | WriteOut::Protobuf)) {
+            let hint = "use -w table, simple or json";
+            return match is_check {
+                true => Err(Failure::usage(
+                    "--check does not support this output format",
+                    hint,
+                )),
+                false => self.status(args, WriteOut::Table).await,
+            };
+        }
         let shown = match self.show_cluster().await {
             Ok(Some(worst)) if is_check => Ok(worst),
             Ok(Some(_)) => Ok(Exit::Ok),
@@ -44,13 +55,9 @@ impl Session {
         })
     }
 
-    /// Prints the report, and returns the exit code for `--check`. `None` if the server or the output format has no such report.
+    /// Prints the report, and returns the exit code for `--check`. `None` if the server has no such report.
     async fn show_cluster(&self) -> Result<Option<Exit>, Failure> {
         let form = self.write_out.unwrap_or(WriteOut::Table);
-        // These are etcdctl's forms of its own status.
-        if matches!(form, WriteOut::Fields | WriteOut::Protobuf) {
-            return Ok(None);
-        }
         let (report, mut unusable) = tokio::join!(cluster_report(&self.client), self.unusable_endpoints());
         let ClusterReport {
             cluster,
