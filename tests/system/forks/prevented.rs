@@ -2,7 +2,7 @@
 
 use kv_proto::etcdserverpb::PutRequest;
 
-use super::rig::{Rig, WITHIN, in_manual};
+use super::rig::{MAJORITY_AGREES, Rig, WITHIN, in_manual};
 use crate::harness::{Launcher, eventually};
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn refounded(launcher: Launcher) -> Rig {
 async fn the_survivor_stays_apart(mut rig: Rig) {
     rig.cluster.nodes[0].start_again();
     for at in [1, 0] {
-        let status = rig.until_prints(at, "quorate status", "[history-forked]").await;
+        let status = rig.until_prints(at, "quorate status", MAJORITY_AGREES).await;
         println!("{status}");
         assert_eq!(status.matches("error:").count(), 1, "{status}");
         assert!(status.contains("`quorate member add n1 "), "{status}");
@@ -126,7 +126,8 @@ async fn a_survivor_does_not_mix_with_a_refounded_cluster() {
 
 #[tokio::test]
 async fn a_refounded_cluster_sends_the_survivor_no_snapshot() {
-    let rig = refounded(Launcher::new(3).flags(["--snapshot-count=10"])).await;
+    // The first purge must go far enough: the snapshot for the absent survivor then delays the next one by a minute.
+    let rig = refounded(Launcher::new(3).flags(["--snapshot-count=100"])).await;
     // With a higher term than that of the survivor, nothing in Raft itself rejects the snapshot.
     for at in [1, 2, 1, 2] {
         let id = rig.member(at).await["id"].as_str().unwrap().to_owned();

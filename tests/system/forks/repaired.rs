@@ -4,8 +4,8 @@ use std::path::Path;
 
 use kv_process::child::Signal;
 
-use super::rig::{Rig, WITHIN, command_in, in_manual};
-use crate::harness::Launcher;
+use super::rig::{MAJORITY_AGREES, Rig, WITHIN, command_in, in_manual};
+use crate::harness::{Launcher, eventually};
 
 /// Both sides begin with `a=0 b=0 c=0`, in the revisions 2 to 4.
 const COMMON_REVISION: i64 = 4;
@@ -68,16 +68,19 @@ impl Fork {
     async fn status_at(&self, at: usize) -> String {
         let name = &self.rig.cluster.members[self.intact].name;
         let own_side = format!("- {name} at revision 7: 3 keys, 3 revisions since the fork");
-        let status = self.rig.until_prints(at, "quorate status", &own_side).await;
+        let status = eventually("both sides of the fork", WITHIN, || async {
+            let status = self.rig.until_prints(at, "quorate status", &own_side).await;
+            match status.starts_with(MAJORITY_AGREES) {
+                true => Ok(status),
+                false => Err(status),
+            }
+        })
+        .await;
         println!("{status}");
         let row = status
             .lines()
             .find(|line| line.starts_with(&format!("| {name} ")));
         assert!(row.unwrap().contains("| impaired "), "{status}");
-        assert!(
-            status.starts_with("Forked history: 2 of 3 voters agree"),
-            "{status}"
-        );
         assert!(
             status.contains(&format!("after revision {COMMON_REVISION}.")),
             "{status}"

@@ -12,6 +12,8 @@ use tokio::process::Command;
 use crate::harness::{Cluster, Launcher, Process, eventually, free_ports};
 
 pub(super) const WITHIN: Duration = Duration::from_secs(90);
+/// The beginning of the status of a fork, once all members have responded and the majority has a leader.
+pub(super) const MAJORITY_AGREES: &str = "Forked history: 2 of 3 voters agree; ";
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 const PAGE: &str = include_str!("../../../docs/operating/disks.md");
 
