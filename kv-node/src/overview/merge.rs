@@ -143,9 +143,10 @@ pub(super) fn show_fork(cluster: &mut Cluster, fork: &Finding) {
     let voters = count(cluster.voters, "voter");
     let is_outvoted = |member: &&Member| member.role != "learner" && fork.culprits.contains(&member.id);
     let agreeing = problems::responding(cluster) - cluster.members.iter().filter(is_outvoted).count();
-    cluster.summary = match fork.culprits.is_empty() {
-        true => format!("Forked history: neither side has a majority of the {voters}"),
-        false => format!("Forked history: {agreeing} of {voters} agree"),
+    cluster.summary = match (&fork.culprits[..], &fork.suspects[..]) {
+        ([], [_]) => "Forked history: this member serves no client".to_owned(),
+        ([], _) => format!("Forked history: no side has a majority of the {voters}"),
+        _ => format!("Forked history: {agreeing} of {voters} agree"),
     };
 }
 

@@ -426,7 +426,7 @@ fn the_summary_begins_with_rejected_writes() {
         (
             "standby",
             failing(0, "standby: not promoted"),
-            "Writes are rejected. ",
+            "Reads and writes are rejected. ",
         ),
         ("the leader's disk", failing(1, full), "Writes are rejected. "),
         (

@@ -83,7 +83,7 @@ fn conflict(one: Witness<'_>, other: Witness<'_>) -> bool {
 
 pub(super) fn find(case: &Case<'_>) -> Option<Finding> {
     planted!("fork-unreported" => return None);
-    forked(case).or_else(|| withheld(case))
+    forked(case).or_else(|| outvoted(case)).or_else(|| withheld(case))
 }
 
 fn forked(case: &Case<'_>) -> Option<Finding> {
@@ -111,10 +111,12 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
     let after = common.map_or("at an unknown revision".to_owned(), |at| {
         format!("after revision {at}")
     });
+    let more = (others.len() > 1).then(|| format!(" There are {} histories.", others.len() + 1));
     let text = format!(
-        "The history of {} has forked from that of {} {after}. Each side may have the only copy of some writes.",
+        "The history of {} has forked from that of {} {after}.{} Each side may have the only copy of some writes.",
         case.names(apart.ids()),
         case.names(main.ids()),
+        more.unwrap_or_default(),
     );
     let has_majority = main.has_quorum(case, &[]);
     let choice = |side: &Side<'_>| {
@@ -136,6 +138,25 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
         true => finding.culprits(apart.ids()),
         false => finding.suspects(main.ids().chain(apart.ids())),
     })
+}
+
+/// The reporting member has given way to nodes that are not among its members, such as those that joined a founder before it lost its disk.
+fn outvoted(case: &Case<'_>) -> Option<Finding> {
+    let own = case.witnesses().find(|it| it.id == case.cluster.reported_by)?;
+    // Otherwise a member that has not responded yet may show the fork in full.
+    let have_all_responded = case.witnesses().count() == case.cluster.members.len();
+    own.evidence
+        .log
+        .as_ref()
+        .filter(|report| report.is_outvoted && have_all_responded)?;
+    let text = format!(
+        "The history of {} has forked from that of the cluster, which continues without it. It may have the only copy of some writes.",
+        own.name
+    );
+    let fix = format!(
+        "Ask the other nodes with --endpoints: their status shows both sides. Delete no data directory. {PROCEDURE}"
+    );
+    Some(Finding::error(Code::HistoryForked, text, fix).suspects([own.id]))
 }
 
 /// How to replace the members of one side while the other side has a quorum.
@@ -178,11 +199,16 @@ fn recovery(case: &Case<'_>, side: &Side<'_>) -> String {
     let voters = side.newest.evidence.log.iter().flat_map(|report| &report.voters);
     let ids = voters.map(|id| format!("{id:x}"));
     let lost: Vec<String> = ids.filter(|id| id != side.newest.id).collect();
-    let lost = (!lost.is_empty()).then(|| format!(" --lost {}", lost.join(",")));
+    let name = case.name(side.newest.id);
+    if lost.is_empty() {
+        // The only voter of its side needs no recovery, and `recover` would refuse it.
+        return format!(
+            "stop all other members, move their data directories aside, wait until {name} serves again, and add them to it as new members"
+        );
+    }
     format!(
-        "stop all members, run `quorate recover DATA_DIR{} --into NEW_DIR` on {}, and follow its output",
-        lost.unwrap_or_default(),
-        case.name(side.newest.id)
+        "stop all members, run `quorate recover DATA_DIR --lost {} --into NEW_DIR` on {name}, and follow its output",
+        lost.join(",")
     )
 }
 

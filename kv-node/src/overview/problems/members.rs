@@ -17,7 +17,7 @@ pub(in crate::overview) const DAMAGE_CHECK: &str = "damage";
 /// The same for an error of its store or log from which it has recovered.
 pub(in crate::overview) const DISK_CHECK: &str = "disk";
 
-pub(super) fn no_leader(case: &Case<'_>) -> Option<Finding> {
+pub(super) fn no_leader(case: &Case<'_>, known: &[Finding]) -> Option<Finding> {
     let cluster = case.cluster;
     if cluster.leader.is_some() {
         return None;
@@ -35,7 +35,11 @@ pub(super) fn no_leader(case: &Case<'_>) -> Option<Finding> {
         reached(cluster)
     );
     let fix = "Start the members that are down, or repair the network between them. Only if the data of a majority is lost for good, see:";
-    let mut finding = Finding::error(Code::NoLeader, text, fix).command("quorate recover --help");
+    let is_forked = known.iter().any(|it| it.code == Code::HistoryForked);
+    let mut finding = match is_forked && cluster.members.iter().all(responds) {
+        true => Finding::error(Code::NoLeader, text, "Resolve the fork of the history."),
+        false => Finding::error(Code::NoLeader, text, fix).command("quorate recover --help"),
+    };
     let unreachable = cluster.members.iter().filter(|member| !responds(member));
     finding.problem.unreachable = unreachable.map(|member| member.id.clone()).collect();
     Some(finding)

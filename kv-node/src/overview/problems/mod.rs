@@ -43,7 +43,7 @@ pub(super) use tolerance::tolerance;
 /// Everything that needs attention, the most urgent first. `held_back` has the members for each value of `--compatible-with`.
 pub(super) fn find(case: &Case<'_>, copies: &Copies, held_back: &BTreeMap<&str, Vec<&str>>) -> Vec<Finding> {
     let mut findings = Vec::from_iter(forks::find(case));
-    findings.extend(members::no_leader(case));
+    findings.extend(members::no_leader(case, &findings));
     findings.extend(members::of_alarms(case));
     findings.extend(network::find(case));
     findings.extend(machines::find(case));

@@ -18,7 +18,10 @@ pub(in crate::overview) fn availability(
         return "Reads and writes fail";
     };
     let is_leader_full = |it: &Finding| it.code == Code::DiskFull && it.culprits.contains(leader);
-    if !cluster.alarms.is_empty() || findings.iter().any(is_leader_full) || is_standby(cluster, copies) {
+    if is_standby(cluster, copies) {
+        return "Reads and writes are rejected";
+    }
+    if !cluster.alarms.is_empty() || findings.iter().any(is_leader_full) {
         return "Writes are rejected";
     }
     match cluster.failure_tolerance {
@@ -112,10 +115,10 @@ pub(super) fn reached(cluster: &Cluster) -> String {
         return "this node is not a member yet".to_owned();
     }
     if responding >= needed {
-        return format!(
-            "{responding} of {} respond, but have not elected one yet",
-            count(cluster.voters, "voter")
-        );
+        return match cluster.voters {
+            1 => "the only voter responds, but does not lead".to_owned(),
+            voters => format!("{responding} of {voters} voters respond, but have not elected one yet"),
+        };
     }
     let verb = if responding == 1 { "responds" } else { "respond" };
     format!(

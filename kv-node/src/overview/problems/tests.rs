@@ -423,6 +423,7 @@ fn each_of_three_histories_is_a_side_of_its_own() {
         text.contains("n1 and n2 has forked from that of n0 after"),
         "{text}"
     );
+    assert!(text.contains("There are 3 histories."), "{text}");
     let lines = scene.findings().remove(0).evidence;
     for (line, kept) in lines[3..6].iter().zip(["n0", "n2", "n1"]) {
         let advice = format!("To keep the data of {kept}: stop all members");
@@ -466,7 +467,7 @@ fn without_a_majority_no_side_of_a_fork_is_blamed_or_removed() {
     show_fork(&mut scene.cluster, &fork);
     assert_eq!(
         scene.cluster.summary,
-        "Forked history: neither side has a majority of the 3 voters"
+        "Forked history: no side has a majority of the 3 voters"
     );
 }
 

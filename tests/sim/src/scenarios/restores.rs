@@ -87,7 +87,25 @@ fn a_single_founder_that_starts_empty_gives_way_to_the_members_that_have_joined(
         assert!(!founder.leads());
         assert_eq!(founder.node.store().revision(), 2);
         assert_eq!(nodes[0].get("a").await.unwrap(), "1");
-        nodes.push(founder);
+        for (host, parts) in [
+            (0, ["this member serves no client", "Resolve the fork"]),
+            (1, ["2 of 3 voters agree", "wait until n0 serves again"]),
+        ] {
+            let has_all = |status: &str| parts.iter().all(|part| status.contains(part));
+            cluster.until_says(host, "/v1/cluster", has_all).await;
+        }
+
+        // The status advises these steps to keep the founder's data.
+        stop_all(nodes).await;
+        cluster.until_ready(0).await;
+        nodes = vec![founder];
+        for host in 1..3 {
+            cluster.machine(host).wipe();
+            nodes[0].add(host, false).await.unwrap();
+            nodes.push(cluster.start(host).await);
+            cluster.until_ready(host).await;
+        }
+        assert_eq!(nodes[2].get("a").await.unwrap(), "2");
         stop_all(nodes).await;
     });
 }
