@@ -37,7 +37,7 @@ pub enum UserCommand {
         #[arg(value_name = "NAME[:PASSWORD]")]
         user: String,
         /// The password
-        #[arg(long, value_name = "PASSWORD")]
+        #[arg(long, value_name = "PASSWORD", allow_hyphen_values = true)]
         new_user_password: Option<String>,
         /// Create the user without a password; it can log in only with a client certificate
         #[arg(long, conflicts_with = "new_user_password")]

@@ -97,6 +97,7 @@ pub struct GlobalArgs {
     /// Password of --user
     #[arg(id = "as_password", long = "password", global = true, value_name = "PASSWORD")]
     #[arg(env = "ETCDCTL_PASSWORD", hide_env_values = true)]
+    #[arg(allow_hyphen_values = true)]
     pub password: Option<String>,
     /// Output format [default: simple; table for status, member list, cluster, snapshot and bench]
     #[arg(

@@ -43,6 +43,7 @@ pub(crate) struct TransportArgs {
     /// Token to send instead of logging in with --user
     #[arg(long, global = true, hide_short_help = true, value_name = "TOKEN")]
     #[arg(env = "ETCDCTL_AUTH_JWT_TOKEN", hide_env_values = true, value_parser = parse_token)]
+    #[arg(allow_hyphen_values = true)]
     auth_jwt_token: Option<HeaderValue>,
     /// Domain whose SRV records (_etcd-client._tcp, _etcd-client-ssl._tcp) replace --endpoints
     #[arg(
@@ -193,6 +194,19 @@ mod tests {
         for (time, seconds) in [("2s", Some(6)), ("1m", Some(60)), ("0", None)] {
             let options = parsed(&format!("--keepalive-time {time}")).options();
             assert_eq!(options.keep_alive_interval, seconds.map(Duration::from_secs));
+        }
+    }
+
+    /// One in 64 tokens does, and so do some generated passwords.
+    #[test]
+    fn secrets_can_begin_with_a_hyphen() {
+        for secret in ["-W-H0Mj5", "-wjson", "--H0Mj5"] {
+            let token = parsed(&format!("--auth-jwt-token {secret}")).auth_jwt_token;
+            assert_eq!(token.unwrap(), secret);
+            let words = format!("q user add a --new-user-password {secret} --user root --password {secret}");
+            let words: Vec<_> = words.split_whitespace().map(OsString::from).collect();
+            let global = Cli::read("q", "1", &words).unwrap().global;
+            assert_eq!(global.password.as_deref(), Some(secret));
         }
     }
 
