@@ -7,7 +7,7 @@ use crate::{
     api::Browsers,
     api::EtcdVersion,
     cli::{Args, ConfigError, settings::Settings, unsupported_wal_dir},
-    cluster::succession::DEFAULT_PRIORITY,
+    cluster::leader_transfer::DEFAULT_PRIORITY,
     cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
     data_dir::{identity::DataDir, storage::CACHES_BYTES},
     format::protocol::Formats,

@@ -234,7 +234,7 @@ impl Api {
 
     /// Resolves once this node no longer stores what its leader commits.
     fn left_behind(&self) -> BoxFuture<'static, ApiError> {
-        let mut left_behind = self.0.node.inner.leadership.isolation().left_behind.subscribe();
+        let mut left_behind = self.0.node.inner.leadership.serving().left_behind.subscribe();
         // The sender lives as long as the node.
         let node = self.0.node.clone();
         Box::pin(async move {

@@ -147,7 +147,7 @@ async fn set_priority(
     let changed = session
         .node()
         .inner
-        .succession
+        .leader_transfer
         .set_priority(member, priority)
         .await;
     let problem = match changed.map_err(|status| status.code()) {

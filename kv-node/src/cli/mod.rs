@@ -32,7 +32,7 @@ use tracing::level_filters::LevelFilter;
 
 use crate::{
     api::{Browsers, EtcdVersion},
-    cluster::succession::DEFAULT_PRIORITY,
+    cluster::leader_transfer::DEFAULT_PRIORITY,
     cluster::{bootstrap::Bootstrap, membership::autopilot::Policy},
     data_dir::{
         last_start::{Advertised, DEFAULT_LISTEN_PEER, LastStart},

@@ -7,7 +7,8 @@
 //! | `bootstrap` | founding or finding a cluster |
 //! | `membership` | joining, leaving, and autopilot |
 //! | `lease` | renewals and expiry |
-//! | `succession` | who should lead |
+//! | `monitor` | measures this node's health at each tick |
+//! | `leader_transfer` | who should lead |
 //! | `control` | the calls between nodes that do not belong to Raft |
 //! | `log_survey` | what the other members have in their logs |
 //! | `releases`, `versions` | the version of the protocol that all members speak |
@@ -15,11 +16,12 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod control;
+pub(crate) mod leader_transfer;
 pub(crate) mod lease;
 pub(crate) mod lending;
 pub(crate) mod log_survey;
 pub(crate) mod membership;
+pub(crate) mod monitor;
 pub(crate) mod releases;
 pub(crate) mod status;
-pub(crate) mod succession;
 mod versions;

@@ -1,22 +1,13 @@
 //! The state of a node as clients and probes see it.
 
-use std::time::Duration;
-
 use kv_core::{Alarm, AlarmKind};
 use openraft::async_runtime::watch::WatchReceiver;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use crate::{
     consensus::raft::Raft,
     format::types::{Member, MemberRole},
 };
-
-/// A node with more committed entries than this left to apply is not ready.
-const BEHIND_MAX: u64 = 5000;
-/// Nor is one that has not applied the next entry after this time.
-const APPLY_MAX: Duration = Duration::from_secs(10);
 
 /// A member as clients see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,31 +86,6 @@ pub struct Check {
     pub failure: Option<String>,
 }
 
-/// Notices when a node stops applying entries. The leader cannot: it only learns what is in the log.
-#[derive(Default)]
-pub(crate) struct Applying {
-    /// The last applied entry when the next one was first seen waiting, and that time.
-    waiting: Mutex<Option<(u64, Instant)>>,
-}
-
-impl Applying {
-    /// Why the store does not keep up with the log, if so.
-    pub(crate) fn failure(&self, status: &Status) -> Option<String> {
-        self.failure_at(status.committed_index, status.applied_index)
-    }
-
-    fn failure_at(&self, committed: u64, applied: u64) -> Option<String> {
-        let behind = committed.checked_sub(applied).filter(|behind| *behind > 0)?;
-        let mut waiting = self.waiting.lock();
-        waiting.take_if(|(after, _)| *after != applied);
-        let waited = waiting.get_or_insert((applied, Instant::now())).1.elapsed();
-        if waited >= APPLY_MAX {
-            return Some(format!("it has applied no entry for {} s", waited.as_secs()));
-        }
-        (behind > BEHIND_MAX).then(|| format!("{behind} entries behind"))
-    }
-}
-
 /// An alarm in the format of etcd's status response.
 pub(crate) fn alarm_text(alarm: &Alarm) -> String {
     let kind = match alarm.kind {
@@ -127,25 +93,4 @@ pub(crate) fn alarm_text(alarm: &Alarm) -> String {
         AlarmKind::Corrupt => "CORRUPT",
     };
     format!("memberID:{} alarm:{kind} ", alarm.member_id)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_store_is_behind_if_many_entries_wait_or_one_waits_for_long() {
-        let applying = Applying::default();
-        for (committed, applied, expected) in [
-            (7, 7, None),
-            (7, 7, None),
-            (8, 7, None),
-            (8, 7, Some("it has applied no entry for 10 s")),
-            (9, 8, None),
-            (6009, 9, Some("6000 entries behind")),
-        ] {
-            assert_eq!(applying.failure_at(committed, applied).as_deref(), expected);
-            tokio::time::advance(APPLY_MAX).await;
-        }
-    }
 }

@@ -8,10 +8,12 @@
 //! | `read_index` | makes reads linearizable |
 //! | `raft` | openraft's log and state machine, and the parts of it that we replace |
 //! | `peer` | Raft's messages between nodes, sent and received |
+//! | `health` | whether this node and its followers make progress |
 //! | `clock` | the cluster clock, which advances with the log |
 //! | `reconcile` | makes the store fit the log before Raft starts |
 
 pub(crate) mod clock;
+pub(crate) mod health;
 pub(crate) mod peer;
 pub(crate) mod raft;
 pub(crate) mod read_index;

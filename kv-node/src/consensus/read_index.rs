@@ -400,7 +400,7 @@ impl Rounds {
                 if let Some(witness) = self.witnesses.now() {
                     witness.attach(&mut request);
                 }
-                let pending = self.leadership.isolation().call();
+                let pending = self.leadership.serving().call();
                 let answer = tokio::select! {
                     answer = client.read_index(request) => answer,
                     () = self.leadership.replaced(id, Duration::ZERO) => return Err(ReadBarrierError::NoLeader),

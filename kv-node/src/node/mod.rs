@@ -10,7 +10,10 @@
 //! | `charter`, `copies` | what these two share: the identity of the history, their flags, the stream of changes |
 //! | `env`, `faults` | the disk, network and clocks that a node is given, and how the demo breaks them |
 
-use std::{sync::OnceLock, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use kv_archive::internals::Parent;
 use kv_core::{Alarm, AlarmKind, AuthError, Caller, Command, Outcome, Source};
@@ -33,20 +36,21 @@ pub(crate) mod replication;
 
 use crate::{
     cluster::{
+        leader_transfer::LeaderTransfer,
         lease::{renew::Renewer, route::Route},
         membership::{Membership, Refused, rules::Change},
         releases::Releases,
-        status::{Applying, Check, MemberInfo, Status, alarm_text},
-        succession::Succession,
+        status::{Check, MemberInfo, Status, alarm_text},
     },
     consensus::{
         clock::ClusterClock,
+        health::local::LocalProgress,
         raft::{
             Raft,
             forks::PeerLogs,
-            handover,
             leader::{LeaderContact, Leadership},
             roles::Roles,
+            transfer,
         },
         read_index::ReadIndex,
         write::propose::Proposer,
@@ -104,7 +108,7 @@ pub(crate) struct NodeInner {
     pub(crate) watch_progress_interval: Duration,
     /// Whether the node has begun to serve clients.
     pub(crate) serves: watch::Sender<bool>,
-    pub(crate) succession: Succession,
+    pub(crate) leader_transfer: LeaderTransfer,
     pub(crate) proposer: Proposer,
     pub(crate) read_index: ReadIndex,
     pub(crate) clock: ClusterClock,
@@ -130,7 +134,7 @@ pub(crate) struct NodeInner {
     /// Whether it has `--standby-of`.
     pub(crate) is_to_follow: bool,
     pub(crate) started: Instant,
-    pub(crate) applying: Applying,
+    pub(crate) progress: Arc<Mutex<LocalProgress>>,
     pub(crate) background: TaskTracker,
     pub(crate) stop: CancellationToken,
     /// Why the cluster rejected this node, if it did.
@@ -295,7 +299,7 @@ impl Node {
         if is_led {
             // The task that sets this notices a new leader later. Until then, each new stream that requires a leader
             // would end at once.
-            let leaderless = &self.inner.leadership.isolation().leaderless;
+            let leaderless = &self.inner.leadership.serving().leaderless;
             leaderless.send_if_modified(std::mem::take);
         }
         is_led
@@ -317,12 +321,12 @@ impl Node {
 
     /// Reports whether there has been no leader for longer than an election takes.
     pub(crate) fn leaderless(&self) -> watch::Receiver<bool> {
-        self.inner.leadership.isolation().leaderless.subscribe()
+        self.inner.leadership.serving().leaderless.subscribe()
     }
 
     /// Whether there has been no leader for longer than an election takes, and there still is none.
     pub(crate) fn is_leaderless(&self) -> bool {
-        let was_leaderless = *self.inner.leadership.isolation().leaderless.borrow();
+        let was_leaderless = *self.inner.leadership.serving().leaderless.borrow();
         was_leaderless && self.leader().is_none()
     }
 
@@ -466,14 +470,14 @@ impl Node {
 
     /// Whether a member votes. A member that a client added as a voter only votes once it has caught up.
     pub(crate) fn is_voter(&self, id: u64) -> bool {
-        handover::is_voter(&self.inner.raft, id)
+        transfer::is_voter(&self.inner.raft, id)
     }
 
     /// Transfers leadership to a voter, if this node leads. Returns `false` if `to` is not a voter, or has not
     /// taken over by the deadline.
     pub async fn transfer_leader(&self, to: u64, deadline: Instant) -> bool {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        handover::transfer_leader(&self.inner.raft, to, timeout).await
+        transfer::transfer_leader(&self.inner.raft, to, timeout).await
     }
 
     /// Why this node does not follow a leader, and is none itself.
@@ -507,11 +511,12 @@ impl Node {
         let stalled = log
             .stalled_for
             .map(|for_| format!("the disk has been full for {} s", for_.as_secs()));
+        let behind = (self.inner.progress.lock()).apply_failure(status.committed_index, status.applied_index);
         let check = |name, failure| Check { name, failure };
         vec![
             check("running", running),
             check("leader", self.unled().map(str::to_owned)),
-            check("caught_up", self.inner.applying.failure(&status)),
+            check("caught_up", behind),
             check("log", log.failed.or(stalled)),
             check(
                 "standby",

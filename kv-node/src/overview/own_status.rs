@@ -124,7 +124,7 @@ impl Overview {
 
     fn evidence(&self, now: &Sample, revision: i64) -> Evidence {
         let (node, machine) = (&self.0.node, &self.0.machine);
-        let (log_disk, store_disk) = node.instruments().disks().waits();
+        let (log_disk, store_disk) = node.inner.progress.lock().disk_waits();
         let in_use: Vec<_> = machine.certificates.in_use().collect();
         let validities = in_use.iter().flat_map(|files| &files.validities);
         let by_flag: BTreeMap<_, _> = validities.map(|one| (one.flag, one)).collect();

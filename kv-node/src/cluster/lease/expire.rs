@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{keeper::Keeper, ledger::Due};
 use crate::{
-    cluster::succession::Succession, consensus::write::propose::Proposer, format::protocol::Feature,
+    cluster::leader_transfer::LeaderTransfer, consensus::write::propose::Proposer, format::protocol::Feature,
 };
 
 /// Maximum number of leases that one command expires: all their keys are deleted in one step of the state machine.
@@ -36,7 +36,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Expiry {
     pub(crate) keeper: Keeper,
     pub(crate) proposer: Proposer,
-    pub(crate) succession: Succession,
+    pub(crate) leader_transfer: LeaderTransfer,
 }
 
 impl Expiry {
@@ -88,7 +88,7 @@ impl Expiry {
         match look.flatten() {
             None => self.restart_all(term).await?,
             // Their renewals may be stuck on the way here, and the next leader restarts them.
-            Some((Due::Now(_), ..)) if self.succession.may_hand_over() => return Some(RETRY_PAUSE),
+            Some((Due::Now(_), ..)) if self.leader_transfer.is_considered() => return Some(RETRY_PAUSE),
             Some((Due::Now(ids), ..)) => self.expire(term, ids).await?,
             Some((_, _, true)) if !keeper.releases.all_have(Feature::RenewalsInMemory) => {
                 self.expire(term, Vec::new()).await?

@@ -215,7 +215,7 @@ impl Route {
                 .expect("requests are valid JSON")
                 .into(),
         };
-        let pending = self.keeper.leadership.isolation().call();
+        let pending = self.keeper.leadership.serving().call();
         let response = ControlClient::new(self.connection(leader, member)?)
             .call(call)
             .await?;

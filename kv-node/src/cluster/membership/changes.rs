@@ -14,7 +14,7 @@ use crate::{
         control::{ChangeAnswer, ChangeRequest, ControlError},
         status::MemberInfo,
     },
-    consensus::raft::{handover, leader::Leader},
+    consensus::raft::{leader::Leader, transfer},
     format::types::{Member, MemberRole},
 };
 
@@ -124,7 +124,7 @@ impl Membership {
         let own = *self.raft.node_id();
         if matches!(change, Change::Remove { id } | Change::Leave { id } if id == own) {
             // The next leader removes this node. The caller retries there.
-            handover::hand_over(&self.raft, |_| 0).await;
+            transfer::to_best_voter(&self.raft, |_| 0).await;
             return ChangeAnswer::NotLeader;
         }
         tracing::info!(?change, "changing the membership");

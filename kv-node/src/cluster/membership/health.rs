@@ -5,16 +5,16 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::progress::{Progress, Replication};
+use crate::consensus::health::follower::{FollowerProgress, Replication};
 
 /// If two checks are further apart, this node was paused.
-const LOOK_MAX: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// How long each member has been responding or silent, as seen by one leader.
 #[derive(Debug, Default)]
 pub(super) struct Health {
     term: Option<u64>,
-    looked_at: Duration,
+    checked_at: Duration,
     members: BTreeMap<u64, Seen>,
 }
 
@@ -22,7 +22,7 @@ pub(super) struct Health {
 struct Seen {
     answers: bool,
     since: Duration,
-    progress: Progress,
+    progress: FollowerProgress,
 }
 
 impl Health {
@@ -34,11 +34,11 @@ impl Health {
         term: Option<u64>,
         answers: impl IntoIterator<Item = (u64, bool, Replication)>,
     ) {
-        let passed = now.saturating_sub(self.looked_at);
-        if term.is_none() || term != self.term || passed > LOOK_MAX {
+        let passed = now.saturating_sub(self.checked_at);
+        if term.is_none() || term != self.term || passed > CHECK_INTERVAL_MAX {
             self.members.clear();
         }
-        (self.term, self.looked_at) = (term, now);
+        (self.term, self.checked_at) = (term, now);
         if term.is_none() {
             return;
         }
@@ -47,7 +47,7 @@ impl Health {
             let mut seen = before.get(&id).copied().unwrap_or(Seen {
                 answers,
                 since: now,
-                progress: Progress::new(now, replication),
+                progress: FollowerProgress::new(now, replication),
             });
             if seen.answers != answers {
                 (seen.answers, seen.since) = (answers, now);
@@ -63,7 +63,7 @@ impl Health {
     }
 
     /// The progress of a member. `None` if this node does not lead, or does not know the member.
-    pub(super) fn progress(&self, id: u64) -> Option<&Progress> {
+    pub(super) fn progress(&self, id: u64) -> Option<&FollowerProgress> {
         self.members.get(&id).map(|seen| &seen.progress)
     }
 

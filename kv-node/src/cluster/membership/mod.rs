@@ -9,7 +9,7 @@
 //! | `rules` | which changes are allowed (no I/O) |
 //! | `changes` | changes requested by clients, on any node |
 //! | `autopilot` | changes that the leader makes automatically (no I/O) |
-//! | `health`, `progress` | how long members have been silent, and whether their logs keep up |
+//! | `health` | how long members have been silent, and whether their logs keep up |
 //! | `pilot` | carries out the decisions of `autopilot` |
 //! | `report`, `reporting` | a report on the members and autopilot's decisions for operators |
 //! | `announce` | registers this node with the cluster, and detects when it was removed |
@@ -23,7 +23,6 @@ pub(crate) mod copies;
 mod health;
 mod moves;
 mod pilot;
-mod progress;
 pub(crate) mod report;
 mod reporting;
 pub(crate) mod rules;
@@ -343,7 +342,7 @@ impl Membership {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or(0);
-        let election = self.leadership.election();
+        let tick = self.leadership.tick();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let (health, now, within) = (self.health.lock(), self.started.elapsed(), self.answered_within());
@@ -352,10 +351,10 @@ impl Membership {
             let same_for = health.of(*id, now).filter(|(before, _)| *before == answers);
             let (is_own, progress) = (*id == metrics.id, health.progress(*id));
             let keeps_up = matched(&metrics, *id).is_some_and(|matched| {
-                let is_recent = progress.is_none_or(|seen| seen.keeps_up(now, Some(matched), election));
+                let is_recent = progress.is_none_or(|seen| seen.keeps_up(now, Some(matched), tick));
                 matched >= last || (last - matched <= CAUGHT_UP_ENTRIES && is_recent)
             });
-            let stalled_for = progress.and_then(|progress| progress.stalled_for(election));
+            let stalled_for = progress.and_then(|progress| progress.stalled_for(tick));
             let peer = Peer {
                 member: member.clone(),
                 votes: voters.contains(id),

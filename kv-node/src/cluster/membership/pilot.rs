@@ -7,7 +7,8 @@ use std::{
 
 use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
 
-use super::{Membership, Undone, autopilot::Action, progress::Replication};
+use super::{Membership, Undone, autopilot::Action};
+use crate::consensus::health::follower::Replication;
 use crate::{
     consensus::raft::{Raft, leader::Leader, snapshot_transfer::transfers::Transfers},
     format::types::Member,

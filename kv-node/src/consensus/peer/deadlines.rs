@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::consensus::health::limits;
+
 /// A shorter election timeout is chosen to replace leaders sooner, and does not make a busy peer faster.
 const UNIT_MIN: Duration = Duration::from_secs(1);
 
@@ -21,6 +23,11 @@ impl Deadlines {
     /// The election timeout, but not less than its default.
     pub(crate) fn unit(self) -> Duration {
         self.unit
+    }
+
+    /// The interval at which health is measured.
+    pub(crate) fn tick(self) -> Duration {
+        self.unit / limits::ELECTION
     }
 
     /// For opening a connection, which takes two round trips with TLS. Also for the acknowledgement of anything that is sent on it.
@@ -44,7 +51,7 @@ impl Deadlines {
     }
 
     /// For another voter to take over the leadership.
-    pub(crate) fn handover(self) -> Duration {
+    pub(crate) fn transfer(self) -> Duration {
         self.unit
     }
 

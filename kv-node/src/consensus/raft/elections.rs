@@ -35,8 +35,8 @@ use super::{
 };
 use crate::format::types::{LogId, TypeConfig, Vote};
 
-/// Checks per heartbeat interval.
-const LOOKS_PER_HEARTBEAT: u32 = 4;
+/// Ticks per heartbeat interval.
+const TICKS_PER_HEARTBEAT: u32 = 4;
 /// An ID that no member has. Transferring leadership to it only ends the leader's lease.
 const NO_NODE: u64 = 0;
 
@@ -56,7 +56,7 @@ struct View {
     /// Whether this node waits for votes.
     is_candidate: bool,
     /// How much longer than the others this node waits.
-    reluctance: Duration,
+    campaign_delay: Duration,
     /// See [`PeerLogs::may_campaign`].
     may_campaign: bool,
 }
@@ -75,7 +75,7 @@ enum ElectionAction {
 struct ElectionTimer {
     heartbeat: Duration,
     election: Duration,
-    looked_at: Duration,
+    ticked_at: Duration,
     /// The term and the number of signs of life at the last check.
     known: (u64, u64),
     /// How long nothing has changed, counting only time in which this node was running.
@@ -106,7 +106,7 @@ impl ElectionTimer {
         ElectionTimer {
             heartbeat,
             election,
-            looked_at: now,
+            ticked_at: now,
             known: (0, 0),
             quiet: Duration::ZERO,
             gave_up: false,
@@ -117,14 +117,14 @@ impl ElectionTimer {
         }
     }
 
-    fn look_interval(&self) -> Duration {
-        self.heartbeat / LOOKS_PER_HEARTBEAT
+    fn tick_interval(&self) -> Duration {
+        self.heartbeat / TICKS_PER_HEARTBEAT
     }
 
     /// Decides what to do at `now`. `chance` is a random number between 0 and 1.
     fn decide(&mut self, now: Duration, view: &View, chance: f64) -> ElectionAction {
-        let passed = now.saturating_sub(std::mem::replace(&mut self.looked_at, now));
-        self.quiet += passed.min(2 * self.look_interval());
+        let passed = now.saturating_sub(std::mem::replace(&mut self.ticked_at, now));
+        self.quiet += passed.min(2 * self.tick_interval());
         self.hurry = self.next_hurry(view);
         self.outdone = view.signs.outdone;
         if view.signs.count != self.known.1 {
@@ -134,7 +134,7 @@ impl ElectionTimer {
             self.known = (view.term, view.signs.count);
             (self.quiet, self.gave_up) = (Duration::ZERO, false);
         }
-        if view.may_campaign && self.quiet >= self.patience(view) + view.reluctance {
+        if view.may_campaign && self.quiet >= self.timeout(view) + view.campaign_delay {
             self.campaigns += 1;
             self.hurry = match self.hurry {
                 Hurry::First(_) => Hurry::Tried,
@@ -175,7 +175,7 @@ impl ElectionTimer {
         self.heartbeat * 3 / 2
     }
 
-    fn patience(&self, view: &View) -> Duration {
+    fn timeout(&self, view: &View) -> Duration {
         if let Hurry::First(due) | Hurry::Second(due) = self.hurry {
             due
         } else if self.campaigns > 0 {
@@ -206,31 +206,31 @@ fn is_lost(view: &View) -> bool {
     view.is_led && !(view.signs.is_connected && view.signs.term >= view.term)
 }
 
-/// Starts elections for a node, and sends heartbeats while it leads. Returns when Raft has stopped. `reluctance` says by how
+/// Starts elections for a node, and sends heartbeats while it leads. Returns when Raft has stopped. `campaign_delay` says by how
 /// much its campaigns are to be delayed.
 pub(crate) async fn run(
     raft: Raft,
     heard: LeaderContact,
     peer_logs: PeerLogs,
     (heartbeat, election): (Duration, Duration),
-    reluctance: impl Fn() -> Duration,
+    campaign_delay: impl Fn() -> Duration,
 ) {
     let started = Instant::now();
     let mut timer = ElectionTimer::new(heartbeat, election, Duration::ZERO);
-    let mut looks = interval(timer.look_interval());
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(timer.tick_interval());
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let metrics = raft.server_metrics();
-    for look in 0_u32.. {
-        looks.tick().await;
+    for tick in 0_u32.. {
+        ticks.tick().await;
         if metrics.borrow_watched().state == ServerState::Leader {
-            if look % LOOKS_PER_HEARTBEAT == 0 && raft.trigger().heartbeat().await.is_err() {
+            if tick % TICKS_PER_HEARTBEAT == 0 && raft.trigger().heartbeat().await.is_err() {
                 return;
             }
             continue;
         }
         let (view, vote) = {
             let metrics = metrics.borrow_watched();
-            (view(&metrics, heard.signs(), reluctance()), metrics.vote)
+            (view(&metrics, heard.signs(), campaign_delay()), metrics.vote)
         };
         let Some(mut view) = view else { continue };
         view.may_campaign = peer_logs.may_campaign();
@@ -296,7 +296,7 @@ pub(crate) fn with_predecessor(raft: &Raft, mut request: VoteRequest<TypeConfig>
 }
 
 /// Returns `None` if this node must not campaign.
-fn view(metrics: &RaftServerMetrics<TypeConfig>, signs: Signs, reluctance: Duration) -> Option<View> {
+fn view(metrics: &RaftServerMetrics<TypeConfig>, signs: Signs, campaign_delay: Duration) -> Option<View> {
     let membership = metrics.membership_config.membership();
     // A voter whose removal is not committed may be the only node that has this entry. Its log is then longer than those
     // of the others, so it votes for none of them, and only it can be elected to finish the change.
@@ -320,7 +320,7 @@ fn view(metrics: &RaftServerMetrics<TypeConfig>, signs: Signs, reluctance: Durat
         turn: before.count() as u32,
         is_alone,
         is_candidate: metrics.state == ServerState::Candidate,
-        reluctance: if is_alone { Duration::ZERO } else { reluctance },
+        campaign_delay: if is_alone { Duration::ZERO } else { campaign_delay },
         may_campaign: true,
     })
 }
@@ -352,7 +352,7 @@ mod tests {
             turn: 0,
             is_alone: false,
             is_candidate: false,
-            reluctance: Duration::ZERO,
+            campaign_delay: Duration::ZERO,
             may_campaign: true,
         }
     }
@@ -406,7 +406,7 @@ mod tests {
         assert_eq!(wait_for(&silent), (Some(1000), 1100));
         assert_eq!(wait_for(&View { turn: 1, ..silent }), (Some(1000), 1225));
         let reluctant = View {
-            reluctance: ELECTION,
+            campaign_delay: ELECTION,
             ..silent
         };
         assert_eq!(wait_for(&reluctant), (Some(1000), 2100));
@@ -421,7 +421,7 @@ mod tests {
             ..silent
         };
         assert_eq!(wait_for(&not_led), (None, 250));
-        // The only voter needs no patience, but its disk may need time to store the vote.
+        // The only voter needs no timeout, but its disk may need time to store the vote.
         let alone = View {
             is_alone: true,
             ..not_led

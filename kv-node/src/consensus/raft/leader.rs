@@ -16,9 +16,9 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Raft, isolation::Isolation, roles::Roles};
+use super::{Raft, roles::Roles};
 use crate::{
-    consensus::peer::deadlines::Deadlines,
+    consensus::{health::serving::ServingState, peer::deadlines::Deadlines},
     format::types::{LogId, Member, StoredMembership, TypeConfig},
 };
 
@@ -175,7 +175,7 @@ pub(crate) struct Leadership {
     election: Duration,
     /// The last leader other than this node.
     other: Arc<Mutex<Option<OtherLeader>>>,
-    isolation: Arc<Isolation>,
+    serving: Arc<ServingState>,
 }
 
 struct OtherLeader {
@@ -195,7 +195,7 @@ impl Leadership {
             heard,
             election,
             other: Arc::default(),
-            isolation: Arc::default(),
+            serving: Arc::default(),
         }
     }
 
@@ -204,22 +204,25 @@ impl Leadership {
         self.election
     }
 
+    /// The interval at which health is measured.
+    pub(crate) fn tick(&self) -> Duration {
+        Deadlines::of(self.election).tick()
+    }
+
     /// A leader that is silent for longer is considered lost.
-    fn patience(&self) -> Duration {
+    fn silence_max(&self) -> Duration {
         lease(self.election)
     }
 
-    pub(crate) fn isolation(&self) -> &Isolation {
-        &self.isolation
+    pub(crate) fn serving(&self) -> &ServingState {
+        &self.serving
     }
 
-    /// Whether this node has been of no use for about three election timeouts, and still is.
+    /// Whether this node has been unable to serve for about three election timeouts, and still is.
     pub(crate) fn is_isolated(&self) -> bool {
-        let is_left_behind = *self.isolation.left_behind.borrow();
-        let was_leaderless = self.isolation.is_long_leaderless.load(Ordering::Relaxed);
-        is_left_behind
-            || (was_leaderless && !self.is_led())
-            || self.isolation.is_unheard(Deadlines::of(self.election))
+        let is_left_behind = *self.serving.left_behind.borrow();
+        let was_leaderless = self.serving.is_long_leaderless.load(Ordering::Relaxed);
+        is_left_behind || (was_leaderless && !self.is_led()) || self.serving.is_unheard(self.tick())
     }
 
     /// The deadline for finding a leader, for a request that arrives now.
@@ -239,7 +242,7 @@ impl Leadership {
                     Leader::Unknown
                 }
             }
-            Some(_) if self.heard.ago() > self.patience() => Leader::Unknown,
+            Some(_) if self.heard.ago() > self.silence_max() => Leader::Unknown,
             Some(id) => match self.member(id, &metrics.membership_config) {
                 Some(member) => Leader::There(id, member),
                 None => Leader::Unknown,
@@ -285,9 +288,9 @@ impl Leadership {
                 && metrics
                     .last_quorum_acked
                     .as_ref()
-                    .is_none_or(|acked| acked.elapsed() > self.patience())
+                    .is_none_or(|acked| acked.elapsed() > self.silence_max())
         } else {
-            self.heard.ago() > self.patience()
+            self.heard.ago() > self.silence_max()
         };
         metrics.current_leader.filter(|_| !silent)
     }

@@ -9,17 +9,18 @@ use super::{
     leader::{Leadership, lease},
     roles::Roles,
 };
-use crate::{consensus::peer::deadlines::Deadlines, telemetry::metrics};
+use crate::{consensus::health::limits, telemetry::metrics};
 
 /// Streams that require a leader are ended after this many checks without one. Checks are half an election timeout
 /// apart, and a leader is considered lost after one and a half, so streams end after about three, as in etcd.
-const LEADERLESS_LOOKS: u32 = 3;
+const LEADERLESS_CHECKS: u32 = 3;
 
-/// Sets `Isolation::leaderless` when there has been no leader for several election timeouts, and clears it when there is one
+/// Sets `ServingState::leaderless` when there has been no leader for several election timeouts, and clears it when there is one
 /// again.
 pub(crate) async fn notice_no_leader(raft: Raft, leadership: Leadership) {
-    let (isolation, election) = (leadership.isolation(), leadership.election());
-    let long = 3 * Deadlines::of(election).unit() - lease(election);
+    let serving = leadership.serving();
+    let election = leadership.election();
+    let long = leadership.tick() * limits::UNANSWERED - lease(election);
     let mut without = 0_u32;
     loop {
         tokio::time::sleep(election / 2).await;
@@ -27,12 +28,12 @@ pub(crate) async fn notice_no_leader(raft: Raft, leadership: Leadership) {
             Some(_) => 0,
             None => without.saturating_add(1),
         };
-        let lost = without >= LEADERLESS_LOOKS;
-        isolation
+        let lost = without >= LEADERLESS_CHECKS;
+        serving
             .leaderless
             .send_if_modified(|leaderless| std::mem::replace(leaderless, lost) != lost);
         let is_long = election / 2 * without >= long;
-        isolation.is_long_leaderless.store(is_long, Ordering::Relaxed);
+        serving.is_long_leaderless.store(is_long, Ordering::Relaxed);
     }
 }
 

@@ -22,10 +22,7 @@ pub(crate) mod forks;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzz;
 pub(crate) mod guards;
-pub(crate) mod handover;
 pub(crate) mod heartbeats;
-pub(crate) mod isolation;
-pub(crate) mod lag;
 pub(crate) mod leader;
 pub(crate) mod leader_changes;
 pub(crate) mod log_store;
@@ -34,6 +31,7 @@ pub(crate) mod roles;
 pub(crate) mod snapshot_transfer;
 pub(crate) mod state_machine;
 pub(crate) mod term_history;
+pub(crate) mod transfer;
 pub(crate) mod witness;
 
 use crate::format::types::TypeConfig;

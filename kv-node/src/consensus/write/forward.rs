@@ -232,7 +232,7 @@ impl LeaderCaller {
             return;
         }
         let commands = batch.iter().map(|waiting| waiting.encoded.clone()).collect();
-        let pending = self.leadership.isolation().call();
+        let pending = self.leadership.serving().call();
         let call = self
             .client
             .propose(for_leader(ProposeRequest { commands }, &self.history));

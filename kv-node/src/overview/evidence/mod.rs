@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{consensus::raft::forks::LogReport, telemetry::instruments::Waits};
+use crate::consensus::{health::disk::Waits, raft::forks::LogReport};
 pub(super) use link::{Fault, Link, LinkState};
 pub(super) use links::Links;
 pub(super) use trend::{BUCKET, Growth, Rates, Sample, Trend};

@@ -18,7 +18,7 @@ use super::link::{Fault, Probed};
 use crate::{
     cluster::{
         control::{CLIENT_PORT, ControlClient, innermost_cause, send},
-        succession::{LARGE_PROBE_BYTES, SMALL_PROBE_BYTES},
+        leader_transfer::{LARGE_PROBE_BYTES, SMALL_PROBE_BYTES},
     },
     consensus::peer::{
         deadlines::Messages,
@@ -144,7 +144,7 @@ impl Prober {
         limit: Duration,
     ) -> Option<Duration> {
         let began = Instant::now();
-        let echo = self.node.inner.succession.echo(transport, target.id, bytes);
+        let echo = self.node.inner.leader_transfer.echo(transport, target.id, bytes);
         timeout(limit, echo).await.ok()?.ok()?;
         Some(began.elapsed())
     }

@@ -5,13 +5,13 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
+    consensus::health::disk::Waits,
     consensus::raft::forks::LogReport,
     format::types::log_summary::tests::summary as log_summary,
     overview::{
         evidence::{Certificate, Evidence, Fault, Link, LinkState},
         merge::show_fork,
     },
-    telemetry::instruments::Waits,
 };
 
 const DAY_S: i64 = 86_400;

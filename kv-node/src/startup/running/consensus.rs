@@ -13,13 +13,14 @@ use crate::{
     cli::settings::Settings,
     cluster::{
         control::ControlClient,
+        leader_transfer::LeaderTransfer,
         lease::{keeper::Keeper, renew::Renewer, route::Route},
         membership::Membership,
         releases::Releases,
-        succession::Succession,
     },
     consensus::{
         clock::ClusterClock,
+        health::local::LocalProgress,
         peer::network::Network,
         raft::{
             Raft,
@@ -131,7 +132,7 @@ impl Running {
             releases.clone(),
         );
         let priority = self.settings.leader_priority;
-        let succession = Succession::new(ids.cluster_id, &raft, &network, priority);
+        let leader_transfer = LeaderTransfer::new(ids.cluster_id, &raft, &network, priority);
         let leases = Route::new(ids.cluster_id, keeper, network, timeout);
         let renewer = Renewer::start(leases.clone(), proposer.clone());
         let membership = Membership::new(
@@ -142,6 +143,7 @@ impl Running {
             self.settings.max_learners,
             self.settings.autopilot,
         );
+        let progress = Arc::new(LocalProgress::new(leadership.tick()).into());
         Ok(Node {
             inner: Shared::new(NodeInner {
                 ids,
@@ -157,7 +159,7 @@ impl Running {
                 hub,
                 watch_progress_interval: self.settings.watch_progress_interval,
                 serves: watch::Sender::new(false),
-                succession,
+                leader_transfer,
                 proposer,
                 read_index,
                 clock,
@@ -177,7 +179,7 @@ impl Running {
                 times: Default::default(),
                 is_to_follow: self.settings.copies.upstream.is_some(),
                 started: Instant::now(),
-                applying: Default::default(),
+                progress,
                 background: TaskTracker::new(),
                 stop: self.stop.clone(),
                 refused: watch::Sender::new(None),

@@ -14,14 +14,14 @@ use crate::{
         lease::expire::Expiry,
         log_survey::{self, LogSurvey},
         membership::{Announced, Refused, copies},
-        succession::Monitor,
+        monitor::Monitor,
     },
     consensus::{
         peer::{network::Network, service::PeerService},
         raft::{
             Raft, closing, elections,
             heartbeats::Answerer,
-            lag, leader_changes,
+            leader_changes,
             snapshot_transfer::{receive::Arrivals, writes::Writes},
         },
     },
@@ -97,7 +97,7 @@ impl Running {
         let calls = rolled_back::add_to(calls, cluster_id, &network);
         let calls = self.watch_for_forks(node, &survey, calls);
         let calls = inner.leases.add_to(calls);
-        let calls = inner.succession.add_to(calls);
+        let calls = inner.leader_transfer.add_to(calls);
         let calls = self.lender.add_to(calls, &self.history);
         let calls = overview.add_to(calls);
         let calls = allowance::add_to(calls, cluster_id, &inner.space);
@@ -156,8 +156,8 @@ impl Running {
             }
             refused.send_replace(Some(why));
         });
-        let succession = inner.succession.clone();
-        let reluctance = move || succession.reluctance();
+        let leader_transfer = inner.leader_transfer.clone();
+        let campaign_delay = move || leader_transfer.campaign_delay();
         self.background(
             node,
             elections::run(
@@ -165,7 +165,7 @@ impl Running {
                 inner.heard.clone(),
                 inner.peer_logs.clone(),
                 self.settings.timing(),
-                reluctance,
+                campaign_delay,
             ),
         );
         self.background(node, membership.pilot(network.transfers().clone()));
@@ -229,27 +229,31 @@ impl Running {
         let expiry = Expiry {
             keeper: inner.leases.keeper().clone(),
             proposer: inner.proposer.clone(),
-            succession: inner.succession.clone(),
+            leader_transfer: inner.leader_transfer.clone(),
         };
         self.background(node, expiry.run());
         self.background(
             node,
             leader_changes::notice_no_leader(inner.raft.clone(), inner.leadership.clone()),
         );
-        self.background(
-            node,
-            lag::notice(inner.raft.clone(), inner.heard.clone(), inner.leadership.clone()),
-        );
         let monitor = Monitor {
+            raft: inner.raft.clone(),
+            network: network.clone(),
             wal: inner.wal.clone(),
             store: inner.store.clone(),
-            instruments: inner.instruments.clone(),
             space: inner.space.clone(),
             heard: inner.heard.clone(),
             leadership: inner.leadership.clone(),
             read_index: inner.read_index.clone(),
+            progress: inner.progress.clone(),
+            leader_transfer: inner.leader_transfer.clone(),
         };
-        self.background(node, inner.succession.clone().run(monitor));
+        self.background(node, monitor.run());
+        let leader_transfer = inner.leader_transfer.clone();
+        self.background(
+            node,
+            leader_transfer.run(inner.heard.clone(), inner.leadership.clone()),
+        );
         self.background(
             node,
             contained(overview::record(node.clone(), self.settings.name.clone())),

@@ -76,7 +76,7 @@ impl Running {
             }
         };
         note_lead();
-        node.inner.succession.leave().await;
+        node.inner.leader_transfer.leave().await;
         self.stop.cancel();
         self.client_servers.close();
         self.client_servers.wait().await;

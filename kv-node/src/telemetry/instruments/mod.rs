@@ -1,12 +1,11 @@
 //! What a node measures for people who watch the cluster: how long requests take, when log entries reach each stage,
 //! which keys are written most, who sends most requests, and what has happened.
 //!
-//! Measuring costs time in every request, so it is off unless somebody watches. Only the timeline, the ages of revisions, the number
-//! of requests and the waits for the disks are always kept.
+//! Measuring costs time in every request, so it is off unless somebody watches. Only the timeline, the ages of revisions and the
+//! number of requests are always kept.
 
 mod ages;
 mod clients;
-mod disks;
 mod keys;
 mod meter;
 mod stages;
@@ -27,7 +26,6 @@ use crate::runtime::wall_clock::UnixClock;
 
 pub(crate) use ages::Ages;
 pub(crate) use clients::BusyClients;
-pub(crate) use disks::{Disks, Waits};
 pub(crate) use keys::BusyKeys;
 pub(crate) use meter::{Durations, Meter, quantile_us};
 pub(crate) use stages::{Ago, Stage, Stages};
@@ -51,7 +49,6 @@ struct InstrumentsInner {
     clients: BusyClients,
     timeline: Timeline,
     ages: Ages,
-    disks: Disks,
     ballot: Mutex<Option<LastVote>>,
     backup_failure: Mutex<Option<String>>,
 }
@@ -141,11 +138,6 @@ impl Instruments {
     /// How old revisions are.
     pub(crate) fn ages(&self) -> &Ages {
         &self.0.ages
-    }
-
-    /// How long the log and the store wait for their disks.
-    pub(crate) fn disks(&self) -> &Disks {
-        &self.0.disks
     }
 
     /// Records the answer to a candidate. A vote remains, although this node then rejects the other candidates of the term.

@@ -1,4 +1,4 @@
-//! Finds the voter that should lead in the result of a survey, without I/O or a clock.
+//! Finds the voter that should lead in the result of a connectivity check, without I/O or a clock.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::standing::Standing;
+use super::voter_health::VoterHealth;
 
 /// With more voters, trying all majorities would take too long. Then all count alike.
 const VOTERS_TRIED_MAX: usize = 11;
@@ -15,33 +15,35 @@ const VOTERS_TRIED_MAX: usize = 11;
 /// What one voter has found.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Report {
-    pub standing: Standing,
+    #[serde(rename = "standing")]
+    pub health: VoterHealth,
     /// How long its probe of each other voter took, if that has succeeded.
     pub probes: BTreeMap<u64, Duration>,
 }
 
 impl Report {
-    /// Whether its voter does not reach the leader, but does reach enough others within `limit` to elect one of them.
+    /// Whether the voter does not reach the leader, but does reach enough others within `limit` to elect one of them.
     pub(super) fn speaks_against(&self, leader: u64, voters: usize, limit: Duration) -> bool {
         let near = self.probes.values().filter(|took| **took <= limit).count();
         !self.probes.contains_key(&leader) && 1 + near > voters / 2
     }
 }
 
+/// The result of a connectivity check.
 #[derive(Debug)]
-pub(super) struct Survey {
+pub(super) struct Connectivity {
     pub leader: u64,
     pub voters: Vec<u64>,
-    /// A link of a candidate counts if its probes took no longer. One of the leader may take twice as long, so that two voters with similar
-    /// links do not hand over to each other.
+    /// A candidate's link counts if its probes took no longer than this. The leader's probes may take twice as long, so that two voters with
+    /// similar links do not transfer the leadership to each other.
     pub limit: Duration,
-    /// Those that have arrived.
+    /// The reports that have arrived, by voter.
     pub reports: BTreeMap<u64, Report>,
 }
 
-impl Survey {
-    /// The voters that would serve most members, if they would serve more than the leader does, among them one in `troubled`.
-    pub(super) fn better_leaders(&self, troubled: &BTreeSet<u64>) -> Vec<u64> {
+impl Connectivity {
+    /// The voters that would serve most members, if they would serve more than the leader does, among them one in `faulty`.
+    pub(super) fn better_leaders(&self, faulty: &BTreeSet<u64>) -> Vec<u64> {
         let now = self.served_by(self.leader);
         // A majority with quick links comes before one with slow links.
         let owed = [self.limit, 2 * self.limit].map(|limit| self.owed_service(limit));
@@ -51,7 +53,7 @@ impl Survey {
         };
         let helps = |served: &BTreeSet<u64>| {
             let is_helped = |id: &u64| *id == self.leader || (served.contains(id) && !now.contains(id));
-            score(served) > score(&now) && troubled.iter().any(is_helped)
+            score(served) > score(&now) && faulty.iter().any(is_helped)
         };
         let better = self.candidates().filter(|(_, served)| helps(served));
         let scores: Vec<_> = better.map(|(id, served)| (score(&served), id)).collect();
@@ -88,28 +90,26 @@ impl Survey {
 
     /// The other voters that could lead, with those that each would serve.
     fn candidates(&self) -> impl Iterator<Item = (u64, BTreeSet<u64>)> {
-        let willing = |(id, report): &(&u64, &Report)| **id != self.leader && !report.standing.is_stopping;
+        let willing = |(id, report): &(&u64, &Report)| **id != self.leader && !report.health.is_stopping;
         let candidates = self.reports.iter().filter(willing);
         let candidates = candidates.map(|(id, _)| (*id, self.served_by(*id)));
         candidates.filter(|(_, served)| !served.is_empty())
     }
 
-    /// Empty if the voter cannot commit anything.
+    /// The voters that a leader would serve; none if it could not commit anything.
     fn served_by(&self, leader: u64) -> BTreeSet<u64> {
         let limit = if leader == self.leader {
             2 * self.limit
         } else {
             self.limit
         };
-        let is_served = |id: &u64| self.has_sound_disks(*id) && self.are_linked(leader, *id, limit);
+        let is_served = |id: &u64| self.has_healthy_disks(*id) && self.are_linked(leader, *id, limit);
         let served: BTreeSet<u64> = self.voters.iter().copied().filter(is_served).collect();
-        match served.contains(&leader) && served.len() > self.voters.len() / 2 {
-            true => served,
-            false => BTreeSet::new(),
-        }
+        let can_commit = served.contains(&leader) && served.len() > self.voters.len() / 2;
+        if can_commit { served } else { BTreeSet::new() }
     }
 
-    /// The voters in any majority whose members have sound disks and reach each other within a limit. They come first if not all can be served.
+    /// The voters in any majority whose members have healthy disks and reach each other within a limit. They come first if not all can be served.
     fn owed_service(&self, limit: Duration) -> BTreeSet<u64> {
         let count = self.voters.len();
         if count > VOTERS_TRIED_MAX {
@@ -119,20 +119,20 @@ impl Survey {
             let chosen = (0..count).filter(|at| (bits >> at) & 1 == 1);
             chosen.map(|at| self.voters[at]).collect::<Vec<_>>()
         };
-        let is_sound = |group: &Vec<u64>| {
+        let is_healthy = |group: &Vec<u64>| {
             let reaches_all = |one| group.iter().all(|other| self.are_linked(one, *other, limit));
             group
                 .iter()
-                .all(|one| self.has_sound_disks(*one) && reaches_all(*one))
+                .all(|one| self.has_healthy_disks(*one) && reaches_all(*one))
         };
         let majorities = (0..1_u32 << count).filter(|bits| bits.count_ones() as usize == count / 2 + 1);
-        majorities.map(members).filter(is_sound).flatten().collect()
+        majorities.map(members).filter(is_healthy).flatten().collect()
     }
 
-    fn has_sound_disks(&self, id: u64) -> bool {
+    fn has_healthy_disks(&self, id: u64) -> bool {
         self.reports
             .get(&id)
-            .is_none_or(|report| !report.standing.is_stalled)
+            .is_none_or(|report| !report.health.is_stalled)
     }
 
     /// A voter that the leader does not reach cannot report, so only the reports that have arrived decide.
@@ -153,16 +153,16 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_millis(250);
 
-    /// A survey by `leader`, in which a probe takes `ms(from, to)`, or fails after twice the limit.
-    fn survey(voters: u64, leader: u64, ms: impl Fn(u64, u64) -> u64) -> Survey {
+    /// A check by `leader`, in which a probe takes `ms(from, to)`, or fails after twice the limit.
+    fn connectivity(voters: u64, leader: u64, ms: impl Fn(u64, u64) -> u64) -> Connectivity {
         let report = |from| {
             let probes = (0..voters).map(|to| (to, Duration::from_millis(ms(from, to))));
             Report {
-                standing: Standing::with_priority(1),
+                health: VoterHealth::with_priority(1),
                 probes: probes.filter(|(_, took)| *took <= 2 * LIMIT).collect(),
             }
         };
-        Survey {
+        Connectivity {
             leader,
             voters: (0..voters).collect(),
             limit: LIMIT,
@@ -170,8 +170,8 @@ mod tests {
         }
     }
 
-    fn without(voters: u64, cut: &[(u64, u64)]) -> Survey {
-        survey(
+    fn without(voters: u64, cut: &[(u64, u64)]) -> Connectivity {
+        connectivity(
             voters,
             0,
             |from, to| if cut.contains(&(from, to)) { 9999 } else { 1 },
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn the_voter_that_reaches_most_takes_over_if_that_helps() {
-        for (voters, cut, troubled, expected) in [
+        for (voters, cut, faulty, expected) in [
             (3, &[(0, 1)][..], 1, &[2][..]),
             // The leader accepts no connections.
             (3, &[(1, 0), (2, 0)], 1, &[1, 2]),
@@ -188,43 +188,43 @@ mod tests {
             (3, &[(0, 1), (2, 1)], 1, &[]),
             // No work has failed on the link.
             (5, &[(0, 1), (0, 4), (1, 4), (2, 4), (3, 4)], 4, &[]),
-            // The leader serves as many, but one of them is in no sound majority.
+            // The leader serves as many, but one of them is in no healthy majority.
             (5, &[(0, 3), (4, 1), (4, 2), (4, 3)], 3, &[1, 2]),
         ] {
-            let better = without(voters, cut).better_leaders(&[troubled].into());
+            let better = without(voters, cut).better_leaders(&[faulty].into());
             assert_eq!(better, expected, "{cut:?}");
         }
     }
 
     #[test]
     fn a_majority_with_quick_links_is_served_before_one_with_a_slow_link() {
-        let survey = survey(3, 0, |from, to| [0, 9999, 480, 1, 0][(from + to) as usize]);
-        assert_eq!(survey.better_leaders(&[1].into()), [1, 2]);
+        let connectivity = connectivity(3, 0, |from, to| [0, 9999, 480, 1, 0][(from + to) as usize]);
+        assert_eq!(connectivity.better_leaders(&[1].into()), [1, 2]);
     }
 
     #[test]
     fn a_leader_that_reaches_one_good_successor_waits_for_no_majority() {
-        let mut survey = without(5, &[(0, 2), (0, 3), (0, 4)]);
-        survey.reports.retain(|id, _| *id < 2);
-        assert!(survey.is_conclusive());
-        survey.reports.remove(&1);
-        assert!(!survey.is_conclusive());
+        let mut connectivity = without(5, &[(0, 2), (0, 3), (0, 4)]);
+        connectivity.reports.retain(|id, _| *id < 2);
+        assert!(connectivity.is_conclusive());
+        connectivity.reports.remove(&1);
+        assert!(!connectivity.is_conclusive());
     }
 
     #[test]
-    fn a_stalled_leader_gives_way_unless_the_others_are_stalled_too() {
-        let mut survey = without(3, &[]);
+    fn a_stalled_leader_is_replaced_unless_the_others_are_stalled_too() {
+        let mut connectivity = without(3, &[]);
         for (stalled, expected) in [(0, &[1, 2][..]), (1, &[])] {
-            survey.reports.get_mut(&stalled).unwrap().standing.is_stalled = true;
-            assert_eq!(survey.better_leaders(&[0].into()), expected);
+            connectivity.reports.get_mut(&stalled).unwrap().health.is_stalled = true;
+            assert_eq!(connectivity.better_leaders(&[0].into()), expected);
         }
     }
 
     #[test]
     fn a_follower_distrusts_a_leader_only_if_a_majority_is_nearer() {
         for (to_leader_ms, to_other_ms, expected) in [(9999, 1, true), (400, 1, false), (9999, 400, false)] {
-            let survey = survey(3, 0, |_, to| [to_leader_ms, 9999, to_other_ms][to as usize]);
-            assert_eq!(survey.reports[&1].speaks_against(0, 3, LIMIT), expected);
+            let connectivity = connectivity(3, 0, |_, to| [to_leader_ms, 9999, to_other_ms][to as usize]);
+            assert_eq!(connectivity.reports[&1].speaks_against(0, 3, LIMIT), expected);
         }
     }
 
@@ -237,19 +237,19 @@ mod tests {
     proptest! {
         #[test]
         fn a_fault_that_all_links_share_changes_nothing(ms in 0..1000_u64, voters in 2..8_u64) {
-            let better = survey(voters, 0, |_, _| ms).better_leaders(&(1..voters).collect());
+            let better = connectivity(voters, 0, |_, _| ms).better_leaders(&(1..voters).collect());
             prop_assert!(better.is_empty());
         }
 
         /// While the links stay the same, the leadership never returns to a voter.
         #[test]
-        fn handovers_end(ms in prop::collection::vec(prop::sample::select(vec![1, 1, 1, 300, 9999]), 25)) {
+        fn transfers_end(ms in prop::collection::vec(prop::sample::select(vec![1, 1, 1, 300, 9999]), 25)) {
             let mut leaders = vec![0];
             loop {
                 let leader = leaders[leaders.len() - 1];
-                let survey = survey(5, leader, |from, to| ms[(from * 5 + to) as usize]);
-                let troubled = (0..5).filter(|id| *id != leader).collect();
-                let Some(next) = survey.better_leaders(&troubled).pop() else { break };
+                let connectivity = connectivity(5, leader, |from, to| ms[(from * 5 + to) as usize]);
+                let faulty = (0..5).filter(|id| *id != leader).collect();
+                let Some(next) = connectivity.better_leaders(&faulty).pop() else { break };
                 prop_assert!(!leaders.contains(&next), "{:?}", leaders);
                 leaders.push(next);
             }

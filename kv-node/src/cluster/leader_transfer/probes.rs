@@ -1,5 +1,5 @@
 //! Finds out which voters reach each other. Each opens a new connection to each other one, and exchanges more than a packet on it, so that
-//! a probe meets whatever stops real work: a firewall, a link that drops large packets, a thin or a long one.
+//! a probe meets whatever stops real work: a firewall, a link that drops large packets, a low bandwidth or a high latency.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,85 +13,91 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use super::{
-    Succession,
-    choice::{Report, Survey},
+    LeaderTransfer,
+    choice::{Connectivity, Report},
     send,
-    watchdog::Kind,
+    watchdog::Check,
 };
-use crate::consensus::peer::{deadlines::Messages, network::Transport};
+use crate::consensus::{
+    health::limits,
+    peer::{deadlines::Messages, network::Transport},
+};
 
-pub(super) const SURVEY: &str = "survey";
+pub(super) const CHECK: &str = "survey";
 pub(super) const PROBE: &str = "probe";
 
 /// More than a jumbo frame, and less than what TCP sends in its first round trip.
 pub(crate) const SMALL_PROBE_BYTES: usize = 10 << 10;
-/// If that passes in time, so does a value of 1 MB within the time that clients are promised.
+/// If a probe of this size passes in time, so does a value of 1 MB within the time that clients are promised.
 pub(crate) const LARGE_PROBE_BYTES: usize = 512 << 10;
 
 /// What each voter is asked to do.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Order {
+pub(super) struct ProbeRequest {
     /// The size of a probe, and of its response.
     bytes: usize,
-    /// See [`Survey::limit`]. Probes go on for up to twice as long.
+    /// See [`Connectivity::limit`]. Probes go on for up to twice as long.
     pub limit: Duration,
 }
 
-impl Order {
-    /// `unit` is the election timeout.
-    pub(super) fn of(kind: Kind, unit: Duration) -> Order {
-        let (bytes, limit) = match kind {
-            Kind::Large => (LARGE_PROBE_BYTES, unit / 2),
-            Kind::Small => (SMALL_PROBE_BYTES, unit / 2),
-            Kind::Patient => (SMALL_PROBE_BYTES, 2 * unit),
-            Kind::Priority => (SMALL_PROBE_BYTES, unit),
+impl ProbeRequest {
+    pub(super) fn of(check: Check, tick: Duration) -> ProbeRequest {
+        let (bytes, ticks) = match check {
+            Check::Large => (LARGE_PROBE_BYTES, limits::PROBE),
+            Check::Small => (SMALL_PROBE_BYTES, limits::PROBE),
+            Check::Slow => (SMALL_PROBE_BYTES, limits::SLOW_PROBE),
+            Check::Priority => (SMALL_PROBE_BYTES, limits::PRIORITY_PROBE),
         };
-        Order { bytes, limit }
+        ProbeRequest {
+            bytes,
+            limit: tick * ticks,
+        }
     }
 }
 
-impl Succession {
+impl LeaderTransfer {
     /// Has all `voters`, among them this node, probe each other.
-    pub(super) async fn survey(&self, voters: Vec<u64>, kind: Kind) -> Survey {
+    pub(super) async fn check_connectivity(&self, voters: Vec<u64>, check: Check) -> Connectivity {
         let deadlines = self.0.network.deadlines();
-        let order = Order::of(kind, deadlines.unit());
-        let (began, slack) = (Instant::now(), deadlines.unit() / 8);
-        let mut asked: FuturesUnordered<_> = voters.iter().map(|id| self.ask(*id, &order)).collect();
-        let mut survey = Survey {
+        let request = ProbeRequest::of(check, deadlines.tick());
+        let began = Instant::now();
+        let slack = deadlines.unit() / 8;
+        let mut asked: FuturesUnordered<_> = voters.iter().map(|id| self.ask(*id, &request)).collect();
+        let mut result = Connectivity {
             leader: self.own_id(),
             voters: voters.clone(),
-            limit: order.limit,
+            limit: request.limit,
             reports: BTreeMap::new(),
         };
         loop {
-            let until = match (survey.is_conclusive(), survey.has_all_within_reach()) {
-                (true, true) => Instant::now().max(began + order.limit) + slack,
-                (true, false) => began + 2 * order.limit + slack,
+            let until = match (result.is_conclusive(), result.has_all_within_reach()) {
+                (true, true) => Instant::now().max(began + request.limit) + slack,
+                (true, false) => began + 2 * request.limit + slack,
                 // If most reports are late, the links of this node are slow, and that is when the reports are needed.
-                (false, _) => began + 2 * order.limit + slack + deadlines.call(),
+                (false, _) => began + 2 * request.limit + slack + deadlines.call(),
             };
             match timeout_at(until, asked.next()).await {
-                Ok(Some(report)) => survey.reports.extend(report),
-                Ok(None) | Err(_) => return survey,
+                Ok(Some(report)) => result.reports.extend(report),
+                Ok(None) | Err(_) => return result,
             }
         }
     }
 
-    async fn ask(&self, id: u64, order: &Order) -> Option<(u64, Report)> {
-        let report = match id == self.own_id() {
-            true => self.clone().report(order.clone()).await,
-            false => self
-                .call(self.connection(id).ok()?, id, SURVEY, order)
-                .await
-                .ok()?,
-        };
+    async fn ask(&self, id: u64, request: &ProbeRequest) -> Option<(u64, Report)> {
+        if id == self.own_id() {
+            return Some((id, self.clone().report(request.clone()).await));
+        }
+        let report = self
+            .call(self.connection(id).ok()?, id, CHECK, request)
+            .await
+            .ok()?;
         Some((id, report))
     }
 
     /// Probes the other voters.
-    pub(super) async fn report(self, order: Order) -> Report {
-        let bytes = order.bytes.clamp(SMALL_PROBE_BYTES, LARGE_PROBE_BYTES);
-        let limit = order.limit.min(self.0.network.deadlines().call());
+    pub(super) async fn report(self, request: ProbeRequest) -> Report {
+        let bytes = request.bytes.clamp(SMALL_PROBE_BYTES, LARGE_PROBE_BYTES);
+        let limit = request.limit.min(self.0.network.deadlines().call());
         let others: BTreeSet<u64> = self
             .0
             .raft
@@ -102,7 +108,7 @@ impl Succession {
             others.iter().map(|id| self.reach(*id, bytes, limit)).collect();
         let mut probes = BTreeMap::new();
         let _ = timeout(limit / 4, collect(&mut pending, &mut probes)).await;
-        // The second half of the time is for links that are slow. Beside a quick majority, one that passes no packet is not worth it.
+        // The second half of the time is for links that are slow. If a majority is quick, a link that passes no packet does not get that time.
         let has_quick_majority = 1 + probes.len() > others.len().div_ceil(2);
         let late: Vec<u64> = others.into_iter().filter(|id| !probes.contains_key(id)).collect();
         tokio::select! {
@@ -112,7 +118,7 @@ impl Succession {
         }
         Report {
             probes,
-            standing: self.standing(),
+            health: self.health(),
         }
     }
 

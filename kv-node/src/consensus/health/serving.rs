@@ -1,4 +1,4 @@
-//! Whether this node is of use to its clients. One that is not turns them away at once, so that they try another.
+//! Whether this node can serve its clients. One that cannot proposes nothing, so its clients can safely try another member.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -8,15 +8,15 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
-use crate::consensus::peer::deadlines::Deadlines;
+use super::limits;
 
-/// What stands between this node and the rest of its cluster.
+/// The faults that separate this node from the rest of its cluster.
 #[derive(Default)]
-pub(crate) struct Isolation {
+pub(crate) struct ServingState {
     /// Whether there has been no leader for some time.
     pub(crate) leaderless: watch::Sender<bool>,
-    /// The same, but for at least as long as with the default timeouts.
-    pub(super) is_long_leaderless: AtomicBool,
+    /// Whether there has been no leader for at least as long as `leaderless` takes with the default timeouts.
+    pub(crate) is_long_leaderless: AtomicBool,
     /// Whether the others commit entries that this node does not get, store or apply.
     pub(crate) left_behind: watch::Sender<bool>,
     /// Whether requests of more than a packet do not reach the leader, although small ones may.
@@ -24,12 +24,12 @@ pub(crate) struct Isolation {
     calls: Mutex<Calls>,
 }
 
-/// The calls of this node to its leader. It may hear the leader although they do not arrive, for example because of a firewall.
+/// The calls of this node to its leader. The node may hear the leader although they do not arrive, for example because of a firewall.
 #[derive(Default)]
 struct Calls {
-    /// When those in progress began, the oldest first.
+    /// When the calls in progress began, the oldest first.
     pending: Vec<Instant>,
-    /// When the first one after the last response began, to the present leader and to any.
+    /// When the first call after the last response began, to the present leader and to any leader.
     unanswered: Option<Instant>,
     unanswered_by_any: Option<Instant>,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Call<'a> {
     began: Instant,
 }
 
-impl Isolation {
+impl ServingState {
     /// Notes a call to the leader, until the result is dropped.
     pub(crate) fn call(&self) -> Call<'_> {
         let began = Instant::now();
@@ -60,7 +60,7 @@ impl Isolation {
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// The same, or for how long one call has been waiting while others were answered.
+    /// The longer of [`ServingState::unanswered_for`] and the age of the oldest call in progress.
     pub(crate) fn longest_wait(&self) -> Duration {
         let oldest = self.calls.lock().pending.first().copied();
         let waited = oldest.map_or(Duration::ZERO, |began| began.elapsed());
@@ -68,10 +68,12 @@ impl Isolation {
     }
 
     /// Whether this node's calls do not arrive. A new leader gets some time to answer, but not the whole deadline again.
-    pub(super) fn is_unheard(&self, deadlines: Deadlines) -> bool {
+    pub(crate) fn is_unheard(&self, tick: Duration) -> bool {
         let calls = self.calls.lock();
-        let is_older = |since: Option<Instant>, limit| since.is_some_and(|since| since.elapsed() > limit);
-        (is_older(calls.unanswered_by_any, deadlines.call()) && is_older(calls.unanswered, deadlines.unit()))
+        let is_older =
+            |since: Option<Instant>, ticks| since.is_some_and(|since| since.elapsed() > tick * ticks);
+        (is_older(calls.unanswered_by_any, limits::UNANSWERED)
+            && is_older(calls.unanswered, limits::ELECTION))
             || self.loses_requests.load(Ordering::Relaxed)
     }
 
@@ -105,19 +107,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_failed_call_counts_until_another_is_answered_and_a_slow_one_until_it_ends() {
         let second = Duration::from_secs(1);
-        let isolation = Isolation::default();
-        let waits = || {
-            (
-                isolation.unanswered_for().as_secs(),
-                isolation.longest_wait().as_secs(),
-            )
-        };
-        drop(isolation.call());
+        let state = ServingState::default();
+        let waits = || (state.unanswered_for().as_secs(), state.longest_wait().as_secs());
+        drop(state.call());
         tokio::time::advance(second).await;
-        let slow = isolation.call();
+        let slow = state.call();
         tokio::time::advance(second).await;
         assert_eq!(waits(), (2, 2));
-        isolation.call().answered();
+        state.call().answered();
         assert_eq!(waits(), (0, 1));
         slow.answered();
         assert_eq!(waits(), (0, 0));
@@ -125,17 +122,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_new_leader_does_not_restart_the_whole_deadline() {
-        let isolation = Isolation::default();
+        let state = ServingState::default();
         let is_unheard_after = async |ms| {
-            drop(isolation.call());
+            drop(state.call());
             tokio::time::advance(Duration::from_millis(ms)).await;
-            isolation.is_unheard(Deadlines::of(Duration::from_secs(1)))
+            state.is_unheard(Duration::from_millis(100))
         };
         assert!(!is_unheard_after(2900).await);
-        isolation.forget_calls();
+        state.forget_calls();
         assert!(!is_unheard_after(900).await);
         assert!(is_unheard_after(200).await);
-        isolation.call().answered();
+        state.call().answered();
         assert!(!is_unheard_after(2900).await);
     }
 }

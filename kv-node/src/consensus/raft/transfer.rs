@@ -1,4 +1,4 @@
-//! Transferring leadership to another voter. `cluster::succession` decides when.
+//! Transferring leadership to another voter. `cluster::leader_transfer` decides when.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use crate::{
 };
 
 /// Transfers leadership from this node to a responsive voter: the one with the highest `rank`, and then the most complete log.
-pub(crate) async fn hand_over(raft: &Raft, rank: impl Fn(u64) -> u8) {
-    let timeout = Deadlines::of(Duration::from_millis(raft.config().election_timeout_min)).handover();
+pub(crate) async fn to_best_voter(raft: &Raft, rank: impl Fn(u64) -> u8) {
+    let timeout = Deadlines::of(Duration::from_millis(raft.config().election_timeout_min)).transfer();
     let target = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -56,23 +56,23 @@ pub(crate) async fn transfer_leader(raft: &Raft, to: u64, timeout: Duration) -> 
     if !is_voter(raft, to) || (!is_own && raft.trigger().transfer_leader(to).await.is_err()) {
         return false;
     }
-    let handed = raft
+    let taken_over = raft
         .wait(Some(timeout))
-        .metrics(|m| m.current_leader == Some(to), "handover")
+        .metrics(|m| m.current_leader == Some(to), "leader transfer")
         .await;
-    handed.is_ok()
+    taken_over.is_ok()
 }
 
 /// Like [`transfer_leader`], for a leader whose last entries may never reach `to`. openraft lets a successor campaign only once it has them.
 ///
-/// That is safe, like any election: if the successor lacks a committed entry, it loses, and another voter campaigns.
-pub(crate) async fn give_way(raft: &Raft, network: &Network, to: u64) {
+/// A forced transfer is as safe as any election: if the successor lacks a committed entry, it loses, and another voter campaigns.
+pub(crate) async fn force(raft: &Raft, network: &Network, to: u64) {
     let deadlines = network.deadlines();
     let metrics = raft.server_metrics().borrow_watched().clone();
     let Some(member) = metrics.membership_config.membership().get_node(&to) else {
         return;
     };
-    if !is_voter(raft, to) || transfer_leader(raft, to, deadlines.handover() / 10).await {
+    if !is_voter(raft, to) || transfer_leader(raft, to, deadlines.transfer() / 10).await {
         return;
     }
     let request = TransferLeaderRequest::<TypeConfig>::new(metrics.vote, to, None);

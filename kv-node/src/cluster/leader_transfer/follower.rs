@@ -1,0 +1,66 @@
+//! A follower whose calls to the leader are overdue probes its links itself.
+
+use std::sync::atomic::Ordering;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::sleep;
+
+use super::{LeaderTransfer, probes::ProbeRequest, watchdog::Check};
+use crate::consensus::{
+    health::limits,
+    raft::leader::{Leader, LeaderContact, Leadership},
+};
+
+impl LeaderTransfer {
+    /// Treats the leader as lost if this node does not reach it, but reaches a majority. A leader whose links are very slow would need
+    /// seconds for a connectivity check and a transfer.
+    pub(super) async fn check_leader(&self, heard: &LeaderContact) {
+        planted!("useless-leader-stays" => return);
+        let deadlines = self.0.network.deadlines();
+        let request = ProbeRequest::of(Check::Small, deadlines.tick());
+        let mut health = self.0.health.subscribe();
+        while health.wait_for(|own| own.misses_leader).await.is_ok() {
+            let leader = self.0.raft.server_metrics().borrow_watched().vote.leader_id;
+            let report = self.clone().report(request.clone()).await;
+            let voters = self.0.raft.voter_ids().count();
+            if report.health.misses_leader && report.speaks_against(leader.voted_for, voters, request.limit) {
+                tracing::debug!("this member does not reach its leader");
+                // The leader counts as lost until after the next probe.
+                heard.distrust(leader.term, 3 * request.limit, request.limit / 2);
+            } else {
+                sleep(deadlines.unit()).await;
+            }
+        }
+    }
+
+    /// Keeps `ServingState::loses_requests` up to date. If a link drops large packets, the leader answers reads and pings while writes time out.
+    pub(super) async fn check_own_link(&self, leadership: &Leadership) {
+        let loses_requests = &leadership.serving().loses_requests;
+        let mut health = self.0.health.subscribe();
+        while health.wait_for(|own| own.misses_leader).await.is_ok() {
+            if let Leader::There(leader, _) = leadership.current() {
+                let probing = async {
+                    while !self.can_forward(leader).await {
+                        if !loses_requests.swap(true, Ordering::Relaxed) {
+                            tracing::warn!(
+                                "the requests of this node do not reach the leader: turning its clients away"
+                            );
+                        }
+                    }
+                };
+                let lost = async {
+                    while matches!(leadership.current(), Leader::There(id, _) if id == leader) {
+                        sleep(leadership.tick()).await;
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    () = probing => {}
+                    () = lost => {}
+                }
+                loses_requests.store(false, Ordering::Relaxed);
+            }
+            sleep(leadership.tick() * limits::OVERDUE).await;
+        }
+    }
+}

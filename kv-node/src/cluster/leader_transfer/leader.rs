@@ -1,0 +1,211 @@
+//! While this node leads, carries out the decisions of [`super::watchdog`] and [`super::choice`].
+
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+
+use futures::{
+    FutureExt,
+    future::{Fuse, join_all},
+};
+use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver};
+use parking_lot::Mutex;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::{
+    LeaderTransfer,
+    choice::Connectivity,
+    voter_health::VoterHealth,
+    watchdog::{Check, Sample, Voter, Watchdog},
+};
+use crate::consensus::{
+    health::{follower::Replication, limits},
+    raft::{roles::Roles, transfer},
+};
+
+/// A term in which this node leads other voters.
+#[derive(Clone, PartialEq)]
+struct LeaderTerm {
+    term: u64,
+    voters: Vec<u64>,
+}
+
+impl LeaderTerm {
+    fn current(roles: &Roles) -> Option<LeaderTerm> {
+        let metrics = roles.borrow_watched();
+        let mut voters: Vec<u64> = metrics.membership_config.membership().voter_ids().collect();
+        voters.sort_unstable();
+        voters.dedup();
+        let leads = metrics.state == ServerState::Leader && voters.len() > 1 && voters.contains(&metrics.id);
+        leads.then_some(LeaderTerm {
+            term: metrics.vote.leader_id.term,
+            voters,
+        })
+    }
+}
+
+impl LeaderTransfer {
+    /// Looks for a better leader whenever this node leads. Returns when Raft has stopped.
+    pub(super) async fn supervise_terms(&self) {
+        let mut roles = Roles::of(&self.0.raft);
+        loop {
+            let term = LeaderTerm::current(&roles);
+            let leading = async {
+                if let Some(term) = &term {
+                    Box::pin(self.lead(&term.voters)).await;
+                }
+                // openraft never cancels a transfer, so the term ends.
+                std::future::pending().await
+            };
+            let ended = async {
+                while LeaderTerm::current(&roles) == term {
+                    roles.changed().await.ok()?;
+                }
+                Some(())
+            };
+            let ended = tokio::select! {
+                biased;
+                ended = ended => ended,
+                () = leading => None,
+            };
+            self.0.ready.lock().clear();
+            self.0.is_considered.store(false, Ordering::Relaxed);
+            if ended.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Returns after a transfer.
+    async fn lead(&self, voters: &[u64]) {
+        let health = Mutex::default();
+        let others = voters.iter().filter(|id| **id != self.own_id());
+        let following: Vec<_> = others.map(|id| self.follow_health(*id, &health)).collect();
+        let (to, check) = tokio::select! {
+            biased;
+            _ = join_all(following) => unreachable!("there are other voters, and they are followed for ever"),
+            chosen = self.await_successor(voters, &health) => chosen,
+        };
+        if check == Check::Priority {
+            tracing::info!(
+                to = format!("{to:x}"),
+                "transferring leadership to a member with a higher priority"
+            );
+            self.0.history.lock().note_by_priority(Instant::now());
+            transfer::transfer_leader(&self.0.raft, to, self.0.network.deadlines().transfer()).await;
+        } else {
+            self.0.history.lock().note_forced(Instant::now());
+            self.0.health.send_modify(|health| health.in_cooldown = true);
+            transfer::force(&self.0.raft, &self.0.network, to).await;
+        }
+    }
+
+    /// Returns a voter that should lead, and the kind of check that has found it.
+    async fn await_successor(
+        &self,
+        voters: &[u64],
+        health: &Mutex<BTreeMap<u64, VoterHealth>>,
+    ) -> (u64, Check) {
+        let began = Instant::now();
+        let tick = self.0.network.deadlines().tick();
+        let mut ticks = interval(tick);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let sample = || self.sample(voters, &health.lock(), began.elapsed());
+        let transfers = self.0.history.lock().recent_by_priority(began);
+        let mut watchdog = Watchdog::new(self.own_id(), tick, transfers);
+        let mut checking = Box::pin(Fuse::terminated());
+        // A result is kept for a while, because the fault that it explains may be confirmed only after the check has ended.
+        let mut latest: Option<(Connectivity, Check, Instant)> = None;
+        loop {
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => {
+                    if let Some(check) = watchdog.tick(&sample()) {
+                        tracing::debug!(?check, "checking the connectivity");
+                        let result = self.check_connectivity(voters.to_vec(), check);
+                        checking.set(result.map(move |result| (result, check)).fuse());
+                    }
+                    *self.0.ready.lock() = watchdog.ready();
+                    self.0.is_considered.store(watchdog.may_transfer(), Ordering::Relaxed);
+                    latest.take_if(|(_, _, ended)| ended.elapsed() > tick * limits::CONFIRMED);
+                }
+                (result, check) = &mut checking => {
+                    tracing::debug!(?result, faulty = ?watchdog.faulty(), "the connectivity check has ended");
+                    latest = Some((result, check, Instant::now()));
+                    watchdog.check_ended();
+                }
+            }
+            if let Some((result, check, _)) = &mut latest
+                && let Some(successor) = choose(result, *check, &watchdog, &sample())
+            {
+                return (successor, *check);
+            }
+        }
+    }
+
+    fn sample(&self, voters: &[u64], health: &BTreeMap<u64, VoterHealth>, led_for: Duration) -> Sample {
+        let overdue = self.0.network.deadlines().tick() * limits::OVERDUE;
+        let is_sending = self.0.network.transfers().is_sending();
+        let own = self.health_as_leader();
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let voter = |id: &u64| {
+            let answered = metrics.heartbeat.as_ref().and_then(|all| *all.get(id)?);
+            let matched = metrics.replication.as_ref().and_then(|all| *all.get(id)?);
+            let voter = Voter {
+                health: health.get(id).copied(),
+                is_late: answered.map_or(led_for, |sent| sent.elapsed()) > overdue,
+                replication: Replication {
+                    matched: matched.map(|entry| entry.index),
+                    last: metrics.last_log_index,
+                    receives_snapshot: is_sending && matched < metrics.purged,
+                },
+            };
+            (*id, voter)
+        };
+        let others = voters.iter().filter(|id| **id != metrics.id);
+        Sample {
+            own,
+            voters: others.map(voter).collect(),
+        }
+    }
+}
+
+/// The voter that should take over after a connectivity check, if there is one.
+fn choose(result: &mut Connectivity, check: Check, watchdog: &Watchdog, now: &Sample) -> Option<u64> {
+    planted!("useless-leader-stays" => return None);
+    result.reports.get_mut(&result.leader)?.health = now.own;
+    let health = |id: &u64| result.reports[id].health;
+    let matched = |id: &u64| now.voters.get(id).map(|voter| voter.replication.matched);
+    if check == Check::Priority {
+        let preferred = watchdog.preferred();
+        let equal = result.equal_leaders().into_iter();
+        let preferred = equal.filter(|id| preferred.contains(id));
+        return preferred.max_by_key(|id| (health(id).priority, matched(id)));
+    }
+    let faulty = watchdog.faulty();
+    let may_lead = |id: &u64| match check {
+        _ if !health(id).in_cooldown => true,
+        // The leader's own traffic may be what fills a link, which would be the same for the previous leader.
+        Check::Large => false,
+        // A slow check may have chosen this leader for the sake of a member with a slow link. Going back would repeat that.
+        Check::Small | Check::Slow | Check::Priority => result.is_needed(*id),
+    };
+    let better = result.better_leaders(&faulty).into_iter().filter(may_lead);
+    let successor =
+        better.max_by_key(|id| (!health(id).in_cooldown, health(id).priority > 0, matched(id)))?;
+    let to = format!("{successor:x}");
+    if now.own.is_stalled {
+        tracing::warn!(
+            to,
+            "transferring leadership, because a disk of this member does not respond"
+        );
+    } else {
+        let members: Vec<String> = faulty.iter().map(|id| format!("{id:x}")).collect();
+        let members = members.join(",");
+        tracing::warn!(
+            to,
+            members,
+            "transferring leadership, because the links to these members fail"
+        );
+    }
+    Some(successor)
+}

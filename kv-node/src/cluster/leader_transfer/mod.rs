@@ -1,0 +1,260 @@
+//! Decides who should lead. Raft keeps a leader for as long as its heartbeats arrive, even if it can do nothing else. So the leader watches its
+//! own work, and transfers the leadership to a voter that can serve more members, or that has a higher priority.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `voter_health` | what each voter tells the leader about itself |
+//! | `watchdog` | notices overdue work, and decides when to check the connectivity; pure |
+//! | `probes` | the connectivity check, in which all voters probe each other |
+//! | `choice` | finds a better leader in the result; pure |
+//! | `history` | cooldowns after transfers |
+//! | `leader`, `follower` | the tasks that run in each role |
+//!
+//! A transfer because of a link needs three things at once: real work is overdue, a probe fails on the same link, and another voter has shown
+//! that it does better. So a busy machine causes none, and nor does a fault that all members share.
+
+mod choice;
+mod follower;
+mod history;
+mod leader;
+mod probes;
+mod voter_health;
+mod watchdog;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use kv_proto::peer::{ControlRequest, control_client::ControlClient};
+use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{sync::watch, time::Instant};
+use tonic::Status;
+
+use self::{history::History, voter_health::VoterHealth};
+use super::control::{Calls, for_another_member};
+use crate::{
+    consensus::{
+        peer::network::{Network, Transport},
+        raft::{
+            Raft,
+            leader::{LeaderContact, Leadership},
+            transfer,
+        },
+    },
+    format::types::Member,
+    telemetry::metrics,
+};
+pub(crate) use probes::{LARGE_PROBE_BYTES, SMALL_PROBE_BYTES};
+
+/// The priority of a node without `--leader-priority`, and of earlier releases.
+pub(crate) const DEFAULT_PRIORITY: u8 = 1;
+
+const SET_PRIORITY: &str = "set-priority";
+
+/// This node's part in the choice of a leader. Clones share it.
+#[derive(Clone)]
+pub(crate) struct LeaderTransfer(Arc<Inner>);
+
+struct Inner {
+    cluster_id: u64,
+    raft: Raft,
+    network: Network,
+    health: watch::Sender<VoterHealth>,
+    /// The priorities of the voters that could take over at once, while this node leads.
+    ready: Mutex<BTreeMap<u64, u8>>,
+    /// See `Watchdog::may_transfer`.
+    is_considered: AtomicBool,
+    faults: Mutex<OwnFaults>,
+    history: Mutex<History>,
+}
+
+/// The faults of this node at the last tick.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct OwnFaults {
+    /// The log or the store has overdue work.
+    pub is_stalled: bool,
+    pub is_too_stalled_to_lead: bool,
+    /// A call to the leader is overdue.
+    pub misses_leader: bool,
+}
+
+/// A request for one member. Another node may have its address by now.
+#[derive(Serialize, Deserialize)]
+struct Addressed<T> {
+    cluster_id: u64,
+    member_id: u64,
+    request: T,
+}
+
+impl LeaderTransfer {
+    pub(crate) fn new(cluster_id: u64, raft: &Raft, network: &Network, priority: u8) -> LeaderTransfer {
+        metrics::leader_priority(priority);
+        LeaderTransfer(Arc::new(Inner {
+            cluster_id,
+            raft: raft.clone(),
+            network: network.clone(),
+            health: watch::Sender::new(VoterHealth::with_priority(priority)),
+            ready: Mutex::default(),
+            is_considered: AtomicBool::new(false),
+            faults: Mutex::default(),
+            history: Mutex::new(History::new(network.deadlines().tick())),
+        }))
+    }
+
+    /// Lets other nodes call this one.
+    pub(crate) fn add_to(&self, calls: Calls) -> Calls {
+        let calls = self.answer(calls, voter_health::CALL, LeaderTransfer::report_health);
+        let calls = self.answer(calls, probes::CHECK, LeaderTransfer::report);
+        let calls = calls.with_echo(probes::PROBE, self.probe_header(self.own_id()));
+        self.answer(calls, SET_PRIORITY, async |own: LeaderTransfer, priority| {
+            own.set_own_priority(priority);
+        })
+    }
+
+    /// Changes the priority of a member until its process ends.
+    ///
+    /// # Errors
+    /// If there is no such member, it does not answer, or its release has no priorities.
+    pub(crate) async fn set_priority(&self, id: u64, priority: u8) -> Result<(), Status> {
+        if id == self.own_id() {
+            self.set_own_priority(priority);
+            return Ok(());
+        }
+        let call = self.call(self.connection(id)?, id, SET_PRIORITY, priority);
+        let answer = tokio::time::timeout(self.0.network.deadlines().call(), call).await;
+        answer.map_err(|_| Status::deadline_exceeded("no answer"))?
+    }
+
+    fn set_own_priority(&self, priority: u8) {
+        tracing::info!(priority, "changing this member's priority for the leadership");
+        metrics::leader_priority(priority);
+        self.0.health.send_modify(|health| health.priority = priority);
+    }
+
+    /// How long this node lets other voters campaign first.
+    pub(crate) fn campaign_delay(&self) -> Duration {
+        // On a link with a low bandwidth, the others learn of a transfer late. This node has the longest log, and would win again meanwhile.
+        let delivery = self.0.network.deadlines().call();
+        if self.0.history.lock().was_forced_within(Instant::now(), delivery) {
+            return delivery;
+        }
+        let election = Duration::from_millis(self.0.raft.config().election_timeout_min);
+        self.health().campaign_delay(election)
+    }
+
+    /// Whether this node leads, and has just noticed that a voter may not reach it. Renewals of leases may be held up at that voter.
+    pub(crate) fn is_considered(&self) -> bool {
+        self.0.is_considered.load(Ordering::Relaxed)
+    }
+
+    /// Transfers the leadership if this node leads, and does not take it back.
+    pub(crate) async fn leave(&self) {
+        self.0.health.send_modify(|health| health.is_stopping = true);
+        let ready = self.0.ready.lock().clone();
+        transfer::to_best_voter(&self.0.raft, |id| ready.get(&id).copied().unwrap_or(0)).await;
+    }
+
+    /// Runs until it is dropped.
+    pub(crate) async fn run(self, heard: LeaderContact, leadership: Leadership) {
+        tokio::join!(
+            Box::pin(self.check_leader(&heard)),
+            Box::pin(self.check_own_link(&leadership)),
+            self.supervise_terms()
+        );
+    }
+
+    /// Must be called at each tick.
+    pub(super) fn set_own_faults(&self, faults: OwnFaults) {
+        *self.0.faults.lock() = faults;
+        let in_cooldown = self.0.history.lock().in_cooldown(Instant::now());
+        self.0.health.send_if_modified(|known| {
+            let health = VoterHealth {
+                is_stalled: faults.is_stalled,
+                misses_leader: faults.misses_leader,
+                in_cooldown,
+                ..*known
+            };
+            std::mem::replace(known, health) != health
+        });
+    }
+
+    fn health(&self) -> VoterHealth {
+        *self.0.health.borrow()
+    }
+
+    /// A brief stall counts against a candidate, but not against the leader.
+    fn health_as_leader(&self) -> VoterHealth {
+        let faults = *self.0.faults.lock();
+        VoterHealth {
+            is_stalled: faults.is_too_stalled_to_lead,
+            ..self.health()
+        }
+    }
+
+    fn own_id(&self) -> u64 {
+        *self.0.raft.node_id()
+    }
+
+    fn member(&self, id: u64) -> Result<Member, Status> {
+        let metrics = self.0.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let member = metrics.membership_config.membership().get_node(&id);
+        member
+            .cloned()
+            .ok_or_else(|| Status::not_found("there is no such member"))
+    }
+
+    fn connection(&self, id: u64) -> Result<Transport, Status> {
+        self.0.network.shared(id, &self.member(id)?)
+    }
+
+    fn answer<Q, A, F>(
+        &self,
+        calls: Calls,
+        name: &'static str,
+        handle: impl Fn(LeaderTransfer, Q) -> F + Send + Sync + 'static,
+    ) -> Calls
+    where
+        Q: DeserializeOwned,
+        A: Serialize,
+        F: Future<Output = A> + Send + 'static,
+    {
+        calls.with(name, self, move |own: LeaderTransfer, call: Addressed<Q>| {
+            let is_own = (call.cluster_id, call.member_id) == (own.0.cluster_id, own.own_id());
+            let answer = is_own.then(|| handle(own, call.request));
+            async move { Ok(answer.ok_or_else(for_another_member)?.await) }
+        })
+    }
+
+    async fn call<A: DeserializeOwned>(
+        &self,
+        transport: Transport,
+        member_id: u64,
+        name: &str,
+        request: impl Serialize,
+    ) -> Result<A, Status> {
+        let addressed = Addressed {
+            cluster_id: self.0.cluster_id,
+            member_id,
+            request,
+        };
+        let json = serde_json::to_vec(&addressed).expect("requests are valid JSON");
+        let response = send(transport, name, json.into()).await?;
+        serde_json::from_slice(&response).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+async fn send(transport: Transport, name: &str, json: Bytes) -> Result<Bytes, Status> {
+    let name = name.to_owned();
+    // Boxed, because it is large and becomes part of the futures of all callers.
+    let response = Box::pin(ControlClient::new(transport).call(ControlRequest { name, json })).await?;
+    Ok(response.into_inner().json)
+}

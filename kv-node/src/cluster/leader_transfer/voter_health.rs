@@ -1,0 +1,91 @@
+//! What a voter tells its leader about itself.
+//!
+//! The leader asks for it, because a voter that cannot call the leader must be able to say so. Each call waits for a change, so a healthy
+//! cluster sends next to nothing.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+use tonic::Code;
+
+use super::{DEFAULT_PRIORITY, LeaderTransfer};
+
+pub(super) const CALL: &str = "standing";
+/// For how many election timeouts a call waits for a change.
+const WAIT_ELECTIONS: u32 = 30;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct VoterHealth {
+    pub priority: u8,
+    /// The voter's log or store has work, and makes no progress.
+    pub is_stalled: bool,
+    /// A call to the leader is overdue.
+    pub misses_leader: bool,
+    /// The voter has recently transferred the leadership because of a fault.
+    #[serde(rename = "is_resting")]
+    pub in_cooldown: bool,
+    pub is_stopping: bool,
+}
+
+impl VoterHealth {
+    pub(super) fn with_priority(priority: u8) -> VoterHealth {
+        VoterHealth {
+            priority,
+            is_stalled: false,
+            misses_leader: false,
+            in_cooldown: false,
+            is_stopping: false,
+        }
+    }
+
+    /// Whether nothing speaks against the voter as a leader.
+    pub(super) fn is_fit(self) -> bool {
+        self == VoterHealth::with_priority(self.priority)
+    }
+
+    /// How long the voter lets the others campaign first.
+    pub(super) fn campaign_delay(self, election: Duration) -> Duration {
+        match self {
+            _ if self.in_cooldown || self.is_stopping => election,
+            VoterHealth { priority: 0, .. } => election / 4,
+            _ => Duration::ZERO,
+        }
+    }
+}
+
+impl LeaderTransfer {
+    /// Answers once this node's health differs from the one that the leader knows.
+    pub(super) async fn report_health(self, known: Option<VoterHealth>) -> VoterHealth {
+        let mut health = self.0.health.subscribe();
+        let changed = health.wait_for(|health| Some(*health) != known);
+        let _ = timeout(WAIT_ELECTIONS * self.0.network.deadlines().unit(), changed).await;
+        self.health()
+    }
+
+    /// Keeps a voter's entry in `voters` up to date. A voter that does not answer has none.
+    pub(super) async fn follow_health(&self, id: u64, voters: &Mutex<BTreeMap<u64, VoterHealth>>) {
+        let unit = self.0.network.deadlines().unit();
+        loop {
+            let known = voters.lock().get(&id).copied();
+            let answer = async { self.call(self.connection(id)?, id, CALL, known).await };
+            match answer.await {
+                Ok(health) => {
+                    voters.lock().insert(id, health);
+                }
+                // The voter runs release 0.1.2 or earlier.
+                Err(status) if status.code() == Code::Unimplemented => {
+                    voters
+                        .lock()
+                        .insert(id, VoterHealth::with_priority(DEFAULT_PRIORITY));
+                    sleep(5 * unit).await;
+                }
+                Err(_) => {
+                    voters.lock().remove(&id);
+                    sleep(unit / 4).await;
+                }
+            }
+        }
+    }
+}

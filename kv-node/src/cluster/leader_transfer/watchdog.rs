@@ -1,0 +1,391 @@
+//! Decides when a leader checks the connectivity of the voters. Has no I/O and no clock: time is counted in ticks.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use super::voter_health::VoterHealth;
+use crate::consensus::health::{
+    follower::{FollowerProgress, Replication},
+    limits, streak,
+};
+
+/// How often [`limits::PRIORITY_STABLE`] doubles at most, if the leadership keeps coming back.
+const STABLE_DOUBLINGS_MAX: u32 = 6;
+
+/// The kinds of connectivity checks. While a fault lasts, the first three follow each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Check {
+    /// Also finds links with a low bandwidth.
+    Large,
+    /// Finds a better leader although all links have a low bandwidth.
+    Small,
+    /// Finds a better leader although all links have a high latency.
+    Slow,
+    /// Precedes a transfer to a voter with a higher priority.
+    Priority,
+}
+
+/// What the leader sees at one tick.
+#[derive(Debug, Clone)]
+pub(super) struct Sample {
+    pub own: VoterHealth,
+    /// The voters other than the leader.
+    pub voters: BTreeMap<u64, Voter>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Voter {
+    /// `None` while the voter does not answer the leader's call for it.
+    pub health: Option<VoterHealth>,
+    /// Whether the voter's response to a heartbeat is overdue.
+    pub is_late: bool,
+    pub replication: Replication,
+}
+
+/// The recent past of a voter.
+#[derive(Debug, Default)]
+struct VoterState {
+    progress: FollowerProgress,
+    /// Consecutive ticks at which work for the voter was overdue.
+    faulty_ticks: u32,
+    /// Consecutive ticks at which the voter could have taken over.
+    ready_ticks: u32,
+    is_late: bool,
+    priority: u8,
+}
+
+impl VoterState {
+    fn tick(&mut self, voter: &Voter, now: Duration, tick: Duration) {
+        let overdue = tick * limits::OVERDUE;
+        self.progress.record(now, tick, voter.replication);
+        let has = |what: fn(VoterHealth) -> bool| voter.health.is_some_and(what);
+        let is_overdue =
+            self.progress.stuck_for() >= overdue || voter.is_late || has(|its| its.misses_leader);
+        // Another leader would not repair the voter's disk.
+        let is_faulty = is_overdue && !has(|its| its.is_stalled);
+        let is_ready = !is_faulty && self.progress.lag(now) < overdue && has(VoterHealth::is_fit);
+        self.faulty_ticks = streak(self.faulty_ticks, is_faulty);
+        self.ready_ticks = streak(self.ready_ticks, is_ready);
+        self.is_late = voter.is_late;
+        self.priority = voter.health.map_or(0, |its| its.priority);
+    }
+}
+
+/// The state for one term and one set of voters.
+#[derive(Debug)]
+pub(super) struct Watchdog {
+    leader: u64,
+    tick: Duration,
+    /// The time of all ticks so far.
+    now: Duration,
+    /// For how many ticks a voter has to be ready before its priority counts.
+    stable_ticks: u32,
+    own: VoterHealth,
+    voters: BTreeMap<u64, VoterState>,
+    running: Option<Check>,
+    /// The next check of a series.
+    next: Option<Check>,
+    /// The voters whose current fault a check has covered.
+    known: BTreeSet<u64>,
+    /// The voters whose fault has lasted long enough at some tick since the check began.
+    confirmed: BTreeSet<u64>,
+    /// Ticks until the next check of a known fault.
+    pause: u32,
+    /// The length of the pause after the next series of checks.
+    next_pause: u32,
+    /// Ticks until a check for a priority, a check with large probes, and a delay of leases are allowed again.
+    priority_pause: u32,
+    large_pause: u32,
+    expiry_pause: u32,
+}
+
+impl Watchdog {
+    /// `transfers` is how often this leader has recently transferred the leadership because of a priority. Each time, the leadership has
+    /// come back, so the preferred voter may be flapping.
+    pub(super) fn new(leader: u64, tick: Duration, transfers: u32) -> Watchdog {
+        Watchdog {
+            leader,
+            tick,
+            now: Duration::ZERO,
+            stable_ticks: limits::PRIORITY_STABLE << transfers.min(STABLE_DOUBLINGS_MAX),
+            own: VoterHealth::with_priority(0),
+            voters: BTreeMap::new(),
+            running: None,
+            next: None,
+            known: BTreeSet::new(),
+            confirmed: BTreeSet::new(),
+            pause: 0,
+            next_pause: limits::ELECTION,
+            priority_pause: 0,
+            large_pause: 0,
+            expiry_pause: 0,
+        }
+    }
+
+    /// Returns a check that is to begin now, in place of any that is running.
+    pub(super) fn tick(&mut self, sample: &Sample) -> Option<Check> {
+        self.now += self.tick;
+        self.own = sample.own;
+        for (id, voter) in &sample.voters {
+            self.voters
+                .entry(*id)
+                .or_default()
+                .tick(voter, self.now, self.tick);
+        }
+        for pause in [
+            &mut self.pause,
+            &mut self.priority_pause,
+            &mut self.large_pause,
+            &mut self.expiry_pause,
+        ] {
+            *pause = pause.saturating_sub(1);
+        }
+        self.confirmed.extend(self.faulty_for(limits::CONFIRMED));
+        let faulty = self.faulty_for(1);
+        self.known.retain(|id| faulty.contains(id));
+        let is_new = faulty != self.known;
+        if is_new && self.expiry_pause == 0 {
+            self.expiry_pause = limits::EXPIRY_DELAY_INTERVAL;
+        }
+        let check = self.due(is_new, !faulty.is_empty())?;
+        if is_new {
+            self.next_pause = limits::ELECTION;
+        }
+        if check == Check::Large {
+            self.large_pause = limits::LARGE_PROBE_INTERVAL;
+        }
+        self.known = faulty;
+        self.confirmed.clear();
+        self.running = Some(check);
+        self.running
+    }
+
+    fn due(&self, is_new: bool, has_fault: bool) -> Option<Check> {
+        // Large probes tell nothing more about a voter that does not even answer heartbeats.
+        let answers = |voter: &VoterState| voter.faulty_ticks > 0 && !voter.is_late;
+        let first = if self.voters.values().any(answers) {
+            Check::Large
+        } else {
+            Check::Small
+        };
+        let check = match self.running {
+            Some(running) if is_new && running != first && running != Check::Large => first,
+            Some(_) => return None,
+            None if is_new => first,
+            None if self.priority_pause == 0 && !self.preferred().is_empty() => Check::Priority,
+            None if has_fault && self.pause == 0 => self.next.unwrap_or(first),
+            None => return None,
+        };
+        (check != Check::Large || self.large_pause == 0).then_some(check)
+    }
+
+    pub(super) fn check_ended(&mut self) {
+        self.pause = 0;
+        self.next = match self.running.take() {
+            Some(Check::Large) => Some(Check::Small),
+            Some(Check::Small) => Some(Check::Slow),
+            Some(Check::Priority) => {
+                self.priority_pause = limits::PRIORITY_PAUSE;
+                None
+            }
+            Some(Check::Slow) | None => {
+                self.pause = self.next_pause;
+                self.next_pause = limits::CHECK_PAUSE_MAX.min(2 * self.next_pause);
+                None
+            }
+        };
+    }
+
+    /// The voters whose faults justify a transfer at the end of this check. The leader is among them if it is still stalled.
+    pub(super) fn faulty(&self) -> BTreeSet<u64> {
+        let others = self.confirmed.iter().filter(|id| **id != self.leader);
+        others
+            .copied()
+            .chain(self.own.is_stalled.then_some(self.leader))
+            .collect()
+    }
+
+    fn faulty_for(&self, ticks: u32) -> BTreeSet<u64> {
+        let others = self
+            .voters
+            .iter()
+            .filter(|(_, voter)| voter.faulty_ticks >= ticks);
+        let own = self.own.is_stalled.then_some(self.leader);
+        others.map(|(id, _)| *id).chain(own).collect()
+    }
+
+    /// Whether there is a fault that is too new for the checks to have settled it.
+    pub(super) fn may_transfer(&self) -> bool {
+        let is_recent = self.expiry_pause > limits::EXPIRY_DELAY_INTERVAL - limits::EXPIRY_DELAY;
+        is_recent && !self.faulty_for(1).is_empty()
+    }
+
+    /// The voters that should lead because of their priority.
+    pub(super) fn preferred(&self) -> BTreeSet<u64> {
+        let ticks = if self.own.priority == 0 {
+            limits::OVERDUE
+        } else {
+            self.stable_ticks
+        };
+        let is_preferred =
+            |voter: &VoterState| voter.priority > self.own.priority && voter.ready_ticks >= ticks;
+        let preferred = self.voters.iter().filter(|(_, voter)| is_preferred(voter));
+        preferred.map(|(id, _)| *id).collect()
+    }
+
+    /// The priorities of the voters that could take over now.
+    pub(super) fn ready(&self) -> BTreeMap<u64, u8> {
+        let ready = self.voters.iter().filter(|(_, voter)| voter.ready_ticks > 0);
+        ready.map(|(id, voter)| (*id, voter.priority)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TICK: Duration = Duration::from_millis(100);
+
+    /// Leader 0 and two healthy voters at a tick, under steady writes.
+    fn healthy(at: u64) -> Sample {
+        let voter = Voter {
+            health: Some(VoterHealth::with_priority(1)),
+            is_late: false,
+            replication: Replication {
+                matched: Some(at),
+                last: Some(at + 1),
+                receives_snapshot: false,
+            },
+        };
+        Sample {
+            own: VoterHealth::with_priority(1),
+            voters: [(1, voter), (2, voter)].into(),
+        }
+    }
+
+    /// Runs 200 ticks, with checks that take `CHECK_TICKS` and find nothing. `change` alters what the leader sees at a tick. Returns
+    /// the first checks, each with the tick at which it begins.
+    fn checks(change: impl Fn(u64, &mut Sample)) -> String {
+        const CHECK_TICKS: u64 = 6;
+        let mut watchdog = Watchdog::new(0, TICK, 0);
+        let mut begun = Vec::new();
+        let mut ends = None;
+        for at in 0..200 {
+            let mut sample = healthy(at);
+            change(at, &mut sample);
+            if ends.take_if(|end| *end == at).is_some() {
+                watchdog.check_ended();
+            }
+            if let Some(check) = watchdog.tick(&sample) {
+                begun.push(format!("{at} {check:?}"));
+                ends = Some(at + CHECK_TICKS);
+            }
+        }
+        begun[..begun.len().min(6)].join(", ")
+    }
+
+    fn voter(sample: &mut Sample, id: u64) -> &mut Voter {
+        sample.voters.get_mut(&id).unwrap()
+    }
+
+    fn health(sample: &mut Sample, id: u64) -> &mut VoterHealth {
+        voter(sample, id).health.as_mut().unwrap()
+    }
+
+    #[test]
+    fn progress_however_slow_causes_no_check() {
+        assert_eq!(checks(|_, _| {}), "");
+        assert_eq!(
+            checks(|at, sample| voter(sample, 1).replication.matched = Some(1 + at / 5)),
+            ""
+        );
+    }
+
+    #[test]
+    fn stuck_replication_is_checked_in_every_way_and_then_less_often() {
+        assert_eq!(
+            checks(|at, sample| voter(sample, 1).replication.matched = Some(at.min(10))),
+            "15 Large, 21 Small, 27 Slow, 42 Large, 48 Small, 54 Slow"
+        );
+    }
+
+    #[test]
+    fn a_stalled_disk_or_a_snapshot_explains_stuck_replication() {
+        let stuck = |explain: fn(&mut Sample)| {
+            checks(|_, sample| {
+                voter(sample, 1).replication.matched = Some(0);
+                explain(sample);
+            })
+        };
+        assert_eq!(stuck(|sample| health(sample, 1).is_stalled = true), "");
+        assert_eq!(
+            stuck(|sample| voter(sample, 1).replication.receives_snapshot = true),
+            ""
+        );
+    }
+
+    #[test]
+    fn a_new_fault_does_not_wait_for_a_slow_check() {
+        let change = |at, sample: &mut Sample| {
+            voter(sample, 1).is_late = true;
+            health(sample, 2).misses_leader = (8..12).contains(&at);
+        };
+        assert_eq!(
+            checks(change),
+            "0 Small, 6 Slow, 8 Large, 14 Small, 20 Slow, 35 Small"
+        );
+    }
+
+    #[test]
+    fn a_fault_that_comes_and_goes_is_never_confirmed_and_delays_expiry_only_at_times() {
+        let mut watchdog = Watchdog::new(0, TICK, 0);
+        let mut delays = 0;
+        for at in 0..1000 {
+            let mut sample = healthy(at);
+            voter(&mut sample, 1).is_late = at % u64::from(limits::CONFIRMED) > 0;
+            watchdog.tick(&sample);
+            assert!(watchdog.faulty().is_empty());
+            delays += u32::from(watchdog.may_transfer());
+        }
+        assert!((200..333).contains(&delays), "{delays}");
+    }
+
+    #[test]
+    fn a_higher_priority_counts_once_its_voter_is_stable() {
+        let preferred = |also: fn(u64, &mut Sample)| {
+            checks(|at, sample| {
+                health(sample, 1).priority = 2;
+                also(at, sample);
+            })
+        };
+        assert_eq!(preferred(|_, _| {}), "49 Priority");
+        assert_eq!(
+            preferred(|at, sample| health(sample, 1).in_cooldown = at < 100),
+            "149 Priority"
+        );
+        assert_eq!(
+            preferred(|at, sample| health(sample, 1).is_stalled = at % 40 == 0),
+            ""
+        );
+        assert_eq!(preferred(|_, sample| sample.own.priority = 2), "");
+        assert_eq!(
+            preferred(|_, sample| sample.own.priority = 0),
+            "4 Priority, 159 Priority"
+        );
+    }
+
+    #[test]
+    fn a_preferred_voter_waits_longer_each_time_that_the_leadership_has_come_back() {
+        let waited = |transfers| {
+            let mut watchdog = Watchdog::new(0, TICK, transfers);
+            (1..10_000).find(|at| {
+                let mut sample = healthy(*at);
+                health(&mut sample, 1).priority = 2;
+                watchdog.tick(&sample) == Some(Check::Priority)
+            })
+        };
+        assert_eq!([0, 1, 2, 6, 40].map(waited), [50, 100, 200, 3200, 3200].map(Some));
+    }
+}

@@ -1,0 +1,115 @@
+//! Measures this node's health at each tick, and passes the result on to its serving state and to leader transfer.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use kv_store::Store;
+use kv_wal::Wal;
+use parking_lot::Mutex;
+
+use super::leader_transfer::{LeaderTransfer, OwnFaults};
+use crate::{
+    consensus::{
+        health::{
+            disk::Writes,
+            limits,
+            local::{LocalProgress, Sample},
+        },
+        peer::network::Network,
+        raft::{
+            Raft,
+            leader::{Leader, LeaderContact, Leadership},
+        },
+        read_index::ReadIndex,
+    },
+    data_dir::quota::Space,
+};
+
+/// The parts of a node that show whether it does its work, and those that receive the result.
+pub(crate) struct Monitor {
+    pub(crate) raft: Raft,
+    pub(crate) network: Network,
+    pub(crate) wal: Wal,
+    pub(crate) store: Store,
+    pub(crate) space: Space,
+    pub(crate) heard: LeaderContact,
+    pub(crate) leadership: Leadership,
+    pub(crate) read_index: ReadIndex,
+    pub(crate) progress: Arc<Mutex<LocalProgress>>,
+    pub(crate) leader_transfer: LeaderTransfer,
+}
+
+impl Monitor {
+    /// Runs until it is dropped.
+    pub(crate) async fn run(self) {
+        let mut leader = Leader::Unknown;
+        loop {
+            tokio::time::sleep(self.leadership.tick()).await;
+            let sample = self.sample();
+            let misses_leader = self.misses_leader(&mut leader);
+            let mut progress = self.progress.lock();
+            progress.tick(sample);
+            self.set_left_behind(progress.is_left_behind(), &sample);
+            self.leader_transfer.set_own_faults(OwnFaults {
+                is_stalled: progress.log_stall().max(progress.apply_stall()) >= limits::OVERDUE,
+                is_too_stalled_to_lead: self.is_too_stalled_to_lead(&progress),
+                misses_leader,
+            });
+        }
+    }
+
+    fn sample(&self) -> Sample {
+        let log = self.wal.stats();
+        let (done, is_pending) = kv_store::internals::written(&self.store);
+        let flushed = self.raft.watch_log_progress().get().and_then(|at| at.last_log_id);
+        let applied = self.read_index.applied_index();
+        Sample {
+            log: Writes {
+                done: log.batches,
+                is_pending: log.queued_bytes > 0,
+            },
+            store: Writes { done, is_pending },
+            leader_committed: self.heard.committed(),
+            committed: self.network.extent().borrow().committed,
+            // A snapshot is not in the log.
+            stored: flushed.map_or(0, |id| id.index).max(applied),
+            applied,
+        }
+    }
+
+    /// While only the leader's log waits, the followers commit without it, until its queue is full.
+    fn is_too_stalled_to_lead(&self, progress: &LocalProgress) -> bool {
+        let log_stall_max = if self.space.log_is_behind() {
+            limits::LEADER_FULL_LOG_STALL
+        } else {
+            limits::LEADER_LOG_STALL
+        };
+        progress.log_stall() >= log_stall_max || progress.apply_stall() >= limits::LEADER_APPLY_STALL
+    }
+
+    fn set_left_behind(&self, is_behind: bool, sample: &Sample) {
+        let left_behind = &self.leadership.serving().left_behind;
+        if left_behind.send_if_modified(|was| std::mem::replace(was, is_behind) != is_behind) && is_behind {
+            tracing::warn!(
+                applied = sample.applied,
+                stored = sample.stored,
+                committed = sample.leader_committed,
+                "this node does not keep up with the others: turning its clients away"
+            );
+        }
+    }
+
+    /// Whether a call to the leader is overdue. `known` is the leader at the previous tick.
+    fn misses_leader(&self, known: &mut Leader) -> bool {
+        let serving = self.leadership.serving();
+        let before = std::mem::replace(known, self.leadership.current());
+        if !matches!((&before, &*known), (Leader::There(one, _), Leader::There(other, _)) if one == other) {
+            serving.forget_calls();
+            return false;
+        }
+        let overdue = self.leadership.tick() * limits::OVERDUE;
+        if serving.unanswered_for() > overdue / 2 {
+            self.read_index.ping();
+        }
+        serving.longest_wait() > overdue || serving.loses_requests.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,164 @@
+//! How long writes wait for a disk. Has no I/O and no clock.
+//!
+//! The limits in this module describe disks, so they do not depend on the election timeout.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::streak;
+
+/// A disk is slow after this many long waits, if they exceed the time of its quick writes by [`SLOW_EXCESS`].
+const SLOW_WAITS: u32 = 3;
+const SLOW_EXCESS: Duration = Duration::from_secs(2);
+/// The excess is capped, so that a busy disk that becomes quick again counts as quick after a few seconds.
+const EXCESS_MAX: Duration = Duration::from_secs(5);
+/// Long waits are forgotten at the first quick write after this time.
+const RESET_AT_WRITE: Duration = Duration::from_secs(5);
+/// Long waits are forgotten after this time if nothing is written.
+const RESET_WHEN_IDLE: Duration = Duration::from_secs(60);
+
+/// What is wrong with a disk.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Waits {
+    /// For how long the disk has written nothing although there is work, if that is long.
+    pub(crate) stalled_ms: Option<u64>,
+    /// How long the last slow write took, if most are slow.
+    pub(crate) slow_ms: Option<u64>,
+}
+
+/// The writes to a disk at one tick.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Writes {
+    /// A number that changes with each completed write.
+    pub done: u64,
+    /// Whether more work is waiting.
+    pub is_pending: bool,
+}
+
+/// The recent waits for one disk.
+#[derive(Default)]
+pub(super) struct DiskProgress {
+    tick: Duration,
+    /// The shortest waits that count as slow, and as stalled.
+    slow: Duration,
+    stalled: Duration,
+    done: u64,
+    stalled_ticks: u32,
+    /// The time of long waits, less that of quick writes.
+    excess: Duration,
+    long_waits: u32,
+    last_long_wait: Duration,
+    since_long_wait: Duration,
+}
+
+impl DiskProgress {
+    pub(super) fn of_log(tick: Duration) -> DiskProgress {
+        DiskProgress {
+            tick,
+            slow: Duration::from_millis(200),
+            stalled: Duration::from_secs(3),
+            ..DiskProgress::default()
+        }
+    }
+
+    /// The store has longer limits, because its batches are larger, and no client waits for them.
+    pub(super) fn of_store(tick: Duration) -> DiskProgress {
+        DiskProgress {
+            tick,
+            slow: Duration::from_secs(1),
+            stalled: Duration::from_secs(6),
+            ..DiskProgress::default()
+        }
+    }
+
+    pub(super) fn tick(&mut self, writes: Writes) {
+        let has_written = std::mem::replace(&mut self.done, writes.done) != writes.done;
+        let waited = self.tick * self.stalled_ticks;
+        self.since_long_wait += self.tick;
+        self.stalled_ticks = streak(self.stalled_ticks, writes.is_pending && !has_written);
+        if self.stalled_ticks > 0 {
+            return;
+        }
+        let reset_after = if has_written {
+            RESET_AT_WRITE
+        } else {
+            RESET_WHEN_IDLE
+        };
+        // One tick can fall into the quickest write.
+        if waited >= self.slow.max(2 * self.tick) {
+            self.excess = EXCESS_MAX.min(self.excess + waited);
+            self.long_waits = self.long_waits.saturating_add(1);
+            self.last_long_wait = waited;
+            self.since_long_wait = Duration::ZERO;
+        } else if self.since_long_wait > reset_after {
+            self.excess = Duration::ZERO;
+        } else if has_written {
+            self.excess = self.excess.saturating_sub(self.tick);
+        }
+        if self.excess.is_zero() {
+            self.long_waits = 0;
+        }
+    }
+
+    /// For how many ticks work has waited, and nothing was written.
+    pub(super) fn stalled_ticks(&self) -> u32 {
+        self.stalled_ticks
+    }
+
+    pub(super) fn waits(&self) -> Waits {
+        let is_slow = self.long_waits >= SLOW_WAITS && self.excess >= SLOW_EXCESS;
+        let usual = is_slow.then_some(self.last_long_wait);
+        let waiting = self.tick * self.stalled_ticks;
+        let is_stalled = waiting >= self.stalled.max(2 * usual.unwrap_or_default());
+        Waits {
+            stalled_ms: is_stalled.then_some(waiting.as_millis() as u64),
+            slow_ms: usual.map(|wait| wait.as_millis() as u64),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The state of a log after these ticks: `w` is a write that ended, `-` one that waits, and `.` no work.
+    fn after(ticks: &str) -> (Option<u64>, Option<u64>) {
+        let mut disk = DiskProgress::of_log(Duration::from_millis(100));
+        let mut writes = Writes::default();
+        for tick in ticks.chars() {
+            writes.done += u64::from(tick == 'w');
+            writes.is_pending = tick == '-';
+            disk.tick(writes);
+        }
+        (disk.waits().slow_ms, disk.waits().stalled_ms)
+    }
+
+    #[test]
+    fn a_disk_is_slow_while_most_of_its_writes_are() {
+        let slow = "------------w".repeat(3);
+        for (ticks, expected) in [
+            ("-w".repeat(100), None),
+            ("-".repeat(100) + "w", None),
+            ("-----wwwwwwww".repeat(50), None),
+            (slow.clone(), Some(1200)),
+            ("---w.......".repeat(10), Some(300)),
+            (slow.clone() + &"w".repeat(20), None),
+            (slow.clone() + &".".repeat(100), Some(1200)),
+            (slow.clone() + &".".repeat(100) + "w", None),
+            (slow + &".".repeat(601), None),
+        ] {
+            assert_eq!(after(&ticks), (expected, None), "{ticks}");
+        }
+    }
+
+    #[test]
+    fn a_disk_is_stalled_if_it_takes_much_longer_than_usual() {
+        assert_eq!(after(&"-".repeat(29)), (None, None));
+        assert_eq!(after(&"-".repeat(30)), (None, Some(3000)));
+        let very_slow = ("-".repeat(40) + "w").repeat(3);
+        assert_eq!(after(&(very_slow.clone() + &"-".repeat(39))), (Some(4000), None));
+        assert_eq!(after(&(very_slow + &"-".repeat(80))), (Some(4000), Some(8000)));
+    }
+}

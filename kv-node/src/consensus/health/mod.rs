@@ -1,0 +1,23 @@
+//! Measures whether this node and its followers make progress. Leader transfer, readiness, autopilot and the diagnosis compare the
+//! results with limits.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `limits` | the limits, as multiples of the election timeout |
+//! | `local` | the progress of this node's log and store; pure |
+//! | `disk` | how long writes wait for a disk; pure |
+//! | `follower` | the progress of a follower, as its leader sees it; pure |
+//! | `serving` | whether this node can serve its clients |
+//!
+//! Time is counted in ticks, so a pause of the process does not count as a stall. `cluster::monitor` provides the ticks.
+
+pub(crate) mod disk;
+pub(crate) mod follower;
+pub(crate) mod limits;
+pub(crate) mod local;
+pub(crate) mod serving;
+
+/// The number of consecutive ticks at which a condition has held, after a tick at which it `holds` or not.
+pub(crate) fn streak(ticks: u32, holds: bool) -> u32 {
+    if holds { ticks.saturating_add(1) } else { 0 }
+}
