@@ -67,7 +67,7 @@ mod tests {
             let store = Store::open_simulated(&SimDir::new(), options).unwrap();
             let network = Network::new(1, 2, Arc::new(dial), None);
             let machine = StateMachine::new(
-                store.clone(),
+                (wal.clone(), store.clone()),
                 Hub::new(store.clone()),
                 Arc::new(watch::Sender::new(None)),
                 ClusterClock::new(Arc::new(Duration::default)),

@@ -8,6 +8,7 @@
 //! of its own, so that the node refuses a leader that lacks those entries.
 
 use std::{
+    collections::BTreeMap,
     fmt::Debug,
     io,
     ops::{Bound, RangeBounds},
@@ -17,9 +18,10 @@ use std::{
 use futures::Stream;
 use kv_wal::Wal;
 use openraft::{
-    OptionalSend, RaftLogReader,
+    EntryPayload, OptionalSend, RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use super::term_history::TermHistory;
@@ -65,6 +67,8 @@ pub struct LogStore {
     history: TermHistory,
     /// The last committed entry, until the next append stores it. A mark that waited in the queue would look like a stalled disk.
     unmarked: Option<LogId>,
+    /// The entries that change the membership, by index, from when they are appended until they are to be applied.
+    membership_changes: Arc<Mutex<BTreeMap<u64, Entry>>>,
 }
 
 impl LogStore {
@@ -92,6 +96,7 @@ impl LogStore {
             extent,
             history,
             unmarked: None,
+            membership_changes: Arc::default(),
         }
     }
 
@@ -190,42 +195,28 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(if is_whole { entries } else { Vec::new() })
     }
 
-    /// Reads piece by piece, so that applying a long backlog does not hold all of it in memory.
+    /// Returns blank entries with the right IDs. openraft calls this only for the state machine, and first collects the whole stream, which
+    /// can be a backlog of any size. So the state machine reads the payloads itself, one batch at a time.
+    ///
+    /// Membership changes that were appended since the start are complete, because openraft copies them into the response to their proposer.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        use futures::{StreamExt, stream};
-        let log = self.clone();
-        let pieces = stream::unfold(half_open(&range), move |range| {
-            let last = log.wal.last().map(|last| last.index);
-            let piece = if range.is_empty() {
-                Ok(Vec::new())
-            } else {
-                log.read(range.clone(), READ_BYTES_MAX)
-            };
-            async move {
-                match piece {
-                    Ok(_) if range.is_empty() => None,
-                    Ok(entries) => match entries.last() {
-                        Some(last) => {
-                            let next = last.log_id.index + 1;
-                            Some((Ok(entries), next..range.end))
-                        }
-                        None if last < Some(range.start) => None,
-                        // If a gap went unnoticed, the missing entries would count as applied.
-                        None => {
-                            let missing = format!("entry {} is missing from the log", range.start);
-                            Some((Err(io::Error::other(missing)), range.end..range.end))
-                        }
-                    },
-                    Err(error) => Some((Err(error), range.end..range.end)),
-                }
-            }
-        });
-        Box::pin(pieces.flat_map(|piece| match piece {
-            Ok(entries) => stream::iter(entries.into_iter().map(Ok).collect::<Vec<_>>()),
-            Err(error) => stream::iter(vec![Err(error)]),
+        let range = half_open(&range);
+        let first = self.wal.purged().map_or(0, |purged| purged.index + 1);
+        let end = self.wal.last().map_or(0, |last| last.index + 1);
+        let mut changes = self.membership_changes.lock();
+        let later = changes.split_off(&range.end);
+        let mut due = std::mem::replace(&mut *changes, later);
+        drop(changes);
+        let indexes = range.start.max(first)..range.end.min(end);
+        let ids = indexes.filter_map(|index| self.wal.position(index)).map(log_id);
+        futures::stream::iter(ids.map(move |log_id| {
+            // A change may have been truncated, and replaced by another entry.
+            let change = due.remove(&log_id.index).filter(|entry| entry.log_id == log_id);
+            let payload = change.map_or(EntryPayload::Blank, |entry| entry.payload);
+            Ok(Entry { log_id, payload })
         }))
     }
 
@@ -261,6 +252,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let mut entries = entries
             .into_iter()
+            .inspect(|entry| {
+                if matches!(entry.payload, EntryPayload::Membership(_)) {
+                    self.membership_changes
+                        .lock()
+                        .insert(entry.log_id.index, entry.clone());
+                }
+            })
             .map(|entry| to_wal(&entry))
             .collect::<io::Result<Vec<_>>>()?;
         self.history.note_appended(&mut entries);

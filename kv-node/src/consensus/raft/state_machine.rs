@@ -11,6 +11,7 @@ use kv_core::{
     internals::{LogCommand, Role, role},
 };
 use kv_store::{PreparedSnapshot, SnapshotView, Store, StoreFault, internals::LogEntry};
+use kv_wal::Wal;
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine},
@@ -23,7 +24,7 @@ use crate::{
     consensus::clock::ClusterClock,
     format::{
         self,
-        entry::position,
+        entry::{from_wal, position},
         point::PointEncoder,
         types::{
             Admission, AppliedCharter, EntryOutcome, LogId, RaftPoint, SnapshotMeta, StoredMembership,
@@ -42,7 +43,7 @@ use crate::{
 
 /// Maximum number of entries applied to the store in one batch.
 const BATCH_ENTRIES_MAX: usize = 512;
-/// A batch is closed once it has this many bytes, because the store needs several times as much memory to write it.
+/// Maximum size of a batch with several entries, in bytes. The store needs several times as much memory to write it.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Pause before an operation that failed because of a full disk is retried.
 const NO_SPACE_RETRY: Duration = Duration::from_millis(500);
@@ -68,6 +69,7 @@ pub enum SnapshotData {
 
 /// Applies entries to the store.
 pub(crate) struct StateMachine {
+    wal: Wal,
     store: Store,
     hub: Hub,
     point: RaftPoint,
@@ -86,14 +88,14 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// Creates a state machine on a store. `hub` receives the written records, `applied` the index of the last
+    /// Creates a state machine that applies a log to a store. `hub` receives the written records, `applied` the index of the last
     /// applied entry as soon as its data can be read, and `clock` the timestamps in commands. `transfers` tracks
     /// the snapshots that are being sent, and `history` the terms of the log.
     ///
     /// # Errors
     /// See [`RaftPoint::of`].
     pub(crate) fn new(
-        store: Store,
+        (wal, store): (Wal, Store),
         hub: Hub,
         applied: Arc<watch::Sender<Option<u64>>>,
         clock: ClusterClock,
@@ -104,6 +106,7 @@ impl StateMachine {
         let point = RaftPoint::of(&store)?;
         applied.send_replace(point.last_applied.map(|id| id.index));
         let machine = StateMachine {
+            wal,
             store,
             hub,
             charter: watch::Sender::new(AppliedCharter::of(point.charter.clone())?),
@@ -317,12 +320,28 @@ impl StateMachine {
     }
 }
 
-/// The size of the command of an entry.
-fn bytes_of((entry, _): &EntryResponder<TypeConfig>) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(proposal) => proposal.encoded.len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+/// Removes the first entries from `unread`, which must not be empty, and returns them with their payloads. `LogStore::entries_stream`
+/// leaves those out.
+fn read_batch(
+    wal: &Wal,
+    unread: &mut Vec<EntryResponder<TypeConfig>>,
+) -> io::Result<Vec<EntryResponder<TypeConfig>>> {
+    let first = unread[0].0.log_id.index;
+    let stored = wal.read(first..first + unread.len() as u64, BATCH_BYTES_MAX)?;
+    if stored.first().is_none_or(|entry| entry.position.index != first) {
+        return Err(io::Error::other(format!("entry {first} is missing from the log")));
     }
+    let rest = unread.split_off(stored.len());
+    let mut batch = std::mem::replace(unread, rest);
+    for ((entry, _), stored) in batch.iter_mut().zip(stored) {
+        assert_eq!(
+            stored.position,
+            position(&entry.log_id),
+            "a committed entry is never replaced"
+        );
+        *entry = from_wal(stored)?;
+    }
+    Ok(batch)
 }
 
 fn is_blank((entry, _): &EntryResponder<TypeConfig>) -> bool {
@@ -363,22 +382,21 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut entries = entries.fuse();
         while let Some(first) = entries.next().await {
-            let first = first?;
-            let (mut bytes, mut batch) = (bytes_of(&first), vec![first]);
-            while batch.len() < BATCH_ENTRIES_MAX
-                && bytes < BATCH_BYTES_MAX
+            let mut unread = vec![first?];
+            while unread.len() < BATCH_ENTRIES_MAX
                 && let Some(Some(next)) = entries.next().now_or_never()
             {
-                let next = next?;
-                bytes += bytes_of(&next);
-                batch.push(next);
+                unread.push(next?);
             }
-            // The entry that begins a term comes first in its batch, so that the revision before it is that of the store.
-            while let Some(before) = batch.iter().skip(1).position(is_blank) {
-                let next_term = batch.split_off(before + 1);
-                self.apply_batch(std::mem::replace(&mut batch, next_term)).await?;
+            while !unread.is_empty() {
+                let mut batch = read_batch(&self.wal, &mut unread)?;
+                // The entry that begins a term comes first in its batch, so that the revision before it is that of the store.
+                while let Some(before) = batch.iter().skip(1).position(is_blank) {
+                    let next_term = batch.split_off(before + 1);
+                    self.apply_batch(std::mem::replace(&mut batch, next_term)).await?;
+                }
+                self.apply_batch(batch).await?;
             }
-            self.apply_batch(batch).await?;
         }
         Ok(())
     }

@@ -69,7 +69,7 @@ impl Running {
         let (applied, applied_rx) = watch::channel(None);
         let hub = Hub::new(store.clone());
         let machine = StateMachine::new(
-            store.clone(),
+            (wal.clone(), store.clone()),
             hub.clone(),
             Arc::new(applied),
             clock.clone(),
