@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     api::{metrics::Metrics, server::memory},
-    consensus::{peer::deadlines::Deadlines, read_index::ReadBarrierError},
+    consensus::read_index::ReadBarrierError,
     format::types::ProposeError,
     node::Node,
     runtime::{
@@ -207,33 +207,9 @@ impl Api {
         })
     }
 
-    /// Like [`Api::misses_changes`], for a watch that requires no leader. It outlasts a slow election, and ends with errors after which etcd's
-    /// client resumes it elsewhere.
-    pub(super) fn may_miss_changes(&self) -> BoxFuture<'static, ApiError> {
-        let (node, left_behind) = (self.0.node.clone(), self.left_behind());
-        let stays_leaderless = async move {
-            let deadlines = Deadlines::of(node.inner.leadership.election());
-            // If no member has a leader, the client reconnects here. This pause keeps it from doing so in a tight loop.
-            tokio::time::sleep(deadlines.call()).await;
-            let mut leaderless = node.leaderless();
-            while leaderless.wait_for(|leaderless| *leaderless).await.is_ok() {
-                let led = leaderless.wait_for(|leaderless| !*leaderless);
-                if tokio::time::timeout(deadlines.unit(), led).await.is_err() {
-                    return;
-                }
-            }
-        };
-        Box::pin(async move {
-            tokio::select! {
-                biased;
-                why = left_behind => why,
-                () = stays_leaderless => ReadBarrierError::TimedOut.into(),
-            }
-        })
-    }
-
-    /// Resolves once this node no longer stores what its leader commits.
-    fn left_behind(&self) -> BoxFuture<'static, ApiError> {
+    /// Resolves once this node knows that the cluster commits entries which it does not store or apply. After the error, etcd's client
+    /// resumes its watches on another member.
+    pub(super) fn left_behind(&self) -> BoxFuture<'static, ApiError> {
         let mut left_behind = self.0.node.inner.leadership.serving().left_behind.subscribe();
         // The sender lives as long as the node.
         let node = self.0.node.clone();

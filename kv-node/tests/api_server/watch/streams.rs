@@ -121,7 +121,7 @@ async fn a_stream_outlives_its_requests_and_ends_with_the_node() {
 }
 
 #[tokio::test]
-async fn without_a_leader_watches_that_require_one_are_refused_and_others_end_later() {
+async fn without_a_leader_watches_that_require_one_are_refused_and_others_stay_open() {
     let server = Server::start_without_quorum().await;
     let watch = |needs_leader: bool| {
         let (requests, queue) = mpsc::channel(16);
@@ -148,13 +148,14 @@ async fn without_a_leader_watches_that_require_one_are_refused_and_others_end_la
     let mut answers = answers.unwrap().into_inner();
     let created = answers.message().await.unwrap().unwrap();
     assert!(created.created && !created.canceled);
-    // The others may have a leader. After "no leader", etcd's client would not resume the watch.
-    let ended = answers.message().await.unwrap_err();
-    assert_eq!(
-        (ended.code(), ended.message()),
-        (Code::Unavailable, "etcdserver: request timed out")
-    );
+    // The simulation checks that the watch outlasts the outage. Here, only the shutdown ends it.
     server.stop().await;
+    let progress = answers.message().await.unwrap().unwrap();
+    assert_eq!((progress.watch_id, progress.events.len()), (created.watch_id, 0));
+    assert_eq!(
+        answers.message().await.unwrap_err().message(),
+        "etcdserver: server stopped"
+    );
 }
 
 #[tokio::test]

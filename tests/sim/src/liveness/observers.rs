@@ -44,6 +44,7 @@ pub(super) struct Observers {
 #[derive(Clone)]
 struct Member {
     transport: Transport,
+    requires_leader: bool,
     seen: Arc<Mutex<Seen>>,
 }
 
@@ -56,6 +57,7 @@ impl Observers {
     ) -> Result<Observers, Status> {
         let member = |node| Member {
             transport: net.client(HOST, node),
+            requires_leader: node % 2 == 0,
             seen: Arc::default(),
         };
         let members: Vec<Member> = (0..nodes).map(member).collect();
@@ -71,7 +73,7 @@ impl Observers {
             );
             tasks.spawn(member.clone().repeat(read(key), |seen| &mut seen.reads));
             tasks.spawn(member.clone().renew(lease));
-            tasks.spawn(member.clone().follow(member.watch(lease % 2 == 0).await?));
+            tasks.spawn(member.clone().follow(member.watch().await?));
         }
         if writes_large_values {
             tasks.spawn(write_large_values(members.clone()));
@@ -84,13 +86,15 @@ impl Observers {
         self.tasks.shutdown().await;
         let mut seen = Vec::new();
         for member in &self.members {
+            let may_watch_be_silent = !member.requires_leader && !member.passes("/readyz/leader").await;
             let read = read(PREFIX.to_owned());
             // The leader may change during the read.
-            let is_wrongly_ready = member.is_ready().await
+            let is_wrongly_ready = member.passes("/readyz").await
                 && call(member.transport.clone(), &read).await.is_err()
-                && member.is_ready().await;
+                && member.passes("/readyz").await;
             seen.push(Seen {
                 is_wrongly_ready,
+                may_watch_be_silent,
                 ..member.seen.lock().clone()
             });
         }
@@ -127,7 +131,7 @@ impl Member {
         }
     }
 
-    async fn watch(&self, requires_leader: bool) -> Result<Streaming<pb::WatchResponse>, Status> {
+    async fn watch(&self) -> Result<Streaming<pb::WatchResponse>, Status> {
         let (key, range_end) = span(&Keys::Prefix(PREFIX.to_owned()));
         let create = pb::WatchCreateRequest {
             key: key.into(),
@@ -138,7 +142,7 @@ impl Member {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         let mut request = tonic::Request::new(stream::iter([create]).chain(stream::pending()));
-        if requires_leader {
+        if self.requires_leader {
             let metadata = request.metadata_mut();
             metadata.insert("hasleader", MetadataValue::from_static("true"));
         }
@@ -155,8 +159,8 @@ impl Member {
         self.seen.lock().has_watch_ended = true;
     }
 
-    async fn is_ready(&self) -> bool {
-        let request = http::Request::get("/readyz").body(Body::empty());
+    async fn passes(&self, probe: &str) -> bool {
+        let request = http::Request::get(probe).body(Body::empty());
         let response = self
             .transport
             .clone()

@@ -23,6 +23,8 @@ pub(super) struct Seen {
     pub has_lost_lease: bool,
     pub last_event: Option<Instant>,
     pub has_watch_ended: bool,
+    /// Whether the watch has to stay open, as in etcd: it requires no leader, and its member has none at the end of the outage.
+    pub may_watch_be_silent: bool,
     /// Whether it was ready at the end of the outage, before and after it failed a read.
     pub is_wrongly_ready: bool,
 }
@@ -62,6 +64,9 @@ impl Seen {
         }
         if self.is_wrongly_ready {
             return Err("is ready, but does not serve".to_owned());
+        }
+        if self.may_watch_be_silent {
+            return Ok(());
         }
         self.has_no_silent_watch(during.end - 6 * election)
     }

@@ -74,6 +74,8 @@ struct Served {
     progress_notify: bool,
     /// No event has been sent since the last progress report was due.
     is_quiet: bool,
+    /// The revision of the last event that was sent; 0 before the first.
+    last_event: i64,
 }
 
 impl Served {
@@ -97,7 +99,7 @@ pub(super) struct WatchStream<R> {
     /// Ticks when progress reports are due; `None` if no watch wants them.
     reports: Option<Interval>,
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Never resolves if the client does not need a leader.
+    /// Resolves when the stream has to end because it would miss changes. Without a leader, that applies only if the client requires one.
     cut_off: BoxFuture<'static, ApiError>,
     call: StreamCall,
     ended: bool,
@@ -128,7 +130,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             cut_off: if needs_leader {
                 session.misses_changes()
             } else {
-                session.may_miss_changes()
+                session.left_behind()
             },
             call: StreamCall::new(&session, Method::Watch),
             session,
@@ -162,7 +164,10 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     WATCHES.progress.record(began.elapsed());
                 }
                 Happened::Notified(Err(fault)) => self.end(ApiError::from(fault).into()),
-                Happened::Ending(why) => self.end(why.into()),
+                Happened::Ending(why) => {
+                    self.report_final_progress();
+                    self.end(why.into());
+                }
             }
         }
         if self.answers.is_empty() {
@@ -295,6 +300,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             answering: Answering { view, fragment_bytes },
             progress_notify: create.progress_notify,
             is_quiet: true,
+            last_event: 0,
         };
         if served.progress_notify && self.reports.is_none() {
             let period = self.session.node().watch_progress_interval();
@@ -338,6 +344,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     return;
                 };
                 served.is_quiet = false;
+                served.last_event = events.last().map_or(served.last_event, |event| event.at.main);
                 let answering = &self.watches[&id].answering;
                 let answers = answering.answers(events, through, |revision| self.blank(id, revision));
                 self.answers.extend(answers);
@@ -352,6 +359,27 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
                     // As in etcd: no revision and no reason. Clients look at `compact_revision`.
                     ..self.blank(id, 0)
                 }));
+            }
+        }
+    }
+
+    /// Reports progress to every watch before the server ends the stream. etcd's client resumes at the last revision that it was told, so
+    /// an idle watch would otherwise resume at one that may be compacted.
+    fn report_final_progress(&mut self) {
+        // A watch has no progress to report while events wait in the feed.
+        let Ok(notifications) = self.feed.next().now_or_never().unwrap_or(Ok(Vec::new())) else {
+            return;
+        };
+        for notification in notifications {
+            self.queue_notification(notification);
+        }
+        for (id, served) in &self.watches {
+            // A client that has the event of that revision resumes after it anyway, and older Go clients would get it twice.
+            if let Some(revision) = self.feed.progress(Some(served.key))
+                && served.accepts_progress(revision)
+                && served.last_event < revision
+            {
+                self.answers.push_back(self.blank(*id, revision).into());
             }
         }
     }
