@@ -8,10 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{Router, extract::Request, response::Response};
-use http::{
-    HeaderMap,
-    header::{CONTENT_TYPE, USER_AGENT},
-};
+use http::HeaderMap;
 use kv_proto::Method;
 use kv_serve::internals::Door;
 use tokio::{
@@ -22,10 +19,12 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use super::{
-    ClientPort, event_source, gateway,
+    ClientPort,
+    client::Client,
+    event_source, gateway,
     large_responses::admission::time_left,
     probes,
-    starting::{self, Client, Obstacle},
+    starting::{self, Obstacle},
 };
 use crate::node::Node;
 
@@ -102,27 +101,13 @@ fn method_of(path: &str) -> Option<Method> {
     methods.find(|method| method.gateway_paths().contains(&rest))
 }
 
-fn client_of(headers: &HeaderMap) -> Client {
-    let content_type = headers.get(CONTENT_TYPE);
-    if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
-        Client::Http
-    } else if headers.contains_key("client-api-version") {
-        Client::EtcdGo
-    } else if headers.contains_key(USER_AGENT) {
-        Client::Grpc
-    } else {
-        // The libraries for gRPC name themselves. No release of ours does.
-        Client::Quorate
-    }
-}
-
 /// How long a call waits before it is sent back unprocessed. `None` if it gets a response or an error instead.
 fn patience(path: &str, headers: &HeaderMap, node: Option<&Node>) -> Option<Duration> {
     let need = Need::of(path);
     if need == Need::Node || node.is_some_and(|node| need.is_met_by(node)) {
         return None;
     }
-    match client_of(headers) {
+    match Client::of(headers) {
         // It repeats all other calls after an error, and more often than once, which helps while all members are starting.
         Client::EtcdGo => (Method::of_path(path) == Some(Method::RangeStream)).then_some(Duration::ZERO),
         // The second attempt needs time, too.
@@ -179,7 +164,7 @@ impl Admission {
         if probes::is_for_peers(request.uri()) {
             return probes::not_found(request).await;
         }
-        let (client, need) = (client_of(request.headers()), Need::of(request.uri().path()));
+        let (client, need) = (Client::of(request.headers()), Need::of(request.uri().path()));
         let has_choice = need != Need::Node && matches!(client, Client::EtcdGo | Client::Quorate);
         let start_wait = match client {
             Client::Http => Duration::ZERO,

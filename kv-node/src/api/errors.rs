@@ -56,6 +56,9 @@ pub enum ApiError {
     /// This node has a leader, but has not caught up since it was started.
     #[error("this node is catching up")]
     CatchingUp,
+    /// This node cannot serve the request now, and etcd's Go client is to send it again, to its next endpoint.
+    #[error("no connection")]
+    NoConnection,
     /// A user could not log in, because this node found no leader in time.
     #[error("cannot log in without a leader")]
     Login(ReadBarrierError),
@@ -217,6 +220,13 @@ impl ApiError {
                 Http::SERVICE_UNAVAILABLE,
                 "catching_up",
                 "quorate: this node is catching up, try again or use another one",
+            ),
+            // The only error after which all releases of etcd's Go client repeat a write.
+            ApiError::NoConnection => row(
+                Code::Unavailable,
+                Http::SERVICE_UNAVAILABLE,
+                "no_connection",
+                "there is no connection available",
             ),
             // These two are not errors of etcd: its client library logs in for every stream, and ends a watch for good at those.
             ApiError::Login(_) => row(
@@ -577,6 +587,7 @@ mod tests {
             ApiError::NoMemory,
             ApiError::Overtaken,
             ApiError::CatchingUp,
+            ApiError::NoConnection,
             ApiError::WrongAnswer,
             ApiError::Login(R::NoLeader),
             ApiError::RefusedInService(Error::LeaseNotFound),

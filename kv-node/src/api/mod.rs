@@ -15,6 +15,7 @@
 //! | `history` | who changed which keys, and the revision of a time |
 //! | `rewrite` | undo, revert and import |
 //! | `session`, `calls` | the only path from a service to the data: authenticates the caller, checks the request, makes reads linearizable |
+//! | `client`, `leader_wait` | the kinds of clients, and how long each waits at a member that cannot serve |
 //! | `accounting` | tells the audit log and the counts of busy clients about requests |
 //! | `guard`, `browsers` | who may call which method, and from which web pages |
 //! | `limiting` | refuses writes with a condition that their route would ignore |
@@ -34,6 +35,7 @@ mod autopilot;
 mod body;
 mod browsers;
 mod calls;
+mod client;
 mod cluster;
 mod console;
 pub(crate) mod errors;
@@ -46,6 +48,7 @@ mod guard;
 mod health;
 mod history;
 mod large_responses;
+mod leader_wait;
 mod limiting;
 mod metrics;
 mod openapi;

@@ -25,8 +25,10 @@ use tokio::time::Instant;
 use super::{
     accounting::{Account, Purpose, user_of},
     calls::{Api, Consistency},
+    client::Client,
     errors::ApiError,
     large_responses::{admission::Claim, returned},
+    leader_wait::LeaderWait,
 };
 use crate::format::types::AppliedCharter;
 use crate::{
@@ -51,6 +53,7 @@ pub(super) struct Session {
     credentials: Credentials,
     from: Source,
     needs_leader: bool,
+    leader_wait: LeaderWait,
 }
 
 /// The credentials of a request, not checked yet.
@@ -135,6 +138,7 @@ impl Api {
             credentials,
             from: Source::of(headers, extensions),
             needs_leader: needs_leader(headers),
+            leader_wait: LeaderWait::new(Client::of_call(headers, extensions), headers),
         }
     }
 }
@@ -171,6 +175,30 @@ impl Session {
     /// waited, the client's deadline could come first, and it would not learn that nothing was executed.
     pub(super) fn lacks_leader(&self) -> bool {
         self.needs_leader && self.node().is_leaderless()
+    }
+
+    /// Runs an operation that needs a leader. While it finds none, and so has done nothing, it is repeated for as long as the client
+    /// should wait.
+    pub(super) async fn with_leader<T, E, F>(&self, operation: impl Fn() -> F) -> Result<T, ApiError>
+    where
+        F: Future<Output = Result<T, E>>,
+        ApiError: From<E>,
+    {
+        let began = Instant::now();
+        loop {
+            let error = match operation().await.map_err(ApiError::from) {
+                Err(
+                    error @ (ApiError::Propose(ProposeError::NoLeader)
+                    | ApiError::Read(ReadBarrierError::NoLeader)),
+                ) => error,
+                result => return result,
+            };
+            let deadline = self.leader_wait.until(began, self.leader_wait_max());
+            // Boxed, so that requests that do not wait have small futures.
+            if self.needs_leader || !Box::pin(self.has_leader_by(deadline)).await {
+                return Err(error);
+            }
+        }
     }
 
     /// Where the request comes from.
@@ -247,7 +275,7 @@ impl Session {
         if consistency == Consistency::Linearizable && self.lacks_leader() {
             return Err(ReadBarrierError::NoLeader.into());
         }
-        self.wait_until_readable(consistency).await?;
+        self.with_leader(|| self.wait_until_readable(consistency)).await?;
         let caller = self.caller().await;
         caller.inspect_err(|refused| self.account().read("get", keys, Some(refused)))
     }
@@ -308,7 +336,8 @@ impl Session {
     /// The current revision and the IDs of all leases, ordered by expiry as in etcd. The caller must be allowed to
     /// read every key that is attached to a lease.
     pub(super) async fn leases(&self) -> Result<(i64, Vec<i64>), ApiError> {
-        self.wait_until_readable(Consistency::Linearizable).await?;
+        self.with_leader(|| self.wait_until_readable(Consistency::Linearizable))
+            .await?;
         let caller = self.caller().await?;
         let (revision, ids) = self
             .node()
@@ -396,10 +425,17 @@ impl Session {
         } else if self.lacks_leader() {
             Err(ProposeError::NoLeader.into())
         } else {
-            self.api.propose_sent(&command).await
+            self.with_leader(|| self.api.propose_sent(&command)).await
         };
         pending.end(written.as_ref());
-        written
+        match written {
+            Err(ApiError::Propose(ProposeError::NoLeader))
+                if !self.needs_leader && self.leader_wait.can_repeat_write(Instant::now()) =>
+            {
+                Err(ApiError::NoConnection)
+            }
+            written => written,
+        }
     }
 
     /// Proposes a command. Returns the revision after it, and the response.

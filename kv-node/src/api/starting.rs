@@ -11,26 +11,10 @@ use kv_proto::Method;
 use tokio::sync::watch;
 use tonic::{Status, metadata::MetadataValue};
 
-use super::{console, errors::ApiError, gateway, problem::Problem};
+use super::{client::Client, console, errors::ApiError, gateway, problem::Problem};
 use crate::consensus::read_index::ReadBarrierError;
 
-/// The only error after which all releases of etcd's Go client send a write again, to their next endpoint.
-const NO_CONNECTION: &str = "there is no connection available";
-
 const STARTING: &str = "the node is starting, see /readyz";
-
-/// The kinds of clients, by how they react to errors.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Client {
-    /// etcd's client library for Go, which Kubernetes and etcdctl use.
-    EtcdGo,
-    /// Our own library.
-    Quorate,
-    /// Any other client of gRPC. It may not try again.
-    Grpc,
-    /// A client of the JSON gateway or of the REST API.
-    Http,
-}
 
 /// Why the node does not serve clients yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +56,7 @@ pub(super) fn refusal(client: Client, path: &str, obstacle: Obstacle) -> Respons
         Obstacle::Behind => ApiError::CatchingUp,
     };
     match client {
-        Client::EtcdGo => Status::unavailable(NO_CONNECTION).into_http(),
+        Client::EtcdGo => Status::from(ApiError::NoConnection).into_http(),
         Client::Quorate => {
             // Earlier releases would not know that a write with another error was not executed.
             let mut status = Status::from(no_leader(path));

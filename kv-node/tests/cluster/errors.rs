@@ -372,7 +372,9 @@ async fn a_lagging_follower_rejects_membership_changes() {
 async fn logins_fail_without_a_leader() {
     let cluster = Cluster::start(SHORT_ELECTION_TIMEOUT_MS).await;
     cluster.switches.set(|_, _| Passage::Broken);
-    let login = AuthenticateRequest::default();
+    let mut login = tonic::Request::new(AuthenticateRequest::default());
+    // Otherwise, the call would wait for a leader for the whole request timeout.
+    login.metadata_mut().insert("hasleader", "true".parse().unwrap());
     let client = cluster.client(cluster.follower());
     let refused = client.auth().authenticate(login).await.map(drop);
     assert_eq!(

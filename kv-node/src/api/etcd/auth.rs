@@ -51,7 +51,7 @@ impl AuthService {
         session: &Session,
         asked: Asked<'_>,
     ) -> Result<Option<pb::ResponseHeader>, ApiError> {
-        self.0.barrier().await?;
+        session.with_leader(|| self.0.barrier()).await?;
         session.allow(asked).await?;
         Ok(Some(self.0.header(self.0.node().store().revision())))
     }
@@ -63,11 +63,15 @@ impl AuthService {
 
     async fn authenticate(
         &self,
-        from: Source,
+        session: &Session,
         request: pb::AuthenticateRequest,
     ) -> Result<pb::AuthenticateResponse, ApiError> {
-        let is_current = self.0.node().read_barrier(self.0.deadline()).await;
-        is_current.map_err(ApiError::Login)?;
+        let from = session.source();
+        let is_current = session.with_leader(|| self.0.barrier()).await;
+        is_current.map_err(|error| match error {
+            ApiError::Read(cause) => ApiError::Login(cause),
+            error => error,
+        })?;
         let pb::AuthenticateRequest { name, password } = request;
         let (store, authenticator) = (self.0.node().store(), self.0.node().authenticator());
         let outdated = authenticator.outdated_hash(store, &name, &password);
@@ -89,11 +93,11 @@ impl AuthService {
 
     async fn auth_status(
         &self,
-        _session: &Session,
+        session: &Session,
         _request: pb::AuthStatusRequest,
     ) -> Result<pb::AuthStatusResponse, ApiError> {
         // As in etcd 3.7, anybody may ask, to find out whether they have to log in.
-        self.0.barrier().await?;
+        session.with_leader(|| self.0.barrier()).await?;
         let header = Some(self.0.header(self.0.node().store().revision()));
         let status = |auth: &kv_core::Auth| (auth.is_enabled(), auth.revision());
         let (enabled, auth_revision) = self.0.node().store().auth(status);
@@ -372,8 +376,8 @@ macro_rules! methods {
                 request: Request<pb::AuthenticateRequest>,
             ) -> Result<Response<pb::AuthenticateResponse>, Status> {
                 let call = self.0.metrics().call(Method::Authenticate);
-                let from = Source::of(request.metadata().as_ref(), request.extensions());
-                call.end(self.authenticate(from, request.into_inner()).await)
+                let session = self.0.session(&request);
+                call.end(self.authenticate(&session, request.into_inner()).await)
             }
 
             $(async fn $name(

@@ -38,9 +38,15 @@ impl ClusterService {
         Some(self.0.header(0))
     }
 
-    async fn member_list(&self, request: pb::MemberListRequest) -> Result<pb::MemberListResponse, ApiError> {
+    async fn member_list(
+        &self,
+        session: Session,
+        request: pb::MemberListRequest,
+    ) -> Result<pb::MemberListResponse, ApiError> {
         if request.linearizable {
-            self.0.node().members_barrier(self.0.deadline()).await?;
+            session
+                .with_leader(|| self.0.node().members_barrier(self.0.deadline()))
+                .await?;
         }
         Ok(pb::MemberListResponse {
             header: self.header(),
@@ -138,7 +144,10 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         let call = self.0.metrics().call(Method::MemberList);
-        call.end(self.member_list(request.into_inner()).await)
+        call.end(
+            self.member_list(self.0.session(&request), request.into_inner())
+                .await,
+        )
     }
 
     async fn member_add(

@@ -83,7 +83,8 @@ impl LeaseService {
         session: &Session,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {
-        let left_ms = self.0.node().leases_left_ms(&[request.id]).await?[0];
+        let ids = [request.id];
+        let left_ms = session.with_leader(|| self.0.node().leases_left_ms(&ids)).await?[0];
         self.0.require_primary()?;
         if request.keys {
             session.allow(Asked::LeaseKeys(request.id)).await?;

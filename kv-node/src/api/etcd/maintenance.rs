@@ -85,7 +85,7 @@ impl MaintenanceService {
         }
         let alarms = match (action, kind) {
             (AlarmAction::Get, kind) => {
-                self.0.barrier().await?;
+                session.with_leader(|| self.0.barrier()).await?;
                 let mut alarms = self.0.node().alarms();
                 alarms.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
                 alarms

@@ -11,6 +11,7 @@
 mod autopilot;
 mod cluster;
 mod leases;
+mod lost_quorum;
 mod membership;
 mod own_writes;
 mod partition;

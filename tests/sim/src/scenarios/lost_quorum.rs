@@ -1,0 +1,122 @@
+//! What etcd's clients get from a member that has lost its leader.
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use http::Request;
+use kv_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_request::RequestUnion};
+use tokio::time::{Instant, sleep};
+use tonic::{Status, Streaming};
+
+use super::{Cluster, Up, World, simulate, stop_all};
+
+const GRPC: (&str, &str) = ("user-agent", "grpc-python/1.60");
+const GO: (&str, &str) = ("client-api-version", "3.5.0");
+
+/// Cuts off the first node, and waits until it has noticed.
+async fn cut_off(cluster: &Cluster) {
+    cluster.cut(|from, to| from == 0 || to == 0);
+    sleep(Duration::from_secs(5)).await;
+}
+
+async fn found(world: &World) -> (Cluster, Vec<Up>) {
+    let cluster = Cluster::new(world, 3, 3).with_flags("--election-timeout=1000 --request-timeout=5000");
+    let nodes = cluster.found().await;
+    cluster.until_ready(0).await;
+    (cluster, nodes)
+}
+
+/// Puts or reads the key `a` on the first node. Returns the error, which is empty after a success, and the time taken in tenths of a second.
+async fn call(cluster: &Cluster, method: &str, headers: &[(&str, &str)]) -> (String, u128) {
+    let mut request =
+        Request::post(format!("/etcdserverpb.KV/{method}")).header("content-type", "application/grpc");
+    for (name, value) in headers {
+        request = request.header(*name, *value);
+    }
+    let began = Instant::now();
+    let response = cluster.send(0, request, b"\0\0\0\0\x03\x0a\x01a").await;
+    let error = Status::from_header_map(response.headers()).map(|status| status.message().to_owned());
+    (error.unwrap_or_default(), began.elapsed().as_millis() / 100)
+}
+
+/// Watches a key on the first node, without requiring a leader.
+async fn watch(cluster: &Cluster, key: &'static str) -> Streaming<pb::WatchResponse> {
+    let create = pb::WatchCreateRequest {
+        key: key.into(),
+        ..Default::default()
+    };
+    let create = pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    };
+    let requests = stream::iter([create]).chain(stream::pending());
+    let responses = WatchClient::new(cluster.client(0)).watch(requests).await;
+    let mut responses = responses.unwrap().into_inner();
+    assert!(responses.message().await.unwrap().unwrap().created);
+    responses
+}
+
+#[test]
+fn each_kind_of_client_is_refused_in_the_way_that_suits_it() {
+    simulate(async |world| {
+        let (cluster, nodes) = found(world).await;
+        cut_off(&cluster).await;
+        let no_leader = "etcdserver: no leader";
+        let try_another = "there is no connection available";
+        for (method, headers, error, tenths) in [
+            ("Put", &[][..], no_leader, 0),
+            ("Put", &[GRPC], no_leader, 70),
+            ("Range", &[GRPC, ("grpc-timeout", "2S")], no_leader, 18),
+            ("Put", &[GRPC, ("hasleader", "true")], no_leader, 0),
+            ("Put", &[GO, ("grpc-timeout", "4999m")], try_another, 0),
+            ("Put", &[GO, ("grpc-timeout", "2400m")], try_another, 2),
+            ("Put", &[GO, ("grpc-timeout", "200m")], no_leader, 0),
+            ("Put", &[GO, ("hasleader", "true")], no_leader, 0),
+            ("Range", &[GO, ("grpc-timeout", "54500m")], no_leader, 45),
+        ] {
+            let expected = (error.to_owned(), tenths);
+            assert_eq!(
+                call(&cluster, method, headers).await,
+                expected,
+                "{method} {headers:?}"
+            );
+        }
+        cluster.heal();
+        assert_eq!(nodes[1].get("a").await, None);
+        stop_all(nodes).await;
+    });
+}
+
+#[test]
+fn requests_that_wait_succeed_once_the_leader_is_back() {
+    simulate(async |world| {
+        let (cluster, nodes) = found(world).await;
+        cut_off(&cluster).await;
+        let heal = async {
+            sleep(Duration::from_secs(3)).await;
+            cluster.heal();
+        };
+        let json = cluster.send(0, Request::post("/v3/kv/put"), br#"{"key": "Yg=="}"#);
+        let (put, read, json, ()) = tokio::join!(
+            call(&cluster, "Put", &[GRPC]),
+            call(&cluster, "Range", &[GO]),
+            json,
+            heal
+        );
+        assert_eq!((&*put.0, &*read.0, json.status().as_u16()), ("", "", 200));
+        stop_all(nodes).await;
+    });
+}
+
+#[test]
+fn a_watch_that_requires_no_leader_outlasts_the_outage() {
+    simulate(async |world| {
+        let (cluster, nodes) = found(world).await;
+        let mut responses = watch(&cluster, "key").await;
+        cluster.cut(|_, _| true);
+        sleep(Duration::from_secs(30)).await;
+        cluster.heal();
+        nodes[0].put("key", "1").await;
+        assert_eq!(responses.message().await.unwrap().unwrap().events.len(), 1);
+        stop_all(nodes).await;
+    });
+}
