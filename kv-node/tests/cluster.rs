@@ -12,6 +12,7 @@ mod errors;
 mod formats;
 mod full_disk;
 mod joining;
+mod leader_transfer;
 mod leases;
 mod membership;
 mod moves;
@@ -21,7 +22,6 @@ mod progress;
 mod recover;
 mod releases;
 mod rolled_back;
-mod succession;
 mod upkeep;
 mod witnesses;
 

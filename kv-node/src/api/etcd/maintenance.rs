@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     api::{
         calls::Api,
+        client::Client,
         errors::{ApiError, UpkeepError},
         session::Session,
     },
@@ -130,7 +131,7 @@ impl MaintenanceService {
 
 impl MaintenanceService {
     /// Erases compacted values from all files, and returns their space to the disk. Requests are served in the meantime.
-    async fn defragment(&self) -> Result<pb::DefragmentResponse, ApiError> {
+    async fn defragment(&self, client: Client) -> Result<pb::DefragmentResponse, ApiError> {
         let _in_flight = self.0.metrics().defragmentation();
         self.0.node().inner.space.make_room().await;
         // A follower may not have applied the compaction that its caller has just made. Without a quorum, it erases what it knows of.
@@ -142,8 +143,13 @@ impl MaintenanceService {
         self.0.node().inner.space.measure_store();
         erased?;
         Ok(pb::DefragmentResponse {
-            header: Some(self.0.header(self.0.node().store().revision())),
+            header: self.own_header(client, self.0.node().store().revision()),
         })
+    }
+
+    /// A header for a response that has none in etcd. Only our client library gets it, because its programs can read it.
+    fn own_header(&self, client: Client, revision: i64) -> Option<pb::ResponseHeader> {
+        (client == Client::Quorate).then(|| self.0.header(revision))
     }
 
     /// Even if it fails, it frees as much space as it can.
@@ -175,7 +181,11 @@ impl MaintenanceService {
         })
     }
 
-    async fn move_leader(&self, request: pb::MoveLeaderRequest) -> Result<pb::MoveLeaderResponse, ApiError> {
+    async fn move_leader(
+        &self,
+        client: Client,
+        request: pb::MoveLeaderRequest,
+    ) -> Result<pb::MoveLeaderResponse, ApiError> {
         let node = self.0.node();
         let own = node.identity().member_id;
         if node.status().leader != Some(own) {
@@ -188,7 +198,7 @@ impl MaintenanceService {
             return Err(UpkeepError::TransferTimedOut.into());
         }
         Ok(pb::MoveLeaderResponse {
-            header: Some(self.0.header(0)),
+            header: self.own_header(client, 0),
         })
     }
 
@@ -324,10 +334,11 @@ impl Maintenance for MaintenanceService {
 
     async fn defragment(
         &self,
-        _request: Request<pb::DefragmentRequest>,
+        request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         let call = self.0.metrics().call(Method::Defragment);
-        call.end(self.defragment().await)
+        let client = Client::of_call(request.metadata().as_ref(), request.extensions());
+        call.end(self.defragment(client).await)
     }
 
     async fn hash(&self, _request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
@@ -340,7 +351,8 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
         let call = self.0.metrics().call(Method::MoveLeader);
-        call.end(self.move_leader(request.into_inner()).await)
+        let client = Client::of_call(request.metadata().as_ref(), request.extensions());
+        call.end(self.move_leader(client, request.into_inner()).await)
     }
 
     async fn downgrade(

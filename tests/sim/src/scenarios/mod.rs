@@ -10,6 +10,7 @@
 
 mod autopilot;
 mod cluster;
+mod leader_transfer;
 mod leases;
 mod lost_quorum;
 mod membership;
@@ -19,7 +20,6 @@ mod process;
 mod progress;
 mod restores;
 mod rolled_back;
-mod succession;
 mod up;
 mod witnesses;
 

@@ -1,6 +1,8 @@
 //! Leader transfer away from a leader that its followers cannot call.
 
-use super::{Cluster, deadline, leader_of, simulate, stop_all, until, until_leader};
+use http::Request;
+
+use super::{Cluster, cluster::text, deadline, leader_of, simulate, stop_all, until, until_leader};
 use crate::flaws::Flaw;
 
 #[test]
@@ -34,6 +36,22 @@ fn a_leader_that_transfers_to_itself_keeps_taking_writes() {
         let nodes = cluster.found().await;
         assert!(nodes[0].node.transfer_leader(nodes[0].id(), deadline()).await);
         nodes[0].put("key", "value").await;
+        stop_all(nodes).await;
+    });
+}
+
+#[test]
+fn maintenance_responses_have_no_header_as_in_etcd() {
+    simulate(async |world| {
+        let cluster = Cluster::new(world, 1, 1);
+        let nodes = cluster.found().await;
+        cluster.until_ready(0).await;
+        let target = format!(r#"{{"targetID": "{}"}}"#, nodes[0].id()).leak();
+        for (path, body) in [("defragment", ""), ("transfer-leadership", &*target)] {
+            let request = Request::post(format!("/v3/maintenance/{path}"));
+            let response = cluster.send(0, request, body.as_bytes()).await;
+            assert_eq!(text(response).await.trim_end(), "{}", "{path}");
+        }
         stop_all(nodes).await;
     });
 }
