@@ -13,6 +13,7 @@ use crate::{
             disk::Writes,
             limits,
             local::{LocalProgress, Sample},
+            streak,
         },
         peer::network::Network,
         raft::{
@@ -42,10 +43,12 @@ impl Monitor {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
         let mut leader = Leader::Unknown;
+        let mut low_space_ticks = 0;
         loop {
             tokio::time::sleep(self.leadership.tick()).await;
             let sample = self.sample();
             let misses_leader = self.misses_leader(&mut leader);
+            low_space_ticks = streak(low_space_ticks, self.space.is_disk_low());
             let mut progress = self.progress.lock();
             progress.tick(sample);
             self.set_left_behind(progress.is_left_behind(), &sample);
@@ -53,6 +56,7 @@ impl Monitor {
                 is_stalled: progress.log_stall().max(progress.apply_stall()) >= limits::OVERDUE,
                 is_too_stalled_to_lead: self.is_too_stalled_to_lead(&progress),
                 misses_leader,
+                low_space_ticks,
             });
         }
     }

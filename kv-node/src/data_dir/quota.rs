@@ -4,7 +4,7 @@
 //! The quota counts keys and values at their full size, so that what fits does not depend on how well it compresses. Where their
 //! space on disk or their memory (`allowance`) comes to more, it counts that instead.
 //!
-//! The leader decides whether a write is refused. A follower with a full disk pauses until there is space.
+//! The leader decides whether a write is refused, and transfers the leadership if only its own disk is nearly full. A follower with a full disk pauses until there is space.
 
 use std::{
     os::unix::fs::MetadataExt,

@@ -90,13 +90,12 @@ impl Connectivity {
 
     /// The other voters that could lead, with those that each would serve.
     fn candidates(&self) -> impl Iterator<Item = (u64, BTreeSet<u64>)> {
-        let willing = |(id, report): &(&u64, &Report)| **id != self.leader && !report.health.is_stopping;
-        let candidates = self.reports.iter().filter(willing);
-        let candidates = candidates.map(|(id, _)| (*id, self.served_by(*id)));
+        let others = self.reports.keys().filter(|id| **id != self.leader);
+        let candidates = others.map(|id| (*id, self.served_by(*id)));
         candidates.filter(|(_, served)| !served.is_empty())
     }
 
-    /// The voters that a leader would serve; none if it could not commit anything.
+    /// The voters that a leader would serve; none if it could not commit anything, or declines to lead.
     fn served_by(&self, leader: u64) -> BTreeSet<u64> {
         let limit = if leader == self.leader {
             2 * self.limit
@@ -106,7 +105,15 @@ impl Connectivity {
         let is_served = |id: &u64| self.has_healthy_disks(*id) && self.are_linked(leader, *id, limit);
         let served: BTreeSet<u64> = self.voters.iter().copied().filter(is_served).collect();
         let can_commit = served.contains(&leader) && served.len() > self.voters.len() / 2;
-        if can_commit { served } else { BTreeSet::new() }
+        let declines = self
+            .reports
+            .get(&leader)
+            .is_some_and(|report| report.health.declines);
+        if can_commit && !declines {
+            served
+        } else {
+            BTreeSet::new()
+        }
     }
 
     /// The voters in any majority whose members have healthy disks and reach each other within a limit. They come first if not all can be served.
@@ -216,6 +223,15 @@ mod tests {
         let mut connectivity = without(3, &[]);
         for (stalled, expected) in [(0, &[1, 2][..]), (1, &[])] {
             connectivity.reports.get_mut(&stalled).unwrap().health.is_stalled = true;
+            assert_eq!(connectivity.better_leaders(&[0].into()), expected);
+        }
+    }
+
+    #[test]
+    fn a_voter_without_space_does_not_lead_but_counts_towards_the_quorum() {
+        let mut connectivity = without(3, &[(0, 2), (1, 2)]);
+        for (declining, expected) in [(0, &[1][..]), (1, &[])] {
+            connectivity.reports.get_mut(&declining).unwrap().health.declines = true;
             assert_eq!(connectivity.better_leaders(&[0].into()), expected);
         }
     }

@@ -198,6 +198,11 @@ fn choose(result: &mut Connectivity, check: Check, watchdog: &Watchdog, now: &Sa
             to,
             "transferring leadership, because a disk of this member does not respond"
         );
+    } else if now.own.declines {
+        tracing::warn!(
+            to,
+            "transferring leadership, because the disk of this member is nearly full"
+        );
     } else {
         let members: Vec<String> = faulty.iter().map(|id| format!("{id:x}")).collect();
         let members = members.join(",");

@@ -42,6 +42,7 @@ use self::{history::History, voter_health::VoterHealth};
 use super::control::{Calls, for_another_member};
 use crate::{
     consensus::{
+        health::limits,
         peer::network::{Network, Transport},
         raft::{
             Raft,
@@ -72,6 +73,7 @@ struct Inner {
     ready: Mutex<BTreeMap<u64, u8>>,
     /// See `Watchdog::may_transfer`.
     is_considered: AtomicBool,
+    is_stopping: AtomicBool,
     faults: Mutex<OwnFaults>,
     history: Mutex<History>,
 }
@@ -84,6 +86,8 @@ pub(super) struct OwnFaults {
     pub is_too_stalled_to_lead: bool,
     /// A call to the leader is overdue.
     pub misses_leader: bool,
+    /// For how many ticks the disk has been so full that this node would reject writes as the leader.
+    pub low_space_ticks: u32,
 }
 
 /// A request for one member. Another node may have its address by now.
@@ -104,6 +108,7 @@ impl LeaderTransfer {
             health: watch::Sender::new(VoterHealth::with_priority(priority)),
             ready: Mutex::default(),
             is_considered: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             faults: Mutex::default(),
             history: Mutex::new(History::new(network.deadlines().tick())),
         }))
@@ -157,7 +162,8 @@ impl LeaderTransfer {
 
     /// Transfers the leadership if this node leads, and does not take it back.
     pub(crate) async fn leave(&self) {
-        self.0.health.send_modify(|health| health.is_stopping = true);
+        self.0.is_stopping.store(true, Ordering::Relaxed);
+        self.0.health.send_modify(|health| health.declines = true);
         let ready = self.0.ready.lock().clone();
         transfer::to_best_voter(&self.0.raft, |id| ready.get(&id).copied().unwrap_or(0)).await;
     }
@@ -180,6 +186,7 @@ impl LeaderTransfer {
                 is_stalled: faults.is_stalled,
                 misses_leader: faults.misses_leader,
                 in_cooldown,
+                declines: faults.low_space_ticks > 0 || self.0.is_stopping.load(Ordering::Relaxed),
                 ..*known
             };
             std::mem::replace(known, health) != health
@@ -190,11 +197,12 @@ impl LeaderTransfer {
         *self.0.health.borrow()
     }
 
-    /// A brief stall counts against a candidate, but not against the leader.
+    /// A brief fault counts against a candidate, but not against the leader. A leader that stops makes its own transfer.
     fn health_as_leader(&self) -> VoterHealth {
         let faults = *self.0.faults.lock();
         VoterHealth {
             is_stalled: faults.is_too_stalled_to_lead,
+            declines: faults.low_space_ticks >= limits::LEADER_LOW_SPACE,
             ..self.health()
         }
     }

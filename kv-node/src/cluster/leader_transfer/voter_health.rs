@@ -26,7 +26,9 @@ pub(super) struct VoterHealth {
     /// The voter has recently transferred the leadership because of a fault.
     #[serde(rename = "is_resting")]
     pub in_cooldown: bool,
-    pub is_stopping: bool,
+    /// The voter does not want to lead, because it is stopping or its disk is nearly full. It still counts towards a quorum.
+    #[serde(rename = "is_stopping")]
+    pub declines: bool,
 }
 
 impl VoterHealth {
@@ -36,7 +38,7 @@ impl VoterHealth {
             is_stalled: false,
             misses_leader: false,
             in_cooldown: false,
-            is_stopping: false,
+            declines: false,
         }
     }
 
@@ -48,7 +50,7 @@ impl VoterHealth {
     /// How long the voter lets the others campaign first.
     pub(super) fn campaign_delay(self, election: Duration) -> Duration {
         match self {
-            _ if self.in_cooldown || self.is_stopping => election,
+            _ if self.in_cooldown || self.declines => election,
             VoterHealth { priority: 0, .. } => election / 4,
             _ => Duration::ZERO,
         }

@@ -82,7 +82,9 @@ pub(super) struct Watchdog {
     now: Duration,
     /// For how many ticks a voter has to be ready before its priority counts.
     stable_ticks: u32,
-    own: VoterHealth,
+    priority: u8,
+    /// Whether the leader has a fault of its own that another leader could avoid.
+    has_own_fault: bool,
     voters: BTreeMap<u64, VoterState>,
     running: Option<Check>,
     /// The next check of a series.
@@ -110,7 +112,8 @@ impl Watchdog {
             tick,
             now: Duration::ZERO,
             stable_ticks: limits::PRIORITY_STABLE << transfers.min(STABLE_DOUBLINGS_MAX),
-            own: VoterHealth::with_priority(0),
+            priority: 0,
+            has_own_fault: false,
             voters: BTreeMap::new(),
             running: None,
             next: None,
@@ -127,7 +130,10 @@ impl Watchdog {
     /// Returns a check that is to begin now, in place of any that is running.
     pub(super) fn tick(&mut self, sample: &Sample) -> Option<Check> {
         self.now += self.tick;
-        self.own = sample.own;
+        self.priority = sample.own.priority;
+        let is_willing = |voter: &Voter| voter.health.is_some_and(|health| !health.declines);
+        self.has_own_fault =
+            sample.own.is_stalled || (sample.own.declines && sample.voters.values().any(is_willing));
         for (id, voter) in &sample.voters {
             self.voters
                 .entry(*id)
@@ -198,12 +204,12 @@ impl Watchdog {
         };
     }
 
-    /// The voters whose faults justify a transfer at the end of this check. The leader is among them if it is still stalled.
+    /// The voters whose faults justify a transfer at the end of this check. The leader is among them if its own fault lasts.
     pub(super) fn faulty(&self) -> BTreeSet<u64> {
         let others = self.confirmed.iter().filter(|id| **id != self.leader);
         others
             .copied()
-            .chain(self.own.is_stalled.then_some(self.leader))
+            .chain(self.has_own_fault.then_some(self.leader))
             .collect()
     }
 
@@ -212,7 +218,7 @@ impl Watchdog {
             .voters
             .iter()
             .filter(|(_, voter)| voter.faulty_ticks >= ticks);
-        let own = self.own.is_stalled.then_some(self.leader);
+        let own = self.has_own_fault.then_some(self.leader);
         others.map(|(id, _)| *id).chain(own).collect()
     }
 
@@ -224,13 +230,12 @@ impl Watchdog {
 
     /// The voters that should lead because of their priority.
     pub(super) fn preferred(&self) -> BTreeSet<u64> {
-        let ticks = if self.own.priority == 0 {
+        let ticks = if self.priority == 0 {
             limits::OVERDUE
         } else {
             self.stable_ticks
         };
-        let is_preferred =
-            |voter: &VoterState| voter.priority > self.own.priority && voter.ready_ticks >= ticks;
+        let is_preferred = |voter: &VoterState| voter.priority > self.priority && voter.ready_ticks >= ticks;
         let preferred = self.voters.iter().filter(|(_, voter)| is_preferred(voter));
         preferred.map(|(id, _)| *id).collect()
     }
@@ -324,6 +329,20 @@ mod tests {
             stuck(|sample| voter(sample, 1).replication.receives_snapshot = true),
             ""
         );
+    }
+
+    #[test]
+    fn a_leader_without_space_looks_for_a_successor_only_if_a_voter_has_space() {
+        let with_full = |voters: &[u64]| {
+            checks(|_, sample| {
+                sample.own.declines = true;
+                for id in voters {
+                    health(sample, *id).declines = true;
+                }
+            })
+        };
+        assert!(with_full(&[1]).starts_with("0 Small"));
+        assert_eq!(with_full(&[1, 2]), "");
     }
 
     #[test]

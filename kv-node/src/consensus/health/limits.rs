@@ -24,6 +24,8 @@ limits! {
     LEADER_FULL_LOG_STALL = ELECTION;
     /// A leader that has applied no committed entry transfers the leadership.
     LEADER_APPLY_STALL = 2 * ELECTION;
+    /// A leader whose disk is nearly full transfers the leadership. Until then, voters whose disks have filled up too can report that.
+    LEADER_LOW_SPACE = ELECTION;
 
     /// A member that has no leader, or whose calls to the leader get no answer, stops proposing writes.
     UNANSWERED = 3 * ELECTION;

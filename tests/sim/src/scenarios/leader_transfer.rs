@@ -1,6 +1,10 @@
-//! Leader transfer away from a leader that its followers cannot call.
+//! When the leadership moves, and when it stays.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use http::Request;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
 
 use super::{Cluster, cluster::text, deadline, leader_of, simulate, stop_all, until, until_leader};
 use crate::flaws::Flaw;
@@ -25,6 +29,53 @@ fn a_leader_that_accepts_no_connections_hands_over() {
         .await;
         assert_eq!(follower.get("key").await.unwrap(), "value");
         cluster.net.mend();
+        stop_all(nodes).await;
+    });
+}
+
+#[test]
+fn a_member_whose_disk_is_nearly_full_leads_only_if_all_are() {
+    simulate(async |world| {
+        // Each node is recognized by the order in which it is started.
+        let full = Arc::new(Mutex::new(BTreeSet::new()));
+        let shared = full.clone();
+        let started = std::cell::Cell::new(0_usize);
+        let mut cluster = Cluster::new(world, 3, 3)
+            .with_flags("--election-timeout=1000")
+            .with_env(move |env| {
+                let host = started.replace(started.get() + 1);
+                let full = shared.clone();
+                env.free_bytes = Arc::new(move |_| {
+                    Ok(if full.lock().contains(&host) {
+                        100 << 20
+                    } else {
+                        u64::MAX
+                    })
+                });
+            });
+        cluster.add_flags(0, "--leader-priority=2");
+        let nodes = cluster.found().await;
+        until("the preferred member leads", || nodes[0].leads()).await;
+        let term = nodes[0].node.term();
+
+        full.lock().extend([0, 1, 2]);
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(nodes[0].node.term(), term);
+
+        let began = Instant::now();
+        full.lock().remove(&2);
+        until("the member with space leads", || {
+            nodes[0].node.leader() == Some(nodes[2].id())
+        })
+        .await;
+        nodes[0].put("key", "value").await;
+        assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
+        // This is longer than the cooldown, after which the priority would count again.
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(nodes[2].node.term(), term + 1);
+
+        full.lock().clear();
+        until("the preferred member leads again", || nodes[0].leads()).await;
         stop_all(nodes).await;
     });
 }
