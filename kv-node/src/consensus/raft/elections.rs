@@ -220,11 +220,20 @@ pub(crate) async fn run(
     let mut ticks = interval(timer.tick_interval());
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let metrics = raft.server_metrics();
-    for tick in 0_u32.. {
-        ticks.tick().await;
+    let mut heartbeat_due = started;
+    loop {
+        let was_paused = ticks.tick().await.elapsed() > heartbeat;
         if metrics.borrow_watched().state == ServerState::Leader {
-            if tick % TICKS_PER_HEARTBEAT == 0 && raft.trigger().heartbeat().await.is_err() {
-                return;
+            if was_paused {
+                // openraft suspends heartbeats if its lease has expired, which it seems to have until the waiting responses are read.
+                tokio::time::sleep(timer.tick_interval()).await;
+            }
+            // Heartbeats follow the clock, because a process that is short of CPU time misses most ticks.
+            if Instant::now() >= heartbeat_due {
+                heartbeat_due = Instant::now() + heartbeat - timer.tick_interval() / 2;
+                if raft.trigger().heartbeat().await.is_err() {
+                    return;
+                }
             }
             continue;
         }

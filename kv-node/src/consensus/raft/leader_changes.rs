@@ -2,14 +2,15 @@
 
 use std::sync::atomic::Ordering;
 
-use openraft::async_runtime::watch::WatchReceiver;
-
 use super::{
     Raft,
     leader::{Leadership, lease},
     roles::Roles,
 };
-use crate::{consensus::health::limits, telemetry::metrics};
+use crate::{
+    consensus::health::{limits, streak},
+    telemetry::metrics,
+};
 
 /// Streams that require a leader are ended after this many checks without one. Checks are half an election timeout
 /// apart, and a leader is considered lost after one and a half, so streams end after about three, as in etcd.
@@ -17,17 +18,18 @@ const LEADERLESS_CHECKS: u32 = 3;
 
 /// Sets `ServingState::leaderless` when there has been no leader for several election timeouts, and clears it when there is one
 /// again.
-pub(crate) async fn notice_no_leader(raft: Raft, leadership: Leadership) {
+pub(crate) async fn notice_no_leader(leadership: Leadership) {
     let serving = leadership.serving();
     let election = leadership.election();
     let long = leadership.tick() * limits::UNANSWERED - lease(election);
     let mut without = 0_u32;
+    let settle = election / 50;
     loop {
-        tokio::time::sleep(election / 2).await;
-        without = match leadership.alive(&raft.metrics().borrow_watched()) {
-            Some(_) => 0,
-            None => without.saturating_add(1),
-        };
+        tokio::time::sleep(election / 2 - settle).await;
+        // After a pause of the process, timers fire before the leader's messages are read. So a check has two samples.
+        let was_led = leadership.is_led();
+        tokio::time::sleep(settle).await;
+        without = streak(without, !was_led && !leadership.is_led());
         let lost = without >= LEADERLESS_CHECKS;
         serving
             .leaderless

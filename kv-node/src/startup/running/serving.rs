@@ -232,10 +232,7 @@ impl Running {
             leader_transfer: inner.leader_transfer.clone(),
         };
         self.background(node, expiry.run());
-        self.background(
-            node,
-            leader_changes::notice_no_leader(inner.raft.clone(), inner.leadership.clone()),
-        );
+        self.background(node, leader_changes::notice_no_leader(inner.leadership.clone()));
         let monitor = Monitor {
             raft: inner.raft.clone(),
             network: network.clone(),
