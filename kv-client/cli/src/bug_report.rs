@@ -3,7 +3,12 @@
 use std::{
     collections::BTreeSet,
     fs,
-    io::{self, Write},
+    io::{
+        self,
+        ErrorKind::{PermissionDenied, ReadOnlyFilesystem},
+        Write,
+    },
+    os::unix::fs::MetadataExt,
     path::Path,
 };
 
@@ -115,19 +120,26 @@ fn save(file: &Path, text: &str) -> io::Result<()> {
     let mut part = file.as_os_str().to_owned();
     part.push(format!(".{}.part", std::process::id()));
     let mut new = match fs::File::create_new(&part) {
-        // The user may have the right to write the file, but not its directory.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return fs::write(file, text),
+        // The user may be able to write the file, but not its directory.
+        Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem) => {
+            return fs::write(file, text);
+        }
         new => new?,
     };
-    let replaced = new
+    let written = new
         .set_permissions(existing.permissions())
-        .and_then(|()| new.write_all(text.as_bytes()))
-        .and_then(|()| fs::rename(&part, file));
-    if replaced.is_err() {
-        // The first error is the one to report.
-        let _ = fs::remove_file(&part);
+        .and_then(|()| new.write_all(text.as_bytes()));
+    let is_equivalent =
+        |new: fs::Metadata| (new.uid(), new.gid(), 1) == (existing.uid(), existing.gid(), existing.nlink());
+    if written.is_ok() && new.metadata().is_ok_and(is_equivalent) && fs::rename(&part, file).is_ok() {
+        return Ok(());
     }
-    replaced
+    drop(new);
+    // The error of the write is the one to report.
+    let _ = fs::remove_file(&part);
+    written?;
+    // A rename would lose the file's owner or its other links, or the file is a mount point. The copy has shown that there is space.
+    fs::write(file, text)
 }
 
 impl View {
@@ -166,4 +178,20 @@ fn unheard(views: &[View]) -> impl Iterator<Item = (String, String)> {
             member["client_urls"][0].as_str()?.to_owned(),
         ))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_with_another_link_stays_the_same_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let [file, link] = ["report", "link"].map(|name| dir.path().join(name));
+        fs::write(&file, "an earlier report").unwrap();
+        fs::hard_link(&file, &link).unwrap();
+        save(&file, "new").unwrap();
+        assert_eq!(fs::read_to_string(link).unwrap(), "new");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+    }
 }
