@@ -17,7 +17,9 @@ impl LeaderTransfer {
     pub(super) async fn check_leader(&self, heard: &LeaderContact) {
         planted!("useless-leader-stays" => return);
         let deadlines = self.0.network.deadlines();
-        let request = ProbeRequest::of(Check::Small, deadlines.tick());
+        let mut request = ProbeRequest::of(Check::Small, deadlines.tick());
+        // A wrong result of one follower does no harm, because the leader is replaced only if a majority agrees.
+        request.skips_silent = true;
         let mut health = self.0.health.subscribe();
         while health.wait_for(|own| own.misses_leader).await.is_ok() {
             let leader = self.0.raft.server_metrics().borrow_watched().vote.leader_id;

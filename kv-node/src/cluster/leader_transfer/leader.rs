@@ -142,7 +142,8 @@ impl LeaderTransfer {
     }
 
     fn sample(&self, voters: &[u64], health: &BTreeMap<u64, VoterHealth>, led_for: Duration) -> Sample {
-        let overdue = self.0.network.deadlines().tick() * limits::OVERDUE;
+        // The next heartbeat is sent one interval after the last one that was answered.
+        let overdue = self.0.heartbeat + self.0.network.deadlines().tick() * limits::OVERDUE;
         let is_sending = self.0.network.transfers().is_sending();
         let own = self.health_as_leader();
         let metrics = self.0.raft.metrics();

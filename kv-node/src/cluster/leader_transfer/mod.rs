@@ -68,6 +68,8 @@ struct Inner {
     cluster_id: u64,
     raft: Raft,
     network: Network,
+    /// The heartbeat interval.
+    heartbeat: Duration,
     health: watch::Sender<VoterHealth>,
     /// The priorities of the voters that could take over at once, while this node leads.
     ready: Mutex<BTreeMap<u64, u8>>,
@@ -99,12 +101,19 @@ struct Addressed<T> {
 }
 
 impl LeaderTransfer {
-    pub(crate) fn new(cluster_id: u64, raft: &Raft, network: &Network, priority: u8) -> LeaderTransfer {
+    pub(crate) fn new(
+        cluster_id: u64,
+        raft: &Raft,
+        network: &Network,
+        heartbeat: Duration,
+        priority: u8,
+    ) -> LeaderTransfer {
         metrics::leader_priority(priority);
         LeaderTransfer(Arc::new(Inner {
             cluster_id,
             raft: raft.clone(),
             network: network.clone(),
+            heartbeat,
             health: watch::Sender::new(VoterHealth::with_priority(priority)),
             ready: Mutex::default(),
             is_considered: AtomicBool::new(false),

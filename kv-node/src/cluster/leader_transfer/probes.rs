@@ -38,6 +38,10 @@ pub(super) struct ProbeRequest {
     bytes: usize,
     /// See [`Connectivity::limit`]. Probes go on for up to twice as long.
     pub limit: Duration,
+    /// Whether to give up early on voters that answer no packet at all, once a majority has answered quickly. A short pause of either
+    /// process looks the same, so a leader never asks for that.
+    #[serde(skip)]
+    pub skips_silent: bool,
 }
 
 impl ProbeRequest {
@@ -51,6 +55,7 @@ impl ProbeRequest {
         ProbeRequest {
             bytes,
             limit: tick * ticks,
+            skips_silent: false,
         }
     }
 }
@@ -108,13 +113,12 @@ impl LeaderTransfer {
             others.iter().map(|id| self.reach(*id, bytes, limit)).collect();
         let mut probes = BTreeMap::new();
         let _ = timeout(limit / 4, collect(&mut pending, &mut probes)).await;
-        // The second half of the time is for links that are slow. If a majority is quick, a link that passes no packet does not get that time.
         let has_quick_majority = 1 + probes.len() > others.len().div_ceil(2);
         let late: Vec<u64> = others.into_iter().filter(|id| !probes.contains_key(id)).collect();
         tokio::select! {
             biased;
             () = collect(&mut pending, &mut probes) => {}
-            true = self.are_silent(&late, limit * 3 / 4), if has_quick_majority => {}
+            true = self.are_silent(&late, limit * 3 / 4), if request.skips_silent && has_quick_majority => {}
         }
         Report {
             probes,

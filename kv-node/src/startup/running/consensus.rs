@@ -132,7 +132,8 @@ impl Running {
             releases.clone(),
         );
         let priority = self.settings.leader_priority;
-        let leader_transfer = LeaderTransfer::new(ids.cluster_id, &raft, &network, priority);
+        let (heartbeat, _) = self.settings.timing();
+        let leader_transfer = LeaderTransfer::new(ids.cluster_id, &raft, &network, heartbeat, priority);
         let leases = Route::new(ids.cluster_id, keeper, network, timeout);
         let renewer = Renewer::start(leases.clone(), proposer.clone());
         let membership = Membership::new(

@@ -52,10 +52,9 @@ fn a_few_seeds_hold() {
     hold(20..23);
 }
 
-/// The plan of seed 26 is in `regressions/open`.
 #[test]
 fn seeds_hold() {
-    hold([23, 24, 25, 27, 28, 29, 30]);
+    hold(23..30);
 }
 
 fn hold(seeds: impl IntoIterator<Item = u64>) {
@@ -115,10 +114,10 @@ fn nodes_take_the_flags_of_real_ones() {
     assert!(lines.contains(r#""action":"put""#), "{lines}");
 }
 
-/// Delayed threads and slow disks must not cause an election. The plan of seed 1 is in `regressions/open`.
+/// Delayed threads and slow disks must not cause an election.
 #[test]
 fn a_busy_machine_keeps_its_leader() {
-    for seed in [0, 2, 3, 4] {
+    for seed in 0..4 {
         let outcome = run_with(seed, 60, &["--busy"]);
         assert_eq!(outcome.violations, [""; 0], "seed {seed}: {outcome:?}");
     }
