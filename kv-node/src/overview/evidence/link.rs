@@ -15,6 +15,8 @@ const HURRIED_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A shorter failure may be a restart, or a moment of load.
 const FAILING_MIN: Duration = Duration::from_secs(4);
+/// A busy machine makes single probes slow, but rarely this slow. A third probe of such a link would delay its finding by several seconds.
+const LONG_ROUND_TRIP: Duration = Duration::from_secs(1);
 /// After this many failures in a row, they need not be of one kind.
 const FAILURES_MAX: u32 = 4;
 /// A link loses packets once this many of the last eight probes have waited for a retransmission, …
@@ -197,8 +199,8 @@ impl Track {
     fn failed(&mut self, fault: Fault, is_alike: bool, now: Instant) {
         self.failures = self.failures.saturating_add(1);
         self.alike = if is_alike { self.alike.saturating_add(1) } else { 1 };
-        // A busy machine makes single probes slow.
-        let alike_min = if fault == Fault::Slow { 3 } else { 2 };
+        let may_be_load = fault == Fault::Slow && self.latest.round_trip < Some(LONG_ROUND_TRIP);
+        let alike_min = if may_be_load { 3 } else { 2 };
         let has_lasted = self.changed_at.is_some_and(|at| now - at >= FAILING_MIN);
         self.state = match self.state {
             _ if has_lasted && self.alike >= alike_min => LinkState::Faulty(fault),
