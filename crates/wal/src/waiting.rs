@@ -61,8 +61,13 @@ mod tests {
         let bytes = b"0123456".repeat(4 << 20);
         file.write_all_at(&bytes, 0).unwrap();
         file.sync_data().unwrap();
-        file.evict_from(0);
-        assert!(file.read_vec_at(bytes.len() - 3, 3).unwrap() == bytes[3..]);
+        // Asking the cache starts readahead. If the disk is quick, or this thread is preempted, that read finds all pages cached.
+        let misses_the_cache = |_| {
+            file.evict_from(0);
+            assert!(file.read_vec_at(bytes.len() - 3, 3).unwrap() == bytes[3..]);
+            WAITS.get() > 0
+        };
+        assert!((0..100).any(misses_the_cache), "no read was announced");
         assert_eq!(WAITS.get(), 1);
         assert_eq!(file.read_vec_at(4, 8).unwrap(), b"1234");
         assert!(file.read_vec_at(4, bytes.len() as u64 - 3).is_err());
