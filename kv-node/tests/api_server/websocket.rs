@@ -203,7 +203,7 @@ async fn the_rules_of_other_requests_apply() {
     watch.ask(WATCH).await;
     let is_told = async move {
         let progress = watch.hear().await;
-        assert_eq!(progress["result"]["header"]["revision"], "1");
+        assert_eq!(progress.to_string(), r#"{"result":{}}"#);
         assert_eq!(watch.hear().await["error"]["http_code"], 503);
         assert_eq!(watch.closed().await, CloseCode::Normal);
     };

@@ -68,6 +68,7 @@ fn a_member_whose_disk_is_nearly_full_leads_only_if_all_are() {
             nodes[0].node.leader() == Some(nodes[2].id())
         })
         .await;
+        until("the alarm has ended", || nodes[2].node.status().errors.is_empty()).await;
         nodes[0].put("key", "value").await;
         assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
         // This is longer than the cooldown, after which the priority would count again.
