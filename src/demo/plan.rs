@@ -248,6 +248,8 @@ fn balancer(ports: &Ports, certs: Option<&Certs>) -> ChildSpec {
         ("--listen-http", address(ports.http)),
         ("--listen-stats", address(ports.stats)),
         ("--seed", joined(seeds)),
+        // All processes share one machine. If that is busy, the default would take a node for frozen, and fail the writes in flight.
+        ("--check-timeout", "2s".to_owned()),
         // The events of an open console never end.
         ("--drain-timeout", "1s".to_owned()),
     ];
