@@ -7,7 +7,8 @@
 //! | `bootstrap` | founding or finding a cluster |
 //! | `membership` | joining, leaving, and autopilot |
 //! | `lease` | renewals and expiry |
-//! | `monitor` | measures this node's health at each tick |
+//! | `monitor` | measures the health of this node and its followers at each tick |
+//! | `probe` | tests the link to another member |
 //! | `leader_transfer` | who should lead |
 //! | `control` | the calls between nodes that do not belong to Raft |
 //! | `log_survey` | what the other members have in their logs |
@@ -22,6 +23,7 @@ pub(crate) mod lending;
 pub(crate) mod log_survey;
 pub(crate) mod membership;
 pub(crate) mod monitor;
+pub(crate) mod probe;
 pub(crate) mod releases;
 pub(crate) mod status;
 mod versions;

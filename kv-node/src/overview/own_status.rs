@@ -9,12 +9,12 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::{
     Overview,
-    evidence::{Certificate, Evidence, Sample},
+    evidence::{Certificate, Evidence, Sample, StorageFaults},
     messages::{Asker, StateResponse},
     problems::{DAMAGE_CHECK, DISK_CHECK},
     units::{micros, millis},
 };
-use crate::cluster::control::Members;
+use crate::{cluster::control::Members, consensus::health::limits};
 
 /// Number of terms that are reported.
 const TERMS_MAX: usize = 24;
@@ -125,6 +125,10 @@ impl Overview {
     fn evidence(&self, now: &Sample, revision: i64) -> Evidence {
         let (node, machine) = (&self.0.node, &self.0.machine);
         let (log_disk, store_disk) = node.inner.progress.lock().disk_waits();
+        let storage_faults = StorageFaults {
+            is_log_full: node.wal().stats().stalled_for.is_some(),
+            is_apply_stalled: node.inner.progress.lock().apply_stall() >= limits::APPLY_STALL,
+        };
         let in_use: Vec<_> = machine.certificates.in_use().collect();
         let validities = in_use.iter().flat_map(|files| &files.validities);
         let by_flag: BTreeMap<_, _> = validities.map(|one| (one.flag, one)).collect();
@@ -141,6 +145,7 @@ impl Overview {
             links: self.0.links.evidence(),
             log_disk,
             store_disk,
+            storage_faults: Some(storage_faults),
             free_inodes: (machine.free_inodes)(&machine.data_dir),
             connections: machine.clients.as_ref().map_or(0, Clients::connections),
             rejected_connections: trend.rejected_connections(now),

@@ -77,7 +77,7 @@ impl Overview {
     /// Whether there would be a finding if the other members still said what they did last.
     fn has_symptoms(&self, memory: &Memory, own: StateResponse) -> bool {
         let mut links = own.evidence.iter().flat_map(|evidence| &evidence.links);
-        if own.node.leader.is_none() || links.any(|link| link.state != LinkState::Sound) {
+        if own.node.leader.is_none() || links.any(|link| link.state != LinkState::Healthy) {
             return true;
         }
         let mut gathered = self.gathered(memory);

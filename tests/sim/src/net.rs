@@ -436,7 +436,7 @@ impl Net {
         self.passable(from, to).await;
     }
 
-    async fn connect(&self, from: Process, route: &Route) -> Result<Arc<Connection>, String> {
+    async fn connect(&self, from: Process, route: &Route) -> io::Result<Arc<Connection>> {
         let to = route.host().await?;
         let there_and_back = async {
             while self.state.lock().flaws.is_closed((from.host, to)) {
@@ -446,17 +446,17 @@ impl Net {
             self.travel(to, from.host).await;
         };
         if timeout(route.connect_timeout, there_and_back).await.is_err() {
-            return Err("connect: timed out".to_owned());
+            return Err(io::ErrorKind::TimedOut.into());
         }
         let mut state = self.state.lock();
         if !state.is_up(from) {
-            return Err("this process has ended".to_owned());
+            return Err(io::Error::other("this process has ended"));
         }
         let boot = state
             .up
             .get(&to)
             .map(|(boot, _)| *boot)
-            .ok_or("connect: connection refused")?;
+            .ok_or(io::ErrorKind::ConnectionRefused)?;
         let connection = Arc::new(Connection {
             from,
             to: Process { host: to, boot },
@@ -583,7 +583,7 @@ impl Net {
                     Some(connection) => connection,
                     None => {
                         let connected = net.connect(from, &route).await;
-                        let refused = |why| CarryError(ConnectError(io::Error::other(why).into()).into());
+                        let refused = |error: io::Error| CarryError(ConnectError(error.into()).into());
                         let connection = connected.map_err(refused)?;
                         *open.lock() = Some(connection.clone());
                         connection
@@ -609,11 +609,11 @@ struct Route {
 }
 
 impl Route {
-    async fn host(&self) -> Result<Host, String> {
+    async fn host(&self) -> io::Result<Host> {
         let host = match &self.names {
             Some(names) if self.address.ends_with(".test") => {
                 let found = names.clone().resolve(self.address.clone()).await;
-                Net::host_of(&found.map_err(|error| error.to_string())?[0].to_string())
+                Net::host_of(&found?[0].to_string())
             }
             _ => Net::host_of(&self.address),
         };

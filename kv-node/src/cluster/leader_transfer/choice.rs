@@ -23,7 +23,7 @@ pub(super) struct Report {
 
 impl Report {
     /// Whether the voter does not reach the leader, but does reach enough others within `limit` to elect one of them.
-    pub(super) fn speaks_against(&self, leader: u64, voters: usize, limit: Duration) -> bool {
+    pub(super) fn reaches_majority_without(&self, leader: u64, voters: usize, limit: Duration) -> bool {
         let near = self.probes.values().filter(|took| **took <= limit).count();
         !self.probes.contains_key(&leader) && 1 + near > voters / 2
     }
@@ -240,7 +240,10 @@ mod tests {
     fn a_follower_distrusts_a_leader_only_if_a_majority_is_nearer() {
         for (to_leader_ms, to_other_ms, expected) in [(9999, 1, true), (400, 1, false), (9999, 400, false)] {
             let connectivity = connectivity(3, 0, |_, to| [to_leader_ms, 9999, to_other_ms][to as usize]);
-            assert_eq!(connectivity.reports[&1].speaks_against(0, 3, LIMIT), expected);
+            assert_eq!(
+                connectivity.reports[&1].reaches_majority_without(0, 3, LIMIT),
+                expected
+            );
         }
     }
 

@@ -25,7 +25,9 @@ impl LeaderTransfer {
             let leader = self.0.raft.server_metrics().borrow_watched().vote.leader_id;
             let report = self.clone().report(request.clone()).await;
             let voters = self.0.raft.voter_ids().count();
-            if report.health.misses_leader && report.speaks_against(leader.voted_for, voters, request.limit) {
+            if report.health.misses_leader
+                && report.reaches_majority_without(leader.voted_for, voters, request.limit)
+            {
                 tracing::debug!("this member does not reach its leader");
                 // The leader counts as lost until after the next probe.
                 heard.distrust(leader.term, 3 * request.limit, request.limit / 2);

@@ -30,7 +30,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use kv_proto::peer::{ControlRequest, control_client::ControlClient};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
@@ -53,7 +52,6 @@ use crate::{
     format::types::Member,
     telemetry::metrics,
 };
-pub(crate) use probes::{LARGE_PROBE_BYTES, SMALL_PROBE_BYTES};
 
 /// The priority of a node without `--leader-priority`, and of earlier releases.
 pub(crate) const DEFAULT_PRIORITY: u8 = 1;
@@ -127,7 +125,7 @@ impl LeaderTransfer {
     pub(crate) fn add_to(&self, calls: Calls) -> Calls {
         let calls = self.answer(calls, voter_health::CALL, LeaderTransfer::report_health);
         let calls = self.answer(calls, probes::CHECK, LeaderTransfer::report);
-        let calls = calls.with_echo(probes::PROBE, self.probe_header(self.own_id()));
+        let calls = self.receiver(self.own_id()).add_to(calls);
         self.answer(calls, SET_PRIORITY, async |own: LeaderTransfer, priority| {
             own.set_own_priority(priority);
         })
@@ -264,14 +262,12 @@ impl LeaderTransfer {
             request,
         };
         let json = serde_json::to_vec(&addressed).expect("requests are valid JSON");
-        let response = send(transport, name, json.into()).await?;
-        serde_json::from_slice(&response).map_err(|error| Status::internal(error.to_string()))
+        let request = ControlRequest {
+            name: name.to_owned(),
+            json: json.into(),
+        };
+        // Boxed, because it is large and becomes part of the futures of all callers.
+        let response = Box::pin(ControlClient::new(transport).call(request)).await?;
+        serde_json::from_slice(&response.get_ref().json).map_err(|error| Status::internal(error.to_string()))
     }
-}
-
-async fn send(transport: Transport, name: &str, json: Bytes) -> Result<Bytes, Status> {
-    let name = name.to_owned();
-    // Boxed, because it is large and becomes part of the futures of all callers.
-    let response = Box::pin(ControlClient::new(transport).call(ControlRequest { name, json })).await?;
-    Ok(response.into_inner().json)
 }

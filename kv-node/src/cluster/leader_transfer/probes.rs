@@ -6,30 +6,25 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures::{Stream, StreamExt, future::join_all, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{
     LeaderTransfer,
     choice::{Connectivity, Report},
-    send,
     watchdog::Check,
 };
-use crate::consensus::{
-    health::limits,
-    peer::{deadlines::Messages, network::Transport},
+use crate::{
+    cluster::probe,
+    consensus::{
+        health::limits,
+        peer::{deadlines::Messages, network::Transport},
+    },
 };
 
 pub(super) const CHECK: &str = "survey";
-pub(super) const PROBE: &str = "probe";
-
-/// More than a jumbo frame, and less than what TCP sends in its first round trip.
-pub(crate) const SMALL_PROBE_BYTES: usize = 10 << 10;
-/// If a probe of this size passes in time, so does a value of 1 MB within the time that clients are promised.
-pub(crate) const LARGE_PROBE_BYTES: usize = 512 << 10;
 
 /// What each voter is asked to do.
 #[derive(Clone, Serialize, Deserialize)]
@@ -47,10 +42,10 @@ pub(super) struct ProbeRequest {
 impl ProbeRequest {
     pub(super) fn of(check: Check, tick: Duration) -> ProbeRequest {
         let (bytes, ticks) = match check {
-            Check::Large => (LARGE_PROBE_BYTES, limits::PROBE),
-            Check::Small => (SMALL_PROBE_BYTES, limits::PROBE),
-            Check::Slow => (SMALL_PROBE_BYTES, limits::SLOW_PROBE),
-            Check::Priority => (SMALL_PROBE_BYTES, limits::PRIORITY_PROBE),
+            Check::Large => (probe::LARGE_BYTES, limits::PROBE),
+            Check::Small => (probe::SMALL_BYTES, limits::PROBE),
+            Check::Slow => (probe::SMALL_BYTES, limits::SLOW_PROBE),
+            Check::Priority => (probe::SMALL_BYTES, limits::PRIORITY_PROBE),
         };
         ProbeRequest {
             bytes,
@@ -101,7 +96,7 @@ impl LeaderTransfer {
 
     /// Probes the other voters.
     pub(super) async fn report(self, request: ProbeRequest) -> Report {
-        let bytes = request.bytes.clamp(SMALL_PROBE_BYTES, LARGE_PROBE_BYTES);
+        let bytes = request.bytes.clamp(probe::SMALL_BYTES, probe::LARGE_BYTES);
         let limit = request.limit.min(self.0.network.deadlines().call());
         let others: BTreeSet<u64> = self
             .0
@@ -141,7 +136,7 @@ impl LeaderTransfer {
     /// Whether requests of more than a packet reach the leader, on the connection that forwards them.
     pub(super) async fn can_forward(&self, leader: u64) -> bool {
         let limit = self.0.network.deadlines().call() / 2;
-        let probe = self.probe_through(|| self.connection(leader), leader, SMALL_PROBE_BYTES, limit);
+        let probe = self.probe_through(|| self.connection(leader), leader, probe::SMALL_BYTES, limit);
         probe.await.is_some()
     }
 
@@ -153,10 +148,10 @@ impl LeaderTransfer {
         bytes: usize,
         limit: Duration,
     ) -> Option<Duration> {
-        let request = self.probe_request(id, bytes);
+        let attempt = || async { self.receiver(id).probe(connect()?, bytes).await };
         let began = Instant::now();
         let reached = async {
-            while probe(connect(), request.clone()).await.is_err() {
+            while attempt().await.is_err() {
                 sleep(limit / 4).await;
             }
         };
@@ -164,20 +159,11 @@ impl LeaderTransfer {
         Some(began.elapsed())
     }
 
-    /// Sends a member this many bytes, and receives them again.
-    ///
-    /// # Errors
-    /// Those of the call.
-    pub(crate) async fn echo(&self, transport: Transport, id: u64, bytes: usize) -> Result<(), Status> {
-        probe(Ok(transport), self.probe_request(id, bytes)).await
-    }
-
-    fn probe_request(&self, id: u64, bytes: usize) -> Bytes {
-        [self.probe_header(id), vec![0; bytes]].concat().into()
-    }
-
-    pub(super) fn probe_header(&self, id: u64) -> Vec<u8> {
-        [self.0.cluster_id, id].map(u64::to_le_bytes).concat()
+    pub(super) fn receiver(&self, member_id: u64) -> probe::Receiver {
+        probe::Receiver {
+            cluster_id: self.0.cluster_id,
+            member_id,
+        }
     }
 }
 
@@ -187,13 +173,5 @@ async fn collect(
 ) {
     while let Some(probe) = pending.next().await {
         probes.extend(probe);
-    }
-}
-
-async fn probe(transport: Result<Transport, Status>, request: Bytes) -> Result<(), Status> {
-    match send(transport?, PROBE, request).await {
-        // An earlier release has read the request before it refuses it.
-        Err(status) if status.code() != Code::Unimplemented => Err(status),
-        _ => Ok(()),
     }
 }

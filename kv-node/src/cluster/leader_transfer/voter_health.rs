@@ -42,7 +42,7 @@ impl VoterHealth {
         }
     }
 
-    /// Whether nothing speaks against the voter as a leader.
+    /// Whether the voter has no fault that keeps it from leading.
     pub(super) fn is_fit(self) -> bool {
         self == VoterHealth::with_priority(self.priority)
     }

@@ -42,6 +42,8 @@ limits! {
     FOLLOWER_LAG = 2 * ELECTION;
     /// For autopilot, a follower that responds, but has stored none of its missing entries, is stalled.
     FOLLOWER_STALL = 5 * ELECTION;
+    /// For autopilot, a leader that was paused for this long knows nothing about its followers.
+    LEADER_PAUSE = 5 * ELECTION;
 
     /// A candidate's probe of another voter has to succeed within this time, and the leader's within twice as much.
     PROBE = ELECTION / 2;
@@ -49,6 +51,8 @@ limits! {
     SLOW_PROBE = 2 * ELECTION;
     /// The limit for probes before a transfer to a voter with a higher priority.
     PRIORITY_PROBE = ELECTION;
+    /// The diagnosis reports a link with a longer round trip as slow.
+    ROUND_TRIP = ELECTION / 5;
     /// The shortest interval between two connectivity checks with large probes.
     LARGE_PROBE_INTERVAL = ELECTION;
     /// The longest pause between connectivity checks that find no better leader.
@@ -75,6 +79,10 @@ const _: () = {
         "a fault is confirmed by the time that its probe has failed"
     );
     assert!(PROBE < SLOW_PROBE);
+    assert!(
+        2 * ROUND_TRIP < PROBE,
+        "a link that is not slow passes a probe on a new connection"
+    );
     assert!(
         OVERDUE < LEADER_FULL_LOG_STALL && LEADER_FULL_LOG_STALL <= LEADER_LOG_STALL,
         "a voter reports a stall before it would give up the leadership for it"

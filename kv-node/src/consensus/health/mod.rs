@@ -1,4 +1,4 @@
-//! Measures whether this node and its followers make progress. Leader transfer, readiness, autopilot and the diagnosis compare the
+//! Measures whether this node, its followers and its links work. Leader transfer, readiness, autopilot and the diagnosis compare the
 //! results with limits.
 //!
 //! | module | contents |
@@ -7,6 +7,7 @@
 //! | `local` | the progress of this node's log and store; pure |
 //! | `disk` | how long writes wait for a disk; pure |
 //! | `follower` | the progress of a follower, as its leader sees it; pure |
+//! | `link` | the state of the link to another member, from the results of `cluster::probe`; pure |
 //! | `serving` | whether this node can serve its clients |
 //!
 //! Time is counted in ticks, so a pause of the process does not count as a stall. `cluster::monitor` provides the ticks.
@@ -14,6 +15,7 @@
 pub(crate) mod disk;
 pub(crate) mod follower;
 pub(crate) mod limits;
+pub(crate) mod link;
 pub(crate) mod local;
 pub(crate) mod serving;
 

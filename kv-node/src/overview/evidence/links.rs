@@ -11,16 +11,20 @@ use tokio::{
 };
 
 use super::{
-    link::{INTERVAL, Link, Track},
-    probe::{LOOK, Look, Prober, Target},
+    link::Link,
+    probe::{PING, Ping, Prober, Target},
 };
 use crate::{
     cluster::control::{Calls, ControlClient, Members, for_another_member},
-    consensus::peer::{
-        names::Names,
-        network::{Network, host_of},
+    consensus::{
+        health::link::{Fault, INTERVAL, LinkProgress, LinkState},
+        peer::{
+            names::Names,
+            network::{Network, host_of},
+        },
     },
     node::Node,
+    overview::units::{micros, millis},
     runtime::resources::Resources,
 };
 
@@ -30,8 +34,34 @@ pub(in crate::overview) struct Links(Arc<Inner>);
 
 struct Inner {
     prober: Prober,
-    tracks: Mutex<BTreeMap<u64, Track>>,
+    peers: Mutex<BTreeMap<u64, Peer>>,
     hurry: Notify,
+}
+
+/// Another member at one address.
+#[derive(Default)]
+struct Peer {
+    url: String,
+    is_started: bool,
+    is_probing: bool,
+    /// When a probe of that member last arrived here.
+    called_at: Option<Instant>,
+    link: LinkProgress,
+}
+
+impl Peer {
+    /// Nothing listens at the address of a member that has never started, so only a wrong response from there is a fault.
+    fn is_reported(&self) -> bool {
+        let is_misaddressed = matches!(
+            self.link.state(),
+            LinkState::Faulty(Fault::Foreign | Fault::OtherCluster | Fault::Tls)
+        );
+        self.is_started || is_misaddressed
+    }
+
+    fn is_at(&self, target: &Target) -> bool {
+        self.url == target.url && self.is_started != target.name.is_empty()
+    }
 }
 
 impl Links {
@@ -50,21 +80,21 @@ impl Links {
                 names,
                 resources,
             },
-            tracks: Mutex::default(),
+            peers: Mutex::default(),
             hurry: Notify::new(),
         }))
     }
 
     /// Answers the probes of other members.
     pub(in crate::overview) fn add_to(&self, calls: Calls) -> Calls {
-        calls.with(LOOK, self, async |links: Links, look: Look| {
+        calls.with(PING, self, async |links: Links, ping: Ping| {
             let node = &links.0.prober.node;
             let ids = node.identity();
-            if (look.cluster_id, look.to) != (ids.cluster_id, ids.member_id) {
+            if (ping.cluster_id, ping.to) != (ids.cluster_id, ids.member_id) {
                 return Err(for_another_member());
             }
-            if let Some(track) = links.0.tracks.lock().get_mut(&look.from) {
-                track.called_at = Some(Instant::now());
+            if let Some(peer) = links.0.peers.lock().get_mut(&ping.from) {
+                peer.called_at = Some(Instant::now());
             }
             Ok(node.unix_ms())
         })
@@ -77,16 +107,27 @@ impl Links {
 
     pub(in crate::overview) fn evidence(&self) -> Vec<Link> {
         let now = Instant::now();
-        let link = |(id, track): (&u64, &Track)| {
-            let url = track.url.parse::<Uri>().unwrap_or_default();
-            let (names, host) = (&self.0.prober.names, host_of(&url));
+        let ago = |at: Option<Instant>| at.map(|at| millis(now - at));
+        let link = |(id, peer): (&u64, &Peer)| {
+            let url = peer.url.parse::<Uri>().unwrap_or_default();
+            let names = &self.0.prober.names;
             Link {
-                lookup_error: names.trouble(host).map(|trouble| trouble.why),
-                addresses: names.last_addresses(host),
-                ..track.link(*id, now)
+                to: format!("{id:x}"),
+                url: peer.url.clone(),
+                state: peer.link.state(),
+                why: peer.link.why(),
+                changed_ms_ago: ago(peer.link.changed_at),
+                probed_ms_ago: ago(peer.link.probed_at).unwrap_or(0),
+                called_ms_ago: ago(peer.called_at),
+                round_trip_us: peer.link.latest.round_trip.map(micros),
+                clock_offset_ms: peer.link.latest.clock_offset_ms,
+                lookup_error: names.trouble(host_of(&url)).map(|trouble| trouble.why),
+                addresses: names.last_addresses(host_of(&url)),
             }
         };
-        self.0.tracks.lock().iter().map(link).collect()
+        let peers = self.0.peers.lock();
+        let reported = peers.iter().filter(|(_, peer)| peer.is_reported());
+        reported.map(link).collect()
     }
 
     /// Runs until it is dropped.
@@ -101,9 +142,10 @@ impl Links {
             tokio::select! {
                 biased;
                 Some((probed, target, began)) = running.next() => {
-                    let mut tracks = self.0.tracks.lock();
-                    if let Some(track) = tracks.get_mut(&target.id).filter(|track| track.url == target.url) {
-                        track.record(began, Instant::now(), probed);
+                    let mut peers = self.0.peers.lock();
+                    if let Some(peer) = peers.get_mut(&target.id).filter(|peer| peer.is_at(&target)) {
+                        peer.is_probing = false;
+                        peer.link.record(began, Instant::now(), probed);
                     }
                 }
                 () = self.0.hurry.notified() => is_hurried = true,
@@ -115,27 +157,30 @@ impl Links {
     fn begin_due(&self, now: Instant, is_hurried: bool) -> Vec<Target> {
         let Prober { node, network, .. } = &self.0.prober;
         let mut members = node.membership().listed();
-        members.retain(|id, member| *id != node.identity().member_id && member.is_started());
-        let mut tracks = self.0.tracks.lock();
-        tracks.retain(|id, _| members.contains_key(id));
+        members.remove(&node.identity().member_id);
+        let mut peers = self.0.peers.lock();
+        peers.retain(|id, _| members.contains_key(id));
         let mut due = Vec::new();
         for (id, member) in members {
             let Some(url) = network.url_of(id, &member) else {
                 continue;
             };
-            let track = tracks.entry(id).or_default();
-            if track.url != url {
-                *track = Track::default();
-                track.url.clone_from(&url);
+            let peer = peers.entry(id).or_default();
+            if peer.url != url || peer.is_started != member.is_started() {
+                *peer = Peer {
+                    url: url.clone(),
+                    is_started: member.is_started(),
+                    ..Peer::default()
+                };
             }
-            if !track.is_probing && track.due(is_hurried).is_none_or(|due| due <= now) {
-                track.is_probing = true;
+            if !peer.is_probing && peer.link.due(is_hurried).is_none_or(|due| due <= now) {
+                peer.is_probing = true;
                 due.push(Target {
                     id,
                     name: member.name,
                     url,
-                    usual_round_trip: track.usual_round_trip,
-                    may_lose_packets: track.may_lose_packets(),
+                    usual_round_trip: peer.link.usual_round_trip,
+                    may_lose_packets: peer.link.may_lose_packets(),
                 });
             }
         }
@@ -143,9 +188,9 @@ impl Links {
     }
 
     fn next_due(&self, now: Instant) -> Instant {
-        let tracks = self.0.tracks.lock();
-        let idle = tracks.values().filter(|track| !track.is_probing);
-        let due = idle.filter_map(|track| track.due(false)).filter(|due| *due > now);
-        due.min().unwrap_or(now + INTERVAL)
+        let peers = self.0.peers.lock();
+        let idle = peers.values().filter(|peer| !peer.is_probing);
+        let due = idle.filter_map(|peer| peer.link.due(false));
+        due.filter(|due| *due > now).min().unwrap_or(now + INTERVAL)
     }
 }

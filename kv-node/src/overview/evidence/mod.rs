@@ -2,8 +2,8 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `link` | the state of a link, from a series of probes; pure |
-//! | `probe` | one probe |
+//! | `link` | the report about one link |
+//! | `probe` | probes one link, and finds out why a probe fails |
 //! | `links` | probes all other members at intervals |
 //! | `trend` | figures of the last hour; pure |
 
@@ -16,8 +16,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub(super) use crate::consensus::health::link::{Fault, LinkState};
 use crate::consensus::{health::disk::Waits, raft::forks::LogReport};
-pub(super) use link::{Fault, Link, LinkState};
+pub(super) use link::Link;
 pub(super) use links::Links;
 pub(super) use trend::{BUCKET, Growth, Rates, Sample, Trend};
 
@@ -31,6 +32,8 @@ pub(super) struct Evidence {
     pub(super) links: Vec<Link>,
     pub(super) log_disk: Waits,
     pub(super) store_disk: Waits,
+    /// `None` before release 0.1.4.
+    pub(super) storage_faults: Option<StorageFaults>,
     pub(super) free_inodes: Option<u64>,
     /// Those of clients that are open, and those that it has rejected in the last seconds because there were too many.
     pub(super) connections: usize,
@@ -50,6 +53,27 @@ pub(super) struct Evidence {
     pub(super) log: Option<LogReport>,
     /// The ID of the member because of which it withholds its vote.
     pub(super) awaited: Option<String>,
+}
+
+/// The causes of failing readiness checks that have findings of their own.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct StorageFaults {
+    /// The log waits for space on its disk.
+    pub(super) is_log_full: bool,
+    /// The store applies none of the committed entries.
+    pub(super) is_apply_stalled: bool,
+}
+
+impl StorageFaults {
+    /// Releases up to 0.1.3 report these faults only in the texts of their failing checks.
+    pub(super) fn of_earlier_release(failing: &[String]) -> StorageFaults {
+        let has = |beginning| failing.iter().any(|check| check.starts_with(beginning));
+        StorageFaults {
+            is_log_full: has("log: the disk has been full"),
+            is_apply_stalled: has("caught_up: it has applied no entry"),
+        }
+    }
 }
 
 /// The certificates that are in use for one flag. Times are in seconds since 1970.

@@ -1,7 +1,9 @@
-//! One probe of a link. It opens a new connection, because those that are open survive a firewall's new rule or the end of a certificate,
-//! and then sends more and more: one packet, several, and if those were slow, as much as a large value.
+//! Probes a link for the diagnosis, and finds out why a probe fails.
+//!
+//! The probes use a new connection, because open ones survive a new firewall rule or the expiry of a certificate. A ping of one packet comes
+//! first, then a small probe, and a large one if the small one was slow.
 
-use std::{error::Error, sync::Arc, time::Duration};
+use std::{error::Error, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::Uri;
@@ -14,26 +16,29 @@ use tokio::{
 };
 use tonic::{Code, Status};
 
-use super::link::{Fault, Probed};
 use crate::{
     cluster::{
-        control::{CLIENT_PORT, ControlClient, innermost_cause, send},
-        leader_transfer::{LARGE_PROBE_BYTES, SMALL_PROBE_BYTES},
+        control::{CLIENT_PORT, ControlClient, Members, innermost_cause, send},
+        probe,
     },
-    consensus::peer::{
-        deadlines::Messages,
-        names::Names,
-        network::{Network, Transport, host_of, never_taken},
+    consensus::{
+        health::{
+            limits,
+            link::{Fault, ProbeResult},
+        },
+        peer::{
+            deadlines::Messages,
+            names::Names,
+            network::{Network, Transport, host_of, never_taken},
+        },
     },
     node::Node,
     runtime::resources::Resources,
 };
 
 /// The call that is answered with the time of day.
-pub(super) const LOOK: &str = "look";
-/// A round trip is too long beyond this part of the election timeout.
-const SLOW_PART: u32 = 5;
-/// If several packets take this much longer than usual, the link may be thin.
+pub(super) const PING: &str = "look";
+/// If several packets take this much longer than usual, the link may have a low bandwidth.
 const SUSPICIOUS_DELAY: Duration = Duration::from_millis(15);
 /// The round trips that TCP needs until it sends a large probe and its echo at full speed.
 const SLOW_START_ROUND_TRIPS: u32 = 14;
@@ -48,7 +53,7 @@ const RESENT_PERCENT_MIN: u64 = 3;
 type Failure = (Fault, String);
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Look {
+pub(super) struct Ping {
     pub cluster_id: u64,
     pub from: u64,
     pub to: u64,
@@ -57,6 +62,7 @@ pub(super) struct Look {
 /// The other end of a link.
 pub(super) struct Target {
     pub id: u64,
+    /// Empty if the member has never started.
     pub name: String,
     pub url: String,
     pub usual_round_trip: Option<Duration>,
@@ -72,8 +78,8 @@ pub(super) struct Prober {
 }
 
 impl Prober {
-    pub(super) async fn probe(&self, target: &Target) -> Probed {
-        let mut probed = Probed::default();
+    pub(super) async fn probe(&self, target: &Target) -> ProbeResult {
+        let mut probed = ProbeResult::default();
         let before = target.may_lose_packets.then(self.resources);
         probed.failure = self.take_steps(target, &mut probed).await.err();
         if let Some(before) = before.filter(|_| probed.is_delayed) {
@@ -82,16 +88,16 @@ impl Prober {
         probed
     }
 
-    async fn take_steps(&self, target: &Target, probed: &mut Probed) -> Result<(), Failure> {
+    async fn take_steps(&self, target: &Target, probed: &mut ProbeResult) -> Result<(), Failure> {
         let deadlines = self.network.deadlines();
         let transport = self.network.transport_to(&target.url, Messages::Any);
         let transport = transport.map_err(|status| (Fault::Foreign, status.message().to_owned()))?;
         let began = Instant::now();
-        probed.clock_offset_ms = self.look(target, transport.clone()).await?;
+        probed.clock_offset_ms = self.ping(target, transport.clone()).await?;
         // Connecting is a round trip, too.
         let first = began.elapsed() / 2;
         let second = self
-            .echo(target, transport.clone(), SMALL_PROBE_BYTES, deadlines.call())
+            .echo(target, transport.clone(), probe::SMALL_BYTES, deadlines.call())
             .await;
         let round_trip = second.map_or(first, |second| second.min(first));
         let usual = target
@@ -99,7 +105,7 @@ impl Prober {
             .map_or(round_trip, |usual| usual.min(round_trip));
         probed.round_trip = Some(round_trip);
         probed.is_delayed = began.elapsed() > usual * ROUND_TRIPS + RETRANSMISSION_DELAY;
-        if round_trip > deadlines.unit() / SLOW_PART {
+        if round_trip > deadlines.tick() * limits::ROUND_TRIP {
             return Err((
                 Fault::Slow,
                 format!("a round trip takes {} ms", round_trip.as_millis()),
@@ -108,13 +114,13 @@ impl Prober {
         let Some(second) = second else {
             let why = format!(
                 "small messages pass, but not one of {} KiB",
-                SMALL_PROBE_BYTES >> 10
+                probe::SMALL_BYTES >> 10
             );
             return Err((Fault::DropsLarge, why));
         };
         if second > 2 * usual + SUSPICIOUS_DELAY {
             self.send_large(target, transport, round_trip).await?;
-            probed.is_wide = true;
+            probed.carries_large = true;
         }
         Ok(())
     }
@@ -125,12 +131,12 @@ impl Prober {
         transport: Transport,
         round_trip: Duration,
     ) -> Result<(), Failure> {
-        let limit = self.network.deadlines().unit() / 2 + round_trip * SLOW_START_ROUND_TRIPS;
-        let echoed = self.echo(target, transport, LARGE_PROBE_BYTES, limit).await;
-        let (kib, ms) = (LARGE_PROBE_BYTES >> 10, limit.as_millis());
+        let limit = self.network.deadlines().tick() * limits::PROBE + round_trip * SLOW_START_ROUND_TRIPS;
+        let echoed = self.echo(target, transport, probe::LARGE_BYTES, limit).await;
+        let (kib, ms) = (probe::LARGE_BYTES >> 10, limit.as_millis());
         echoed.map(drop).ok_or_else(|| {
             (
-                Fault::Thin,
+                Fault::LowBandwidth,
                 format!("{kib} KiB do not get there and back in {ms} ms"),
             )
         })
@@ -143,24 +149,25 @@ impl Prober {
         bytes: usize,
         limit: Duration,
     ) -> Option<Duration> {
-        let began = Instant::now();
-        let echo = self.node.inner.leader_transfer.echo(transport, target.id, bytes);
-        timeout(limit, echo).await.ok()?.ok()?;
-        Some(began.elapsed())
+        let receiver = probe::Receiver {
+            cluster_id: self.node.identity().cluster_id,
+            member_id: target.id,
+        };
+        timeout(limit, receiver.probe(transport, bytes)).await.ok()?.ok()
     }
 
     /// Returns the offset of the member's clock, unless it runs an earlier release.
-    async fn look(&self, target: &Target, transport: Transport) -> Result<Option<i64>, Failure> {
+    async fn ping(&self, target: &Target, transport: Transport) -> Result<Option<i64>, Failure> {
         let ids = self.node.identity();
-        let look = Look {
+        let ping = Ping {
             cluster_id: ids.cluster_id,
             from: ids.member_id,
             to: target.id,
         };
-        let json = Bytes::from(serde_json::to_vec(&look).expect("three numbers"));
+        let json = Bytes::from(serde_json::to_vec(&ping).expect("three numbers"));
         let limit = self.network.deadlines().call();
         let (began, sent_ms) = (Instant::now(), self.node.unix_ms());
-        let failure = match timeout(limit, Box::pin(send(transport, LOOK, json))).await {
+        let failure = match timeout(limit, Box::pin(send(transport, PING, json))).await {
             Ok(Ok(json)) => {
                 let theirs = serde_json::from_slice(&json).ok();
                 return Ok(theirs.map(|ms| least_offset(ms, sent_ms, self.node.unix_ms())));
@@ -184,12 +191,14 @@ impl Prober {
             return foreign(status.message().to_owned());
         };
         let (node, name) = (hello.seen.node_id, hello.seen.member.name);
+        // The node of a new member has an ID of its own until it has joined.
+        let is_joining = target.name.is_empty() && !self.node.membership().listed().contains_key(&node);
         match hello.seen.cluster_id {
             Some(other) if other != self.node.identity().cluster_id => Err((
                 Fault::OtherCluster,
                 format!("the node {name:?} of the cluster {other:x} answers"),
             )),
-            _ if node == target.id => Err((Fault::Starting, "it is starting".to_owned())),
+            _ if node == target.id || is_joining => Err((Fault::Starting, "it is starting".to_owned())),
             _ if name == target.name => Err((
                 Fault::Replaced,
                 format!("a node with its name answers, but with the ID {node:x}"),
@@ -206,10 +215,10 @@ impl Prober {
         if let Some(trouble) = self.names.trouble(host_of(&url)).filter(|it| !it.has_addresses) {
             return (Fault::NoAddress, trouble.why);
         }
-        match failure.0 != Fault::Refused && url.scheme_str() == Some("https") {
-            true => Box::pin(self.handshake(&url)).await.unwrap_or(failure),
-            false => failure,
+        if failure.0 == Fault::Refused || url.scheme_str() != Some("https") {
+            return failure;
         }
+        Box::pin(self.handshake(&url)).await.unwrap_or(failure)
     }
 
     /// Repeats the steps of TLS one by one. In a call, a handshake that hangs looks like a machine that is down, and a rejected certificate
@@ -248,17 +257,20 @@ fn resent_percent(before: &Resources, after: &Resources) -> Option<u64> {
 
 fn of_connection(status: &Status, is_prompt: bool) -> Failure {
     let why = innermost_cause(status);
-    match never_taken(status) {
-        true if why.contains("refused") => (Fault::Refused, "the connection is refused".to_owned()),
-        true if why.contains("elapsed") || why.contains("timed out") => {
-            (Fault::Unreachable, "connecting times out".to_owned())
-        }
-        true => (Fault::Unreachable, why),
-        false if is_prompt => (
-            Fault::Foreign,
-            format!("it does not speak the protocol of members ({why})"),
-        ),
-        false => unanswered(),
+    if !never_taken(status) {
+        let foreign = format!("it does not speak the protocol of members ({why})");
+        return if is_prompt {
+            (Fault::Foreign, foreign)
+        } else {
+            unanswered()
+        };
+    }
+    let causes = std::iter::successors(status.source(), |&error| error.source());
+    let io_errors = causes.filter_map(|error| error.downcast_ref::<io::Error>());
+    match io_errors.last().map(io::Error::kind) {
+        Some(io::ErrorKind::ConnectionRefused) => (Fault::Refused, "the connection is refused".to_owned()),
+        Some(io::ErrorKind::TimedOut) => (Fault::Unreachable, "connecting times out".to_owned()),
+        _ => (Fault::Unreachable, why),
     }
 }
 

@@ -1,11 +1,11 @@
-//! Decides whom a faulty link speaks against. One link has two ends, so it takes a majority to blame a member: a majority that is connected
+//! Decides which member is to blame for a faulty link. One link has two ends, so it takes a majority to blame a member: a majority that is connected
 //! within itself, and whose links with that member all fail.
 
 use std::collections::BTreeSet;
 
 use super::case::{Case, Edge};
 
-/// The members that the links speak against.
+/// The members that are to blame for faulty links.
 pub(super) struct Blame<'a> {
     /// A majority cannot connect to them.
     pub unreached: BTreeSet<&'a str>,

@@ -7,7 +7,7 @@ use kv_proto::cluster::{Cluster, Member, Node};
 
 use crate::{
     cluster::membership::report::MemberReport,
-    overview::evidence::{Evidence, Link, LinkState},
+    overview::evidence::{Evidence, Link, LinkState, StorageFaults},
 };
 
 /// What others have seen of a member that has run for less time is about its last process.
@@ -40,8 +40,8 @@ pub(super) struct Edge<'a> {
 }
 
 impl Edge<'_> {
-    pub(super) fn is_sound(&self) -> bool {
-        self.link.state == LinkState::Sound
+    pub(super) fn is_healthy(&self) -> bool {
+        self.link.state == LinkState::Healthy
     }
 }
 
@@ -62,6 +62,12 @@ impl<'a> Case<'a> {
         names.sort_unstable();
         names.dedup();
         list(&names)
+    }
+
+    /// The faults of a member's log and store. `node` is its last report.
+    pub(super) fn storage_faults(&self, id: &str, node: &Node) -> StorageFaults {
+        let reported = self.evidence.get(id).and_then(|evidence| evidence.storage_faults);
+        reported.unwrap_or_else(|| StorageFaults::of_earlier_release(&node.failing))
     }
 
     pub(super) fn votes(&self, id: &str) -> bool {
@@ -99,6 +105,8 @@ impl<'a> Case<'a> {
             })
         });
         let edges = edges.filter(|edge| self.member(edge.to).is_some());
-        edges.filter(|edge| edge.is_sound() || !is_new(edge.to)).collect()
+        edges
+            .filter(|edge| edge.is_healthy() || !is_new(edge.to))
+            .collect()
     }
 }

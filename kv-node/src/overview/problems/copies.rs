@@ -8,6 +8,7 @@ use kv_proto::{
 use super::{
     case::Case,
     finding::{Code, Finding},
+    summary::is_in_standby,
 };
 
 /// A shorter lag is no problem.
@@ -30,14 +31,7 @@ pub(super) fn find(case: &Case<'_>, copies: &Copies) -> Vec<Finding> {
 
 /// The leader says nothing about a copy that `quorate migrate` makes.
 fn of_migration(case: &Case<'_>) -> Option<Finding> {
-    let nodes = case
-        .cluster
-        .members
-        .iter()
-        .filter_map(|member| member.node.as_ref());
-    nodes
-        .flat_map(|node| &node.failing)
-        .find(|failing| failing.starts_with("standby: "))?;
+    case.cluster.members.iter().find(|member| is_in_standby(member))?;
     let finding = Finding::warning(
         Code::Standby,
         "This cluster is a standby: it copies another one, and rejects all other writes. Its copy is incomplete if `quorate migrate` has only just begun, or was interrupted.",

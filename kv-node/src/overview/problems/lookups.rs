@@ -11,13 +11,13 @@ use super::{
 use crate::overview::evidence::{Fault, LinkState};
 
 /// Whether a member reaches the target of this faulty link at other addresses.
-pub(super) fn differing(case: &Case<'_>, edge: &Edge<'_>, sound: &[Edge<'_>]) -> Option<Finding> {
+pub(super) fn differing(case: &Case<'_>, edge: &Edge<'_>, healthy: &[Edge<'_>]) -> Option<Finding> {
     let own = &edge.link.addresses;
     let is_elsewhere = |other: &&Edge<'_>| {
         let theirs = &other.link.addresses;
         other.to == edge.to && !theirs.is_empty() && !theirs.iter().any(|address| own.contains(address))
     };
-    let other = sound.iter().find(is_elsewhere).filter(|_| !own.is_empty())?;
+    let other = healthy.iter().find(is_elsewhere).filter(|_| !own.is_empty())?;
     let words = |addresses: &[IpAddr]| list(&Vec::from_iter(addresses.iter().map(IpAddr::to_string)));
     let (from, to) = (case.name(edge.from), case.name(edge.to));
     let text = format!(

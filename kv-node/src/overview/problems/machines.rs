@@ -9,7 +9,7 @@ use super::{
     case::{Case, Edge, Witness},
     finding::{Code, Finding},
 };
-use crate::{data_dir::quota::FREE_BYTES_MIN, overview::units::mib};
+use crate::{data_dir::quota::FREE_BYTES_MIN, overview::units::size};
 
 /// A node has a few dozen files, and a snapshot needs as many again.
 const FREE_INODES_MIN: u64 = 200;
@@ -22,7 +22,7 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     let of_one = |witness: Witness<'_>| {
         let findings = [
             of_inodes(witness),
-            of_disks(witness),
+            of_disks(case, witness),
             of_memory(witness),
             of_cpu(witness),
             of_connections(witness),
@@ -57,8 +57,12 @@ fn of_connections(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding
 }
 
 fn of_disks(
+    case: &Case<'_>,
     Witness {
-        name, node, evidence, ..
+        id,
+        name,
+        node,
+        evidence,
     }: Witness<'_>,
 ) -> Option<Finding> {
     let disks = [("log", evidence.log_disk), ("store", evidence.store_disk)];
@@ -68,10 +72,7 @@ fn of_disks(
     if let Some((part, ms)) = stalled {
         let is_full = node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN)
             || evidence.free_inodes == Some(0)
-            || node
-                .failing
-                .iter()
-                .any(|failing| failing.contains("has been full"));
+            || case.storage_faults(id, node).is_log_full;
         let text = format!(
             "The disk of {name} is stalled: its {part} has waited for one write for {}",
             duration(ms)
@@ -102,7 +103,7 @@ fn of_memory(
     (used >= limit / 100 * MEMORY_PERCENT_MAX).then(|| {
         Finding::warning(
             Code::MemoryLow,
-            format!("{name} uses {} of the {} of memory that it may, and is killed beyond that", mib(used), mib(limit)),
+            format!("{name} uses {} of the {} of memory that it may, and is killed beyond that", size(used), size(limit)),
             "Raise the memory limit of its container or unit, or use a larger machine. Compacting and deleting keys frees memory.",
         )
     })

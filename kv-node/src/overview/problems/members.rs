@@ -7,7 +7,7 @@ use super::{
     finding::{Code, Finding},
     summary::{reached, responds},
 };
-use crate::cluster::membership::report::MemberReport;
+use crate::{cluster::membership::report::MemberReport, overview::evidence::StorageFaults};
 
 /// A member that is silent for less time may just be starting.
 const SILENT_MS_MIN: u64 = 5_000;
@@ -36,9 +36,10 @@ pub(super) fn no_leader(case: &Case<'_>, known: &[Finding]) -> Option<Finding> {
     );
     let fix = "Start the members that are down, or repair the network between them. Only if the data of a majority is lost for good, see:";
     let is_forked = known.iter().any(|it| it.code == Code::HistoryForked);
-    let mut finding = match is_forked && cluster.members.iter().all(responds) {
-        true => Finding::error(Code::NoLeader, text, "Resolve the fork of the history."),
-        false => Finding::error(Code::NoLeader, text, fix).command("quorate recover --help"),
+    let mut finding = if is_forked && cluster.members.iter().all(responds) {
+        Finding::error(Code::NoLeader, text, "Resolve the fork of the history.")
+    } else {
+        Finding::error(Code::NoLeader, text, fix).command("quorate recover --help")
     };
     let unreachable = cluster.members.iter().filter(|member| !responds(member));
     finding.problem.unreachable = unreachable.map(|member| member.id.clone()).collect();
@@ -59,14 +60,18 @@ pub(super) fn silence(case: &Case<'_>, id: &str, cause: &str) -> String {
     format!(
         "{name} has not responded for {at_least}{}{cause}{}",
         duration(ms),
-        plan(member)
+        plan(case, member)
     )
 }
 
 /// `; it will be replaced by n4 in 9 min`, or nothing.
-fn plan(member: &Member) -> String {
-    let next = member.next.as_ref().filter(|next| next.starts_with("will"));
-    next.map_or(String::new(), |next| format!("; it {next}"))
+fn plan(case: &Case<'_>, member: &Member) -> String {
+    let seen = case.seen.iter().find(|seen| seen.id == member.id);
+    let action = seen.and_then(|seen| Some(&*seen.next.as_ref()?.action));
+    match (action, &member.next) {
+        (Some("replace" | "remove"), Some(next)) => format!("; it {next}"),
+        _ => String::new(),
+    }
 }
 
 /// Adds the command that removes a member, if a majority works without it, and nobody has a sign of life from it.
@@ -75,7 +80,7 @@ pub(super) fn offer_removal(case: &Case<'_>, id: &str, mut finding: Finding) -> 
         .cluster
         .failure_tolerance
         .is_some_and(|tolerance| tolerance >= 0);
-    let is_reached = case.edges().iter().any(|edge| edge.to == id && edge.is_sound());
+    let is_reached = case.edges().iter().any(|edge| edge.to == id && edge.is_healthy());
     let is_silent = case.member(id).is_some_and(|member| member.health == "silent");
     if !has_quorum || !is_silent || is_reached || case.evidence.contains_key(id) {
         return finding;
@@ -120,7 +125,7 @@ fn of_stalled(case: &Case<'_>, member: &Member, seen: &MemberReport) -> Option<F
         "{} responds, but has not stored new entries for {}{}",
         member.name,
         duration(seen.for_ms),
-        plan(member)
+        plan(case, member)
     );
     let fix = "The cause may be its disk, an older copy of its data, or the leader's link to it: see its log and the leader's.";
     let finding = Finding::warning(Code::MemberStalled, text, fix)
@@ -163,15 +168,16 @@ pub(super) fn of_checks(case: &Case<'_>, known: &[Finding]) -> Vec<Finding> {
                 "It keeps trying. Until it succeeds, the latest backup becomes older.",
             )
         });
+        let faults = case.storage_faults(&member.id, node);
         let all = checks
-            .map(|(check, why)| of_check(name, check, why))
+            .map(|(check, why)| of_check(name, check, why, faults))
             .chain(backups);
         findings.extend(all.map(|finding| finding.culprits([&*member.id])));
     }
     findings
 }
 
-fn of_check(name: &str, check: &str, why: &str) -> Finding {
+fn of_check(name: &str, check: &str, why: &str, faults: StorageFaults) -> Finding {
     let unready = |fix| Finding::error(Code::MemberNotReady, format!("{name} is not ready: {why}"), fix);
     match check {
         DAMAGE_CHECK => Finding::error(
@@ -185,12 +191,12 @@ fn of_check(name: &str, check: &str, why: &str) -> Finding {
             format!("{name} has recovered from an error of its disk: {why}"),
             "Check the disk, and replace it if that happens again.",
         ),
-        "caught_up" if why.contains("applied") => {
+        "caught_up" if faults.is_apply_stalled => {
             unready("The disk of its store may be full or stuck. Its log messages say more.")
         }
         "caught_up" => unready("It catches up automatically. To see how far it is:").command("quorate top"),
-        // It cannot apply a compaction, which would have to go through its log.
-        "log" if why.contains("full") => Finding {
+        // The member cannot apply a compaction, which would have to go through its log.
+        "log" if faults.is_log_full => Finding {
             code: Code::DiskFull,
             ..unready("Free space on its disk, or use a larger one; it then continues automatically.")
         },

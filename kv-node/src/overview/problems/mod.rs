@@ -1,13 +1,13 @@
 //! The diagnosis: turns the evidence of the members into findings, each with its culprit and its remedy. No I/O and no clock.
 //!
-//! A member is a *culprit* only on its own word, that of the machine at its address, or that of a majority. Where the evidence fits several
+//! A member is a *culprit* only if it reports the fault itself, its host confirms it, or a connected majority agrees. Where the evidence fits several
 //! causes, the members in question are *suspects*, and the text names the causes. Only `members::offer_removal`, a fork and the alarm
 //! CORRUPT advise removing a member.
 //!
 //! | module | contents |
 //! | --- | --- |
 //! | `case`, `finding` | the input and the output |
-//! | `blame` | whom a faulty link speaks against |
+//! | `blame` | which member is to blame for a faulty link |
 //! | `network`, `lookups`, `machines`, `space`, `certificates`, `settings`, `copies` | findings from the evidence |
 //! | `forks` | findings from the summaries of the logs |
 //! | `members` | findings from the leader's report, the checks of readiness and the alarms |

@@ -32,20 +32,21 @@ struct Group<'a, 'c> {
 
 pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     let edges = case.edges();
-    let sound: Vec<Edge<'_>> = edges.iter().copied().filter(Edge::is_sound).collect();
+    let healthy: Vec<Edge<'_>> = edges.iter().copied().filter(Edge::is_healthy).collect();
     let is_faulty = |edge: &Edge<'_>| edge.link.fault().is_some_and(|fault| fault != Fault::NoAddress);
     let faulty: Vec<Edge<'_>> = edges.iter().copied().filter(is_faulty).collect();
-    let blame = Blame::of(case, &sound, &faulty);
+    let blame = Blame::of(case, &healthy, &faulty);
     let mut groups: BTreeMap<_, Vec<Edge<'_>>> = BTreeMap::new();
     let mut misled = Vec::new();
     for edge in faulty {
-        if let Some(finding) = lookups::differing(case, &edge, &sound).filter(|_| !is_pending(&edge, &edges))
+        if let Some(finding) =
+            lookups::differing(case, &edge, &healthy).filter(|_| !is_pending(&edge, &edges))
         {
             misled.push(finding);
             continue;
         }
-        let is_told = is_answer(&edge) && !sound.iter().any(|other| other.to == edge.to);
-        // Losses come by chance, so another link may only seem sound.
+        let is_told = is_answer(&edge) && !healthy.iter().any(|other| other.to == edge.to);
+        // Losses come by chance, so another link may only seem healthy.
         let is_early =
             edge.link.fault() == Some(Fault::Lossy) && edge.link.changed_ms_ago < Some(PENDING_MS_MAX);
         let culprit = is_told
@@ -82,8 +83,8 @@ fn is_pending(edge: &Edge<'_>, all: &[Edge<'_>]) -> bool {
         .iter()
         .filter(|other| other.to == edge.to || other.from == edge.from);
     related.any(|Edge { link, .. }| match link.state {
-        LinkState::Sound if link.changed_ms_ago.is_some_and(|ms| ms < RECOVERY_MS) => true,
-        LinkState::Sound => failing_ms < PENDING_MS_MAX.min(link.probed_ms_ago),
+        LinkState::Healthy if link.changed_ms_ago.is_some_and(|ms| ms < RECOVERY_MS) => true,
+        LinkState::Healthy => failing_ms < PENDING_MS_MAX.min(link.probed_ms_ago),
         LinkState::Unsure => failing_ms < PENDING_MS_MAX,
         LinkState::Faulty(_) => false,
     })
@@ -110,13 +111,14 @@ fn code(case: &Case<'_>, edge: &Edge<'_>, culprit: Option<&str>) -> Code {
         Fault::Starting => Code::MemberStarting,
         Fault::Slow => Code::LinkSlow,
         Fault::DropsLarge => Code::LinkDropsLargePackets,
-        Fault::Thin => Code::LinkThin,
+        Fault::LowBandwidth => Code::LinkThin,
         Fault::Lossy => Code::LinkLosesPackets,
         _ if culprit.is_none() => Code::LinkBroken,
         _ if culprit == Some(edge.from) => Code::CannotConnect,
-        // The first large packet of a connection is that with a certificate.
-        Fault::Unanswered if runs(case, edge) => Code::LinkDropsLargePackets,
-        Fault::Unanswered => Code::MemberHangs,
+        Fault::Unanswered if !runs(case, edge) => Code::MemberHangs,
+        // A ping fits into one packet, so the only large packet before its response is the one with a certificate.
+        Fault::Unanswered if edge.link.url.starts_with("https:") => Code::LinkDropsLargePackets,
+        Fault::Unanswered => Code::LinkSlow,
         _ if runs(case, edge) => Code::PeerPortClosed,
         Fault::Refused => Code::MemberDown,
         _ => Code::MemberUnreachable,

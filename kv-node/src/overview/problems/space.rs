@@ -6,7 +6,7 @@ use super::{
     case::{Case, Witness},
     finding::{Code, Finding},
 };
-use crate::{data_dir::quota::FREE_BYTES_MIN, overview::units::mib};
+use crate::{data_dir::quota::FREE_BYTES_MIN, overview::units::size};
 
 const QUOTA_PERCENT_MAX: u64 = 80;
 /// With less free space, the time until it is gone does not matter.
@@ -42,7 +42,7 @@ fn of_alarm(case: &Case<'_>, id: &str) -> Finding {
     if let Some(node) = node.filter(|node| node.free_bytes.is_some_and(|free| free < FREE_BYTES_MIN)) {
         return full_disk(id, name, node, "Writes are rejected").error_if(true);
     }
-    let quota = node.map_or(String::new(), |node| format!(" of {}", mib(node.quota_bytes)));
+    let quota = node.map_or(String::new(), |node| format!(" of {}", size(node.quota_bytes)));
     let mut finding = Finding::error(
         Code::QuotaFull,
         format!(
@@ -70,7 +70,7 @@ fn compact(node: &Node) -> String {
 }
 
 fn full_disk(id: &str, name: &str, node: &Node, effect: &str) -> Finding {
-    let left = mib(node.free_bytes.unwrap_or(0));
+    let left = size(node.free_bytes.unwrap_or(0));
     let text = format!("The disk of {name} is nearly full: {left} left. {effect}.");
     let fix = "Free space on that disk, or use a larger one; it then continues automatically.";
     let mut finding = Finding::warning(Code::DiskFull, text, fix)
@@ -88,8 +88,8 @@ fn full_disk(id: &str, name: &str, node: &Node, effect: &str) -> Finding {
 fn own_share(node: &Node) -> String {
     format!(
         "its store takes {}, and its log {}",
-        mib(node.db_bytes),
-        mib(node.log_bytes)
+        size(node.db_bytes),
+        size(node.log_bytes)
     )
 }
 
@@ -118,7 +118,7 @@ fn of_quota(case: &Case<'_>) -> Option<Finding> {
     let forecast = forecast(fullest, left_bytes, fullest.evidence.growth.store_bytes_per_s);
     let text = format!(
         "The store uses {percent} % of its quota of {}{}. Writes are rejected at 100 %.",
-        mib(node.quota_bytes),
+        size(node.quota_bytes),
         forecast.as_deref().unwrap_or_default()
     );
     let fix = "Delete keys, raise --quota-backend-bytes on all members, or discard old revisions:";
@@ -144,9 +144,9 @@ fn of_disk(witness: Witness<'_>) -> Option<Finding> {
     );
     let text = format!(
         "The disk of {name} has {} left{}. Writes need {}.",
-        mib(free_bytes),
+        size(free_bytes),
         forecast.as_deref().unwrap_or_default(),
-        mib(FREE_BYTES_MIN)
+        size(FREE_BYTES_MIN)
     );
     let fix = "Find out what fills it, such as backups or logs, and free space or use a larger disk.";
     (free_bytes < FREE_BYTES_LOW || forecast.is_some()).then(|| {

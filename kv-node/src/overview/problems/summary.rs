@@ -34,14 +34,14 @@ pub(in crate::overview) fn availability(
 /// The leader reports nothing about a copy that `quorate migrate` makes, so the members' checks count as well.
 fn is_standby(cluster: &Cluster, copies: &Copies) -> bool {
     let state = copies.standby.as_ref().and_then(Standby::state);
-    let nodes = cluster
-        .members
-        .iter()
-        .filter(|member| responds(member))
-        .filter_map(|member| member.node.as_ref());
-    let mut checks = nodes.flat_map(|node| &node.failing);
-    state.is_some_and(|state| state != StandbyState::Primary)
-        || checks.any(|check| check.starts_with("standby: "))
+    let mut responding = cluster.members.iter().filter(|member| responds(member));
+    state.is_some_and(|state| state != StandbyState::Primary) || responding.any(is_in_standby)
+}
+
+/// Whether the member's readiness check `standby` fails.
+pub(super) fn is_in_standby(member: &Member) -> bool {
+    let mut checks = member.node.iter().flat_map(|node| &node.failing);
+    checks.any(|check| check.starts_with("standby: "))
 }
 
 /// How many voters work, and how many the cluster can lose.

@@ -9,7 +9,7 @@ use crate::{
     consensus::raft::forks::LogReport,
     format::types::log_summary::tests::summary as log_summary,
     overview::{
-        evidence::{Certificate, Evidence, Fault, Link, LinkState},
+        evidence::{Certificate, Evidence, Fault, Link, LinkState, StorageFaults},
         merge::show_fork,
     },
 };
@@ -17,7 +17,7 @@ use crate::{
 const DAY_S: i64 = 86_400;
 const NOW_S: i64 = 1_000 * DAY_S;
 
-/// Voters with the IDs 0, 1, … and the names n0, n1, …, all sound at first.
+/// Voters with the IDs 0, 1, … and the names n0, n1, …, all healthy at first.
 struct Scene {
     cluster: Cluster,
     evidence: Vec<Option<Evidence>>,
@@ -42,7 +42,7 @@ impl Scene {
         let link = |to: usize| Link {
             to: to.to_string(),
             url: format!("http://n{to}"),
-            state: LinkState::Sound,
+            state: LinkState::Healthy,
             clock_offset_ms: Some(0),
             ..Link::default()
         };
@@ -85,6 +85,13 @@ impl Scene {
             link.state = LinkState::Faulty(fault);
             link.why = format!("{fault:?}");
             link.changed_ms_ago = Some(6_000);
+        }
+        self
+    }
+
+    fn with_tls(mut self) -> Scene {
+        for link in self.evidence.iter_mut().flatten().flat_map(|it| &mut it.links) {
+            link.url = link.url.replace("http:", "https:");
         }
         self
     }
@@ -153,6 +160,11 @@ fn each_fault_of_the_network_has_its_culprit() {
             "member-unreachable 2 remove",
         ),
         (three().failing(TO_2, Unanswered).without(2), "member-hangs 2"),
+        (three().failing(TO_2, Unanswered), "link-slow 2"),
+        (
+            three().failing(TO_2, Unanswered).with_tls(),
+            "link-drops-large-packets 2",
+        ),
         (
             three().failing(TO_2, DropsLarge).without(2),
             "link-drops-large-packets 2",
@@ -390,6 +402,31 @@ fn forked(term_ids: &[u64]) -> Scene {
 }
 
 #[test]
+fn a_full_log_is_found_by_its_wording_only_for_an_earlier_release() {
+    let reported = |is_log_full| {
+        Some(StorageFaults {
+            is_log_full,
+            is_apply_stalled: false,
+        })
+    };
+    let usual = "log: the disk has been full for 9 s";
+    for (faults, check, expected) in [
+        (reported(true), "log: any other words", "disk-full 2"),
+        (
+            reported(false),
+            "log: cannot write /mnt/full/wal",
+            "member-not-ready 2",
+        ),
+        (None, usual, "disk-full 2"),
+    ] {
+        let mut scene = Scene::new(3);
+        scene.of(2).storage_faults = faults;
+        scene.node(2).failing = vec![check.to_owned()];
+        assert_eq!(scene.verdict(), expected, "{check}");
+    }
+}
+
+#[test]
 fn a_fork_is_explained_with_the_commands_for_both_sides() {
     assert_eq!(forked(&[8, 8, 8]).verdict(), "");
     let mut scene = forked(&[8, 8, 9]);
@@ -502,7 +539,7 @@ proptest! {
             let (faulty, other) = (faulty % (voters / 2), other % voters);
             let link = if is_outgoing { (faulty, other) } else { (other, faulty) };
             if faulty != other {
-                scene = scene.failing(&[link], [Unreachable, Tls, Unanswered, Slow, DropsLarge, Thin][kind]);
+                scene = scene.failing(&[link], [Unreachable, Tls, Unanswered, Slow, DropsLarge, LowBandwidth][kind]);
             }
         }
         let scene = unasked.into_iter().filter(|id| *id < voters).fold(scene, Scene::without);

@@ -30,7 +30,7 @@ pub(in crate::overview) fn tolerance(case: &Case<'_>, by_leader: i64) -> i64 {
     broken.retain(|edge| {
         edge.link
             .fault()
-            .is_some_and(|fault| !matches!(fault, Fault::Slow | Fault::Thin | Fault::Lossy))
+            .is_some_and(|fault| !matches!(fault, Fault::Slow | Fault::LowBandwidth | Fault::Lossy))
     });
     let is_broken = |one: usize, other: usize| {
         let (one, other) = (fit[one], fit[other]);

@@ -1,0 +1,53 @@
+//! The probe with which leader transfer and the diagnosis test a link: a request of a given size, which the other member sends back.
+
+use std::time::Duration;
+
+use kv_proto::peer::{ControlRequest, control_client::ControlClient};
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use super::control::Calls;
+use crate::consensus::peer::network::Transport;
+
+const CALL: &str = "probe";
+
+/// More than a jumbo frame, and less than what TCP sends in its first round trip.
+pub(crate) const SMALL_BYTES: usize = 10 << 10;
+/// If a probe of this size passes in time, so does a value of 1 MB within the time that clients are promised.
+pub(crate) const LARGE_BYTES: usize = 512 << 10;
+
+/// A member as the receiver of probes. Any other node at its address rejects them.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Receiver {
+    pub cluster_id: u64,
+    pub member_id: u64,
+}
+
+impl Receiver {
+    /// Answers the probes for this member.
+    pub(crate) fn add_to(self, calls: Calls) -> Calls {
+        calls.with_echo(CALL, self.header())
+    }
+
+    /// Sends this many bytes to the member, and returns the time until they are back.
+    ///
+    /// # Errors
+    /// If the connection fails, or another node answers.
+    pub(crate) async fn probe(self, transport: Transport, bytes: usize) -> Result<Duration, Status> {
+        let request = ControlRequest {
+            name: CALL.to_owned(),
+            json: [self.header(), vec![0; bytes]].concat().into(),
+        };
+        let began = Instant::now();
+        // Boxed, because it is large and becomes part of the futures of all callers.
+        match Box::pin(ControlClient::new(transport).call(request)).await {
+            // A release without probes has read the request before it rejects it.
+            Err(status) if status.code() != Code::Unimplemented => Err(status),
+            _ => Ok(began.elapsed()),
+        }
+    }
+
+    fn header(self) -> Vec<u8> {
+        [self.cluster_id, self.member_id].map(u64::to_le_bytes).concat()
+    }
+}
