@@ -1,4 +1,4 @@
-//! Measures this node's health at each tick, and passes the result on to its serving state and to leader transfer.
+//! Measures this node's health at each tick, passes the result on to its serving state and to leader transfer, and drives autopilot.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -6,7 +6,10 @@ use kv_store::Store;
 use kv_wal::Wal;
 use parking_lot::Mutex;
 
-use super::leader_transfer::{LeaderTransfer, OwnFaults};
+use super::{
+    leader_transfer::{LeaderTransfer, OwnFaults},
+    membership::Membership,
+};
 use crate::{
     consensus::{
         health::{
@@ -37,6 +40,7 @@ pub(crate) struct Monitor {
     pub(crate) read_index: ReadIndex,
     pub(crate) progress: Arc<Mutex<LocalProgress>>,
     pub(crate) leader_transfer: LeaderTransfer,
+    pub(crate) membership: Membership,
 }
 
 impl Monitor {
@@ -44,8 +48,13 @@ impl Monitor {
     pub(crate) async fn run(self) {
         let mut leader = Leader::Unknown;
         let mut low_space_ticks = 0;
+        let transfers = self.network.transfers();
+        let mut chunks = 0;
         loop {
             tokio::time::sleep(self.leadership.tick()).await;
+            let chunks_before = std::mem::replace(&mut chunks, transfers.made());
+            self.membership
+                .tick(chunks > chunks_before || transfers.is_verifying());
             let sample = self.sample();
             let misses_leader = self.misses_leader(&mut leader);
             low_space_ticks = streak(low_space_ticks, self.space.is_disk_low());

@@ -5,14 +5,15 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::consensus::health::follower::{FollowerProgress, Replication};
-
-/// If two checks are further apart, this node was paused.
-const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
+use crate::consensus::health::{
+    follower::{FollowerProgress, Replication},
+    limits,
+};
 
 /// How long each member has been responding or silent, as seen by one leader.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Health {
+    tick: Duration,
     term: Option<u64>,
     checked_at: Duration,
     members: BTreeMap<u64, Seen>,
@@ -26,6 +27,16 @@ struct Seen {
 }
 
 impl Health {
+    /// `tick` is the interval at which [`Health::record`] is called.
+    pub(super) fn new(tick: Duration) -> Health {
+        Health {
+            tick,
+            term: None,
+            checked_at: Duration::ZERO,
+            members: BTreeMap::new(),
+        }
+    }
+
     /// Records which members respond, and what they have, at `now`, the time of a monotonic clock. `term` is the term in which this
     /// node leads, or `None` if it does not lead or no quorum responds.
     pub(super) fn record(
@@ -35,10 +46,11 @@ impl Health {
         answers: impl IntoIterator<Item = (u64, bool, Replication)>,
     ) {
         let passed = now.saturating_sub(self.checked_at);
-        if term.is_none() || term != self.term || passed > CHECK_INTERVAL_MAX {
+        if term.is_none() || term != self.term || passed > self.tick * limits::LEADER_PAUSE {
             self.members.clear();
         }
-        (self.term, self.checked_at) = (term, now);
+        self.term = term;
+        self.checked_at = now;
         if term.is_none() {
             return;
         }
@@ -50,7 +62,8 @@ impl Health {
                 progress: FollowerProgress::new(now, replication),
             });
             if seen.answers != answers {
-                (seen.answers, seen.since) = (answers, now);
+                seen.answers = answers;
+                seen.since = now;
             }
             let responded_for = if answers {
                 passed.min(now - seen.since)
@@ -87,7 +100,7 @@ mod tests {
 
     #[test]
     fn counts_while_one_leader_leads() {
-        let mut health = Health::default();
+        let mut health = Health::new(SECOND / 10);
         for second in 1..=10 {
             health.record(SECOND * second, Some(7), [member(1, true), member(2, second < 4)]);
         }
@@ -101,7 +114,7 @@ mod tests {
     #[test]
     fn starts_over_after_a_new_term_a_lost_quorum_or_a_pause() {
         for (second, term) in [(4, Some(8)), (4, None), (40, Some(7))] {
-            let mut health = Health::default();
+            let mut health = Health::new(SECOND / 10);
             for second in 1..=3 {
                 health.record(SECOND * second, Some(7), [member(1, false)]);
             }

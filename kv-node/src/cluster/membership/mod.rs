@@ -87,6 +87,8 @@ pub struct Membership {
     started: Instant,
     health: Arc<parking_lot::Mutex<Health>>,
     decisions: Arc<parking_lot::Mutex<Decisions>>,
+    /// Wakes autopilot.
+    change_due: Arc<Notify>,
     /// Wakes the task that checks whether this node is still a member.
     look_again: Arc<Notify>,
 }
@@ -117,6 +119,7 @@ impl Membership {
         learners_max: usize,
         policy: Policy,
     ) -> Membership {
+        let health = Health::new(leadership.tick());
         Membership {
             cluster_id,
             raft,
@@ -126,8 +129,9 @@ impl Membership {
             policy,
             one_at_a_time: Arc::default(),
             started: Instant::now(),
-            health: Arc::default(),
+            health: Arc::new(health.into()),
             decisions: Arc::default(),
+            change_due: Arc::default(),
             look_again: Arc::default(),
         }
     }

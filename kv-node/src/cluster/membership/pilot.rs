@@ -1,22 +1,19 @@
 //! Carries out the decisions of [`super::autopilot`] on the leader, and keeps the latest ones for the report.
 
-use std::{
-    collections::VecDeque,
-    time::{Duration, SystemTime},
-};
+use std::{collections::VecDeque, time::SystemTime};
 
 use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
 
 use super::{Membership, Undone, autopilot::Action};
-use crate::consensus::health::follower::Replication;
 use crate::{
-    consensus::raft::{Raft, leader::Leader, snapshot_transfer::transfers::Transfers},
+    consensus::{
+        health::follower::Replication,
+        raft::{Raft, leader::Leader},
+    },
     format::types::Member,
     telemetry::metrics,
 };
 
-/// How often the leader checks the members.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of decisions that are kept.
 const DECISIONS_MAX: usize = 32;
 
@@ -71,22 +68,24 @@ impl Action {
 
 impl Membership {
     /// Makes automatic membership changes while this node leads.
-    pub(crate) async fn pilot(self, transfers: Transfers) {
-        let mut chunks = 0;
+    pub(crate) async fn pilot(self) {
         loop {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-            let before = std::mem::replace(&mut chunks, transfers.made());
-            self.look(chunks > before || transfers.is_verifying());
-            let is_due = self.is_joint() || self.roster().decide().is_some();
-            if is_due && self.leadership.current() == Leader::Here {
-                self.act().await;
-            }
+            self.change_due.notified().await;
+            self.act().await;
         }
     }
 
-    /// Records which members respond, and how far their logs reach. `sends_snapshot` is whether a transfer has made progress
-    /// since the last call.
-    fn look(&self, sends_snapshot: bool) {
+    /// Must be called at each tick. `sends_snapshot` is whether a transfer has made progress since the last one.
+    pub(crate) fn tick(&self, sends_snapshot: bool) {
+        self.record_progress(sends_snapshot);
+        if self.leadership.current() == Leader::Here && (self.is_joint() || self.roster().decide().is_some())
+        {
+            self.change_due.notify_waiters();
+        }
+    }
+
+    /// Records which members respond, and how far their logs reach.
+    fn record_progress(&self, sends_snapshot: bool) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leads = self.leadership.alive(&metrics) == Some(metrics.id);

@@ -168,7 +168,7 @@ impl Running {
                 campaign_delay,
             ),
         );
-        self.background(node, membership.pilot(network.transfers().clone()));
+        self.background(node, membership.pilot());
         let dir = self.settings.data_dir.clone();
         self.background(node, inner.space.clone().watch(dir, free_bytes));
         self.background(node, alarms::run(node.clone()));
@@ -244,6 +244,7 @@ impl Running {
             read_index: inner.read_index.clone(),
             progress: inner.progress.clone(),
             leader_transfer: inner.leader_transfer.clone(),
+            membership: inner.membership.clone(),
         };
         self.background(node, monitor.run());
         let leader_transfer = inner.leader_transfer.clone();
