@@ -210,9 +210,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let later = changes.split_off(&range.end);
         let mut due = std::mem::replace(&mut *changes, later);
         drop(changes);
-        let indexes = range.start.max(first)..range.end.min(end);
-        let ids = indexes.filter_map(|index| self.wal.position(index)).map(log_id);
-        futures::stream::iter(ids.map(move |log_id| {
+        let indexes = range.start..range.end.min(end);
+        futures::stream::iter(indexes.map(move |index| {
+            let purged = || io::Error::other(format!("the log entry {index} is purged, but not applied"));
+            let log_id = log_id(
+                self.wal
+                    .position(index)
+                    .filter(|_| index >= first)
+                    .ok_or_else(purged)?,
+            );
             // A change may have been truncated, and replaced by another entry.
             let change = due.remove(&log_id.index).filter(|entry| entry.log_id == log_id);
             let payload = change.map_or(EntryPayload::Blank, |entry| entry.payload);
