@@ -112,3 +112,13 @@ async fn values_are_plain_and_an_idle_watch_keeps_up_with_compactions() {
     assert_eq!(server.get("/v1/kv/a?watch=false").await.body, [0xff]);
     server.stop().await;
 }
+
+#[tokio::test]
+async fn an_idle_watch_gets_its_revision_before_the_node_stops() {
+    let server = Server::start_unused().await;
+    let mut events = Events::open(&server, "/v1/kv/a?watch", "").await;
+    assert_eq!(events.message().await.0, "1");
+    server.ask("PUT", "/v1/kv/other", &[], "").await;
+    server.stop().await;
+    assert_eq!(events.message().await, ("2".to_owned(), Value::Null));
+}

@@ -2,7 +2,7 @@
 //!
 //! The ID of an event says how far its client is: `12` after all events of revision 12, and `12.3` within that revision. A client that
 //! sends it back as `Last-Event-ID` continues exactly there, on any node. An idle watch gets IDs without data, so that
-//! compactions do not overtake it.
+//! compactions do not overtake it, and a last one before the server ends it.
 
 use std::{convert::Infallible, future::pending, iter, sync::Arc, time::Duration};
 
@@ -94,11 +94,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
     let messages = stream::iter([first])
         .chain(rest.flatten())
         .map(Ok::<_, Infallible>);
-    Ok((
-        UNBUFFERED,
-        Sse::new(messages.take_until(session.node().stopping().cancelled_owned())),
-    )
-        .into_response())
+    Ok((UNBUFFERED, Sse::new(messages)).into_response())
 }
 
 /// Refuses the ID of an event that has not happened here. It is from another history, such as that before a restore, and the watch
@@ -193,10 +189,19 @@ impl Watch {
         if self.has_ended {
             return None;
         }
+        let stopping = self.session.node().stopping();
+        let ending = async {
+            tokio::select! {
+                _ = &mut self.cut_off => {}
+                () = stopping.cancelled() => {}
+            }
+            self.has_ended = true;
+        };
         let notification = tokio::select! {
+            biased;
+            () = ending => None,
             notifications = self.feed.next() => notifications.ok()?.pop(),
             () = tokio::time::sleep(IDLE_INTERVAL) => None,
-            _ = &mut self.cut_off => return None,
         };
         self.session
             .check(Request::Read(self.interest.range()))
