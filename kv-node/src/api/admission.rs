@@ -13,7 +13,7 @@ use kv_proto::Method;
 use kv_serve::internals::Door;
 use tokio::{
     sync::{SetOnce, watch},
-    time::{Instant, timeout},
+    time::{Instant, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
@@ -23,6 +23,7 @@ use super::{
     client::Client,
     event_source, gateway,
     large_responses::admission::time_left,
+    leader_wait::LeaderWait,
     probes,
     starting::{self, Obstacle},
 };
@@ -116,6 +117,22 @@ fn patience(path: &str, headers: &HeaderMap, node: Option<&Node>) -> Option<Dura
     }
 }
 
+/// Holds a call of etcd's Go client at a node that has restarted while there is no quorum, as a node that has kept running does. The client
+/// would otherwise use up its attempts long before its deadline. It opens streams again without a limit.
+async fn wait_for_quorum(node: &Node, path: &str, headers: &HeaderMap) {
+    if matches!(
+        Method::of_path(path),
+        Some(Method::Watch | Method::LeaseKeepAlive)
+    ) {
+        return;
+    }
+    let until = LeaderWait::new(Client::EtcdGo, headers).until(Instant::now(), node.leader_wait_max());
+    let mut leaderless = node.leaderless();
+    let stopping = node.stopping();
+    let has_leader = stopping.run_until_cancelled(leaderless.wait_for(|leaderless| !leaderless));
+    let _ = timeout_at(until, has_leader).await;
+}
+
 impl Admission {
     /// `progress` describes what the node is waiting for.
     pub(crate) fn new(progress: watch::Receiver<String>) -> Admission {
@@ -178,9 +195,13 @@ impl Admission {
             let Ok(response) = self.starting.oneshot(request).await;
             return response;
         };
-        let wait = match has_choice {
-            true => BRIEF_WAIT,
-            false => node.limits().request_timeout,
+        if client == Client::EtcdGo && !need.is_met_by(node) {
+            wait_for_quorum(node, request.uri().path(), request.headers()).await;
+        }
+        let wait = if has_choice {
+            BRIEF_WAIT
+        } else {
+            node.limits().request_timeout
         };
         let is_admitted =
             need.is_met_by(node) || node.serves_by(Instant::now() + wait).await || need.is_met_by(node);

@@ -165,11 +165,6 @@ impl Api {
         }
     }
 
-    /// The time for which etcd holds a request that finds no leader.
-    pub(super) fn leader_wait_max(&self) -> Duration {
-        self.0.node.limits().request_timeout + 2 * self.0.node.inner.leadership.election()
-    }
-
     /// Waits until this node has a leader that it can use. Returns `false` at the deadline, if the node stops, or if too many requests wait.
     pub(super) async fn has_leader_by(&self, deadline: Instant) -> bool {
         let Ok(_permit) = self.0.leader_waits.try_acquire() else {

@@ -193,7 +193,7 @@ impl Session {
                 ) => error,
                 result => return result,
             };
-            let deadline = self.leader_wait.until(began, self.leader_wait_max());
+            let deadline = self.leader_wait.until(began, self.node().leader_wait_max());
             // Boxed, so that requests that do not wait have small futures.
             if self.needs_leader || !Box::pin(self.has_leader_by(deadline)).await {
                 return Err(error);

@@ -241,6 +241,11 @@ impl Node {
         }
     }
 
+    /// The time for which etcd holds a request that finds no leader.
+    pub(crate) fn leader_wait_max(&self) -> Duration {
+        self.limits().request_timeout + 2 * self.inner.leadership.election()
+    }
+
     /// The cluster clock, by which leases expire, in milliseconds. Never ahead of the leader's.
     pub fn clock_ms(&self) -> u64 {
         self.inner.clock.now_ms()

@@ -108,6 +108,23 @@ fn requests_that_wait_succeed_once_the_leader_is_back() {
 }
 
 #[test]
+fn the_go_client_waits_at_a_member_that_has_restarted_without_a_quorum() {
+    simulate(async |world| {
+        let (cluster, mut nodes) = found(world).await;
+        cut_off(&cluster).await;
+        nodes.remove(0).kill().await;
+        nodes.push(cluster.start(0).await);
+        sleep(Duration::from_secs(5)).await;
+        for (timeout, tenths) in [("60S", 0), ("54500m", 45)] {
+            let (error, waited) = call(&cluster, "Range", &[GO, ("grpc-timeout", timeout)]).await;
+            assert_eq!((&*error, waited), ("there is no connection available", tenths));
+        }
+        cluster.heal();
+        stop_all(nodes).await;
+    });
+}
+
+#[test]
 fn a_watch_that_requires_no_leader_outlasts_the_outage() {
     simulate(async |world| {
         let (cluster, nodes) = found(world).await;
