@@ -40,7 +40,11 @@ struct Sources {
 
 impl Sources {
     fn find() -> Sources {
-        let groups = groups(&fs::read_to_string("/proc/self/cgroup").unwrap_or_default());
+        let listed = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        Sources::of_groups(&groups(Path::new(CGROUPS), &listed))
+    }
+
+    fn of_groups(groups: &[PathBuf]) -> Sources {
         let files = |names: &[&str]| {
             let paths = groups
                 .iter()
@@ -54,6 +58,15 @@ impl Sources {
             memory_limits: files(&MEMORY_LIMITS),
             cpu_stats: files(&["cpu.stat"]),
         }
+    }
+
+    fn memory_limit_bytes(&self) -> Option<u64> {
+        let read = |path: &PathBuf| fs::read_to_string(path).ok()?.trim().parse().ok();
+        let limits = self.memory_limits.iter().filter_map(read);
+        limits
+            .chain([self.machine_bytes])
+            .filter(|bytes| *bytes > 0)
+            .min()
     }
 }
 
@@ -78,12 +91,7 @@ pub(crate) fn of_this_process() -> Resources {
 
 /// The lowest limit of the process's cgroups, or the memory of the machine.
 pub(crate) fn memory_limit_bytes() -> Option<u64> {
-    let read = |path: &PathBuf| fs::read_to_string(path).ok()?.trim().parse().ok();
-    let limits = SOURCES.memory_limits.iter().filter_map(read);
-    limits
-        .chain([SOURCES.machine_bytes])
-        .filter(|bytes| *bytes > 0)
-        .min()
+    SOURCES.memory_limit_bytes()
 }
 
 /// How many more files can be created in a directory; `None` if its file system has no such limit.
@@ -93,7 +101,7 @@ pub(crate) fn free_inodes(dir: &Path) -> Option<u64> {
 }
 
 /// The directories of the cgroups in `/proc/self/cgroup`, and of those above them. In a container, only the uppermost may exist.
-fn groups(listed: &str) -> Vec<PathBuf> {
+fn groups(mount: &Path, listed: &str) -> Vec<PathBuf> {
     let mut dirs = Vec::new();
     for line in listed.lines() {
         let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else {
@@ -103,7 +111,7 @@ fn groups(listed: &str) -> Vec<PathBuf> {
             .split(',')
             .any(|name| matches!(name, "" | "cpu" | "memory"))
         {
-            let root = Path::new(CGROUPS).join(controllers);
+            let root = mount.join(controllers);
             let above = Path::new(path.trim_start_matches('/')).ancestors();
             dirs.extend(above.map(|group| root.join(group)));
         }
@@ -158,10 +166,29 @@ mod tests {
         assert_eq!(counters, [Some(900), Some(7), None]);
     }
 
+    /// A systemd unit has its limit in its own group, and the root group has none.
+    #[test]
+    fn the_lowest_memory_limit_of_the_own_group_and_its_parents_counts() {
+        let mount = tempfile::tempdir().unwrap();
+        let set = |group: &str, limit: &str| {
+            let dir = mount.path().join(group);
+            fs::create_dir_all(&dir).unwrap();
+            fs::write(dir.join("memory.max"), limit).unwrap();
+        };
+        set("system.slice", "max\n");
+        set("system.slice/node.service", "3000\n");
+        set("system.slice/other.service", "1000\n");
+        let sources = Sources::of_groups(&groups(mount.path(), "0::/system.slice/node.service\n"));
+        assert_eq!(sources.memory_limit_bytes(), Some(3000));
+        set("system.slice", "2000\n");
+        assert_eq!(sources.memory_limit_bytes(), Some(2000));
+    }
+
     #[test]
     fn both_versions_of_cgroups_are_read() {
         let expected =
             |dirs: &[&str]| -> Vec<_> { dirs.iter().map(|dir| Path::new(CGROUPS).join(dir)).collect() };
+        let groups = |listed| groups(Path::new(CGROUPS), listed);
         assert_eq!(groups("0::/a/b:c\n"), expected(&["a/b:c", "a", ""]));
         let first = "5:pids:/a\n4:memory:/a\n3:cpu,cpuacct:/\n";
         assert_eq!(groups(first), expected(&["memory/a", "memory", "cpu,cpuacct"]));
