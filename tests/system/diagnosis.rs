@@ -122,6 +122,8 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
         report.contains("member-down") && !report.contains("hidden"),
         "{report}"
     );
+    let printed = quorate(cluster.dir(), &url, "status --report /dev/stdout").await;
+    assert!(serde_json::from_str::<Value>(&printed).is_ok(), "{printed}");
     check_exits_with(1, &url).await;
     let refused = quorate(cluster.dir(), &url, "status --check -w fields").await;
     assert!(
@@ -192,6 +194,21 @@ async fn an_expiry_is_announced_and_the_peer_port_is_called_that() {
     says(&["this is the port for other members"], async || {
         at(peer, "get a").await
     })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_address_of_a_member_that_has_not_started_is_checked() {
+    let cluster = Launcher::new(1).start().await;
+    let url = &cluster.members[0].client_url;
+    let add = format!("member add n2 --learner --peer-urls {url}");
+    let added = quorate(cluster.dir(), url, &add).await;
+    assert!(added.contains("added"), "{added}");
+    status_says(
+        &cluster,
+        0,
+        &["unstarted", "[wrong-address]", "a port for clients"],
+    )
     .await;
 }
 

@@ -85,7 +85,9 @@ impl Session {
             count(heard, "member"),
             file.display()
         );
-        print(kv_process::plain::plain(line) + "\n")?;
+        if !is_standard_output(file) {
+            print(kv_process::plain::plain(line) + "\n")?;
+        }
         Ok(Exit::Ok)
     }
 
@@ -140,6 +142,12 @@ fn save(file: &Path, text: &str) -> io::Result<()> {
     written?;
     // A rename would lose the file's owner or its other links, or the file is a mount point. The copy has shown that there is space.
     fs::write(file, text)
+}
+
+/// Whether a path such as `/dev/stdout` leads to the standard output, where a message would become part of the report.
+fn is_standard_output(file: &Path) -> bool {
+    let id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    id(file).is_some_and(|file| Some(file) == id(Path::new("/dev/stdout")))
 }
 
 impl View {

@@ -72,9 +72,10 @@ impl Session {
             Err(error) => return Err(self.without_report(error)),
         };
         let worst = severity(&cluster, findings.iter().chain(&unusable));
-        // A member with a fault has a finding already, which knows more about anything but its certificate.
-        if cluster.members.iter().any(|member| member.health != "healthy") {
-            unusable.retain(|finding| finding.problem.text.contains("certificate"));
+        // A member that does not respond has a finding already, which explains one endpoint that fails.
+        let silent = cluster.members.iter().filter(|member| member.health == "silent");
+        if unusable.len() <= silent.count() {
+            unusable.clear();
         }
         match form {
             WriteOut::Json => print(plain::json(&as_json(&cluster, &copies, &findings)))?,
@@ -84,14 +85,15 @@ impl Session {
                 print(whole(&plain_report(&cluster), &findings) + &of_copies(&copies))?
             }
         }
-        match cluster.leader {
-            Some(_) => Ok(Some(worst)),
-            None => Err(Failure::new(
-                Exit::NoQuorum,
-                "there is no leader",
-                "a majority of the voters must run and reach each other",
-            )),
+        if cluster.leader.is_some() {
+            return Ok(Some(worst));
         }
+        let hint = if findings.iter().any(|finding| finding.code == "history-forked") {
+            "resolve the fork of the history first"
+        } else {
+            "a majority of the voters must run and reach each other"
+        };
+        Err(Failure::new(Exit::NoQuorum, "there is no leader", hint))
     }
 
     fn without_report(&self, error: Error) -> Failure {

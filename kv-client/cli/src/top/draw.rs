@@ -63,8 +63,9 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen, now: SystemTime) 
         (_, true) => Color::Green,
         (_, false) => Color::Yellow,
     };
+    let headline = Paragraph::new(headline(cluster)).wrap(Wrap { trim: true });
     frame.render_widget(
-        Paragraph::new(headline(cluster)).style(Style::new().fg(color).add_modifier(Modifier::BOLD)),
+        headline.style(Style::new().fg(color).add_modifier(Modifier::BOLD)),
         top,
     );
     frame.render_widget(Paragraph::new(problems), wrong);
