@@ -4,6 +4,8 @@
 //! "QAR1", length of the header u32 LE, length of the payload u64 LE, header as JSON, payload, BLAKE3 of all that
 //! payload = age(zstd(kv_core::Changes)), or without age
 //! ```
+//!
+//! Archives keep this encoding and that of `kv_core::Changes`, so neither may change.
 
 use bytes::{Buf, BufMut, Bytes};
 use kv_core::{

@@ -13,6 +13,9 @@
 //!
 //! Not part of this crate: the log, Raft's own state and the meaning of metadata (both are stored as opaque
 //! bytes), watches, and deciding when to sync, sweep, scrub or take snapshots.
+//!
+//! The store saves its key index from time to time, so that a start does not have to read the values. sled's index and the dictionaries each
+//! have a second copy.
 
 #[macro_use]
 mod planted;

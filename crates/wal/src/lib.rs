@@ -37,6 +37,8 @@
 //! (batches; `shared` has its thread) → `format` (bytes) and `segment` (files) → [`Disk`]. When a log is
 //! opened: `recovery` → `scan` and `replay` → `index`. `read` returns entries from `cache` or disk. `salvage`
 //! reads and mends a log that does not open.
+//!
+//! New segments are filled with zeros ahead of time and in small steps, so that this work never delays a sync for long.
 
 #[macro_use]
 mod planted;

@@ -3,6 +3,8 @@
 //! No callback reports success before the sync of its records has returned. Every step can be repeated: if the
 //! disk is full, the batch is kept, and the next step writes the same bytes at the same offset. After any other
 //! error, the log accepts no more writes.
+//!
+//! The log does not use `O_DIRECT` or `O_DSYNC`, which are not measurably faster on a disk without FUA (`crates/wal/examples/floor.rs`).
 
 mod upkeep;
 

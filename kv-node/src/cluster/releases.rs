@@ -1,4 +1,6 @@
 //! Asks the members which version of the protocol they speak, and tells which features they have in common.
+//!
+//! The lowest version among the members decides. `--compatible-with` lowers the version that a member reports.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,5 +1,7 @@
 //! Keeps events in the timeline when the node that noted them is gone. All members notice a change of the members, but only one
 //! notes a backup, and only the leader its election and outages.
+//!
+//! The timeline is kept only in memory, so a restarted node gets it from the other members.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Measures how soon the simulation finds the planted mistakes. docs/internals/verification.md has the table.
+//! Measures how soon the simulation finds the planted mistakes. tests/planted lists them.
 
 use std::{process::ExitCode, time::Instant};
 

@@ -1,4 +1,4 @@
-//! Sweeps over faults of the disk, with real processes, the real sled and real files. docs/internals/verification.md has the method.
+//! Sweeps over faults of the disk, with real processes, the real sled and real files. tests/README.md has the method.
 //!
 //! `operations` makes each file operation of a `phase` fail, and `damage` does each `harm` to each kind of file. Both run on a `rig`,
 //! which starts from an `image` of prepared directories, and compare the answers with a `ledger`. `short` has a few fixed cases,

@@ -2,6 +2,9 @@
 //!
 //! A participant writes a key under the queue's name, attached to its lease and named after it. The oldest key holds
 //! the lock. etcd's client libraries do exactly the same, so they can share a queue with these services.
+//!
+//! A participant joins with a write, after which its node has applied all earlier entries of the queue. The first read of the queue therefore
+//! needs no read barrier. Each later read passes one, because the participant's own lease may have ended while it waited.
 
 use bytes::Bytes;
 use kv_core::{

@@ -6,6 +6,8 @@
 //! Small responses never wait. The others are in one of two lanes with separate memory, so that single values and short
 //! pages do not wait behind whole lists. Within a lane, clients take turns, and so do the connections of a client. The
 //! request at the front takes memory away from responses that are stalled.
+//!
+//! A request holds no other resource while it waits.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},

@@ -1,5 +1,8 @@
 //! The ports of a node, and limits on the resources that clients can use.
 //!
+//! Under load, the kernel, HTTP/2, the runtime and allocations take more than half of a node's CPU time. Reducing that much further would need
+//! our own HTTP/2 server, which would have to match every security fix of `h2`.
+//!
 //! | module | contents |
 //! | --- | --- |
 //! | `arriving` | incomplete requests |

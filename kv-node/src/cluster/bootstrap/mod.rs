@@ -3,6 +3,9 @@
 //! There are three ways: the static list of `--initial-cluster`, as in etcd; creating a cluster with the nodes that
 //! were discovered ([`agree`]), also through DNS; and joining an existing one. All lead to a [`Start`],
 //! which is stored on disk before the node acts on it.
+//!
+//! With a static list, a cluster is created only if a majority of the listed members is up and does not remember an earlier cluster. A node ID
+//! is never reused after its data is lost: a member that returns without its data is rejected, or joins as a new member.
 
 pub(crate) mod agree;
 pub(crate) mod discover;

@@ -1,5 +1,8 @@
 //! The protocol between nodes, on the peer port.
 //!
+//! It is gRPC (`crates/proto/proto/quorate/peer.proto`). Every call of the service `Peer` names the cluster and the target node, and
+//! any other node rejects it.
+//!
 //! | module | contents |
 //! | --- | --- |
 //! | `service` | handles gRPC calls from peers |

@@ -3,6 +3,9 @@
 //! openraft keeps naming a dead leader until another one is elected, which never happens without a quorum. So this
 //! module also checks for signs of life: a follower must have heard from the leader recently, and the leader from
 //! a quorum.
+//!
+//! openraft's leader lease lasts one and a half election timeouts, to cover two round trips. A follower ends its side of the lease after one
+//! election timeout.
 
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -3,6 +3,10 @@
 //! Nothing here needs a format that earlier releases cannot read. A leader sends its summary in a header when it opens a stream. The ID
 //! of a term is stored in the blank entry that begins the term, so it is durable as soon as the term's entries are. `identity.json` keeps
 //! the terms whose entries are purged.
+//!
+//! The ID of the first term is the cluster's lineage ID, which its archive and backups also carry. Repairs, hash comparisons and promises are
+//! rejected between conflicting logs too. Leaders before release 0.1.4 send no summary, so only the checks in the log store and the state
+//! machine cover them.
 
 mod recover;
 

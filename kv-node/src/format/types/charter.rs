@@ -1,4 +1,6 @@
 //! What belongs to a cluster as a whole, and not to whichever member leads it.
+//!
+//! The charter records the lineage ID with its ancestry, the archive and its encryption. It is changed by compare-and-set.
 
 use bytes::Bytes;
 use kv_core::internals::Lineage;

@@ -4,6 +4,9 @@
 //! it ran before a `member update`. The last two are empty unless a client has updated the member. The advertised ones tell
 //! a stale flag from a changed one. Calls go only from the caller to a member's address, so the former ones are used until
 //! the node has been found at the new ones (`cluster::membership::moves`).
+//!
+//! A member is written in version 2 (JSON) only if it uses a field that version 1 lacks, so a cluster that uses no new field can still be
+//! downgraded.
 
 use std::collections::{BTreeMap, BTreeSet};
 

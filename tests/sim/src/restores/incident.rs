@@ -1,4 +1,7 @@
 //! Normal operation, in which images are taken, and the incidents in which they are restored.
+//!
+//! An incident may lose writes if the restored members do not know the address of the intact one, or if an image is from before an incident
+//! that may have lost writes.
 
 use std::time::Duration;
 

@@ -9,6 +9,9 @@
 //! **With force**, it tries the same, and otherwise skips to the next epoch, by which the old primary knows that it has been replaced.
 //!
 //! **Every attempt ends.** Only a new revision renews its patience, and it catches up only with what the source had when it began.
+//!
+//! An epoch begins at a multiple of 10^12 revisions. A fence names the tenure of the primary that it is meant for, so a fence that arrives late
+//! has no effect.
 
 #[cfg(test)]
 mod tests;
