@@ -2,12 +2,12 @@
 # only on localhost: QUORATE_BIND=0.0.0.0 opens it to other machines.
 #
 #   docker compose up                       three nodes; prints the addresses of the form and the console once they work
-#   docker compose up --scale kv-node=5     two more: they find the cluster and join it
-#   docker compose up --scale kv-node=3     two fewer: they leave it
+#   docker compose scale kv-node=5          two more: they find the cluster and join it
+#   docker compose scale kv-node=3          two fewer: they leave it
 #   docker compose exec kv-node kv-client status    the client, in one of the nodes
 #   docker compose stop / down / up         the data stays, in one volume for all nodes
 #   docker compose down -v                  removes everything, including the data
-#   QUORATE_HEALTH=livez docker stack deploy -c docker-compose.yml quorate    on Swarm, see docs/operating/docker.md
+#   QUORATE_HEALTH=livez docker stack deploy -c docker-compose.yml quorate    on Swarm, see docs/start/compose.md
 #
 # Works with `docker compose` and docker-compose 1.29. There is no `version:`, because docker-compose 1.29 would then
 # ignore `deploy.replicas`.
