@@ -15,6 +15,7 @@ from failover.main import SOURCES
 from failover.plan import DRILLS
 from launcher.processes import ROOT, Failure
 from outages.faults import FAULTS
+from outages.survival import OUTAGES
 from runbooks import book
 from runbooks.catalog import NOT_PROVOKED
 
@@ -30,6 +31,7 @@ TESTS_PER_STEP = 8
 # A shell expression for the program of the latest release, which is built on first use.
 EARLIER_BINARY = f'"${{AGAINST_BINARY:-$(. scripts/lib-cluster.sh && binary_of {EARLIER_RELEASE} ci)}}"'
 BUILD_EARLIER = ["bash", "-c", f"test -x {EARLIER_BINARY}"]
+INSTALL_CLIENTS = ["scripts/outages/programs/install"]
 
 
 def _shuffled(context: Context, names: Iterable[str]) -> list[str]:
@@ -107,6 +109,10 @@ def _outages(context: Context) -> list[Step]:
         Step(name, ["scripts/chaos/outages", "--faults", name, *_out(context, name)], _workers(context, index))
         for index, name in enumerate(_shuffled(context, FAULTS))
     ]
+
+
+def _clients(context: Context) -> list[Step]:
+    return [Step("compare", ["scripts/chaos/outages", "--clients", *_out(context, "compare")], _workers(context, 0), len(OUTAGES) - 1)]
 
 
 def _failover(context: Context) -> list[Step]:
@@ -213,13 +219,14 @@ _FUZZED = "targets" if shutil.which("cargo-fuzz") else "targets, without libFuzz
 # Most sections with fixed lists come first, so that the endless ones can use the time that is left over. Sections whose steps take
 # minutes come last, because one such step could use up a short budget.
 SECTIONS = [
-    Section("tests", "the tests that tests/sections.txt leaves to this run", 12, "tests", _listed_tests("nightly")),
+    Section("tests", "the tests that tests/sections.txt leaves to this run", 11, "tests", _listed_tests("nightly")),
     Section("planted", "the tests must find each planted mistake", 4, "tests", _listed_tests("planted")),
     Section("open-plans", "plans of the simulation that have failed, and are not fixed yet", 1, "plans", _open_plans),
     Section("larger", "ordinary tests with more cases, or with a later etcd", 6, "tests", _larger_tests),
     Section("outages", "partial faults of real links and disks, with limits for each pause", 7, "faults", _outages),
+    Section("clients", "uses of five clients that survive an outage on etcd must survive it", 5, "outages", _clients, INSTALL_CLIENTS),
     Section("failover", "drills of a primary, a standby and an archive", 6, "drills", _failover),
-    Section("runbooks", "each runbook of the manual", 14, "runbooks", _runbooks),
+    Section("runbooks", "each runbook of the manual", 13, "runbooks", _runbooks),
     Section("arm64", "the demo, formats, log and store under qemu-user", 6, "parts", _arm64, ["scripts/nightly/arm64", "build"]),
     Section("fuzzing", "each decoder", 4, _FUZZED, _fuzzing, ["scripts/fuzz", "--build"]),
     Section("etcd", "new sequences of requests, compared with etcd", 2, "sequences", _etcd, ["scripts/oracle", "3.5"]),
@@ -234,7 +241,7 @@ SECTIONS = [
     _simulation("sim-outage", "a majority serves while faults last", 2, "--outage"),
     _simulation("sim-sites", "archive and failover", 2, "--sites"),
     _simulation("sim-restores", "emptied and restored disks", 2, "--restores"),
-    Section("kubernetes", "Kubernetes' control plane under faults", 10, "runs", _kubernetes),
-    Section("chart", "the scenarios of the Helm chart", 18, "scenarios", _chart, BUILD_EARLIER),
+    Section("kubernetes", "Kubernetes' control plane under faults", 9, "runs", _kubernetes),
+    Section("chart", "the scenarios of the Helm chart", 16, "scenarios", _chart, BUILD_EARLIER),
     Section("properties", "`scripts/test quick` with new seeds for the property tests", 2, "runs", _properties),
 ]

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 import traceback
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -22,6 +23,7 @@ from launcher.processes import (
     temporary_processes,
 )
 
+from . import survival
 from .faults import FAULTS, Fault
 from .load import Load
 from .network import Network
@@ -30,6 +32,8 @@ from .trio import MEMBERS, Names, Trio
 
 # Has the ID of the process that has entered its own namespaces.
 UNSHARED = "QUORATE_OUTAGES_UNSHARED"
+# Has the directory of the installed clients.
+CLIENTS = "QUORATE_OUTAGES_CLIENTS"
 # The load runs for this long before the fault.
 CALM_SECONDS = 2
 
@@ -65,7 +69,10 @@ def main(description: str) -> int:
 
 def _parse(description: str) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--faults", type=_faults, default=list(FAULTS), metavar="A,B", help=f"some of {', '.join(FAULTS)}")
+    mode = parser.add_mutually_exclusive_group()
+    outages = [name for name in survival.OUTAGES if name != survival.CONTROL]
+    mode.add_argument("--clients", nargs="*", choices=outages, help="compare which uses of clients survive these outages (default: all)")
+    mode.add_argument("--faults", type=_faults, default=list(FAULTS), metavar="A,B", help=f"some of {', '.join(FAULTS)}")
     parser.add_argument("--etcd", action="store_true", help="run etcd too; its results do not change the verdict")
     parser.add_argument("--seconds", type=int, default=20, metavar="N", help="how long each fault lasts, 10 to 600 (default: 20)")
     parser.add_argument("--untimed", action="store_true", help="for a busy machine: any pause passes that ends before the fault does")
@@ -86,39 +93,78 @@ def _faults(text: str) -> list[str]:
 
 def _run(args: argparse.Namespace) -> list[str]:
     """Prints the table, and returns Quorate's violations."""
-    _enter_namespaces(args.etcd)
+    has_clients = args.clients is not None
+    _enter_namespaces(args.etcd or has_clients, has_clients)
     exit_on_signals()
     out = args.out or Path(f"quorate-chaos/outages-{time.strftime('%Y%m%d-%H%M%S')}")
     out.mkdir(parents=True, exist_ok=True)
     if any(out.iterdir()):
         raise Failure(f"{out} is not empty")
-    etcd = binaries.etcd() if args.etcd else None
-    rows = [["fault", "Quorate", *([f"etcd {binaries.version_of_etcd(etcd)}"] if etcd else [])]]
-    rows.append(["---"] * len(rows[0]))
-    violations = []
     with temporary_processes("outages") as processes:
         network = Network(MEMBERS, processes)
         bench = Bench(binaries.quorate_for_chaos(), network, Names(processes.folder), args.seconds, not args.untimed, out)
-        for name in args.faults:
-            fault = FAULTS[name]
-            result, violation = _trial(bench, name, None)
-            violations += [f"{name}: {violation}"] if violation else []
-            rows.append([fault.title, result])
-            if etcd:
-                rows[-1].append("" if fault.is_only_for_quorate else _trial(bench, name, etcd)[0])
-    print("The longest pause of writes or reads at a member that should serve:\n")
-    print("\n".join(f"| {' | '.join(row)} |" for row in rows))
+        if has_clients:
+            violations = _compare_clients(bench, args.clients or survival.OUTAGES, binaries.etcd())
+        else:
+            violations = _measure_pauses(bench, args.faults, binaries.etcd() if args.etcd else None)
     print(f"\nFiles: {out}")
     return violations
 
 
-def _enter_namespaces(needs_etcd: bool) -> None:
+def _measure_pauses(bench: Bench, names: list[str], etcd: Path | None) -> list[str]:
+    rows = [["fault", "Quorate", *([f"etcd {binaries.version_of_etcd(etcd)}"] if etcd else [])]]
+    violations = []
+    for name in names:
+        fault = FAULTS[name]
+        result, violation = _trial(bench, name, None)
+        violations += [f"{name}: {violation}"] if violation else []
+        rows.append([fault.title, result])
+        if etcd:
+            rows[-1].append("" if fault.is_only_for_quorate else _trial(bench, name, etcd)[0])
+    _print_table("The longest pause of writes or reads at a member that should serve", rows)
+    return violations
+
+
+def _compare_clients(bench: Bench, outages: Iterable[str], etcd: Path) -> list[str]:
+    names = list(dict.fromkeys([survival.CONTROL, *outages]))
+    stores = {"etcd": [str(etcd)], "quorate": [str(bench.quorate), "node"]}
+    rows = {use: [" ".join(use)] for use in survival.USES}
+    violations = []
+    for name in names:
+        on_etcd, on_quorate = (_trial_of_clients(bench, name, store, command, etcd) for store, command in stores.items())
+        violations += survival.violations(name, on_etcd, on_quorate)
+        for use, row in rows.items():
+            row.append(survival.cell(on_etcd[use], on_quorate[use]))
+    _print_table(f"Where each use survives, on Quorate and etcd {binaries.version_of_etcd(etcd)}", [["use", *names], *rows.values()])
+    return violations
+
+
+def _trial_of_clients(bench: Bench, name: str, store: str, command: list[str], etcd: Path) -> survival.Outcomes:
+    folder = bench.out / f"{name}-{store}"
+    folder.mkdir()
+    with temporary_processes("outage") as processes:
+        try:
+            outcomes = survival.outcomes_of(name, Trio(processes, command, bench.network, bench.names), Path(os.environ[CLIENTS]), etcd)
+        finally:
+            _keep_logs(processes, folder)
+    problems = [f"\n  {' '.join(use)}: {problem}" for use, problem in outcomes.items() if problem]
+    say(f"{name}, {store}: {len(problems)} of {len(outcomes)} uses fail{''.join(problems)}")
+    return outcomes
+
+
+def _print_table(title: str, rows: list[list[str]]) -> None:
+    print(f"{title}:\n")
+    print("\n".join(f"| {' | '.join(row)} |" for row in [rows[0], ["---"] * len(rows[0]), *rows[1:]]))
+
+
+def _enter_namespaces(needs_etcd: bool, needs_clients: bool) -> None:
     if os.environ.get(UNSHARED) == str(os.getpid()):
         return
     if os.geteuid() != 0:
         raise Failure("outages need root, for network namespaces and loop devices")
     # Building or fetching them needs the machine's network.
     programs = {"QUORATE_BINARY": binaries.quorate_for_chaos(), **({"ETCD": binaries.etcd()} if needs_etcd else {})}
+    programs |= {CLIENTS: survival.install()} if needs_clients else {}
     unshare = ["unshare", "--net", "--mount"]
     # If unshare failed after the exec, its exit code would mean that a guarantee was violated.
     output_of([*unshare, "true"])
