@@ -154,7 +154,7 @@ fn look(node: &Node) -> Observation {
         let name = name_of(alarm.member_id);
         match alarm.kind {
             AlarmKind::NoSpace => format!("{name} has no space left"),
-            AlarmKind::Corrupt => format!("the data of {name} differs from that of the others"),
+            AlarmKind::Corrupt => format!("the data of {name} differs from the other members' data"),
         }
     });
     let events = node.instruments().timeline().shared();

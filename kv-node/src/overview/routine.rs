@@ -99,7 +99,7 @@ impl Published {
     fn update(&mut self, merged: &Merged) {
         let found = by_key(merged);
         for (code, culprit) in self.confirmed.iter().filter(|key| !found.contains_key(key)) {
-            tracing::info!(code = code.name(), culprit, "a finding has ended");
+            tracing::info!(code = code.name(), culprit, "a finding is resolved");
             metrics::found(code.name(), culprit, false);
         }
         self.confirmed.retain(|key| found.contains_key(key));

@@ -48,18 +48,17 @@ fn of_rivals(archive: &Archive) -> Option<(String, &'static str)> {
     let (own, rival) = (own.number, own.rivals.first()?);
     Some((
         format!(
-            "Another history has gone on in the archive, in timeline {rival}, beside this cluster's timeline {own}. A restore needs --timeline."
+            "Another lineage has continued in the archive, in timeline {rival}, alongside this cluster's timeline {own}. A restore needs --timeline."
         ),
-        "Stop the cluster that should not write there, such as one that was restored for practice, and move the folder of its timeline out of the archive.",
+        "Stop the cluster that should not write there, such as a test restore, and move the directory of its timeline out of the archive.",
     ))
 }
 
 fn of_archive(archive: &Archive) -> Option<(String, &'static str)> {
-    let fix =
-        "Writes go on. The leader keeps trying, and catches up as far as the history has not been compacted.";
+    let fix = "Writes continue. The leader keeps trying, and catches up as long as the history has not been compacted.";
     let lag = duration(archive.lag_ms);
     if let Some(loss) = archive.loss.as_ref().filter(|_| archive.error.is_none()) {
-        let fix = "The leader uploads a new full backup. Find out what deletes objects, such as a rule of the bucket.";
+        let fix = "The leader uploads a new full backup. Find out what deletes objects, such as a bucket lifecycle rule.";
         return Some((
             format!("The archive cannot restore its newest point: {loss}"),
             fix,
@@ -69,7 +68,7 @@ fn of_archive(archive: &Archive) -> Option<(String, &'static str)> {
         (Some(error), _) if archive.is_refused || *error == kv_archive::ArchiveError::Foreign.to_string() => {
             Some((
                 format!("The archive is not used: {error}"),
-                "Writes go on, but nothing is uploaded.",
+                "Writes continue, but nothing is uploaded.",
             ))
         }
         (Some(error), _) => Some((format!("The archive fails, with a lag of {lag}: {error}"), fix)),
@@ -89,15 +88,15 @@ fn of_archive(archive: &Archive) -> Option<(String, &'static str)> {
 fn of_standby(standby: &Standby) -> Option<(String, &'static str)> {
     match (standby.state()?, &standby.error) {
         (StandbyState::Diverged, _) => Some((
-            "Another cluster has replaced this one by force, so it rejects writes. It may have some that the other lacks.".to_owned(),
-            "Save a backup if you need those. To make it the standby, stop all members, move their data directories aside, and start them with --standby-of.",
+            "Another cluster has replaced this one by force, so it rejects writes. It may have writes that the other cluster is missing.".to_owned(),
+            "Save a backup if you need these writes. To make it the standby, stop all members, move their data directories aside, and start them with --standby-of.",
         )),
         (StandbyState::Fenced, error) if standby.of.is_some() => Some((
             format!(
                 "This cluster has handed over, and has not seen the other one take over. Neither may be accepting writes.{}",
                 error.as_ref().map_or(String::new(), |error| format!(" It cannot follow its source: {error}"))
             ),
-            "If this lasts, run `quorate standby promote` on the other cluster; if that is lost, here with --force.",
+            "If this persists, run `quorate standby promote` on the other cluster; if that cluster is lost, run it here with --force.",
         )),
         (StandbyState::Fenced, _) => Some((
             "Another cluster has taken over, so this one rejects writes.".to_owned(),

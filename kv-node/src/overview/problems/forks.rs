@@ -113,7 +113,7 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
     });
     let more = (others.len() > 1).then(|| format!(" There are {} histories.", others.len() + 1));
     let text = format!(
-        "The history of {} has forked from that of {} {after}.{} Each side may have the only copy of some writes.",
+        "The history of {} has forked from the history of {} {after}.{} Each side may have the only copy of some writes.",
         case.names(apart.ids()),
         case.names(main.ids()),
         more.unwrap_or_default(),
@@ -128,7 +128,7 @@ fn forked(case: &Case<'_>) -> Option<Finding> {
         format!("To keep the data of {}: {steps}.", case.names(side.ids()))
     };
     let sides = || std::iter::once(&main).chain(&others);
-    let fix = format!("Save this output, choose one side, and delete no data directory. {PROCEDURE}");
+    let fix = format!("Save this output, choose one side, and do not delete any data directory. {PROCEDURE}");
     // Clients print the remedy as one paragraph, but each item of the evidence on a line of its own.
     let finding = Finding::error(Code::HistoryForked, text, fix)
         .evidence(sides().map(|side| side.evidence(case, common)))
@@ -154,7 +154,7 @@ fn outvoted(case: &Case<'_>) -> Option<Finding> {
         own.name
     );
     let fix = format!(
-        "Ask the other nodes with --endpoints: their status shows both sides. Delete no data directory. {PROCEDURE}"
+        "Ask the other nodes with --endpoints: their status shows both sides. Do not delete any data directory. {PROCEDURE}"
     );
     Some(Finding::error(Code::HistoryForked, text, fix).suspects([own.id]))
 }
@@ -248,7 +248,7 @@ fn withheld(case: &Case<'_>) -> Option<Finding> {
         "{name} has entries that {waiting} would lose by electing another leader, but it is not elected."
     );
     let fix = format!(
-        "If {name} is a voter, repair its disk and its links. Otherwise stop all members, and run `quorate recover` on its data. To continue \
+        "If {name} is a voter, repair its disk and its network. Otherwise stop all members, and run `quorate recover` on its data. To continue \
          without its latest writes, stop only {name}, and keep its data directory. {PROCEDURE}"
     );
     Some(Finding::error(Code::VotesWithheld, text, fix).suspects([awaited]))

@@ -68,8 +68,8 @@ pub(super) fn failing(
     );
     let mut finding = Finding::warning(
         Code::DnsFails,
-        format!("DNS fails: {from} cannot look up the address of {to}. {effect}."),
-        "Either the name servers fail or the records are gone: try `getent hosts NAME` on those machines. Restart no member until that works.",
+        format!("DNS lookup fails: {from} cannot look up the address of {to}. {effect}."),
+        "Either the name servers fail or the records are gone: try `getent hosts NAME` on those machines. Do not restart any member until that works.",
     )
     .suspects(&sources | &targets)
     .evidence([format!("{}: {}", list(&Vec::from_iter(&urls)), list(&Vec::from_iter(errors)))]);

@@ -50,8 +50,8 @@ fn of_connections(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding
     (evidence.rejected_connections > 0).then(|| {
         Finding::warning(
             Code::ConnectionsRejected,
-            format!("{name} rejects new connections of clients: it has {}, and no room for more", evidence.connections),
-            "Find the client with too many in `ss -tn`, and raise the node's limit on open files (`ulimit -Hn`, LimitNOFILE) if it is below 33,100.",
+            format!("{name} rejects new client connections: it has {}, which is its limit", evidence.connections),
+            "Find the client with too many connections in `ss -tn`, and raise the node's limit on open files (`ulimit -Hn`, LimitNOFILE) if it is below 33,100.",
         )
     })
 }
@@ -77,7 +77,7 @@ fn of_disks(
             "The disk of {name} is stalled: its {part} has waited for one write for {}",
             duration(ms)
         );
-        let fix = "Look for I/O errors in `dmesg`, a frozen file system, or a volume that is detached. It continues by itself when the disk does.";
+        let fix = "Look for I/O errors in `dmesg`, a frozen file system, or a volume that is detached. The node resumes automatically when the disk responds.";
         // A full disk has a finding of its own.
         return (!is_full).then(|| Finding::warning(Code::DiskStalled, text, fix));
     }
@@ -90,7 +90,7 @@ fn of_disks(
             "The disk of {name} is slow: writing and syncing its {part} takes {:.1} s or more",
             ms as f64 / 1000.0
         ),
-        "See with `iostat -x 1` whether other programs use the disk, and check the volume's limit on IOPS. Move them away, or use a faster disk.",
+        "See with `iostat -x 1` whether other processes use the disk, and check the volume's IOPS limit. Move those processes elsewhere, or use a faster disk.",
     ))
 }
 
@@ -103,7 +103,7 @@ fn of_memory(
     (used >= limit / 100 * MEMORY_PERCENT_MAX).then(|| {
         Finding::warning(
             Code::MemoryLow,
-            format!("{name} uses {} of the {} of memory that it may, and is killed beyond that", size(used), size(limit)),
+            format!("{name} uses {} of its {} memory limit, and will be killed if it exceeds the limit", size(used), size(limit)),
             "Raise the memory limit of its container or unit, or use a larger machine. Compacting and deleting keys frees memory.",
         )
     })
@@ -114,7 +114,7 @@ fn of_cpu(Witness { name, evidence, .. }: Witness<'_>) -> Option<Finding> {
     (percent >= THROTTLED_PERCENT_MAX).then(|| {
         Finding::warning(
             Code::CpuThrottled,
-            format!("{name} is throttled: it reaches its limit for CPU time in {percent} % of the scheduler's periods"),
+            format!("{name} is throttled: it reaches its CPU limit in {percent} % of the scheduler's periods"),
             "Raise or remove the CPU limit of its container or unit. Until then, it can look like a slow link or disk.",
         )
     })
@@ -135,7 +135,7 @@ fn of_clocks(case: &Case<'_>) -> Vec<Finding> {
         let offset = duration(edges.iter().filter_map(offset_ms).max().unwrap_or(0) + 500);
         let text = match culprit {
             Some(id) => format!(
-                "The clock of {} differs from that of the majority by {offset}",
+                "The clock of {} differs from the majority's by {offset}",
                 case.name(id)
             ),
             None => format!("The clocks of {} differ by {offset}", case.names(ends.clone())),

@@ -30,14 +30,14 @@ pub(super) fn no_leader(case: &Case<'_>, known: &[Finding]) -> Option<Finding> {
         ));
     }
     let text = format!(
-        "No leader, as seen from {}: {}. Writes fail there, and so do reads that must be up to date.",
+        "No leader, as seen from {}: {}. Writes fail there, and so do linearizable reads.",
         case.name(&cluster.reported_by),
         reached(cluster)
     );
-    let fix = "Start the members that are down, or repair the network between them. Only if the data of a majority is lost for good, see:";
+    let fix = "Start the members that are down, or repair the network between them. Only if the data of a majority is permanently lost, see:";
     let is_forked = known.iter().any(|it| it.code == Code::HistoryForked);
     let mut finding = if is_forked && cluster.members.iter().all(responds) {
-        Finding::error(Code::NoLeader, text, "Resolve the fork of the history.")
+        Finding::error(Code::NoLeader, text, "Resolve the forked history.")
     } else {
         Finding::error(Code::NoLeader, text, fix).command("quorate recover --help")
     };
@@ -85,7 +85,7 @@ pub(super) fn offer_removal(case: &Case<'_>, id: &str, mut finding: Finding) -> 
     if !has_quorum || !is_silent || is_reached || case.evidence.contains_key(id) {
         return finding;
     }
-    finding.problem.fix += " Only if its data is lost for good, remove it:";
+    finding.problem.fix += " Only if its data is permanently lost, remove it:";
     finding.command(format!("quorate member remove {id}"))
 }
 
@@ -183,18 +183,18 @@ fn of_check(name: &str, check: &str, why: &str, faults: StorageFaults) -> Findin
         DAMAGE_CHECK => Finding::error(
             Code::StoreDamaged,
             format!("The store of {name} is damaged: {why}. Requests that need the damaged values fail there."),
-            "Check its disk. It repairs them as soon as another member has them. If none does, overwrite or delete the keys that its log names and compact, or stop it and save what can be read:",
+            "Check its disk. The node repairs the values as soon as another member can supply them. If none can, overwrite or delete the keys that its log names and compact, or stop it and save what can be read:",
         )
         .command("quorate salvage DATA_DIR --to FILE"),
         DISK_CHECK => Finding::warning(
             Code::DiskError,
-            format!("{name} has recovered from an error of its disk: {why}"),
+            format!("{name} has recovered from a disk error: {why}"),
             "Check the disk, and replace it if that happens again.",
         ),
         "caught_up" if faults.is_apply_stalled => {
-            unready("The disk of its store may be full or stuck. Its log messages say more.")
+            unready("The disk of its store may be full or stuck. See its log messages for details.")
         }
-        "caught_up" => unready("It catches up automatically. To see how far it is:").command("quorate top"),
+        "caught_up" => unready("It catches up automatically. To see its progress:").command("quorate top"),
         // The member cannot apply a compaction, which would have to go through its log.
         "log" if faults.is_log_full => Finding {
             code: Code::DiskFull,

@@ -190,7 +190,7 @@ impl Group<'_, '_> {
         let (text, fix) = match code {
             Code::MemberDown => (
                 silent(": nothing listens on its peer port"),
-                "Start it again: the end of its log says why it stopped. If it runs, check its --listen-peer-urls and its firewall.",
+                "Start it again: the end of its log says why it stopped. If it is running, check its --listen-peer-urls and its firewall.",
             ),
             Code::MemberUnreachable => (
                 silent(": its machine is down, or cut off"),
@@ -198,7 +198,7 @@ impl Group<'_, '_> {
             ),
             Code::MemberHangs => (
                 silent(": its machine accepts connections, but it does not answer"),
-                "Its process may be paused, have far too low a limit for CPU time, or wait for memory or a disk: see its state in `ps`, and the `cpu.stat` of its cgroup. Resume it, raise the limit, or restart it. If it works, its link may be extremely slow or, with TLS, drop large packets.",
+                "Its process may be paused, have a CPU limit that is far too low, or wait for memory or a disk: see its state in `ps`, and the `cpu.stat` of its cgroup. Resume it, raise the limit, or restart it. If the process runs normally, its link may be extremely slow or, with TLS, drop large packets.",
             ),
             Code::MemberStarting => (
                 format!("{name} is still starting"),
@@ -223,12 +223,12 @@ impl Group<'_, '_> {
             ),
             Code::OtherCluster => (
                 format!(
-                    "A node of another cluster runs at the address of {name}. Its clients read and write other data than those of this cluster."
+                    "A node of another cluster runs at the address of {name}. Its clients read and write that cluster's data, not this one's."
                 ),
-                "Stop that node, unless the address is wrong. It may have founded a cluster of its own on an empty disk: move its directory aside for what was written there, and start the member with its old data, or with --join. If `quorate recover` or a restore has created it to replace this cluster, stop this cluster instead.",
+                "Stop that node, unless the address is wrong. It may have bootstrapped its own cluster on an empty disk: move its directory aside to keep what was written there, and start the member with its old data, or with --join. If `quorate recover` or a restore has created it to replace this cluster, stop this cluster instead.",
             ),
             Code::WrongAddress => (
-                format!("Something else than the peer port of {name} answers at its address"),
+                format!("Something other than the peer port of {name} answers at its address"),
                 "Make its --listen-peer-urls agree with its peer URL in `quorate member list`, in port and in http or https. If the URL is wrong, correct it with `quorate member update`.",
             ),
             _ => return None,
@@ -249,19 +249,19 @@ impl Group<'_, '_> {
             ),
             Code::LinkDropsLargePackets => (
                 format!("Large packets are lost on {links}, while small ones pass"),
-                "Check the MTU of the interfaces and tunnels on the way, for example with `ping -M do -s 1472 HOST`, and that ICMP is not filtered.",
+                "Check the MTU of the interfaces and tunnels along the path, for example with `ping -M do -s 1472 HOST`, and that ICMP is not filtered.",
             ),
             Code::LinkSlow => (
                 format!("Round trips are too long for the election timeout on {links}"),
-                "Look for congestion, lost packets, or a machine without free CPU time. If it is the distance, raise --election-timeout and --heartbeat-interval on all members.",
+                "Look for congestion, lost packets, or a machine without free CPU time. If distance is the cause, raise --election-timeout and --heartbeat-interval on all members.",
             ),
             Code::LinkThin => (
-                format!("Too little data gets through on {links}"),
+                format!("Throughput is too low on {links}"),
                 "Look for a rate limit, other traffic that fills the link, or lost packets.",
             ),
             Code::LinkLosesPackets => (
                 format!("Packets are lost on {links}"),
-                "Measure the loss with `mtr HOST`, and look for errors and drops in `ip -s link`, on the switches, and in the table of a firewall.",
+                "Measure the loss with `mtr HOST`, and look for errors and drops in `ip -s link`, on the switches, and in the firewall's connection table.",
             ),
             Code::TlsFails => (
                 format!("TLS fails on {links}"),
@@ -278,14 +278,15 @@ impl Group<'_, '_> {
             let (from, to) = (self.case.names(self.sources()), self.case.names(self.targets()));
             return (
                 format!(
-                    "{from} cannot reach {to}: either that side is down, or the network between the two sides is"
+                    "{from} cannot reach {to}: either that side is down, or the network between the two sides has failed"
                 ),
                 format!(
                     "Ask the other side with --endpoints. If it is down, start it; if it answers, check the network of {from}."
                 ),
             );
         }
-        let fix = "The members run, so check the firewalls and routes at both ends, and between them.";
+        let fix =
+            "The members are running, so check the firewalls and routes at both ends, and between them.";
         (
             format!("No connection can be opened on {}", self.links()),
             fix.to_owned(),

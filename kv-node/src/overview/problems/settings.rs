@@ -47,7 +47,7 @@ fn of_flag(case: &Case<'_>, flag: &str) -> Option<Finding> {
             "{flag} differs between the members: {}",
             each.collect::<Vec<_>>().join("; ")
         ),
-        "What the cluster does then depends on which member leads or is asked. Give all the same value, and restart them one at a time.",
+        "The cluster's behaviour depends on which member leads or is asked. Give all members the same value, and restart them one at a time.",
     );
     let (usual, others): (Vec<_>, Vec<_>) = values
         .values()

@@ -78,8 +78,7 @@ fn full_disk(id: &str, name: &str, node: &Node, effect: &str) -> Finding {
         .evidence([own_share(node)]);
     // History that is discarded is gone for good.
     if node.db_bytes >= FREE_BYTES_MIN.saturating_sub(node.free_bytes.unwrap_or(0)) {
-        finding.problem.fix +=
-            " If the store fills it, discard old revisions, which ends watches and undos that need them:";
+        finding.problem.fix += " If the store fills it, discard old revisions, after which watches and undos that need them fail:";
         finding = finding.command(format!("{} && quorate defrag --cluster", compact(node)));
     }
     finding
@@ -87,7 +86,7 @@ fn full_disk(id: &str, name: &str, node: &Node, effect: &str) -> Finding {
 
 fn own_share(node: &Node) -> String {
     format!(
-        "its store takes {}, and its log {}",
+        "its store uses {}, and its log {}",
         size(node.db_bytes),
         size(node.log_bytes)
     )
@@ -101,7 +100,12 @@ fn forecast(witness: Witness<'_>, left_bytes: u64, bytes_per_s: f64) -> Option<S
         .observed_ms
         .saturating_mul(FORECAST_FACTOR);
     let ms = 1000.0 * left_bytes as f64 / bytes_per_s;
-    (ms < horizon_ms as f64).then(|| format!(". At the present rate, it is full in {}", duration(ms as u64)))
+    (ms < horizon_ms as f64).then(|| {
+        format!(
+            ". At the present rate, it will be full in {}",
+            duration(ms as u64)
+        )
+    })
 }
 
 /// One finding, because all members have the same data.
@@ -165,7 +169,7 @@ fn of_history(case: &Case<'_>) -> Option<Finding> {
     (is_large && revisions > node.keys.saturating_mul(2)).then(|| {
         Finding::warning(
             Code::NeverCompacted,
-            format!("Nothing compacts the history: {revisions} revisions are kept, and they count towards the quota"),
+            format!("The history is not being compacted: {revisions} revisions are kept, and they count towards the quota"),
             "Start all members with --auto-compaction-retention, such as 1h, or discard old revisions now:",
         )
         .command(compact(node))

@@ -359,7 +359,7 @@ fn the_end_of_the_quota_is_announced() {
     assert!(
         scene
             .text()
-            .contains("40 % of its quota of 1000 MiB. At the present rate, it is full in 10 min")
+            .contains("40 % of its quota of 1000 MiB. At the present rate, it will be full in 10 min")
     );
 }
 
@@ -434,7 +434,7 @@ fn a_fork_is_explained_with_the_commands_for_both_sides() {
     assert_eq!(scene.verdict(), "history-forked 2");
     let text = scene.text();
     assert!(
-        text.contains("n2 has forked from that of n0 and n1 after revision 102"),
+        text.contains("n2 has forked from the history of n0 and n1 after revision 102"),
         "{text}"
     );
     let lines = scene.findings().remove(0).evidence;
@@ -457,7 +457,7 @@ fn each_of_three_histories_is_a_side_of_its_own() {
     assert_eq!(scene.verdict(), "history-forked ?012");
     let text = scene.text();
     assert!(
-        text.contains("n1 and n2 has forked from that of n0 after"),
+        text.contains("n1 and n2 has forked from the history of n0 after"),
         "{text}"
     );
     assert!(text.contains("There are 3 histories."), "{text}");
