@@ -13,7 +13,7 @@ const FLAG: &str = "--compatible-with";
 // No doc comment: clap would make it the description of the command.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct CompatibilityFlags {
-    /// Use no format or feature that this earlier release lacks, such as 0.1.2, so that going back to it is only a restart; the
+    /// Stay compatible with this earlier release, such as 0.1.2, so that a rollback to it needs only a restart; the
     /// same on all members [default: change formats once all members are upgraded]
     #[arg(long, env = "QUORATE_COMPATIBLE_WITH", value_name = "RELEASE")]
     compatible_with: Option<String>,

@@ -15,14 +15,14 @@ const RETENTION_MIN: Duration = Duration::from_secs(10);
 // No doc comment: clap would make it the description of the command.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct CopyFlags {
-    /// Where the leader uploads every change, and now and then a full backup: s3://BUCKET/PATH, gs://…, az://… or file:///PATH; the
+    /// Where the leader uploads every change, and periodic full backups: s3://BUCKET/PATH, gs://…, az://… or file:///PATH; the
     /// same on all members. `none` makes a cluster stop archiving
     #[arg(long, env = "QUORATE_ARCHIVE", value_name = "URL")]
     archive: Option<String>,
     /// How far back the archive can restore
     #[arg(long, env = "QUORATE_ARCHIVE_RETENTION", value_name = "DURATION", default_value = "7d", value_parser = retention)]
     archive_retention: Duration,
-    /// Public keys of age to which the archive and scheduled backups are encrypted. `none` makes a cluster stop encrypting them
+    /// Encrypt the archive and scheduled backups to these age public keys. `none` makes a cluster stop encrypting them
     #[arg(
         long,
         env = "QUORATE_ENCRYPT_TO",
@@ -34,7 +34,7 @@ pub(crate) struct CopyFlags {
     /// Make a new cluster a standby, which follows these client URLs of another cluster, or this archive; the same on all members
     #[arg(long, env = "QUORATE_STANDBY_OF", value_name = "URL,…", value_delimiter = ',')]
     standby_of: Vec<String>,
-    /// A user with the role root in the cluster that is followed
+    /// A user with the root role in the cluster that is followed
     #[arg(
         long,
         env = "QUORATE_STANDBY_USER",
@@ -42,7 +42,7 @@ pub(crate) struct CopyFlags {
         value_name = "NAME:PASSWORD"
     )]
     standby_user: Option<String>,
-    /// CA certificates of the cluster that is followed [default: those of the system]
+    /// CA certificates of the cluster that is followed [default: the system's]
     #[arg(long, env = "QUORATE_STANDBY_CACERT", value_name = "FILE")]
     standby_cacert: Option<PathBuf>,
     /// Client certificate for the cluster that is followed
@@ -61,7 +61,7 @@ pub(crate) struct CopyFlags {
         requires = "standby_cert"
     )]
     standby_key: Option<PathBuf>,
-    /// File with the private key of age for the archive that is followed
+    /// File with the age private key for the archive that is followed
     #[arg(long, env = "QUORATE_STANDBY_IDENTITY", value_name = "FILE")]
     standby_identity: Option<PathBuf>,
 }

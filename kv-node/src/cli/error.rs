@@ -42,7 +42,9 @@ pub enum ConfigError {
     #[error(transparent)]
     Url(#[from] UrlError),
     /// Other machines could inject faults.
-    #[error("--demo lets other programs inject faults: it requires --listen-peer-urls http://127.0.0.1:PORT")]
+    #[error(
+        "--demo lets other processes inject faults: it requires --listen-peer-urls http://127.0.0.1:PORT"
+    )]
     DemoIsPublic,
     /// A peer URL is that of a Unix socket.
     #[error(

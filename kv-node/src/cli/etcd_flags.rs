@@ -186,7 +186,7 @@ const FLAGS: &[Flag] = &[
     flag(
         "downgrade-check-time",
         &[],
-        Unsupported::NoEffect("the call Downgrade is always refused"),
+        Unsupported::NoEffect("the Downgrade call is always rejected"),
     ),
     flag(
         "bootstrap-defrag-threshold-megabytes",
@@ -196,7 +196,7 @@ const FLAGS: &[Flag] = &[
     flag(
         "experimental-wait-cluster-ready-timeout",
         &[],
-        Unsupported::NoEffect("calls are turned away until the node is ready"),
+        Unsupported::NoEffect("calls are rejected until the node is ready"),
     ),
     switch("experimental-enable-lease-checkpoint-persist", OFF, CHECKPOINTS),
     switch(
@@ -208,7 +208,7 @@ const FLAGS: &[Flag] = &[
     flag(
         "experimental-downgrade-check-time",
         &[],
-        Unsupported::NoEffect("the call Downgrade is always refused"),
+        Unsupported::NoEffect("the Downgrade call is always rejected"),
     ),
     switch(
         "enable-grpc-gateway",

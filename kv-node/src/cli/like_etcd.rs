@@ -211,7 +211,10 @@ impl Word {
         if let Word::Flag(name, Some(value)) = &mut self
             && let Some(other) = find(node, name).and_then(|arg| bounds::replacement(arg, value))
         {
-            warn(format!("--{name} {} is taken as {other}", settings::clean(value)));
+            warn(format!(
+                "--{name} {} is treated as {other}",
+                settings::clean(value)
+            ));
             *value = other;
         }
         self

@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
 pub struct LogArgs {
-    /// Form of log lines: console for text, or json for objects with etcd's fields [default: console]
+    /// Format of log lines: console for text, or json for objects with etcd's fields [default: console]
     #[arg(long, env = "QUORATE_LOG_FORMAT", value_name = "FORMAT")]
     pub log_format: Option<String>,
     /// With zap, the default of --log-format is json, as in etcd
@@ -18,7 +18,7 @@ pub struct LogArgs {
         value_delimiter = ','
     )]
     pub log_outputs: Vec<String>,
-    /// Rename a file in --log-outputs once it is full, and begin a new one
+    /// Rotate a file in --log-outputs once it is full
     #[arg(
         long,
         env = "QUORATE_ENABLE_LOG_ROTATION",

@@ -79,7 +79,7 @@ pub struct Args {
     /// Directory for the data of this member [default: NAME.quorate]
     #[arg(long, env = "QUORATE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Directory for the log, such as a disk of its own; the node uses the subdirectory quorate [default: in --data-dir]
+    /// Directory for the log, such as on a dedicated disk; the node uses the subdirectory quorate [default: in --data-dir]
     #[arg(long, env = "QUORATE_WAL_DIR", value_name = "DIR")]
     wal_dir: Option<OsString>,
     /// Share --data-dir with other nodes, such as containers with a common volume: each node uses its own
@@ -175,7 +175,7 @@ pub struct Args {
         value_delimiter = ','
     )]
     pub join: Vec<String>,
-    /// Create a cluster once this many nodes have discovered each other, unless there is one to join
+    /// Bootstrap a cluster once this many nodes have discovered each other, unless there is one to join
     #[arg(long, env = "QUORATE_BOOTSTRAP_EXPECT", value_name = "N", requires = "join", value_parser = clap::value_parser!(u16).range(1..=7))]
     pub bootstrap_expect: Option<u16>,
     /// Domain whose SRV records list the initial members
@@ -230,7 +230,7 @@ pub struct Args {
         value_parser = number
     )]
     pub quota_backend_bytes: i64,
-    /// Maximum size of all caches together, not including the index of all keys
+    /// Maximum size of all caches together, not including the key index
     #[arg(long, env = "QUORATE_MEMORY_BUDGET", value_name = "BYTES", default_value_t = CACHES_BYTES, value_parser = clap::value_parser!(u64).range(1 << 20..))]
     pub memory_budget: u64,
     /// Whether --auto-compaction-retention is a duration or a number of revisions
@@ -283,7 +283,7 @@ pub struct Args {
         action = clap::ArgAction::Set
     )]
     pub initial_corrupt_check: bool,
-    /// Interval at which the leader compares the data of all members; one that differs gets the alarm CORRUPT; 0
+    /// Interval at which the leader compares the data of all members; one that differs gets the CORRUPT alarm; 0
     /// for never
     #[arg(long, alias = "experimental-corrupt-check-time", env = "QUORATE_CORRUPT_CHECK_TIME", value_name = "DURATION", default_value = "1h", value_parser = duration_or_zero)]
     pub corrupt_check_time: Duration,
@@ -302,7 +302,7 @@ pub struct Args {
     /// How long a leader may be unreachable before another is elected; one whose process has died is replaced much sooner
     #[arg(long, env = "QUORATE_ELECTION_TIMEOUT", value_name = "MS", default_value = "1000", value_parser = clap::value_parser!(u64).range(20..=50_000))]
     pub election_timeout: u64,
-    /// The healthy voter with the highest priority, from 0 to 255, gets the leadership; one with 0 leads only until another can
+    /// The healthy voter with the highest priority, from 0 to 255, becomes the leader; one with 0 leads only until another can
     #[arg(long, env = "QUORATE_LEADER_PRIORITY", value_name = "N", default_value_t = DEFAULT_PRIORITY)]
     pub(crate) leader_priority: u8,
     /// Number of log entries after which the log is purged, unless its size requires that earlier

@@ -152,7 +152,7 @@ pub(super) fn restarted(identity: &Identity, flags: LastStart, is_dynamic: bool)
     }
     if let Some(url) = listed.and_then(|member| updated_elsewhere(member, &peer)) {
         tracing::warn!(
-            "the other members call this node at {url}, which `member update` has set. If that does not lead to \
+            "the other members connect to this node at {url}, which `member update` has set. If that does not lead to \
              --listen-peer-urls, change the flag, or run `member update` again"
         );
     }

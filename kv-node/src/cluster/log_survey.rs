@@ -76,7 +76,7 @@ fn remember_rival(local: &mut Local, url: String) {
         identity.rival_urls.push(url);
     });
     if let Err(error) = stored {
-        tracing::warn!(%error, "cannot record the address of a node with another history");
+        tracing::warn!(%error, "cannot record the address of a node with a forked history");
     }
 }
 

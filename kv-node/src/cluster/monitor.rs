@@ -106,7 +106,7 @@ impl Monitor {
                 applied = sample.applied,
                 stored = sample.stored,
                 committed = sample.leader_committed,
-                "this node does not keep up with the others: turning its clients away"
+                "this node does not keep up with the others: rejecting client requests"
             );
         }
     }

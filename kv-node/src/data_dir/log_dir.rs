@@ -41,7 +41,7 @@ pub enum LogDirError {
     },
     /// The log may have been copied, and only one copy is current.
     #[error(
-        "--wal-dir: there are two logs, in {0} and in {1}. This node has used the first: move one of them away"
+        "--wal-dir: there are two logs, in {0} and in {1}. This node has used the first: move one of them aside"
     )]
     Two(PathBuf, PathBuf),
     /// There is a log, but the data directory has never had one.
@@ -53,7 +53,7 @@ pub enum LogDirError {
     /// Another data directory, which has used the log last, still leads to it.
     #[error(
         "this data directory is a copy of {0}, and both lead to the same log. To run the copy, replace its link wal by a copy of the \
-         log. If it replaces the original for good, delete the link wal there"
+         log. If it replaces the original permanently, delete the link wal there"
     )]
     Shared(PathBuf),
     /// The link leads nowhere.

@@ -167,7 +167,7 @@ impl Space {
         if let (Allowance::Open, Allowance::Fixed(allowance_bytes @ 1..)) = (before, allowance) {
             tracing::warn!(
                 allowance_bytes,
-                "the quota does not count all the memory that this store takes: compact, or raise --quota-backend-bytes and the memory"
+                "the quota does not count all the memory that this store uses: compact, or raise --quota-backend-bytes and the memory"
             );
         }
     }
@@ -205,9 +205,9 @@ impl Space {
             return;
         };
         match spawn_blocking(move || step.run(&dir)).await {
-            Ok(Ok(())) if step == Step::Release => tracing::info!("released the reserve of disk space"),
+            Ok(Ok(())) if step == Step::Release => tracing::info!("released the reserved disk space"),
             // Some file systems cannot allocate space.
-            Ok(Err(error)) => tracing::debug!(%error, ?step, "cannot change the reserve of disk space"),
+            Ok(Err(error)) => tracing::debug!(%error, ?step, "cannot change the reserved disk space"),
             _ => {}
         }
     }

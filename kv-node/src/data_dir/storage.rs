@@ -100,14 +100,14 @@ pub enum StorageError {
     SetAside(#[source] io::Error),
     /// The store cannot be rebuilt.
     #[error(
-        "the store of this node is damaged or missing, its log does not reach back far enough to rebuild it, \
+        "the store of this node is damaged or missing, its log does not go back far enough to rebuild it, \
          and there is no other member to copy it from. {SALVAGE}. Move the data directory aside, and restore that or \
          another backup (`quorate snapshot restore`)"
     )]
     StoreLost,
     /// The store does not know all its keys, for this reason, and nothing can supply them.
     #[error(
-        "the store of this node is damaged ({0}), and neither its log nor another member can replace it. It has been left as it is. \
+        "the store of this node is damaged ({0}), and neither its log nor another member can replace it. It has been left unchanged. \
          {SALVAGE}. Move the data directory aside, and restore that or another backup (`quorate snapshot restore`)"
     )]
     StoreDamaged(String),

@@ -132,7 +132,7 @@ impl LastFailure {
     pub(super) fn note<T>(&self, what: &str, result: Result<T, impl ToString>) -> Option<T> {
         let error = result.as_ref().err().map(ToString::to_string);
         match (std::mem::replace(&mut *self.0.lock(), error.clone()), error) {
-            (None, Some(error)) => tracing::warn!(error, "cannot {what}, and keeps trying"),
+            (None, Some(error)) => tracing::warn!(error, "cannot {what}, retrying"),
             (Some(_), None) => tracing::info!("can {what} again"),
             _ => {}
         }

@@ -14,7 +14,7 @@ const STANDBY_LAG: &str = "quorate_standby_lag_seconds";
 pub(crate) fn describe() {
     describe_gauge!(
         ARCHIVE_LAG,
-        "For how long the archive has been lacking a change; 0 unless this node leads."
+        "Age of the oldest change that is not yet archived; 0 unless this node leads."
     );
     describe_gauge!(
         ARCHIVE_REVISION,
@@ -22,19 +22,19 @@ pub(crate) fn describe() {
     );
     describe_gauge!(
         ARCHIVE_BACKUP,
-        "When the full backup was taken that a restore from the archive would begin with; 0 if there is none, or this node does not lead."
+        "Time of the full backup from which a restore from the archive would start; 0 if there is none, or this node does not lead."
     );
     describe_counter!(
         ARCHIVE_FAILURES,
-        "Failed attempts to upload to the archive, or to tidy it up."
+        "Failed attempts to upload to the archive, or to clean it up."
     );
     describe_counter!(
         ARCHIVE_GAPS,
-        "Times that changes were compacted before they were in the archive."
+        "Number of times changes were compacted before they were archived."
     );
     describe_gauge!(
         STANDBY_LAG,
-        "Time since this standby last had everything that its source had; 0 unless this node leads."
+        "Time since this standby was last caught up with its source; 0 unless this node leads."
     );
     archive(&Archive::default());
     standby(&Standby::default());

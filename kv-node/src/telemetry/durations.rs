@@ -28,11 +28,11 @@ pub(super) fn describe() {
     );
     describe_histogram!(
         EVENTS,
-        "Duration of turning a batch of events into responses of a watch stream, without encoding and sending them."
+        "Duration of converting a batch of events into watch responses, excluding encoding and sending."
     );
     describe_histogram!(
         PER_EVENT,
-        "Duration of such a batch, divided by the number of its events."
+        "Duration of converting a batch of events into watch responses, per event."
     );
     describe_histogram!(
         CONTROL,
@@ -40,7 +40,7 @@ pub(super) fn describe() {
     );
     describe_histogram!(
         PROGRESS,
-        "Duration of making the periodic progress reports of a watch stream."
+        "Duration of creating the periodic progress notifications of a watch stream."
     );
 }
 

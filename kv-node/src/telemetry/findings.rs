@@ -9,11 +9,11 @@ const EXPIRY: &str = "quorate_certificate_expiry_timestamp_seconds";
 pub(crate) fn describe() {
     describe_gauge!(
         FINDINGS,
-        "1 while `quorate status` has a finding with this code, as this node sees the cluster, else 0. The culprit is a member's name, or empty."
+        "1 while `quorate status` has a finding with this code, as this node sees the cluster, else 0. The label culprit names the member at fault, or is empty."
     );
     describe_gauge!(
         EXPIRY,
-        "When the certificate that is in use for this flag expires, in seconds since the Unix epoch."
+        "Expiry time of the certificate in use for this flag, in seconds since the Unix epoch."
     );
 }
 

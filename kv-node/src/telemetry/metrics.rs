@@ -116,7 +116,7 @@ pub(crate) fn install() {
 fn describe_process() {
     describe_histogram!(WAL_SYNC, "Duration of syncing the log to disk.");
     describe_counter!(LEADER_CHANGES, "Number of leader changes seen.");
-    describe_gauge!(LEADER_PRIORITY, "The priority of this member for the leadership.");
+    describe_gauge!(LEADER_PRIORITY, "The leadership priority of this member.");
     describe_counter!(
         AUTOPILOT_ACTIONS,
         "Membership changes made by autopilot while this node was the leader."
@@ -125,7 +125,7 @@ fn describe_process() {
         kv_store::COMMIT_DURATION,
         "Duration of writing a batch to the store."
     );
-    describe_histogram!(ROUND_TRIP, "Round trip of a heartbeat to another member.");
+    describe_histogram!(ROUND_TRIP, "Round-trip time of a heartbeat to another member.");
     describe_counter!(SEND_FAILURES, "Heartbeats that another member did not answer.");
     describe_counter!(RECEIVED, "Bytes of gRPC messages received from clients.");
     describe_counter!(SENT, "Bytes of gRPC messages sent to clients.");
@@ -150,7 +150,7 @@ fn describe_process() {
     );
     describe_counter!(
         FAILED_READ_INDEXES,
-        "Linearizable reads that found no leader in time."
+        "Linearizable reads that timed out waiting for a leader."
     );
     describe_counter!(
         SLOW_READ_INDEXES,

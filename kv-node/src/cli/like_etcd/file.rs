@@ -55,7 +55,7 @@ pub(super) enum Problem {
     #[error("line {0}: to YAML, this {1} is the value {2}: put the {1} that you mean in quotes")]
     NotText(u64, String, String),
     #[error(
-        "earlier releases ignored {key} behind << or with capital letters, so the data of this node may be in {earlier}. Write \
+        "earlier releases ignored {key} under << or with capital letters, so the data of this node may be in {earlier}. Write \
          data-dir in lower case and outside of <<, with the directory that you mean"
     )]
     LeftBehind { key: &'static str, earlier: PathBuf },

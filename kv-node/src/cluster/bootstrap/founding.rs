@@ -393,7 +393,7 @@ async fn ask(client: &ControlClient, ballot: &Option<Ballot>, answers: &Answers,
     for id in ids {
         let (url, _) = &answers[id];
         if let Err(error) = client.agree(url, ballot).await {
-            tracing::debug!(url, %error, "cannot ask a founder to agree");
+            tracing::debug!(url, %error, "cannot ask an initial member to agree");
         }
     }
     tokio::time::sleep(ROUND_PAUSE).await;

@@ -47,7 +47,7 @@ impl LeaderTransfer {
                     while !self.can_forward(leader).await {
                         if !loses_requests.swap(true, Ordering::Relaxed) {
                             tracing::warn!(
-                                "the requests of this node do not reach the leader: turning its clients away"
+                                "the requests of this node do not reach the leader: rejecting client requests"
                             );
                         }
                     }

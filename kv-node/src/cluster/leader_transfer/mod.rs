@@ -146,7 +146,7 @@ impl LeaderTransfer {
     }
 
     fn set_own_priority(&self, priority: u8) {
-        tracing::info!(priority, "changing this member's priority for the leadership");
+        tracing::info!(priority, "changing this member's leadership priority");
         metrics::leader_priority(priority);
         self.0.health.send_modify(|health| health.priority = priority);
     }

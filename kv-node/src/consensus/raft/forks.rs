@@ -146,7 +146,7 @@ impl PeerLogs {
         if is_outvoted && !was_outvoted {
             tracing::error!(
                 "the history of this member has forked from that of the cluster: it keeps its data, which may be the only copy of \
-                 some writes, and serves no client. `quorate status` says what to do"
+                 some writes, and serves no clients. `quorate status` says what to do"
             );
         }
     }

@@ -39,7 +39,11 @@ impl Archiver<'_> {
                 continue;
             };
             let looked = self.look(timeline, &mut replaced).await;
-            note(&self.fencing, "look for a successor in the archive", looked);
+            note(
+                &self.fencing,
+                "check the archive for a cluster that has taken over",
+                looked,
+            );
             sleep(FENCE_INTERVAL).await;
         }
     }
@@ -76,7 +80,7 @@ impl Archiver<'_> {
             node.fence_self(self.term, &charter, fence).await?;
             tracing::warn!(
                 successor = format!("{:x}", fence.cluster_id),
-                "another cluster takes over: this one rejects writes from now on"
+                "another cluster is taking over: this one rejects writes from now on"
             );
         } else if source.is_none() && *replaced != Some((timeline, epoch)) {
             self.archive

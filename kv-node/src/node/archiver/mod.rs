@@ -191,7 +191,7 @@ impl Archiver<'_> {
         let shipped = shipper.step(&Source::leading(node, self.options)).await?;
         if let Shipped::RolledBack(shared) = shipped {
             self.announce(format!(
-                "This cluster lacks changes that it has archived, so its disks are older copies. It begins a new history after revision {shared}"
+                "This cluster is missing changes that it has archived, so its disks are older copies. It begins a new lineage after revision {shared}"
             ));
             let amendment = node.charter().amended(None, |charter| {
                 let history = Lineage::founded(rand::random(), node.store().revision());

@@ -70,7 +70,7 @@ pub(crate) async fn run(node: Node, options: CopyOptions) {
         if differs(&seen) && node.may_amend() {
             let amendment = LogCommand::Amend(seen.amended(None, |charter| apply(&options, charter)));
             if let Err(error) = node.apply_in_term(term, &amendment).await {
-                tracing::debug!(%error, "cannot note the archive and its encryption yet");
+                tracing::debug!(%error, "cannot record the archive and encryption settings yet");
             }
         } else if let Some(url) = neglected(&options, &seen) {
             warn_while_leading(&node, term, url).await;

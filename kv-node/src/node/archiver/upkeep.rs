@@ -168,7 +168,7 @@ impl Archiver<'_> {
                 }
                 Ok::<(), ArchiveError>(())
             };
-            note(&self.tidying, "tidy up the archive", tidied.await);
+            note(&self.tidying, "clean up the archive", tidied.await);
         }
     }
 

@@ -380,7 +380,7 @@ async fn raise(node: &Node, member_id: u64, revision: i64, hashes: &[(u64, u32)]
     let change = Command::Alarm(AlarmChange { alarm, raise: true });
     let deadline = Instant::now() + node.limits().request_timeout;
     if let Err(error) = node.propose(change, deadline).await {
-        tracing::error!(%error, "cannot raise the alarm CORRUPT yet");
+        tracing::error!(%error, "cannot raise the CORRUPT alarm yet");
     }
 }
 

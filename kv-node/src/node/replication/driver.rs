@@ -146,10 +146,7 @@ impl Driver<'_> {
         let before = std::mem::replace(&mut self.leader.node.inner.copies.lock().standby, shown);
         if let Some(state) = state.filter(|state| before.is_none_or(|before| before.state() != Some(*state)))
         {
-            tracing::info!(
-                state = state.name(),
-                "the state as primary or standby has changed"
-            );
+            tracing::info!(state = state.name(), "the primary or standby role has changed");
         }
     }
 
@@ -267,7 +264,7 @@ impl Driver<'_> {
     }
 
     async fn abandon(&self, view: &View, why: String) -> Result<(), ReplicationError> {
-        tracing::warn!(why, "the promotion is given up");
+        tracing::warn!(why, "the promotion was abandoned");
         self.status.lock().promotion_error = Some(why);
         self.report();
         let id = view.promotion.map_or(0, Promotion::id);

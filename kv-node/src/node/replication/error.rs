@@ -43,7 +43,7 @@ pub(super) enum ReplicationError {
     #[error("the primary has not written to this archive yet")]
     NoTimeline,
     #[error(
-        "timelines {0} and {1} of the archive are of different histories that both went on: move the folder of the one that is not needed out of the archive"
+        "timelines {0} and {1} of the archive belong to different lineages that both continued: move the directory of the one that is not needed out of the archive"
     )]
     Rivals(u32, u32),
     #[error("another cluster has replaced the primary by force")]

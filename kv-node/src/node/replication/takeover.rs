@@ -78,7 +78,7 @@ impl Leader<'_> {
         {
             tracing::warn!(
                 fallback,
-                "going back to the last complete state, because a full backup was copied only in part"
+                "reverting to the last complete state, because a full backup was copied only in part"
             );
             self.fall_back(fallback).await?;
             let revision = store.revision();

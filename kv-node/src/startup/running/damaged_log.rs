@@ -103,7 +103,7 @@ impl Running {
             }
             Err(why) => {
                 tracing::error!(
-                    "the log cannot be repaired, and is left as it is for `quorate salvage`: {why}"
+                    "the log cannot be repaired, and is left unchanged for `quorate salvage`: {why}"
                 );
                 Err(StorageError::Log(error).into())
             }

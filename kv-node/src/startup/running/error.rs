@@ -62,7 +62,7 @@ pub enum RunError {
     /// The member with this ID has lost votes or entries that other members have seen.
     #[error(
         "the data directory is an older copy (a restored disk or virtual machine), or the end of its log is lost. This member \
-         may have forgotten votes and writes, so it must not go on: run `quorate member remove {0:x}`, move the directory aside, \
+         may have forgotten votes and writes, so it must not continue: run `quorate member remove {0:x}`, move the directory aside, \
          run `quorate member add`, and start the node with the settings that this prints, which include \
          --initial-cluster-state existing. If the other members have no quorum, run `quorate recover` on the one with the \
          newest data"

@@ -173,7 +173,7 @@ fn check_format(settings: &Settings, store: &Store) -> Result<(), ConfigError> {
             Err(ConfigError::Invalid(
                 "--compatible-with",
                 format!(
-                    "the cluster has recorded its history or its archive, which release {release} cannot read: start without the flag"
+                    "the cluster has recorded its lineage or its archive, which release {release} cannot read: start without the flag"
                 ),
             ))
         }

@@ -33,7 +33,7 @@ impl Running {
     pub async fn leave(&self, node: &Node) -> bool {
         if node.inner.peer_logs.has_rival() || self.history.is_outvoted() {
             tracing::warn!(
-                "stopping without leaving the cluster: its history has forked, and leaving would give up this member's data"
+                "stopping without leaving the cluster: its history has forked, and leaving would discard this member's data"
             );
             return false;
         }
@@ -101,7 +101,7 @@ impl Running {
         match tokio::time::timeout(STOP_TIMEOUT, stopped).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::error!(%error, "Raft did not stop cleanly"),
-            Err(_) => tracing::warn!("Raft did not stop in time: closing the log"),
+            Err(_) => tracing::warn!("timed out waiting for Raft to stop: closing the log"),
         }
         self.close().await;
         node.inner.background.close();
@@ -116,7 +116,7 @@ impl Running {
                 && store.trouble().is_none()
                 && let Err(error) = save_index_if_cheap(&store)
             {
-                tracing::warn!(%error, "cannot save the index of keys; the next start reads more values");
+                tracing::warn!(%error, "cannot save the key index; the next start reads more values");
             }
             wal.close();
             local.lock().release();

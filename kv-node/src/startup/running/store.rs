@@ -131,7 +131,7 @@ impl Opening<'_> {
     async fn complete(&self, store: Store, reason: String) -> Result<Store, RunError> {
         tracing::error!(
             reason,
-            "the store is damaged, and does not know all its keys. {SALVAGE}"
+            "the store is damaged, and its key index is incomplete. {SALVAGE}"
         );
         let has_log = self.wal.last().is_some() || self.wal.vote().is_some();
         let mut pause = ASK_PAUSE_MIN;

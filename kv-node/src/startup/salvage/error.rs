@@ -45,7 +45,7 @@ pub enum Error {
     #[error("no key can be salvaged: use another member's directory, or a backup\n{}", .0.join("\n"))]
     Nothing(Vec<String>),
     #[error(
-        "authentication may have been enabled, but the user root is lost, so nobody could manage the restored cluster. \
+        "authentication may have been enabled, but the root user is lost, so nobody could manage the restored cluster. \
          --without-auth writes a backup whose cluster lets everybody read and write all keys"
     )]
     NoRoot,

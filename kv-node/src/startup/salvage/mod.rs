@@ -37,7 +37,7 @@ const PARTIAL: u8 = 3;
 /// Arguments of `salvage`.
 #[derive(Debug, Clone, clap::Args)]
 #[command(
-    after_help = "Exit codes: 0 the backup is whole, 3 it is partial, 1 none was written, 2 invalid arguments."
+    after_help = "Exit codes: 0 the backup is complete, 3 it is partial, 1 none was written, 2 invalid arguments."
 )]
 pub struct Args {
     /// Data directory of a stopped node, or a store.damaged-N; nothing in it is changed
@@ -49,7 +49,7 @@ pub struct Args {
     /// Where the node's --wal-dir is now, if the link in the data directory no longer leads there
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
-    /// Disable authentication in the backup, such as when the user root is lost
+    /// Disable authentication in the backup, such as when the root user is lost
     #[arg(long)]
     without_auth: bool,
     /// Output format

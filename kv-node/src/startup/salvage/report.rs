@@ -109,7 +109,7 @@ impl<'a> Report<'a> {
             self.file.display()
         )];
         if self.whole {
-            lines.push("The backup is whole: it has everything that this member had.".into());
+            lines.push("The backup is complete: it has everything that this member had.".into());
         } else {
             lines.push("The backup is partial:".into());
             lines.extend(self.losses().iter().map(|loss| format!("  - {loss}")));

@@ -68,7 +68,7 @@ pub(crate) fn best(
     if !best.losses.is_whole() {
         if remains.candidates.iter().all(Candidate::is_empty) {
             failures.push(
-                "no store has an index with keys that can be read, and value files are of no use without one"
+                "no store has an index with keys that can be read, and value files cannot be used without one"
                     .into(),
             );
         }

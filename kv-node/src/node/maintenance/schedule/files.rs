@@ -75,7 +75,7 @@ impl Files {
         let json = unless_unavailable(fs::read(self.index()))?;
         let listed = json.map_or(Ok(Vec::new()), |json| serde_json::from_slice::<Vec<Entry>>(&json));
         let listed = listed.unwrap_or_else(|error| {
-            tracing::warn!(%error, index = %self.index().display(), "the index of backups is damaged, so those in it are never deleted");
+            tracing::warn!(%error, index = %self.index().display(), "the backup index is damaged, so the backups that it lists are never deleted");
             Vec::new()
         });
         let mut own = Vec::new();
