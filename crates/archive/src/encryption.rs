@@ -50,7 +50,7 @@ impl Recipients {
                 _ if key.contains("SECRET") => {
                     "this is a private key, which nodes must not have: `age-keygen -y FILE` prints the public one"
                 }
-                _ => "expected a public key of age, which begins with age1",
+                _ => "expected a age public key, which begins with age1",
             };
             Err(ArchiveError::Key(why.to_owned()))
         };

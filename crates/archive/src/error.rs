@@ -97,7 +97,9 @@ impl From<object_store::Error> for ArchiveError {
         let last = all.rsplit(": ").next().filter(|last| !own.contains(last));
         let text = last.map_or(own.clone(), |last| format!("{own}: {last}"));
         if all.contains("UnknownIssuer") {
-            return ArchiveError::Store(format!("{text}; name its CA in AWS_CA_BUNDLE or SSL_CERT_FILE"));
+            return ArchiveError::Store(format!(
+                "{text}; specify its CA in AWS_CA_BUNDLE or SSL_CERT_FILE"
+            ));
         }
         ArchiveError::Store(text)
     }

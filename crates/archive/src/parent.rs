@@ -37,7 +37,7 @@ impl Parent {
         let read = fs::read(Parent::file(dir)).and_then(|json| Ok(serde_json::from_slice(&json)?));
         read.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(%error, "cannot read {FILE}, so it is unknown which history this cluster was restored from");
+                tracing::warn!(%error, "cannot read {FILE}, so it is unknown which lineage this cluster was restored from");
             }
             Parent::default()
         })

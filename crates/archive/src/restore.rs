@@ -100,8 +100,8 @@ impl Archive {
                 rival.number.max(timeline.number),
             );
             return Err(ArchiveError::NoPoint(format!(
-                "timelines {one} and {other} are of different histories that both went on, such as production and a restore for \
-                 practice: choose one with --timeline"
+                "timelines {one} and {other} belong to different lineages that both continued, such as production and a test \
+                 restore: choose one with --timeline"
             )));
         }
         let restored = self.restore_in(timeline, point, dir, progress).await?;

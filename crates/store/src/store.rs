@@ -135,7 +135,7 @@ impl Store {
     /// [`OpenError::Damaged`], unless it can do without the damaged part.
     pub fn distrust(&self) {
         if let Err(error) = self.inner.home.set_distrusted(true) {
-            tracing::warn!("cannot note that the next start has to verify the store: {error}");
+            tracing::warn!("cannot record that the next start has to verify the store: {error}");
         }
     }
 

@@ -42,7 +42,7 @@ pub enum OpenError {
     },
     /// A newer version wrote this log.
     #[error(
-        "the log was written by a newer version: segment {segment} has format {found}, this program reads \
+        "the log was written by a newer version: segment {segment} has format {found}, this binary reads \
          up to format {supported}; nothing was changed, start the newer version again"
     )]
     NewerVersion {

@@ -64,7 +64,7 @@ impl<D: Disk> Disk for NotingNewest<D> {
     fn sync_dir(&self) -> io::Result<()> {
         self.0.sync_dir()?;
         if let Err(error) = self.note() {
-            tracing::warn!(%error, "cannot note which segment of the log is the newest");
+            tracing::warn!(%error, "cannot record which segment of the log is the newest");
         }
         Ok(())
     }

@@ -92,7 +92,7 @@ impl Keeper {
         self.next = Instant::now() + self.interval;
         let bytes = watermark.encode(self.log_id);
         if let Err(error) = self.file(disk).and_then(|file| file.write_all_at(&bytes, 0)) {
-            tracing::debug!(%error, "cannot note how far the log is durable");
+            tracing::debug!(%error, "cannot record how far the log is durable");
         }
     }
 

@@ -139,7 +139,7 @@ impl Survey {
                 });
             }
             _ => {
-                self.note(number, 0, "the header is damaged, or that of another segment");
+                self.note(number, 0, "the header is damaged, or belongs to another segment");
                 return Ok(None);
             }
         };

@@ -235,7 +235,7 @@ fn a_newer_format_is_refused_with_its_version() {
     disk.open(&name).unwrap().write_all_at(&block, 0).unwrap();
     let text = open(&disk).map(|_| ()).unwrap_err().to_string();
     assert!(
-        text.contains("has format 9, this program reads up to format 1"),
+        text.contains("has format 9, this binary reads up to format 1"),
         "{text}"
     );
 }

@@ -167,7 +167,7 @@ impl Parts {
         if !is_confirmed && let Some(image) = tolerate(Image::replay(&*self.directory), errors)? {
             if errors.is_empty() {
                 tracing::info!(
-                    "sled and the manifest differ, as after a crash or an earlier release: taking the later state"
+                    "sled and the manifest differ, as after a crash or an earlier release: using the later state"
                 );
             }
             images.push(image);
