@@ -64,7 +64,7 @@ pub struct Args {
     /// On --listen-http, route requests to services by the paths that they announce in the store; requires --seed.
     #[arg(long, env = "QUORATE_WEB_ROUTES", requires = "seed")]
     pub web_routes: bool,
-    /// On --listen-http, serve the files in a folder under a path, such as /assets=./public. Can be repeated.
+    /// On --listen-http, serve the files in a directory under a path, such as /assets=./public. Can be repeated.
     #[arg(
         long,
         value_name = "PATH=DIR",
@@ -80,7 +80,7 @@ pub struct Args {
         requires = "cert_file"
     )]
     pub redirect_http: Option<SocketAddr>,
-    /// Port that clients are redirected to [default: that of --listen-http].
+    /// Port that clients are redirected to [default: the port of --listen-http].
     #[arg(
         long,
         value_name = "PORT",
@@ -177,7 +177,7 @@ pub struct Args {
 #[non_exhaustive]
 pub struct Options {
     /// Proxies in front of the balancer, such as an ingress: comma-separated addresses or ranges, such as 10.0.0.0/8. Their
-    /// X-Forwarded-* and Forwarded headers are passed on and name the client. Those of other clients are replaced.
+    /// X-Forwarded-* and Forwarded headers are passed on and name the client. Other clients' headers are replaced.
     #[arg(
         long,
         value_name = "ADDR[/BITS]",
@@ -185,7 +185,7 @@ pub struct Options {
         env = "QUORATE_TRUSTED_PROXIES"
     )]
     pub trusted_proxies: Vec<AddressRange>,
-    /// On --listen-http, forward every request, instead of keeping responses that allow it with Cache-Control: s-maxage.
+    /// On --listen-http, forward every request, instead of caching responses that allow it with Cache-Control: s-maxage.
     #[arg(long, env = "QUORATE_NO_CACHE")]
     pub no_cache: bool,
 }

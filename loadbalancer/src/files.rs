@@ -28,10 +28,10 @@ pub struct Files {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FilesError {
     /// The path or the folder is missing.
-    #[error("expected a path and a folder, such as /assets=./public")]
+    #[error("expected a path and a directory, such as /assets=./public")]
     Incomplete,
     /// There is no such folder.
-    #[error("{} is not a folder", .0.display())]
+    #[error("{} is not a directory", .0.display())]
     NoFolder(PathBuf),
     /// The path is invalid.
     #[error(transparent)]

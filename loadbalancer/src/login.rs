@@ -93,7 +93,7 @@ impl Login {
         };
         tracing::warn!(
             reason = status.message(),
-            "the nodes do not return their member list: only nodes from --seed are used, and those of another \
+            "the nodes do not return their member list: only nodes from --seed are used, and nodes of another \
              cluster are not detected; {remedy}"
         );
     }

@@ -19,7 +19,7 @@ const ADDRESSES_MAX: usize = 4;
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Health checks")]
 pub struct ProbeArgs {
-    /// A check that takes longer has failed
+    /// Timeout of a check
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = time)]
     check_timeout: Duration,
     /// CA certificates for verifying instances with https:// addresses [default: the system's]

@@ -48,13 +48,13 @@ const POOL: [(&str, &str, &str, PoolValue); 14] = [
     (
         "circuit_open",
         "gauge",
-        "1 if requests fail at once, because all backends are ejected.",
+        "1 if requests fail immediately, because all backends are ejected.",
         |p| Some(u64::from(p.circuit == "open")),
     ),
     (
         "circuit_half_open",
         "gauge",
-        "1 if a single request finds out whether the service has recovered.",
+        "1 if a trial request is testing whether the service has recovered.",
         |p| Some(u64::from(p.circuit == "half open")),
     ),
     (
@@ -105,7 +105,7 @@ const BACKEND: [(&str, &str, &str, BackendValue); 12] = [
     (
         "backend_circuit_half_open",
         "gauge",
-        "1 if a single request finds out whether the backend has recovered.",
+        "1 if a trial request is testing whether the backend has recovered.",
         |b| u64::from(b.state == State::HalfOpen),
     ),
     (

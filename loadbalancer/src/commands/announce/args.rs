@@ -27,10 +27,10 @@ pub struct Args {
     /// The path of the health check, which must have a status of 2xx [default: /readyz or /health, if it has one]
     #[arg(long, value_name = "PATH")]
     health: Option<String>,
-    /// What the instance speaks; gRPC is checked with its health service [default: http]
+    /// The protocol of the instance; gRPC is checked with its health service [default: http]
     #[arg(long, value_parser = ["http", "http2", "grpc"])]
     protocol: Option<String>,
-    /// The name of this instance for people [default: this machine's name and the port]
+    /// The display name of this instance [default: this machine's name and the port]
     #[arg(long, value_name = "INSTANCE")]
     name: Option<String>,
     /// How long balancers wait for a response [default: their --response-timeout]

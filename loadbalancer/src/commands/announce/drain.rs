@@ -36,7 +36,7 @@ pub(super) async fn wait(port: u16, limit: Duration) {
     if timeout(limit, drained).await.is_err()
         && let Some(open @ 1..) = open
     {
-        tracing::info!(open, "some connections have outlasted --drain-timeout");
+        tracing::info!(open, "some connections are still open after --drain-timeout");
     }
 }
 
