@@ -113,7 +113,7 @@ async fn findings_come_and_go_in_status_log_and_metrics_and_a_report_has_no_data
     says(&["finding: ", "member-down"], async || cluster.nodes[0].log()).await;
     let save = async || quorate(cluster.dir(), &url, "status --report report.json").await;
     says(
-        &["saved the evidence of 2 members in report.json; none from n3"],
+        &["saved diagnostics from 2 members in report.json; none from n3"],
         save,
     )
     .await;
@@ -191,10 +191,7 @@ async fn an_expiry_is_announced_and_the_peer_port_is_called_that() {
     let expiry = r#"quorate_certificate_expiry_timestamp_seconds{flag="--cert-file"} 1"#;
     let metrics = format!("http://127.0.0.1:{metrics}/metrics");
     says(&[expiry], async || get(&metrics).await).await;
-    says(&["this is the port for other members"], async || {
-        at(peer, "get a").await
-    })
-    .await;
+    says(&["this is the peer port; use"], async || at(peer, "get a").await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

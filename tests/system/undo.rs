@@ -230,7 +230,7 @@ async fn success_means_that_the_mistake_is_gone_and_a_dry_run_needs_the_same_rig
     );
     run(&cluster, &format!("put app/a 1 --lease {lease}"));
     run(&cluster, &format!("lease revoke {lease}"));
-    assert!(fail(&cluster, "undo 3 --yes").contains("nothing was brought back"));
+    assert!(fail(&cluster, "undo 3 --yes").contains("nothing was restored"));
     assert!(fail(&cluster, "revert */confg --glob --to 2 --yes").contains("no key matches"));
     assert!(fail(&cluster, "watch app/a --rev 1772375400").contains("@1772375400"));
 

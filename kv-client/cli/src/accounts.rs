@@ -132,7 +132,7 @@ pub struct KeysArgs {
     /// The key, or the first key of a range
     #[arg(value_parser = bytes_parser())]
     pub key: Bytes,
-    /// The key at which the range ends (not part of it)
+    /// The end of the range (exclusive)
     #[arg(value_parser = range_end_parser(), conflicts_with_all = ["prefix", "from_key"])]
     pub range_end: Option<Bytes>,
     /// All keys that begin with KEY
@@ -152,11 +152,11 @@ impl KeysArgs {
 /// The access that a permission grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Access {
-    /// Reading
+    /// Read access
     Read,
-    /// Writing
+    /// Write access
     Write,
-    /// Both
+    /// Read and write access
     #[value(name = "readwrite")]
     ReadWrite,
 }
@@ -164,9 +164,9 @@ pub enum Access {
 /// Commands about authentication.
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub enum AuthCommand {
-    /// Require authentication from now on; a user root with the role root must exist
+    /// Enable authentication; the root user must exist and have the root role
     Enable,
-    /// Stop requiring authentication; all clients then have full access
+    /// Disable authentication; all clients then have full access
     Disable,
     /// Show whether authentication is enabled
     Status,

@@ -30,7 +30,7 @@ use super::watch::{WATCH_HELP, WatchArgs};
 use super::when::{RevOrTime, or_time};
 use super::when_text;
 
-/// Command-line client of Quorate, and of any etcd v3 server.
+/// Command-line client for Quorate and any etcd v3 server.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "kv-client", version)]
 pub struct Cli {
@@ -59,7 +59,7 @@ pub(crate) enum Action {
     Put {
         #[command(flatten)]
         args: PutArgs,
-        /// Delete the key after this time, such as 30s: it gets a lease of its own
+        /// Delete the key after this time, such as 30s: it is attached to a new lease
         #[arg(id = "ttl", long, value_name = "TIME", value_parser = parse_ttl)]
         #[arg(conflicts_with_all = ["lease", "ignore_lease"])]
         ttl_s: Option<i64>,
@@ -95,7 +95,7 @@ pub(crate) enum Action {
     Status {
         #[command(flatten)]
         args: EndpointArgs,
-        /// Save the evidence of all members as JSON, for a bug report; it has no keys, values or secrets
+        /// Save diagnostics from all members as JSON, for a bug report; contains no keys, values or secrets
         #[arg(long, value_name = "FILE")]
         report: Option<std::path::PathBuf>,
         /// For monitoring: exit with 0 if the cluster is healthy, 1 for a warning, and 2 for an error or no response
@@ -156,7 +156,7 @@ pub(crate) enum Action {
     /// Save, check and restore backups
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Move from a running etcd to a new cluster without stopping its clients
+    /// Migrate from a running etcd to a new cluster without stopping its clients
     #[command(after_help = MIGRATE_HELP)]
     Migrate(MigrateArgs),
     /// Create a new cluster from the data of a cluster that lost its quorum
@@ -164,7 +164,7 @@ pub(crate) enum Action {
     /// Measure throughput and latency
     #[command(subcommand)]
     Bench(BenchAction),
-    /// Print the versions of this program and of the etcd API
+    /// Print the version of this binary and the etcd API version
     Version,
     /// Print a completion script for a shell
     Completion {
@@ -204,7 +204,7 @@ pub(crate) enum EndpointAction {
 pub(crate) enum BenchAction {
     #[command(flatten)]
     Basic(BenchCommand),
-    /// Read random keys, and write each unless it has changed since; after a conflict, both are repeated
+    /// Read random keys, and write each unless it has changed since the read; retry on conflict
     #[command(after_help = bench::CLEANUP)]
     Update(BenchArgs),
     Lock(LockBenchArgs),
@@ -217,7 +217,7 @@ With etcd, prints the status of each endpoint, as `endpoint status` does.";
 
 pub(crate) const TOP_HELP: &str = "\
 Keys: up and down select a member, L makes it the leader, P makes a learner a voter, D removes it, A adds a member, \
-U shows who loads the store, F defragments all members, B saves a backup, C disarms alarms, Q quits.";
+U shows the top clients, F defragments all members, B saves a backup, C disarms alarms, Q quits.";
 
 pub(crate) const REPL_HELP: &str = "\
 Each line is a command without the program's name, quoted as in a shell; JSON needs no quotes around it. Flags of \
@@ -240,6 +240,6 @@ pub(crate) const TXN_HELP: &str = r#"Three parts, each ended by an empty line (t
   put key1 first             requests otherwise
 
 Exit code 4 if a compare was false and the last part was run.
-Words are read as by etcdctl: "double quotes" with Go's escapes (\" \\ \n \xff \u00e9),
+Quoting works as in etcdctl: "double quotes" with Go's escapes (\" \\ \n \xff \u00e9),
 'single quotes' without, and in compares also `backquotes`. Quotes within a word
 are text, as in {"a":1}. Leases are hexadecimal."#;

@@ -24,7 +24,7 @@ pub enum ClusterCommand {
 
 const AUTOPILOT_HELP: &str = "\
 The leader replaces or removes members that have been unreachable for its --reap-after, and promotes learners to voters, \
-up to its --max-voters. Any node forwards the request to the leader. Times count from when the current leader took over.";
+up to its --max-voters. Any node forwards the request to the leader. Times are measured from when the current leader took over.";
 
 impl Session {
     pub(super) async fn cluster(&self, command: ClusterCommand) -> Outcome {

@@ -81,7 +81,7 @@ impl Session {
             ),
         };
         let line = format!(
-            "saved the evidence of {} in {}{missing}",
+            "saved diagnostics from {} in {}{missing}",
             count(heard, "member"),
             file.display()
         );

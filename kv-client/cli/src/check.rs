@@ -27,7 +27,7 @@ pub enum CheckCommand {
 
 const PERF_HELP: &str = "\
 Passes if at least 90% of the rate was reached, no write took longer than 0.5 s, and the standard deviation of the \
-latency is at most 0.1 s; loads and limits are those of etcdctl. Otherwise, the exit code is 1. There must be no keys \
+latency is at most 0.1 s; loads and limits are the same as in etcdctl. Otherwise, the exit code is 1. There must be no keys \
 with the prefix beforehand; they are deleted afterwards.";
 
 /// Arguments of `check perf`.

@@ -158,7 +158,7 @@ impl Session {
             && std::io::stderr().is_terminal()
         {
             errln!(
-                "if the store is Quorate, this takes it back (same endpoints and user): {NODE_PROGRAM} undo {}",
+                "if the store is Quorate, undo this with (same endpoints and user): {NODE_PROGRAM} undo {}",
                 header.revision
             );
         }
@@ -234,7 +234,7 @@ fn unread(error: Error, consistency: Consistency) -> Failure {
 fn read_stdin() -> Result<Bytes, Failure> {
     if SharedStdin::has_commands() {
         return Err(Failure::usage(
-            "put needs a value in a script of repl, or it would store all further lines",
+            "put needs a value in a repl script; otherwise it would read all remaining lines as the value",
             "pass the value as an argument, in quotes if it begins with #",
         ));
     }

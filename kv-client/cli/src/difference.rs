@@ -17,7 +17,7 @@ pub(crate) fn indented(change: &Change, indent: &str) -> String {
     if change.cut && change.diff.is_none() {
         diff += "(too long: at most the beginning is compared)\n";
     } else if change.action != "create" && change.before.is_none() {
-        diff += "(the value before is compacted)\n";
+        diff += "(the previous value is compacted)\n";
     }
     let shown = |line: &str| line.split('\t').map(plain).collect::<Vec<_>>().join("\t");
     diff.lines()

@@ -28,7 +28,7 @@ const GROUPS: [(&str, &str); 9] = [
 #[must_use]
 pub fn with_grouped_help(program: Command) -> Command {
     // clap adds its own only when it parses.
-    let help = Command::new("help").about("Print this help, or that of a command");
+    let help = Command::new("help").about("Print this help, or the help for a command");
     let mut left: Vec<_> = program.get_subcommands().chain([&help]).collect();
     left.retain(|command| !command.is_hide_set());
     let width = left

@@ -8,11 +8,11 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
     const HINTS: [(&str, &str); 15] = [
         (
             FROM_PEER_CA,
-            "this is the port for other members; use the one for clients, 2379 by default",
+            "this is the peer port; use the client port, 2379 by default",
         ),
         (
             "not from a trusted CA",
-            "pass that CA's certificate with --cacert; if it is the CA of the members, this is their port: use the one for clients, 2379 by default",
+            "pass that CA's certificate with --cacert; if it is the peer CA, this is the peer port: use the client port, 2379 by default",
         ),
         (
             "does the server require https",
@@ -20,7 +20,7 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
         ),
         (
             "does not speak TLS",
-            "if the server has no TLS, use http:// in --endpoints, without --cacert, --cert and --key; if it has, it may be rejecting connections because it has too many",
+            "if the server has no TLS, use http:// in --endpoints, without --cacert, --cert and --key; otherwise, it may have reached its connection limit",
         ),
         (
             "is for another host",
@@ -28,7 +28,7 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
         ),
         (
             "our certificate has expired",
-            "renew the certificate of --cert, or check the server's clock",
+            "renew the --cert certificate, or check the server's clock",
         ),
         (
             "certificate has expired",
@@ -49,7 +49,7 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
         ),
         (
             "the node is starting",
-            "wait for it, or remove the cause that it names; its log says more",
+            "wait for the node to start, or fix the reported cause; see its log for details",
         ),
         (
             "failed to lookup address",
@@ -57,7 +57,7 @@ pub(crate) fn connection_hint(message: &str) -> Option<&'static str> {
         ),
         (
             "connection refused",
-            "nothing listens there: start the node, or check --endpoints and its --listen-client-urls",
+            "nothing is listening at that address: start the node, or check --endpoints and its --listen-client-urls",
         ),
         (
             "no connection within",
@@ -89,7 +89,7 @@ pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
         ),
         (
             "is the same undo",
-            "nothing was changed; this revision has been undone already",
+            "nothing was changed; this revision has already been undone",
         ),
         (
             "if that is a time since 1970",
@@ -130,7 +130,7 @@ pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
         ("duplicate key", "write each key only once in a transaction"),
         (
             "the history that this needs",
-            "an undo needs the revision before its own; `revert --from` reads earlier values from an archive or a backup",
+            "undo needs the revision before the one to undo; `revert --from` reads earlier values from an archive or a backup",
         ),
         (
             "is in the future",
@@ -155,7 +155,7 @@ pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
         ("authentication failed", "check --user and its password"),
         (
             "permission denied",
-            "use a user with a role that permits it; commands about the whole cluster need the role root",
+            "use a user with a role that permits it; commands about the whole cluster need the root role",
         ),
         (
             "root user does not exist",
@@ -167,7 +167,7 @@ pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
         ),
         (
             "not a store's client port",
-            "use the port for key-value clients of a node or balancer, 2379 by default",
+            "use the client port of a node or balancer, 2379 by default",
         ),
         (
             "not all space is free yet",
@@ -175,7 +175,7 @@ pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
         ),
         (
             "no web app could take",
-            "this is a balancer's port for browsers; use its port for key-value clients, 2379 by default",
+            "this is a balancer's web port; use its client port, 2379 by default",
         ),
         (
             "the revision of that time is",
@@ -183,7 +183,7 @@ pub(crate) fn rejection_hint(code: Code, message: &str) -> &'static str {
         ),
         (
             "is a standby",
-            "it copies another cluster, or another one has taken over from it: see `status`; --consistency s reads what it has. If it is following, `standby promote` or `migrate --cutover` promotes it",
+            "it replicates another cluster, or another cluster has taken over: see `status`; --consistency s reads its local data. If it is following, `standby promote` or `migrate --cutover` promotes it",
         ),
         (
             "corrupt cluster",
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn the_hint_follows_from_the_error() {
         for (error, expected) in [
-            ("a:1: connection refused", Some("nothing listens")),
+            ("a:1: connection refused", Some("nothing is listening")),
             ("a:1: connection refused; b:1: etcdserver: no leader", None),
             (
                 "a:1: failed to lookup address information: Try again",

@@ -25,8 +25,8 @@ use crate::{
 };
 
 const HELP: &str = "\
-Lists the revisions that wrote the keys, newest first, also for keys that are deleted. The history goes back to the last compaction. \
-Only administrators see addresses. `undo REVISION` takes a revision back.";
+Lists the revisions that wrote the keys, newest first, including deleted keys. The history goes back to the last compaction. \
+Only administrators see client addresses. `undo REVISION` reverses a revision.";
 
 /// Revisions that are requested at a time.
 const PAGE_REVISIONS: usize = 1000;
@@ -77,7 +77,7 @@ impl Session {
         }
         let compacted = match history.compacted {
             0 => String::new(),
-            oldest => format!("; what was deleted before revision {oldest} is compacted"),
+            oldest => format!("; keys deleted before revision {oldest} have been compacted"),
         };
         Err(Failure::new(
             Exit::NotFound,
@@ -116,7 +116,7 @@ fn notes(args: &HistoryArgs, history: &History) -> Vec<String> {
         let only = if args.prefix {
             ""
         } else {
-            "; without --prefix, this concerns only one key"
+            "; without --prefix, only one key is matched"
         };
         notes.push(format!(
             "no revision matches; the current one is {}{only}",
@@ -241,7 +241,7 @@ mod tests {
             "+ 5",
             "2 unknown unknown updated b",
             "+ 1",
-            "(the value before is compacted)",
+            "(the previous value is compacted)",
         ];
         assert_eq!(words, expected);
         assert!(!shown.contains('\u{1b}'));

@@ -19,10 +19,10 @@ pub struct GetArgs {
 /// The arguments of `get` that the released [`GetArgs`] lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Args)]
 pub(crate) struct GetExtra {
-    /// Show objects of Kubernetes with a line for each field
+    /// Decode Kubernetes objects, and show one line per field
     #[arg(long)]
     pub(crate) decode: bool,
-    /// Read the keys in pieces (RangeStream), which needs less memory on the server; only in the order of the keys
+    /// Stream the keys in chunks (RangeStream), which needs less memory on the server; supports only key order
     #[arg(long)]
     pub(crate) stream: bool,
     #[command(flatten)]
@@ -99,7 +99,7 @@ pub struct RangeArgs {
     /// The key, or the first key of a range
     #[arg(value_parser = bytes_parser())]
     pub key: Bytes,
-    /// The key at which the range ends (not part of it)
+    /// The end of the range (exclusive)
     #[arg(value_parser = range_end_parser(), conflicts_with_all = ["prefix", "from_key"])]
     pub range_end: Option<Bytes>,
     /// All keys that begin with KEY
@@ -126,7 +126,7 @@ pub struct RangeArgs {
     /// Return only the number of keys
     #[arg(long)]
     pub count_only: bool,
-    /// Return the latest state (l), or that of one node (s), which may be slightly out of date but needs no quorum
+    /// Linearizable (l) returns the latest state; serializable (s) reads from one node, and may be stale but needs no quorum
     #[arg(long, default_value = "l")]
     pub consistency: Consistency,
 }
@@ -202,7 +202,7 @@ pub struct DelArgs {
     /// The key, or the first key of a range
     #[arg(value_parser = bytes_parser())]
     pub key: Bytes,
-    /// The key at which the range ends (not part of it)
+    /// The end of the range (exclusive)
     #[arg(value_parser = range_end_parser(), conflicts_with_all = ["prefix", "from_key"])]
     pub range_end: Option<Bytes>,
     /// All keys that begin with KEY

@@ -22,9 +22,9 @@ pub(super) const LOCK_HELP: &str = "\
 Without COMMAND, prints the key that represents the lock, and unlocks when interrupted or when its output is closed.
 
 With COMMAND, runs it while holding the lock, and exits with its exit code. The command receives the key in \
-ETCD_LOCK_KEY, and a fencing token in ETCD_LOCK_REV: a number larger than that of every earlier holder. Pass it on to \
+ETCD_LOCK_KEY, and a fencing token in ETCD_LOCK_REV: a number that increases with each new holder. Pass it on to \
 the protected resource, so that it can reject a holder that was paused for too long. If the lock is lost, the command is \
-killed, and without a terminal also everything that it has started. SIGTERM is passed on to the command, which keeps the lock until \
+killed; without a terminal, so are all processes that it started. SIGTERM is passed on to the command, which keeps the lock until \
 it has ended.";
 
 /// Arguments of `lock`.
@@ -185,6 +185,6 @@ async fn given_up(lease: Lease) -> Outcome {
     Err(Failure::new(
         Exit::Other,
         "interrupted while waiting",
-        "this program has left the queue; run it again to wait again",
+        "this client is no longer in the queue; run the command again to rejoin it",
     ))
 }

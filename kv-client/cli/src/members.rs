@@ -82,7 +82,7 @@ pub(crate) struct MemberAction {
 
 #[derive(Args)]
 struct ListArgs {
-    /// Return the latest list (l), or that of one node (s), which may be out of date but needs no quorum
+    /// Linearizable (l) returns the latest list; serializable (s) reads from one node, and may be stale but needs no quorum
     #[arg(long, default_value = "l")]
     consistency: Consistency,
 }
@@ -302,7 +302,7 @@ impl Session {
             && let Ok(cluster) = self.client.cluster().await
         {
             if cluster.leader.is_none() {
-                let message = "no quorum: there is no leader that could hand over".to_owned();
+                let message = "no quorum: there is no leader to transfer leadership from".to_owned();
                 return Err(Error::NoQuorum { message }.into());
             }
             self.client.make_leader(id).await?;

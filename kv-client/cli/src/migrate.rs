@@ -33,16 +33,16 @@ use super::{
 /// Arguments of `migrate`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct MigrateArgs {
-    /// Client URLs of the etcd cluster to move from
+    /// Client URLs of the etcd cluster to migrate from
     #[arg(long, required = true, value_delimiter = ',', value_name = "URL,...")]
     from: Vec<String>,
     /// User for etcd, if it is not the same as --user
     #[arg(long, value_name = "NAME:PASSWORD")]
     from_user: Option<String>,
-    /// Move now: stop writes to etcd, copy the last ones, and let the new cluster accept writes
+    /// Cut over now: stop writes to etcd, copy the last ones, and let the new cluster accept writes
     #[arg(long)]
     cutover: bool,
-    /// End an interrupted move: let etcd accept writes again
+    /// Abandon an interrupted cutover: let etcd accept writes again
     #[arg(long, conflicts_with = "cutover")]
     abandon: bool,
 }
@@ -52,8 +52,8 @@ pub(super) const MIGRATE_HELP: &str = "\
 The TLS flags apply to both clusters; --cacert can contain several CAs. A backup of etcd is kept in $TMPDIR while it is \
 copied.
 
-Without --cutover, copies etcd and follows it. Let it run, and run the command with --cutover in another terminal to \
-move. Then stop etcd at once: it rejects all writes, but still answers reads, from data that no longer changes.";
+Without --cutover, copies etcd and follows it. Let it run, and run the command with --cutover in another terminal to switch \
+over. Then stop etcd at once: it rejects all writes, but still answers reads, from data that no longer changes.";
 
 /// Pause before a change is sent again, or a comparison repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -94,7 +94,7 @@ pub(super) async fn run(global: &Global, args: &MigrateArgs) -> Outcome {
     let mut migration = tokio::select! {
         copied = copying => copied?,
         () = interrupts.next() => {
-            let hint = "nothing was moved; run the same command again to continue";
+            let hint = "the cutover has not happened; run the same command again to continue";
             return Err(Failure::new(Exit::Other, "interrupted", hint));
         }
     };
@@ -163,7 +163,7 @@ impl Migration {
         match of {
             None if *revision > 1 => refused(
                 "already contains data",
-                "if this command has promoted it, the move is complete: stop etcd. Otherwise check --endpoints",
+                "if this command has promoted it, the migration is complete: stop etcd. Otherwise check --endpoints",
             ),
             None if args.abandon => refused(
                 "is not a standby",
@@ -179,7 +179,7 @@ impl Migration {
                 }
                 if migration.standby.has_cutover && !args.cutover && !args.abandon {
                     errln!(
-                        "A move was interrupted, so etcd may reject writes. Run this with --cutover or --abandon."
+                        "A cutover was interrupted, so etcd may reject writes. Run this with --cutover or --abandon."
                     );
                 }
                 Ok(migration)
@@ -225,7 +225,7 @@ impl Migration {
             return Ok(());
         }
         if until.is_none() {
-            errln!("Following etcd. To move, run this command with --cutover in another terminal.");
+            errln!("Following etcd. To switch over, run this command with --cutover in another terminal.");
         }
         let watch = self.source.watch(self.standby.revision + 1).await?;
         // What has arrived during one request is copied with the next.
@@ -393,7 +393,7 @@ impl Migration {
             }
             Err(failure) => {
                 self.abandon(id).await?;
-                errln!("The move has failed. Clients can write to etcd again.");
+                errln!("The cutover has failed. Clients can write to etcd again.");
                 Err(failure)
             }
         }
@@ -412,7 +412,7 @@ impl Migration {
         self.follow(Some(last)).await?;
         self.copy_leases().await?;
         if self.has_same_users().await? == Some(false) {
-            let what = "users, roles or authentication were changed during the move";
+            let what = "users, roles or authentication were changed during the migration";
             return Err(Failure::new(Exit::Other, what, "try again"));
         }
         Ok(last)
@@ -422,7 +422,7 @@ impl Migration {
         loop {
             // An operator may have stopped waiting, and disarmed the alarms.
             if !self.source.is_stopped_at(revision).await? {
-                let what = "etcd accepts writes again, because its alarms were disarmed during the move";
+                let what = "etcd accepts writes again, because its alarms were disarmed during the migration";
                 return Err(Failure::new(Exit::Other, what, "try again"));
             }
             let Err(error) = self.send(&StandbyChange::Promote { id, revision }).await else {
@@ -459,7 +459,7 @@ impl Migration {
                 "if no other `migrate` is running, run this with --abandon",
             ),
             Err(_) => (
-                "the move has failed, and etcd still rejects writes, because the new cluster does not respond",
+                "the cutover has failed, and etcd still rejects writes, because the new cluster does not respond",
                 NEW_CLUSTER_LOST,
             ),
         };

@@ -23,7 +23,7 @@ pub(super) async fn run(RecoverArgs { args }: &RecoverArgs) -> Outcome {
         Failure::new(
             Exit::Other,
             format!("{NODE_PROGRAM} is not installed"),
-            "recover needs the program quorate, next to this program or in PATH",
+            "recover needs the quorate binary, next to this binary or in PATH",
         )
     })?;
     let args = [&[OsString::from("recover")], &args[..]].concat();

@@ -108,13 +108,13 @@ async fn missing_right(global: &Global, action: &Action) -> Option<String> {
             Needs::of_keys(Type::Readwrite, (delete.key, delete.range_end))
         }
         Action::History(_) => {
-            return Some("this needs read permission for all the keys in question".to_owned());
+            return Some("this needs read permission for all affected keys".to_owned());
         }
         Action::Rewrite(_) => {
-            return Some("this needs read permission for all the keys in question, and write permission for those that change".to_owned());
+            return Some("this needs read permission for all affected keys, and write permission for those that change".to_owned());
         }
         Action::Txn(_) | Action::Bench(_) | Action::Check(_) => return None,
-        _ => return Some("this needs the role root; as root: user grant-role NAME root".to_owned()),
+        _ => return Some("this needs the root role; as root: user grant-role NAME root".to_owned()),
     };
     Some(Box::pin(needs.hint(global.config())).await)
 }

@@ -75,7 +75,7 @@ pub(super) enum LineError {
     #[error("put needs a value in a transaction")]
     NoValue,
     #[error(
-        "quotes in the middle of a word do not protect a space, so this would be a range: quote whole keys"
+        "quotes in the middle of a word do not protect a space, so this would be a range: quote the entire key"
     )]
     SplitQuotes,
 }

@@ -35,12 +35,12 @@ pub(super) use save::{download, save_silently};
 pub enum SnapshotCommand {
     /// Save a complete backup from the first endpoint, and check it
     Save {
-        /// File to save to, or a URL such as s3://BUCKET/backup.db; what is there is replaced once the backup is complete
+        /// File to save to, or a URL such as s3://BUCKET/backup.db; an existing file is replaced once the backup is complete
         file: PathBuf,
     },
     /// Check a backup and print what it contains
     Status {
-        /// The backup, as a file or a URL; it may be packed with gzip or zip, or encrypted for the key in $QUORATE_IDENTITY
+        /// The backup, as a file or a URL; it may be compressed with gzip or zip, or encrypted for the key in $QUORATE_IDENTITY
         file: PathBuf,
     },
     /// Create a data directory from which a new cluster starts

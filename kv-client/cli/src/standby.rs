@@ -25,7 +25,7 @@ const PROMOTE_HELP: &str = "\
 --endpoints names the nodes of the standby. It makes the primary stop accepting writes, copies the last ones, and only then accepts \
 writes itself, so nothing is lost. The primary can then follow it as the standby.
 
-With --force, it first copies all that it can still reach, and goes ahead if the primary does not answer. Writes that it has not copied are missing then, and it skips to a much \
+With --force, the standby copies what it still can, and proceeds even if the primary does not respond. Writes that it has not copied are lost, and it skips to a much \
 higher revision, so that watchers read everything again. The old primary accepts writes until it sees this cluster or the archive.";
 
 /// Pause between two looks at a promotion.
@@ -35,17 +35,17 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The report about a cluster is up to a second old, so it may take so many looks to show something new.
 const REPORT_LOOKS: usize = 30;
 
-/// Operate a standby, which `node --standby-of` starts
+/// Manage a standby started with `node --standby-of`
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "standby")]
 pub(crate) enum StandbyCommand {
     /// Make the standby the primary
     #[command(after_help = PROMOTE_HELP)]
     Promote {
-        /// Go ahead even if the primary does not answer, and lose its last writes
+        /// Proceed even if the primary does not respond; its unreplicated writes are lost
         #[arg(long)]
         force: bool,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
@@ -72,7 +72,7 @@ impl Session {
             .ok_or_else(|| {
                 Failure::new(
                     Exit::Other,
-                    "this cluster is a copy that `migrate` makes",
+                    "this cluster is the target of `migrate`",
                     "promote it with `migrate --cutover`",
                 )
             })?;
@@ -102,7 +102,7 @@ impl Session {
         let epoch = Epoch::of(after.revision);
         if epoch <= Epoch::of(before.revision) {
             print(
-                "Promoted: this cluster accepts writes, and has all of the old primary, which rejects them now.\n",
+                "Promoted: this cluster accepts writes, and has all data from the old primary, which now rejects writes.\n",
             )?;
             return Ok(Exit::Ok);
         }
@@ -115,7 +115,7 @@ impl Session {
             .standby_report(|report| report.forced_because.is_some())
             .await;
         if let Some(why) = report.ok().flatten().and_then(|report| report.forced_because) {
-            errln!("It could copy nothing more: {}", Plain(why));
+            errln!("It could not copy any more writes: {}", Plain(why));
         }
         Ok(Exit::Ok)
     }
@@ -134,7 +134,7 @@ impl Session {
                 Failure::new(
                     Exit::OutcomeUnknown,
                     format!("outcome unknown: {error}"),
-                    "the promotion goes on by itself: see `status`",
+                    "the promotion continues in the background: see `status`",
                 )
             })?;
             if now.has_cutover && shown_at.elapsed() >= PROGRESS_INTERVAL {
@@ -232,14 +232,14 @@ fn missing(standby: &Standby) -> String {
             ". This cluster knows only what has reached the archive: `archive list` shows the time of its last change".to_owned()
         }
         Some(unix_ms) => format!(
-            ". This cluster last had all that its source had at {}, {} ago",
+            ". This cluster was last in sync with its source at {}, {} ago",
             time::local(unix_ms),
             duration(standby.lag_ms)
         ),
         None => String::new(),
     };
     format!(
-        "all that it wrote after revision {} will be missing{known}{since}",
+        "its writes after revision {} will be missing{known}{since}",
         standby.revision
     )
 }

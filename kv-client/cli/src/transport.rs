@@ -19,12 +19,12 @@ const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_secs(6);
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
 pub(crate) struct TransportArgs {
-    /// With false, endpoints without a scheme use TLS [default: true]
+    /// If false, endpoints without a scheme use TLS [default: true]
     #[arg(long, global = true, hide_short_help = true, value_name = "BOOL")]
     #[arg(env = "ETCDCTL_INSECURE_TRANSPORT", action = ArgAction::Set)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_transport: Option<bool>,
-    /// Ping a server that owes a response after this much silence, at least 6s; 0 for never [default: 6s]
+    /// Ping a server that is silent for this long during a request, at least 6s; 0 disables pings [default: 6s]
     #[arg(long, global = true, hide_short_help = true, value_name = "TIME")]
     #[arg(env = "ETCDCTL_KEEPALIVE_TIME", value_parser = parse_duration_or_zero)]
     keepalive_time: Option<Duration>,
@@ -32,11 +32,11 @@ pub(crate) struct TransportArgs {
     #[arg(long, global = true, hide_short_help = true, value_name = "TIME")]
     #[arg(env = "ETCDCTL_KEEPALIVE_TIMEOUT", value_parser = parse_duration_or_zero)]
     keepalive_timeout: Option<Duration>,
-    /// Send no larger gRPC request; 0 leaves the limit to the server
+    /// Maximum size of a gRPC request; 0 leaves the limit to the server
     #[arg(long, global = true, hide_short_help = true, value_name = "BYTES")]
     #[arg(env = "ETCDCTL_MAX_REQUEST_BYTES")]
     max_request_bytes: Option<usize>,
-    /// Accept no larger response to get; 0 for no limit
+    /// Maximum size of a response to get; 0 for no limit
     #[arg(long, global = true, hide_short_help = true, value_name = "BYTES")]
     #[arg(env = "ETCDCTL_MAX_RECV_BYTES")]
     max_recv_bytes: Option<usize>,
@@ -59,7 +59,7 @@ pub(crate) struct TransportArgs {
     #[arg(long, global = true, hide_short_help = true, value_name = "NAME")]
     #[arg(env = "ETCDCTL_DISCOVERY_SRV_NAME")]
     discovery_srv_name: Option<String>,
-    /// With false, only records with TLS count [default: true]
+    /// If false, only records with TLS are used [default: true]
     #[arg(long, global = true, hide_short_help = true, value_name = "BOOL")]
     #[arg(env = "ETCDCTL_INSECURE_DISCOVERY", action = ArgAction::Set)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -74,7 +74,7 @@ fn parse_duration_or_zero(text: &str) -> Result<Duration, String> {
 }
 
 fn parse_token(text: &str) -> Result<HeaderValue, &'static str> {
-    let mut token = HeaderValue::from_str(text).map_err(|_| "a token has no control characters")?;
+    let mut token = HeaderValue::from_str(text).map_err(|_| "a token must not contain control characters")?;
     token.set_sensitive(true);
     Ok(token)
 }

@@ -44,7 +44,7 @@ pub struct WatchArgs {
     /// The key, or the first key of a range
     #[arg(value_parser = bytes_parser(), env = "ETCDCTL_WATCH_KEY", required_unless_present = "interactive")]
     pub key: Option<Bytes>,
-    /// The key at which the range ends (not part of it)
+    /// The end of the range (exclusive)
     #[arg(value_parser = range_end_parser(), env = "ETCDCTL_WATCH_RANGE_END", conflicts_with_all = ["prefix", "from_key"])]
     pub range_end: Option<Bytes>,
     /// All keys that begin with KEY
@@ -65,7 +65,7 @@ pub struct WatchArgs {
     /// Omit deletions
     #[arg(long)]
     pub no_delete: bool,
-    /// Report regularly up to which revision all changes have been received
+    /// Periodically report the revision up to which all changes have been received
     #[arg(long)]
     pub progress_notify: bool,
     /// Read watches from standard input: each line is `watch` with its flags and keys, or `progress`

@@ -33,7 +33,7 @@ pub(crate) enum WordError {
     UnknownEscape(char),
     #[error(r#"\{0} is not a valid escape, such as \x7f, \177, \u00e9 or \U0001f980"#)]
     WrongEscape(String),
-    #[error("a word looks like JSON but is none, and would lose its quotes: put it in single quotes")]
+    #[error("a word looks like JSON but is not valid, and would lose its quotes: put it in single quotes")]
     BrokenJson,
     #[error("the line has more than the limit of {WORDS_MAX} words")]
     TooMany,
@@ -170,7 +170,7 @@ pub(super) fn note_on(line: &str) -> String {
             '\r' => "a carriage return, which alone does not end a line",
             c if is_typographic(c) => "a typographic quote, which does not quote",
             '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => "which is invisible",
-            c if c.is_whitespace() && !is_space(c) => "which is no ordinary space",
+            c if c.is_whitespace() && !is_space(c) => "which is not an ordinary space",
             c if c.is_control() && !is_space(c) => "a control character",
             _ => return None,
         };

@@ -53,7 +53,7 @@ async fn a_destroyed_cluster_comes_back_at_a_chosen_time() {
     for (keys, what) in [(1, "the cluster has revision"), (20, "the cluster differs")] {
         other.write("other", keys).await;
         let verify = format!("archive verify {url} --against-cluster --identity {identity}");
-        world.fails(&other.line(&verify), &[what, "timeline 1 is of cluster"]);
+        world.fails(&other.line(&verify), &[what, "timeline 1 belongs to cluster"]);
     }
     other.destroy();
 

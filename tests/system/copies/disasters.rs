@@ -158,7 +158,7 @@ async fn an_older_disk_leaves_the_archived_history_where_the_copy_was_made() {
     assert!(list.contains("from revision 2 of timeline 1"), "{list}");
     world.fails(
         &east.line(&format!("revert lost/ --prefix --to 4 --from {url} --yes")),
-        &["left after revision 2"],
+        &["diverged after revision 2"],
     );
 }
 
@@ -235,7 +235,7 @@ async fn an_archive_that_has_stopped_does_not_pass_for_current() {
             "snapshot restore {url} --to {now} --data-dir {}",
             world.path("new")
         ),
-        "before the time that was asked for",
+        "before the requested time",
     );
 
     // Now the cluster no longer knows when the first missing write was made.
@@ -265,7 +265,7 @@ async fn writes_that_an_archive_is_known_to_lack_are_reported() {
     east.kill();
 
     std::fs::remove_dir_all(world.path("archive/0002/backup")).unwrap();
-    let no_backup = "timeline 2 has succeeded timeline 1, but has no full backup yet";
+    let no_backup = "timeline 2 follows timeline 1, but has no full backup yet";
     world.fails(&verify, &[no_backup]);
     world.warns(&restore("without-backup"), no_backup);
     world.run(&format!("{verify} --timeline 1"));
@@ -274,7 +274,7 @@ async fn writes_that_an_archive_is_known_to_lack_are_reported() {
     let forced = r#"{"forced":{"cluster_id":10,"revision":1000000000000}}"#;
     std::fs::write(world.path("archive/0001/successor"), forced).unwrap();
     for line in [&verify, &restore("replaced")] {
-        world.warns(line, "cluster a has taken over by force");
+        world.warns(line, "cluster a was promoted by force");
     }
 
     std::fs::remove_dir_all(world.path("archive/0001/log")).unwrap();
@@ -426,7 +426,7 @@ async fn a_standby_keeps_its_data_from_a_primary_with_empty_disks() {
     let promoted = world.output(&west.line("standby promote --force --yes"));
     assert!(
         String::from_utf8_lossy(&promoted.stderr)
-            .contains("It could copy nothing more: the source has another history"),
+            .contains("It could not copy any more writes: the source has another history"),
         "{promoted:?}"
     );
     assert_eq!(west.keys_at(0).await, real);

@@ -78,7 +78,7 @@ impl Due {
             "the archive is behind: it ends at revision {reached}, but the cluster had revision {} more than {:?} ago",
             self.revision, self.max_lag
         );
-        let hint = "`status` shows why, and all members need this URL as --archive; meanwhile, save a backup with `snapshot save`";
+        let hint = "run `status` to see why, and check that all members have this URL as --archive; meanwhile, save a backup with `snapshot save`";
         Err(Failure::new(Exit::Other, what, hint))
     }
 
@@ -90,7 +90,7 @@ impl Due {
         };
         if Duration::from_millis(archive.lag_ms) > self.max_lag {
             errln!(
-                "warning: the leader reports a lag of {} s for {}, which may lack changes of leases, users and roles; `status` shows why",
+                "warning: the leader reports a lag of {} s for {}, which may lack changes to leases, users and roles; `status` shows why",
                 archive.lag_ms / 1000,
                 Plain(&archive.url)
             );

@@ -27,10 +27,10 @@ use crate::{
 };
 
 const VERIFY_HELP: &str = "\
-Restores from the last full backup but one to the last, compares the result with that backup, and then restores the newest point. Every \
-object on the way is checked. The exit code is 0 only if all of that succeeds.";
+Replays the changes between the two newest full backups, compares the result with the newer one, and then restores the newest point. Every \
+object that is read is checked. The exit code is 0 only if all of that succeeds.";
 
-/// Look into an archive, which `node --archive` writes
+/// Inspect an archive written by `node --archive`
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "archive")]
 pub(crate) enum ArchiveCommand {
@@ -39,7 +39,7 @@ pub(crate) enum ArchiveCommand {
         /// The archive
         url: String,
     },
-    /// Restore the archive in a scratch folder, and compare hashes
+    /// Restore the archive in a temporary directory, and compare hashes
     #[command(after_help = VERIFY_HELP)]
     Verify {
         /// The archive
@@ -181,7 +181,7 @@ fn as_table(listed: &[(Vec<Span>, Timeline)], default: Option<u32>) -> String {
         }
         let rivals: Vec<String> = timeline.rivals().iter().map(ToString::to_string).collect();
         let beside = format!(
-            ", went on beside {}, so a restore needs --timeline",
+            ", diverged from {}, so a restore needs --timeline",
             rivals.join(" and ")
         );
         let remarks = [

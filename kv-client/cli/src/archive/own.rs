@@ -8,7 +8,7 @@ use kv_client::{Client, When};
 use super::source::{ReadFlags, point_of, read_from};
 use crate::exit::{Exit, Failure};
 
-const HINT: &str = "nothing was changed; to take values from another history, name its timeline with --timeline: `archive list URL` shows them";
+const HINT: &str = "nothing was changed; to read values from another lineage, select its timeline with --timeline: `archive list URL` shows them";
 
 /// Another history has other values at the same revisions and times, so it is read only if `--timeline` names it.
 pub(crate) async fn read_own(
@@ -40,7 +40,7 @@ pub(crate) async fn read_own(
     if timelines.is_empty() {
         return Err(Failure::new(
             Exit::Other,
-            format!("{archive} has no timeline of this cluster's history"),
+            format!("{archive} has no timeline of this cluster's lineage"),
             HINT,
         ));
     }
@@ -55,7 +55,7 @@ pub(crate) async fn read_own(
             .map(|()| restored),
         Some(through) => {
             let what = format!(
-                "that point is {} in timeline {}, which this cluster left after revision {through}",
+                "that point is {} in timeline {}, from which this cluster diverged after revision {through}",
                 restored.reached, restored.timeline
             );
             Err(Failure::new(Exit::Other, what, HINT))

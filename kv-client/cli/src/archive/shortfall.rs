@@ -47,11 +47,11 @@ impl fmt::Display for Shortfall {
             ),
             Shortfall::NoBackup { timeline, later } => write!(
                 f,
-                "timeline {later} has succeeded timeline {timeline}, but has no full backup yet, so its writes cannot be restored"
+                "timeline {later} follows timeline {timeline}, but has no full backup yet, so its writes cannot be restored"
             ),
             Shortfall::Replaced { timeline, by } => write!(
                 f,
-                "cluster {by:x} has taken over by force, and timeline {timeline} lacks its writes"
+                "cluster {by:x} was promoted by force, and timeline {timeline} lacks its writes"
             ),
         }
     }

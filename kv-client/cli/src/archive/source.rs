@@ -23,7 +23,7 @@ pub(crate) struct ReadFlags {
     /// File with the private key, if the archive or backup is encrypted
     #[arg(long, env = "QUORATE_IDENTITY", value_name = "FILE")]
     pub(crate) identity: Option<PathBuf>,
-    /// Read this timeline of the archive [default: the latest one that has the point]
+    /// Read this timeline of the archive [default: the latest one that contains the requested point]
     #[arg(long, value_name = "N")]
     pub(crate) timeline: Option<u32>,
 }
@@ -37,14 +37,14 @@ impl From<ArchiveError> for Failure {
             ),
             ArchiveError::Key(_) => (
                 Exit::Other,
-                "name the file that age-keygen has written, in QUORATE_IDENTITY, or with --identity if the command has that flag",
+                "specify the key file from age-keygen in QUORATE_IDENTITY, or with --identity if the command has that flag",
             ),
             ArchiveError::NoPoint(_) | ArchiveError::Damaged { .. } => {
                 (Exit::Other, "`archive list URL` shows what can be restored")
             }
             ArchiveError::Io(_) => (
                 Exit::Other,
-                "it needs free space for a full backup and the changes since, twice",
+                "this needs free space for twice the size of a full backup and the changes after it",
             ),
             _ if error.is_transient() => (
                 Exit::Other,
@@ -52,7 +52,7 @@ impl From<ArchiveError> for Failure {
             ),
             _ => (
                 Exit::Other,
-                "check the URL, and the variables with the endpoint and the credentials, such as AWS_ENDPOINT_URL",
+                "check the URL, and the endpoint and credential variables, such as AWS_ENDPOINT_URL",
             ),
         };
         Failure::new(exit, error.to_string(), hint)
@@ -107,7 +107,7 @@ impl ReadFlags {
         Err(Failure::new(
             Exit::Other,
             what,
-            "give the URL that the nodes have as --archive",
+            "use the URL from the nodes' --archive flag",
         ))
     }
 
@@ -160,7 +160,7 @@ fn warn_of_later_writes(timelines: &[Timeline], point: Point, restored: &Restore
     match point {
         Point::Newest => {}
         Point::Time(unix_ms) if unix_ms > restored.reached.unix_ms => errln!(
-            "warning: timeline {} ends with {}, before the time that was asked for; any writes in between are missing",
+            "warning: timeline {} ends with {}, before the requested time; any writes in between are missing",
             timeline.number,
             restored.reached
         ),

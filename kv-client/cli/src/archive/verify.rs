@@ -22,10 +22,11 @@ use crate::{
 /// Keys that are read from a cluster at a time.
 const PAGE_KEYS: i64 = 1_000;
 
-const BACKUP_DIFFERS: &str = "do not rely on this archive: save a backup, and begin a new one at another URL";
+const BACKUP_DIFFERS: &str =
+    "do not rely on this archive: save a backup, and start a new archive at another URL";
 /// A cluster that was founded again on empty disks has the same ID as the one that wrote the archive.
-const CLUSTER_DIFFERS: &str = "keep this archive: if the cluster has lost data, it may be the only copy, and `status` says so. Otherwise \
-                               save a backup, and begin a new archive at another URL";
+const CLUSTER_DIFFERS: &str = "keep this archive: if `status` reports that the cluster has lost data, it may be the only copy. Otherwise \
+                               save a backup, and start a new archive at another URL";
 
 /// The number of keys and their hash.
 type Contents = (usize, u128);
@@ -36,15 +37,15 @@ pub(super) async fn choose_timeline(archive: &Archive, read: &ReadFlags) -> Resu
     let timeline = timelines.pop().expect("there is one");
     if let Some(rival) = timeline.rivals().first().filter(|_| read.timeline.is_none()) {
         let what = format!(
-            "timelines {rival} and {} are of different histories that both went on",
+            "timelines {rival} and {} belong to different lineages, and both have continued",
             timeline.number
         );
-        let hint = "a restore needs --timeline, and so does this; `archive list URL` shows both";
+        let hint = "choose one with --timeline, as for a restore; `archive list URL` shows both";
         return Err(Failure::new(Exit::Other, what, hint));
     }
     for shortfall in Shortfall::all_of(&timeline, &timelines) {
         if shortfall.is_fault() {
-            let hint = "a running cluster uploads a full backup by itself, and `status` shows what prevents that; `archive list URL` shows what can be restored";
+            let hint = "a running cluster uploads a full backup automatically, and `status` shows why it has not; `archive list URL` shows what can be restored";
             return Err(Failure::new(Exit::Other, shortfall.to_string(), hint));
         }
         errln!("warning: {shortfall}");
@@ -149,7 +150,7 @@ fn compare(restored: Contents, other: Contents, name: &str, hint: &str) -> Resul
         return print(format!("It has the same hash as {name}\n"));
     }
     let what = format!(
-        "{name} differs from it: {}, hash {:032x}",
+        "{name} differs from the restored data: {}, hash {:032x}",
         count(other.0, "key"),
         other.1
     );
@@ -177,8 +178,8 @@ pub(super) async fn compare_with_cluster(
         return Err(Failure::new(
             Exit::Other,
             format!("the cluster has revision {current}, but the archive has {revision}"),
-            "if the cluster has lost its data, restore it from this archive, which may be the only copy. If it was restored, wait until \
-             `status` says that its archive has a revision",
+            "if the cluster has lost its data, restore it from this archive, which may be the only copy. If it was restored, wait \
+             until `status` shows an archived revision",
         ));
     }
     let contents = of_cluster(client, revision).await?;
@@ -190,7 +191,7 @@ pub(super) fn explain_other_cluster(failure: Failure, timeline: &Timeline, clust
     match timeline.cluster_id() {
         Some(writer) if writer != cluster_id && failure.exit == Exit::Other => Failure {
             hint: format!(
-                "check --endpoints and --timeline: this is cluster {cluster_id:x}, and timeline {} is of cluster {writer:x}",
+                "check --endpoints and --timeline: this is cluster {cluster_id:x}, and timeline {} belongs to cluster {writer:x}",
                 timeline.number
             ),
             ..failure

@@ -30,7 +30,7 @@ pub enum BenchCommand {
 }
 
 const WATCH_HELP: &str = "\
-Every watcher follows all keys with the prefix, on a separate stream. The row watch counts the events of all watchers; \
+Every watcher follows all keys with the prefix, on a separate stream. The watch row counts the events of all watchers; \
 its latency is the time from when a put was sent until a watcher received the event. Idle watchers follow keys that \
 are never written. The keys are deleted afterwards.";
 

@@ -26,17 +26,17 @@ Each client has a lease, takes the lock through the Lock service, and releases i
 for the other clients, so raise --command-timeout for hundreds of them. The leases are revoked afterwards.
 Ctrl-C ends the load and prints the results so far.";
 
-/// Take and release one lock in turn
+/// Acquire and release one lock from competing clients
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "lock", after_help = HELP)]
 pub(crate) struct LockBenchArgs {
-    /// Clients that want the lock
+    /// Clients that compete for the lock
     #[arg(long, default_value_t = 8, value_parser = Grouped(clap::value_parser!(u32).range(1..=65_536)))]
     clients: u32,
     /// Connections, spread over the endpoints
     #[arg(long, default_value_t = 10, value_parser = Grouped(clap::value_parser!(u32).range(1..=4_096)))]
     conns: u32,
-    /// Stop after the lock has been taken this often
+    /// Stop after the lock has been acquired this many times
     #[arg(long, default_value_t = 2_000, value_parser = Grouped(clap::value_parser!(u64).range(1..)), conflicts_with = "duration")]
     total: u64,
     /// Stop after this time instead

@@ -37,7 +37,7 @@ pub enum CommandLine {
 #[derive(Clone, Debug)]
 pub struct OtherCommand(pub(super) Cli);
 
-/// Command-line client of Quorate, and of any etcd v3 server.
+/// Command-line client for Quorate and any etcd v3 server.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "kv-client", version)]
 pub struct Args {
@@ -125,7 +125,7 @@ pub enum Command {
     /// Save, check and restore backups
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Move from a running etcd to a new cluster without stopping its clients
+    /// Migrate from a running etcd to a new cluster without stopping its clients
     #[command(after_help = MIGRATE_HELP)]
     Migrate(MigrateArgs),
     /// Create a new cluster from the data of a cluster that lost its quorum
@@ -133,7 +133,7 @@ pub enum Command {
     /// Measure throughput and latency
     #[command(subcommand)]
     Bench(BenchCommand),
-    /// Print the versions of this program and of the etcd API
+    /// Print the version of this binary and the etcd API version
     Version,
     /// Print a completion script for a shell
     Completion {

@@ -175,7 +175,7 @@ impl Source {
         Err(Failure::new(
             Exit::Other,
             "etcd has raised alarms, so it may not work correctly",
-            "see `etcdctl alarm list`, and solve the problem before the move",
+            "see `etcdctl alarm list`, and solve the problem before migrating",
         ))
     }
 
@@ -204,7 +204,7 @@ impl Source {
             let cleared = self.change_alarm(AlarmAction::Deactivate, alarm).await;
             cleared.map_err(|failure| Failure {
                 what: format!(
-                    "the move has failed, and etcd may still reject writes: {}",
+                    "the cutover has failed, and etcd may still reject writes: {}",
                     failure.what
                 ),
                 hint: "run `etcdctl alarm disarm` if it does".to_owned(),

@@ -8,19 +8,19 @@ use kv_client::When;
 use crate::{archive::ReadFlags, values::bytes_parser, when_text};
 
 const UNDO_HELP: &str = "\
-Shows what would change, and asks. The result is one new revision, which can be undone in turn. Nothing happens if one of the keys \
-has changed since, unless --keep-later or --force is given. A value whose lease has ended does not return. `history KEY` lists the \
+Shows what would change, and asks for confirmation. The result is one new revision, which can be undone in turn. Nothing happens if one of the keys \
+has changed since, unless --keep-later or --force is given. A value whose lease has ended is not restored. `history KEY` lists the \
 revisions of a key.";
 
 const REVERT_HELP: &str = "\
-Shows what would change, and asks. The result is one new revision, which can be undone. Keys that did not exist at that revision are \
-deleted, and so are those whose lease of that time has ended.";
+Shows what would change, and asks for confirmation. The result is one new revision, which can be undone. Keys that did not exist at that revision are \
+deleted, and so are keys whose lease has since ended.";
 
 const EXPORT_HELP: &str = "\
 Each key has a line of its own. Text is written as text, anything else as {\"base64\": \"…\"}. Keys with a lease are left out.";
 
 const IMPORT_HELP: &str = "\
-Reads the JSON of `export`, of `etcdctl get -w json` and of `consul kv export`. Shows what would change, and asks. The result is one \
+Reads the JSON of `export`, of `etcdctl get -w json` and of `consul kv export`. Shows what would change, and asks for confirmation. The result is one \
 new revision, which can be undone.";
 
 // No doc comment: clap would make it the description of the whole program.
@@ -38,13 +38,13 @@ pub(crate) enum RewriteCommand {
         /// Leave keys that have changed since as they are, and undo the rest
         #[arg(long, conflicts_with = "force")]
         keep_later: bool,
-        /// If the revision was written with --in-parts: take back all those parts
+        /// If the revision was written with --in-parts: undo all of its parts
         #[arg(long)]
         all_parts: bool,
         #[command(flatten)]
         consent: Consent,
     },
-    /// Make a key, or all keys with a prefix, what they were at a revision or time
+    /// Restore a key, or all keys with a prefix, to an earlier revision or time
     #[command(after_help = REVERT_HELP)]
     Revert(RevertArgs),
     /// Print all keys with a prefix as JSON that can be edited and imported
@@ -85,11 +85,11 @@ pub(crate) struct RevertArgs {
     /// In KEY, * stands for any bytes, including slashes
     #[arg(long)]
     pub(super) glob: bool,
-    /// The revision to go back to; or a time, such as 10m (ago) or 2026-03-01T14:30:00Z. A backup needs none
+    /// The revision to go back to; or a time, such as 10m (ago) or 2026-03-01T14:30:00Z. Optional for a backup
     #[arg(long, value_name = "REVISION|TIME", value_parser = when_text::parse, allow_negative_numbers = true)]
     #[arg(required_unless_present = "from")]
     pub(super) to: Option<When>,
-    /// Read the keys from this archive, or from this backup of Quorate or etcd
+    /// Read the keys from this archive, or from this Quorate or etcd backup
     #[arg(long, value_name = "URL|FILE")]
     pub(super) from: Option<String>,
     #[command(flatten)]
@@ -101,7 +101,7 @@ pub(crate) struct RevertArgs {
 // What the user agrees to.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Consent {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub(super) yes: bool,
     /// Only show what would change

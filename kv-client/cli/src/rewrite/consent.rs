@@ -124,7 +124,7 @@ impl Session {
             return Err(Failure::new(
                 Exit::Other,
                 what,
-                "nothing was changed; --in-parts uses several revisions, between which readers see only a part",
+                "nothing was changed; --in-parts uses several revisions, so readers may see a partial result",
             ));
         }
         let written = match whole {
@@ -159,16 +159,16 @@ fn unless_too_large(answer: Result<Report, Error>) -> Result<Option<Report>, Err
 fn verdict(job: &Job, total: &Total, consent: Consent) -> Outcome {
     let report = &total.report;
     if let (Job::Undo { revision, .. }, true) = (job, report.leaves_other_parts) {
-        errln!("note: revision {revision} is one of several parts; --all-parts takes back all of them");
+        errln!("note: revision {revision} is one of several parts; --all-parts undoes all of them");
     }
     if total.unanswered > 0 {
         errln!(
-            "note: the answer to {} was lost, so the numbers may be too low",
+            "note: the response to {} was lost, so the numbers may be too low",
             count(total.unanswered, "part")
         );
     }
     if let Some(written) = total.revisions.as_ref().filter(|written| written.count > 1) {
-        errln!("note: `undo {} --all-parts` takes this back", written.first);
+        errln!("note: `undo {} --all-parts` reverses this", written.first);
     }
     if report.found_no_keys {
         match job {
@@ -179,7 +179,7 @@ fn verdict(job: &Job, total: &Total, consent: Consent) -> Outcome {
                 return Err(Failure::new(
                     Exit::Other,
                     "no key matches, then or now",
-                    "check the pattern: only * is special, and --prefix lets anything follow",
+                    "check the pattern: only * is special, and --prefix allows any suffix",
                 ));
             }
             Job::Revert { .. } | Job::Import { is_restore: true, .. } => {
@@ -201,7 +201,7 @@ fn verdict(job: &Job, total: &Total, consent: Consent) -> Outcome {
         return Err(Failure::new(
             Exit::Other,
             format!(
-                "nothing was brought back: the lease of {} has ended",
+                "nothing was restored: the lease of {} has ended",
                 count(report.left_out, "key")
             ),
             "the program that held the lease must write its keys again; `history KEY --diff` shows their values",
@@ -220,7 +220,7 @@ fn ask(preview: &Total, is_in_parts: bool) -> Result<(), Failure> {
     if !is_in_parts {
         return confirm("Apply? [y/N] ", "nothing was changed; pass --yes, or --dry-run");
     }
-    errln!("This takes several revisions. Until the last one, readers see only a part of it.");
+    errln!("This takes several revisions. Until the last one, readers see a partial result.");
     confirm(
         "Apply in parts? [y/N] ",
         "nothing was changed; pass --yes --in-parts, or --dry-run",
@@ -231,7 +231,7 @@ fn ask(preview: &Total, is_in_parts: bool) -> Result<(), Failure> {
 pub(crate) fn confirm(question: &str, hint: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::usage(
-            "cannot ask, because standard input is not a terminal",
+            "cannot ask for confirmation, because standard input is not a terminal",
             hint,
         ));
     }

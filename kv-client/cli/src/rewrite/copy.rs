@@ -24,7 +24,7 @@ pub(super) async fn read(
 ) -> Result<Job, Failure> {
     let (path, mut spool) = (Path::new(place), Spool::default());
     if path.is_dir() {
-        let hint = "give a file from `snapshot save`, or the URL of an archive, such as file:///PATH";
+        let hint = "specify a file from `snapshot save`, or the URL of an archive, such as file:///PATH";
         return Err(Failure::usage(format!("{place} is a directory"), hint));
     }
     let origin = match (snapshot::plain_file(path, read).await?, to) {
@@ -42,7 +42,7 @@ pub(super) async fn read(
         (None, None) => {
             return Err(Failure::usage(
                 format!("there is no backup at {place}"),
-                "for an archive, say with --to how far to go back",
+                "for an archive, specify a revision or time with --to",
             ));
         }
     };
@@ -80,7 +80,7 @@ fn from_backup(
         Some(When::Revision(revision)) => Some(revision),
         Some(_) => {
             return Err(Failure::usage(
-                "a backup is read at a revision, and not at a time",
+                "a backup can only be read at a revision, not at a time",
                 "omit --to for the state in which it was saved",
             ));
         }
@@ -125,7 +125,7 @@ fn follow(spool: &mut Spool, keys: &Selector, record: &Record) -> Result<(), Fai
                 Failure::new(
                     Exit::Other,
                     error.to_string(),
-                    "nothing was changed; revert fewer keys, or make room",
+                    "nothing was changed; revert fewer keys, or free some space",
                 )
             })?;
         }

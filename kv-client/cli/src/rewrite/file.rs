@@ -49,7 +49,7 @@ pub(super) fn import(path: &Path, prune: bool, prefix: Option<&Bytes>) -> Result
     progress.set_length(path.metadata().map_or(0, |file| file.len()));
     let mut input: Box<dyn Read> = match path == Path::new("-") {
         true if SharedStdin::has_commands() => {
-            return Err(bad("standard input has the commands", "name a file"));
+            return Err(bad("standard input is already used for commands", "name a file"));
         }
         true => Box::new(io::stdin().lock()),
         false => Box::new(

@@ -82,7 +82,7 @@ impl Session {
         }
         if !args.prefix && args.key.ends_with(b"/") {
             errln!(
-                "note: without --prefix, this concerns only {}",
+                "note: without --prefix, this matches only {}",
                 if keys.is_range() {
                     "one key"
                 } else {
@@ -98,7 +98,7 @@ impl Session {
             }),
             (None, _) => Err(Failure::usage(
                 "--timeline needs an archive",
-                "name it with --from",
+                "specify it with --from",
             )),
         }
     }

@@ -209,10 +209,12 @@ fn stopped(cause: Failure, total: &Total, is_unknown: bool) -> Failure {
         _ if cause.what.contains("rejected") => format!("{}. ", cause.hint),
         _ => String::new(),
     };
-    let back = total
-        .revisions
-        .as_ref()
-        .map(|written| format!("; `undo {} --all-parts` takes back what is done", written.first));
+    let back = total.revisions.as_ref().map(|written| {
+        format!(
+            "; `undo {} --all-parts` undoes the parts already written",
+            written.first
+        )
+    });
     Failure::new(
         if is_unknown {
             Exit::OutcomeUnknown

@@ -48,7 +48,7 @@ impl Spool {
             let dir = std::env::temp_dir();
             let why = |error: io::Error| {
                 format!(
-                    "the values cannot be kept in {}, which TMPDIR chooses: {error}",
+                    "cannot store the values in the temporary directory {} (TMPDIR): {error}",
                     dir.display()
                 )
             };

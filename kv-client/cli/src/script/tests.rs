@@ -201,7 +201,7 @@ fn errors_name_the_line() {
     "\nput k 'it''s'\n"
       error: line 2: text directly after the closing quote ': put the whole key or value in one pair of quotes
     "\ndel a\"b c\"\n"
-      error: line 2: quotes in the middle of a word do not protect a space, so this would be a range: quote whole keys
+      error: line 2: quotes in the middle of a word do not protect a space, so this would be a range: quote the entire key
     "value(“k”) = v\n"
       error: line 1: expected a compare such as mod("key") > "0" (the line contains U+201C, a typographic quote, which does not quote)
     "mod(k) > 0\r\rdel k\r"

@@ -54,7 +54,7 @@ impl MemberFlags {
         let listed = members.get(name).ok_or_else(|| {
             invalid(
                 format!("couldn't find local name {name:?} in the initial cluster configuration"),
-                "list this member in --initial-cluster, and give its name with --name",
+                "list this member in --initial-cluster, and specify its name with --name",
             )
         })?;
         let given = self.initial_advertise_peer_urls.clone();
@@ -69,7 +69,7 @@ impl MemberFlags {
                 format!(
                     "--initial-cluster has {name}={listed}, but --initial-advertise-peer-urls is {given}"
                 ),
-                "give the same URLs in both flags",
+                "use the same URLs in both flags",
             ));
         }
         Ok(Some(Founder {
@@ -119,7 +119,7 @@ fn peer_url(url: &str, flag: &str) -> Result<String, Failure> {
         Some((Some(false), address)) => Ok(format!("http://{address}")),
         _ => Err(invalid(
             format!("{flag}: {url:?} is not a peer URL"),
-            "give a scheme, a host and a port, as in http://HOST:2380",
+            "specify a scheme, a host and a port, as in http://HOST:2380",
         )),
     }
 }

@@ -29,7 +29,7 @@ use crate::{
 /// Arguments of `snapshot restore`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Restore {
-    /// The backup, from a node or from etcd, also packed with gzip or zip, encrypted, or at a URL; the URL of an archive; or the data
+    /// A Quorate or etcd backup (a file or URL, optionally gzip, zip or encrypted); the URL of an archive; or the data
     /// directory of a stopped etcd
     file: PathBuf,
     /// For an archive: the revision or time to go back to, such as 10m (ago) or 2026-03-01T14:30:00Z [default: the newest]
@@ -40,7 +40,7 @@ pub struct Restore {
     /// Directory to create; if it exists, it must be empty [default: NAME.quorate, as for a node]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Number of revisions to skip, more than were written since the backup; clients that have seen those then read
+    /// Number of revisions to skip; use more than were written since the backup, so that clients read
     /// everything again
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = Grouped(clap::value_parser!(i64).range(0..=BUMP_MAX)))]
     bump_revision: i64,
@@ -78,7 +78,7 @@ Restore the same file for every member of the new cluster, and start them togeth
     --advertise-client-urls http://HOST1:2379 \\
     --listen-peer-urls http://0.0.0.0:2380
 
-Without --name and the --initial-… flags, those of the node describe the new cluster. It gets a new ID. Members that start \
+Without --name and the --initial-… flags, the node's own flags describe the new cluster. It gets a new ID. Members that start \
 without the backup, or with a different one, are rejected.";
 
 /// The default port for clients of a node. The next port is for its peers.
@@ -90,7 +90,7 @@ pub(super) async fn run(args: &Restore) -> Outcome {
     let founder = args.member.founder()?;
     if args.member.lack_list() {
         errln!(
-            "Without --initial-cluster, the flags that describe members have no effect here. Give them to `quorate node`."
+            "Without --initial-cluster, the flags that describe members have no effect here. Pass them to `quorate node`."
         );
     }
     let default_dir = || format!("{}.quorate", args.member.name()).into();
@@ -113,7 +113,7 @@ pub(super) async fn run(args: &Restore) -> Outcome {
     finished.map_err(|error| unwritable(data_dir, &error))?;
     warn_of(&checked.origin);
     if args.wal_dir.is_some() {
-        errln!("--wal-dir has no effect here, because a node creates its log: give it to `quorate node`");
+        errln!("--wal-dir has no effect here, because a node creates its log: pass it to `quorate node`");
     }
     let revision = checked.revision + args.bump_revision;
     let next = how_to_start(data_dir, founder.as_ref());
@@ -193,7 +193,7 @@ async fn from_archive(
         return Err(Stopped::Rejected(Failure::new(
             Exit::Other,
             format!("there is neither a backup nor an archive at {archive}"),
-            "give the URL of a saved backup, or the one that the nodes have as --archive",
+            "specify the URL of a saved backup, or the URL from the nodes' --archive flag",
         )));
     }
     let restored = restored?;

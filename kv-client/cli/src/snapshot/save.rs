@@ -72,7 +72,7 @@ async fn save_at(client: &Client, endpoint: &str, url: &str) -> Result<Checked, 
     {
         return Err(Failure::usage(
             format!("{object} is an archive, which a backup of the same name would hide"),
-            "nothing was saved; choose a URL beside it, such as one that ends in .db",
+            "nothing was saved; choose a different URL, such as one that ends in .db",
         ));
     }
     if let Some(file) = object.local_path() {

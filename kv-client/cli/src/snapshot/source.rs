@@ -74,10 +74,10 @@ impl Source<'_> {
         if path.is_dir() {
             return Err(Failure::usage(
                 format!(
-                    "{} is a directory, but not the data directory of an etcd",
+                    "{} is a directory, but not an etcd data directory",
                     path.display()
                 ),
-                "give a backup made by `snapshot save`",
+                "specify a backup made by `snapshot save`",
             ));
         }
         Source::of(File::open(path), path)
@@ -176,7 +176,8 @@ impl Transfer<'_> {
     /// Copies the only backup in an archive.
     fn of_zip(self, archive: impl Read + Seek) -> Result<(), Failure> {
         let failed = |error| self.not_unpacked(&ZIP, &error);
-        let refused = |why: String| self.refused(&why, "unpack it with `unzip`, and give the backup itself");
+        let refused =
+            |why: String| self.refused(&why, "unpack it with `unzip`, and specify the extracted backup");
         let mut archive = ZipArchive::new(BufReader::new(archive)).map_err(failed)?;
         if archive.len() > ZIP_FILES_MAX {
             return Err(refused(format!(
@@ -316,10 +317,8 @@ impl<'a, R: Read> Tee<'a, R> {
         if self.bytes > self.bytes_max {
             let limit = size(self.bytes_max);
             return Err(self.to.refused(
-                &format!(
-                    "it is longer than the limit of {limit}, which its beginning and the free space allow"
-                ),
-                "if it is a backup, give it as a plain file",
+                &format!("it is longer than the limit of {limit}, set by its header and the free disk space"),
+                "if it is a backup, pass it as a plain file",
             ));
         }
         let written = self.to.out.write_all(piece);

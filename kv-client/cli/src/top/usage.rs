@@ -19,8 +19,8 @@ pub(super) const HEIGHT: u16 = 11;
 pub(super) fn draw(frame: &mut Frame<'_>, usage: Option<&Result<Usage, String>>, area: Rect) {
     let usage = match usage {
         Some(Ok(usage)) => usage,
-        Some(Err(why)) => return frame.render_widget(format!("Who loads the store: {why}").dim(), area),
-        None => return frame.render_widget("Who loads the store: counting …".dim(), area),
+        Some(Err(why)) => return frame.render_widget(format!("Top clients: {why}").dim(), area),
+        None => return frame.render_widget("Top clients: counting …".dim(), area),
     };
     let sizes = usage.largest.iter().map(|size| {
         let (bytes, prefix) = (binary_size(size.bytes), plain(&size.prefix));

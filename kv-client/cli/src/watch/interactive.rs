@@ -90,7 +90,7 @@ fn stdin_lines() -> impl Stream<Item = io::Result<String>> {
 fn unreadable(error: io::Error) -> Failure {
     Failure::usage(
         format!("standard input: {error}"),
-        "give lines such as: watch app/ --prefix",
+        "enter lines such as: watch app/ --prefix",
     )
 }
 

@@ -63,5 +63,5 @@ async fn updates_need_their_pods() {
     let output = output(&mut ours(&etcd, &["bench", "kube", "update"]), "").await;
     let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{printed}");
-    assert!(printed.contains("run the phase create first"), "{printed}");
+    assert!(printed.contains("run the create phase first"), "{printed}");
 }

@@ -17,6 +17,6 @@ async fn the_error_names_the_missing_program() {
     assert_eq!(
         String::from_utf8(output.stderr).unwrap(),
         "error: quorate is not installed\n\
-         hint: recover needs the program quorate, next to this program or in PATH\n"
+         hint: recover needs the quorate binary, next to this binary or in PATH\n"
     );
 }

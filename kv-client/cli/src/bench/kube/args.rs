@@ -9,11 +9,11 @@ use crate::{parse_duration, values::Grouped};
 const PODS_MAX: u64 = 1_000_000_000;
 
 const HELP: &str = "\
-Pods have about 3 kB. They are copies of real ones, with other names, IDs, addresses and times. Every run makes the same \
+Each pod is about 3 kB. They are copies of real ones, with other names, IDs, addresses and times. Every run makes the same \
 pods, so it can use those that an earlier one created. Each phase prints its results when it ends; with -w json, as one line. \
-Before update, the phase get reads the revisions of the pods.
+Before update, the get phase reads the revisions of the pods.
 
-Compactions discard the history of all keys, not only that of the pods. The pods stay in the store. To delete them:
+Compactions discard the history of all keys, not only the pods' history. The pods stay in the store. To delete them:
   kv-client del quorate-bench/pods/ --prefix
 Ctrl-C ends the load and prints the writes so far.";
 
@@ -30,11 +30,11 @@ pub(super) enum Phase {
     Compact,
 }
 
-/// Create, update, watch and list pods, as the API server of Kubernetes does
+/// Create, update, watch and list pods, as the Kubernetes API server does
 #[derive(Clone, Debug, clap::Parser)]
 #[command(name = "kube", after_help = HELP)]
 pub struct KubeArgs {
-    /// What to do, in this order
+    /// Phases to run, in this order
     #[arg(value_name = "PHASE", value_delimiter = ',', default_values = ["create", "update", "list"])]
     pub(super) phases: Vec<Phase>,
     /// Number of pods
@@ -52,7 +52,7 @@ pub struct KubeArgs {
     /// Connections for writes, spread over the endpoints
     #[arg(long, default_value_t = 3, value_parser = Grouped(clap::value_parser!(u32).range(1..=4_096)))]
     pub(super) conns: u32,
-    /// Watches of all pods with their previous values, spread over the endpoints
+    /// Number of watches on all pods, with their previous values, spread over the endpoints
     #[arg(long, default_value_t = 3, value_parser = Grouped(clap::value_parser!(u32).range(0..=4_096)))]
     pub(super) watchers: u32,
     /// Stop after this many updates
@@ -64,16 +64,16 @@ pub struct KubeArgs {
     /// Send this many updates per second; latency is then measured from when an update was due
     #[arg(long, value_parser = Grouped(clap::value_parser!(u64).range(1..=10_000_000)))]
     pub(super) rate: Option<u64>,
-    /// During the updates, begin a list this often, or as soon as the last one has ended
+    /// During the updates, start a list at this interval, or as soon as the previous one ends
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(super) list_every: Option<Duration>,
-    /// During the updates, compact this often, and keep the history of that long
+    /// During the updates, compact at this interval, keeping one interval of history
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(super) compact_every: Option<Duration>,
     /// Pods in a page of a list
     #[arg(long, default_value_t = 500, value_parser = Grouped(clap::value_parser!(i64).range(1..=1_000_000)))]
     pub(super) page_size: i64,
-    /// Write random bytes instead of pods, which cannot be compressed
+    /// Write incompressible random bytes instead of pods
     #[arg(long)]
     pub(super) random: bool,
     /// Prefix of all keys

@@ -178,6 +178,6 @@ fn missing(number: u64) -> Failure {
     Failure::new(
         crate::Exit::Other,
         format!("pod number {number} does not exist"),
-        "run the phase create first, with the same --pods and --prefix",
+        "run the create phase first, with the same --pods and --prefix",
     )
 }
