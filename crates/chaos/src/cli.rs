@@ -56,7 +56,7 @@ pub struct Args {
     /// How many times to inject it
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..), conflicts_with = "seconds")]
     rounds: u32,
-    /// For how long, instead of how many times; without either, a soak takes 60 s, and a machine is busy for 40 s
+    /// How long to run, instead of a number of times; by default, soak runs for 60 s, and busy for 40 s
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u64).range(1..))]
     seconds: Option<u64>,
     /// Seed of every random choice; by default a new one each time
@@ -78,16 +78,16 @@ pub struct Args {
     /// Run the nodes with another build of quorate
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// For a busy machine: number of threads that spin, per processor
+    /// For busy: number of spinning threads per processor
     #[arg(long, value_name = "N", default_value_t = 4)]
     spinning: usize,
-    /// Lower the nodes' priority by this much, so that everything else comes first
+    /// Lower the nodes' priority by this much, so that other processes take precedence
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=19))]
     nice: u8,
-    /// For a busy machine: do the same to nodes of this etcd afterwards, and compare
+    /// For busy: repeat the run with this etcd binary afterwards, and compare
     #[arg(long, value_name = "FILE")]
     etcd: Option<PathBuf>,
-    /// For lose-cluster: the program of MinIO, which becomes the S3 server of the archive
+    /// For lose-cluster: the MinIO binary, which is run as the archive's S3 server
     #[arg(long, value_name = "FILE", required_if_eq("fault", "lose-cluster"))]
     minio: Option<PathBuf>,
     /// For lose-cluster: milliseconds of acknowledged writes that the restored cluster may lack
@@ -102,10 +102,10 @@ pub struct Args {
     /// Milliseconds of load without faults after each fault
     #[arg(long, value_name = "MS", default_value_t = 1_500)]
     pause: u64,
-    /// Let each fault last 17 s, and check that `quorate status` names it within 15 s, blames no sound node, and is silent afterwards
+    /// Let each fault last 17 s, and check that `quorate status` reports it within 15 s, blames no healthy node, and has no findings afterwards
     #[arg(long, conflicts_with_all = ["compose", "demo", "binary"])]
     diagnosis: bool,
-    /// Where history, faults, logs, verdict and report go; by default a new directory below ./quorate-chaos
+    /// Directory for the history, faults, logs, verdict and report; by default a new directory below ./quorate-chaos
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Also keep the nodes' data
@@ -114,7 +114,7 @@ pub struct Args {
     /// Allow data on a file system in memory, although the run then does not test disks
     #[arg(long)]
     allow_ram: bool,
-    /// For --compose and --demo: a user with the role root.
+    /// For --compose and --demo: a user with the root role.
     #[command(flatten)]
     login: LoginArgs,
 }
@@ -158,7 +158,7 @@ fn check_again(dir: &Path) -> anyhow::Result<Conclusion> {
 async fn try_run(fault: Kind, args: &Args, shutdown: impl Future<Output = ()>) -> anyhow::Result<Conclusion> {
     ensure!(
         args.etcd.is_none() || fault == Kind::Busy,
-        "--etcd can only be used with the fault busy"
+        "--etcd can only be used with the busy fault"
     );
     let (abilities, left_out) = abilities(fault, args)?;
     if abilities.cutting == Cutting::Packets || abilities.disks {

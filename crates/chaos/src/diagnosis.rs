@@ -216,7 +216,7 @@ fn judge(fault: &Injected, nodes: usize) -> anyhow::Result<()> {
 pub(crate) fn check(faults: &[Injected], nodes: usize, ended: anyhow::Result<()>) -> Check {
     let judged = |fault: &Injected| judge(fault, nodes).with_context(|| fault.words.clone());
     finding(
-        "the status names each fault in time, blames no sound node, and has no finding without a fault",
+        "the status names each fault in time, blames no healthy node, and has no finding without a fault",
         faults
             .iter()
             .filter(|fault| has_diagnosis(&fault.fault.what))

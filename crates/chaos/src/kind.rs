@@ -40,25 +40,25 @@ pub(crate) enum Kind {
     Pause,
     /// Cut nodes off from each other, in the shape given by --shape
     Partition,
-    /// Lose 20 % of all packets between nodes
+    /// Drop 20 % of all packets between nodes
     Loss,
     /// Move the wall clock of a node by an hour, once or back and forth
     Clock,
-    /// Delay every write to a node's disk, at times or constantly
+    /// Delay every write to a node's disk, intermittently or constantly
     SlowDisk,
-    /// Leave no room on a node's disk
+    /// Fill a node's disk
     FullDisk,
     /// Kill a node and flip bits in its log or its store
     Corrupt,
     /// Stop and restart all nodes, one after another
     RollingRestart,
-    /// Replace the build of --binary with this one, node by node, once
+    /// Perform one rolling upgrade from --binary to this build
     Upgrade,
-    /// Keep processors and disk busy with other programs, which should cost no leader
+    /// Keep processors and disk busy with other programs, which should not cause an election
     Busy,
     /// Kill leaders and freeze the archive's server; then destroy all nodes, and restore them from the archive
     LoseCluster,
-    /// Put all nodes but one follower back to earlier copies of their disks; one of them may lose its disk instead
+    /// Roll back all nodes except one follower to earlier copies of their disks; one of them may lose its disk instead
     RestoreDisks,
     /// All of these at random, except upgrades, a busy machine, the loss of the cluster and restored disks
     Soak,

@@ -73,7 +73,7 @@ pub(crate) fn enter() -> anyhow::Result<()> {
         return Ok(());
     }
     let error = unshare()
-        .arg(std::env::current_exe().context("cannot find the path of this program")?)
+        .arg(std::env::current_exe().context("cannot find the path of this binary")?)
         .args(std::env::args_os().skip(1))
         .env(INSIDE, if is_root() { "root" } else { "user" })
         .exec();

@@ -55,7 +55,7 @@ impl Disk {
                 _ => Ok(()),
             };
         }
-        let file = std::fs::File::create(&ballast).context("cannot create the ballast")?;
+        let file = std::fs::File::create(&ballast).context("cannot create the file that fills the disk")?;
         let mut length = 0;
         // Allocates smaller and smaller pieces until no block is free.
         for piece in [64 << 20, 1 << 20, 64 << 10, 4 << 10] {

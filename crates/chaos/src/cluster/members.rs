@@ -11,7 +11,7 @@ impl Cluster {
     /// Returns its name.
     pub(crate) async fn add_node(&mut self, build: Build) -> anyhow::Result<String> {
         let Home::Own(site) = &mut self.home else {
-            bail!("only guests can be added to the user's cluster");
+            bail!("only temporary nodes can be added to the user's cluster");
         };
         let mut node = site.further_node(&self.nodes, build)?;
         self.announce(&node.own()?.peer_url.clone()).await?;
@@ -50,7 +50,7 @@ impl Cluster {
     pub(crate) async fn remove_node(&mut self, name: &str) -> anyhow::Result<()> {
         ensure!(
             self.is_own(),
-            "only guests can be removed from the user's cluster"
+            "only temporary nodes can be removed from the user's cluster"
         );
         remove_member(&self.client()?, name, &[]).await?;
         self.discard(name).await

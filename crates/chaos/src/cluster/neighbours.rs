@@ -81,7 +81,9 @@ impl Neighbours {
             };
             threads.into_iter().try_for_each(join)
         });
-        ended.await?.context("a neighbour could not write its file")
+        ended
+            .await?
+            .context("a background disk writer could not write its file")
     }
 }
 

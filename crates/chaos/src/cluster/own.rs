@@ -61,7 +61,7 @@ pub(crate) enum Build {
 
 /// The path of this program.
 pub(crate) fn this_program() -> anyhow::Result<PathBuf> {
-    std::env::current_exe().context("cannot find the path of this program")
+    std::env::current_exe().context("cannot find the path of this binary")
 }
 
 /// What all nodes of a cluster of our own share.
