@@ -49,7 +49,7 @@ pub(crate) enum OwnCommand {
     Node(kv_node::cli::Args),
     /// Create a new cluster from the data of a cluster that lost its quorum
     Recover(kv_node::recover::Args),
-    /// Make a backup of whatever can be read in a damaged data directory
+    /// Create a backup from the readable parts of a damaged data directory
     Salvage(kv_node::internals::SalvageArgs),
     /// Run the load balancer
     Balancer(Server<loadbalancer::internals::AllFlags>),

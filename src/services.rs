@@ -18,15 +18,15 @@ withdrawn when the command ends. Without COMMAND, announces a server that is alr
 On SIGTERM or Ctrl-C, withdraws the announcement, lets requests finish, and then passes the signal on. SIGHUP, SIGQUIT, SIGUSR1, \
 SIGUSR2 and SIGWINCH are passed on at once.
 
-Exits with the command's exit code, or 128 plus the signal that ended it. Otherwise 1 if the store refuses the announcement, 2 for \
+Exits with the command's exit code, or 128 plus the signal that ended it. Otherwise 1 if the store rejects the announcement, 2 for \
 invalid flags, and 126 or 127 if the command cannot be run.
 
 Example:
   quorate announce shop --address http://127.0.0.1:8000 --path / -- gunicorn shop:app";
 
 pub(crate) const SERVICES_HELP: &str = "\
-Checks each instance from this machine, by the balancer's rule. Prints a table, or JSON with -w json. The exit code is 0 even if \
-instances are down; the others are those of the client's commands.";
+Checks each instance from this machine, with the balancer's health check. Prints a table, or JSON with -w json. The exit code is 0 even if \
+instances are down; other exit codes are the same as for client commands.";
 
 /// The arguments of a command, with the flags that the client's commands have.
 #[derive(Debug, clap::Args)]

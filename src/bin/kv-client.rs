@@ -12,7 +12,7 @@ fn main() -> ExitCode {
     // There is no other place to report to if standard error is closed.
     let _ = writeln!(
         io::stderr(),
-        "error: {}\nhint: keep kv-client and quorate in one folder; in a checkout, scripts/build makes both",
+        "error: {}\nhint: keep kv-client and quorate in the same directory; in a checkout, scripts/build builds both",
         become_quorate()
     );
     ExitCode::FAILURE
@@ -22,7 +22,7 @@ fn main() -> ExitCode {
 fn become_quorate() -> String {
     let own = match env::current_exe().and_then(|own| own.canonicalize()) {
         Ok(own) => own,
-        Err(error) => return format!("cannot find the path of this program: {error}"),
+        Err(error) => return format!("cannot find the path of this binary: {error}"),
     };
     let quorate = own.with_file_name("quorate");
     if quorate.canonicalize().is_ok_and(|quorate| quorate == own) {

@@ -93,7 +93,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
          A web app, with https:// in --endpoints:\n\n{}\n\n\
          Administrators, as the user root on a direct connection to a node (etcdctl takes the same flags):\n\n{}\n\n\
          For the console, import {} into a browser. Its password is in {}.\n\n\
-         Copy only the files that a command names to its machine. Keep client-ca-key.pem and peer-ca-key.pem here: they can\n\
+         Copy to each machine only the files that its command names. Keep client-ca-key.pem and peer-ca-key.pem here: they can\n\
          issue certificates with full access.",
         certs.dir.display(),
         certs.end,

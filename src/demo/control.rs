@@ -339,7 +339,7 @@ async fn act(State(control): State<Control>, Path((name, action)): Path<(String,
         let mut nodes = control.0.nodes.lock();
         let mut others = nodes.iter().filter(|(other, _)| **other != name);
         if !condition.responds() && !others.any(|(_, node)| node.condition.responds()) {
-            let why = "This is the last node that runs, and this page needs one. Start another one first.";
+            let why = "This is the last running node, and this page needs one. Start another one first.";
             return (StatusCode::CONFLICT, why).into_response();
         }
         let Some(node) = nodes.get_mut(&name) else {
@@ -377,7 +377,7 @@ async fn guard(State(control): State<Control>, request: Request, next: Next) -> 
         _ => {
             return (
                 StatusCode::FORBIDDEN,
-                "open the console with the address that the demo prints\n",
+                "open the console with the link that the demo prints\n",
             )
                 .into_response();
         }

@@ -72,17 +72,17 @@ pub(crate) struct Args {
     /// Start no web apps: only services that announce a path are reachable over HTTP
     #[arg(long)]
     no_web_apps: bool,
-    /// Serve the files in a folder under a path, such as /assets=./public. Can be repeated
+    /// Serve the files in a directory under a path, such as /assets=./public. Can be repeated
     #[arg(long, value_name = "PATH=DIR")]
     web_files: Vec<String>,
     /// Also run this command, and restart it if it fails, such as --run 'api=./my-service --port 3000'. Can be repeated
     #[arg(long = "run", value_name = "NAME=COMMAND")]
     extras: Vec<Extra>,
-    /// Print the addresses only once this URL is served: its status is neither 404 nor 5xx. For the commands of --run. Can be repeated
+    /// Print the addresses only once this URL returns a status other than 404 or 5xx. Use with --run. Can be repeated
     #[arg(long, value_name = "URL")]
     wait_for: Vec<http::Uri>,
-    /// Printed with the addresses. Scripts set the variable, because other users can see flags, and the text may contain passwords.
-    /// Children do not inherit it
+    /// Text to print with the addresses. If it contains passwords, set the variable, because other users can see flags. Child
+    /// processes do not inherit it
     #[arg(long, env = "QUORATE_DEMO_NOTE", hide = true, hide_env_values = true)]
     note: Option<String>,
     /// For the balancer and the web apps
@@ -307,7 +307,7 @@ impl Demo {
         also: Also,
     ) -> anyhow::Result<Demo> {
         let login = login_args.credentials()?;
-        let binary = std::env::current_exe().context("cannot find this program's executable")?;
+        let binary = std::env::current_exe().context("cannot find the path of this binary")?;
         let mut plan = plan::children(&ports, data.path(), certs.as_ref());
         for balancer in plan.iter_mut().filter(|child| child.role == Role::Balancer) {
             let files = also.web_files.iter().map(|files| format!("--web-files={files}"));

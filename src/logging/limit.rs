@@ -73,12 +73,12 @@ impl<S: Subscriber> Layer<S> for Limit {
         match line {
             Line::This { left_out: 0 } | Line::Nothing => {}
             Line::This { left_out } => {
-                tracing::warn!(origin, left_out, "lines like the next one were only counted")
+                tracing::warn!(origin, left_out, "repeats of the next line were suppressed")
             }
             Line::Enough => {
                 tracing::warn!(
                     origin,
-                    "a line is repeated too often: for the rest of this minute it is only counted"
+                    "a line is repeated too often: it is suppressed for the rest of this minute"
                 );
             }
         }

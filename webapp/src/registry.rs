@@ -158,7 +158,7 @@ impl Registry {
                         return Ok(whose(stored, found, None));
                     }
                 }
-                Err(error) => tracing::debug!(%error, "cannot settle a registration yet"),
+                Err(error) => tracing::debug!(%error, "cannot determine the outcome of a registration yet"),
             }
         }
     }

@@ -31,7 +31,7 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// Another process uses the port.
-    #[error("cannot listen on {address}: the port is taken; choose another with --listen")]
+    #[error("cannot listen on {address}: the port is in use; choose another with --listen")]
     Taken {
         /// The requested address.
         address: String,

@@ -272,7 +272,7 @@ async fn a_taken_port_is_named_with_its_flag() {
     let error = Server::bind(&address).await.err().unwrap().to_string();
     assert_eq!(
         error,
-        format!("cannot listen on {address}: the port is taken; choose another with --listen")
+        format!("cannot listen on {address}: the port is in use; choose another with --listen")
     );
     let error = Server::bind("nonsense").await.err().unwrap().to_string();
     assert!(

@@ -123,7 +123,7 @@ async fn strangers_cannot_flood_the_log() {
     assert!(node.terminate(WITHIN).await.success());
     let log = node.log();
     assert!(
-        log.contains("for the rest of this minute it is only counted"),
+        log.contains("it is suppressed for the rest of this minute"),
         "{log}"
     );
     // With several threads, a line within the limit can be written after that notice, so only the total is certain.
