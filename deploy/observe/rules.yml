@@ -233,7 +233,7 @@ groups:
           runbook_url: docs/operating/runbooks.md#quoratearchivebehind
           summary: "{{ $labels.instance }} cannot keep the archive up to date."
           description: >-
-            Writes go on, but a restore would lack the latest ones. `quorate status` shows the reason.
+            Writes continue, but a restore would lack the latest ones. `quorate status` shows the reason.
 
       - alert: QuorateArchiveHasGap
         expr: increase(quorate_archive_gaps_total{job="quorate"}[15m]) > 0

@@ -71,7 +71,7 @@ pub struct Shipper {
 }
 
 /// Why a leader uploads nothing.
-pub const NOT_ENCRYPTING: &str = "this cluster encrypts its backups, but its leader lacks --encrypt-to: give all members the flag, or --encrypt-to none to stop encrypting";
+pub const NOT_ENCRYPTING: &str = "this cluster encrypts its archive and backups, but its leader lacks --encrypt-to: give all members the flag, or --encrypt-to none to stop encrypting";
 
 /// A position beyond any cluster's. The changes after it have no records, and all metadata.
 const END: Position = Position {

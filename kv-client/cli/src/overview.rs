@@ -89,7 +89,7 @@ impl Session {
             return Ok(Some(worst));
         }
         let hint = if findings.iter().any(|finding| finding.code == "history-forked") {
-            "resolve the diverged lineage first"
+            "resolve the forked history first"
         } else {
             "a majority of the voters must run and reach each other"
         };

@@ -13,7 +13,7 @@ use kv_proto::Method;
 use kv_serve::internals::Door;
 use tokio::{
     sync::{SetOnce, watch},
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
@@ -25,6 +25,7 @@ use super::{
     large_responses::admission::time_left,
     leader_wait::LeaderWait,
     probes,
+    session::needs_leader,
     starting::{self, Obstacle},
 };
 use crate::node::Node;
@@ -33,6 +34,9 @@ use crate::node::Node;
 const BRIEF_WAIT: Duration = Duration::from_millis(50);
 /// How long other gRPC calls wait for the node, because it may be the only endpoint of their client. A restarted node needs less, unless its store is large.
 const START_WAIT: Duration = Duration::from_secs(2);
+
+/// How long a request whose client would not try again waits for a quorum, unless its own deadline is earlier.
+const QUORUM_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Answers on the client port until the node serves clients. Clones share the state.
 #[derive(Clone)]
@@ -117,20 +121,37 @@ fn patience(path: &str, headers: &HeaderMap, node: Option<&Node>) -> Option<Dura
     }
 }
 
-/// Holds a call of etcd's Go client at a node that has restarted while there is no quorum, as a node that has kept running does. The client
-/// would otherwise use up its attempts long before its deadline. It opens streams again without a limit.
-async fn wait_for_quorum(node: &Node, path: &str, headers: &HeaderMap) {
-    if matches!(
+/// Until when a request for etcd's API waits at a node that has restarted while there is no quorum. etcd would accept no request meanwhile,
+/// so its clients would wait too. `None` if the request is to be refused at once.
+fn quorum_deadline(node: &Node, path: &str, headers: &HeaderMap) -> Option<Instant> {
+    let is_stream = matches!(
         Method::of_path(path),
         Some(Method::Watch | Method::LeaseKeepAlive)
-    ) {
-        return;
+    );
+    let (client, longest) = match Client::of(headers) {
+        _ if needs_leader(headers) || node.inner.peer_logs.history().is_outvoted() => return None,
+        // The Go client opens streams again without a limit, and has enough attempts for an election.
+        Client::EtcdGo if is_stream || !*node.leaderless().borrow() => return None,
+        Client::EtcdGo => (Client::EtcdGo, node.leader_wait_max()),
+        Client::Grpc => (Client::Grpc, QUORUM_WAIT_MAX),
+        Client::Http if gateway::is_path(path) => (Client::Grpc, QUORUM_WAIT_MAX),
+        Client::Http | Client::Quorate => return None,
+    };
+    Some(LeaderWait::new(client, headers).until(Instant::now(), longest))
+}
+
+/// Whether a node that has no leader gets one before the deadline.
+async fn gets_leader(node: &Node, deadline: Option<Instant>) -> bool {
+    let Some(deadline) = deadline.filter(|_| node.unled().is_some()) else {
+        return false;
+    };
+    while Instant::now() < deadline && !node.inner.stop.is_cancelled() {
+        sleep_until(deadline.min(Instant::now() + node.inner.leadership.tick())).await;
+        if node.unled().is_none() {
+            return true;
+        }
     }
-    let until = LeaderWait::new(Client::EtcdGo, headers).until(Instant::now(), node.leader_wait_max());
-    let mut leaderless = node.leaderless();
-    let stopping = node.stopping();
-    let has_leader = stopping.run_until_cancelled(leaderless.wait_for(|leaderless| !leaderless));
-    let _ = timeout_at(until, has_leader).await;
+    false
 }
 
 impl Admission {
@@ -195,16 +216,16 @@ impl Admission {
             let Ok(response) = self.starting.oneshot(request).await;
             return response;
         };
-        if client == Client::EtcdGo && !need.is_met_by(node) {
-            wait_for_quorum(node, request.uri().path(), request.headers()).await;
-        }
         let wait = if has_choice {
             BRIEF_WAIT
         } else {
             node.limits().request_timeout
         };
-        let is_admitted =
-            need.is_met_by(node) || node.serves_by(Instant::now() + wait).await || need.is_met_by(node);
+        let serves = || async {
+            need.is_met_by(node) || node.serves_by(Instant::now() + wait).await || need.is_met_by(node)
+        };
+        let deadline = quorum_deadline(node, request.uri().path(), request.headers());
+        let is_admitted = serves().await || (gets_leader(node, deadline).await && serves().await);
         if !is_admitted {
             let obstacle = node.unled().map_or(Obstacle::Behind, |_| Obstacle::NoLeader);
             return starting::refusal(client, request.uri().path(), obstacle);

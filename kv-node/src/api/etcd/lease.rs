@@ -130,8 +130,7 @@ async fn keep_alive(
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let id = request?.id;
     session.allow(Asked::LeaseRenew(id)).await?;
-    let renewed = session.node().renew_lease(id).await;
-    let ttl = renewed.map_err(ApiError::from)?;
+    let ttl = session.with_leader(|| session.node().renew_lease(id)).await?;
     // Only the primary decides when the lease ends. Checked afterwards, because the cluster may have been fenced meanwhile.
     session.require_primary()?;
     Ok(pb::LeaseKeepAliveResponse {

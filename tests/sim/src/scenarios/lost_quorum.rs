@@ -8,7 +8,7 @@ use kv_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_reques
 use tokio::time::{Instant, sleep};
 use tonic::{Status, Streaming};
 
-use super::{Cluster, Up, World, simulate, stop_all};
+use super::{Cluster, Up, World, cluster::text, simulate, stop_all};
 
 const GRPC: (&str, &str) = ("user-agent", "grpc-python/1.60");
 const GO: (&str, &str) = ("client-api-version", "3.5.0");
@@ -96,19 +96,23 @@ fn requests_that_wait_succeed_once_the_leader_is_back() {
             cluster.heal();
         };
         let json = cluster.send(0, Request::post("/v3/kv/put"), br#"{"key": "Yg=="}"#);
-        let (put, read, json, ()) = tokio::join!(
+        let renewal = Request::post("/v3/lease/keepalive");
+        let renewal = async { text(cluster.send(0, renewal, br#"{"ID": "7"}"#).await).await };
+        let (put, read, json, renewal, ()) = tokio::join!(
             call(&cluster, "Put", &[GRPC]),
             call(&cluster, "Range", &[GO]),
             json,
+            renewal,
             heal
         );
+        assert!(renewal.starts_with(r#"{"result":"#), "{renewal}");
         assert_eq!((&*put.0, &*read.0, json.status().as_u16()), ("", "", 200));
         stop_all(nodes).await;
     });
 }
 
 #[test]
-fn the_go_client_waits_at_a_member_that_has_restarted_without_a_quorum() {
+fn clients_of_etcd_wait_at_a_member_that_has_restarted_without_a_quorum() {
     simulate(async |world| {
         let (cluster, mut nodes) = found(world).await;
         cut_off(&cluster).await;
@@ -119,7 +123,13 @@ fn the_go_client_waits_at_a_member_that_has_restarted_without_a_quorum() {
             let (error, waited) = call(&cluster, "Range", &[GO, ("grpc-timeout", timeout)]).await;
             assert_eq!((&*error, waited), ("there is no connection available", tenths));
         }
-        cluster.heal();
+        let heal = async {
+            sleep(Duration::from_secs(20)).await;
+            cluster.heal();
+        };
+        let json = cluster.send(0, Request::post("/v3/kv/put"), br#"{"key": "Yg=="}"#);
+        let (put, json, ()) = tokio::join!(call(&cluster, "Put", &[GRPC]), json, heal);
+        assert_eq!((&*put.0, json.status().as_u16()), ("", 200));
         stop_all(nodes).await;
     });
 }
