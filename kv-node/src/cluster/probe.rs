@@ -12,9 +12,9 @@ use crate::consensus::peer::network::Transport;
 const CALL: &str = "probe";
 
 /// More than a jumbo frame, and less than what TCP sends in its first round trip.
-pub(crate) const SMALL_BYTES: usize = 10 << 10;
+pub(crate) const SMALL_PROBE_BYTES: usize = 10 << 10;
 /// If a probe of this size passes in time, so does a value of 1 MB within the time that clients are promised.
-pub(crate) const LARGE_BYTES: usize = 512 << 10;
+pub(crate) const LARGE_PROBE_BYTES: usize = 512 << 10;
 
 /// A member as the receiver of probes. Any other node at its address rejects them.
 #[derive(Debug, Clone, Copy)]

@@ -82,6 +82,12 @@ impl Connectivity {
             || (self.served_by(self.leader).is_empty() && self.candidates().next().is_some())
     }
 
+    /// Whether every voter has reached all others within the time that the leader's probes have.
+    pub(super) fn is_faultless(&self) -> bool {
+        let is_complete = |report: &Report| report.probes.len() + 1 == self.voters.len();
+        self.reports.len() == self.voters.len() && self.reports.values().all(is_complete)
+    }
+
     /// Whether the leader has reported, and all voters that it has reached.
     pub(super) fn has_all_within_reach(&self) -> bool {
         let own = self.reports.get(&self.leader);

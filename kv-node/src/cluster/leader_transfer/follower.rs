@@ -23,6 +23,8 @@ impl LeaderTransfer {
         let mut health = self.0.health.subscribe();
         while health.wait_for(|own| own.misses_leader).await.is_ok() {
             let leader = self.0.raft.server_metrics().borrow_watched().vote.leader_id;
+            let is_other = |id: &u64| ![self.own_id(), leader.voted_for].contains(id);
+            *self.0.unreached.lock() = self.0.raft.voter_ids().filter(is_other).collect();
             let report = self.clone().report(request.clone()).await;
             let voters = self.0.raft.voter_ids().count();
             if report.health.misses_leader
@@ -30,10 +32,11 @@ impl LeaderTransfer {
             {
                 tracing::debug!("this member does not reach its leader");
                 // The leader counts as lost until after the next probe.
-                heard.distrust(leader.term, 3 * request.limit, request.limit / 2);
+                heard.distrust(leader, 3 * request.limit, request.limit / 2);
             } else {
                 sleep(deadlines.unit()).await;
             }
+            self.0.unreached.lock().clear();
         }
     }
 

@@ -1,6 +1,10 @@
 //! While this node leads, carries out the decisions of [`super::watchdog`] and [`super::choice`].
 
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering,
+    time::Duration,
+};
 
 use futures::{
     FutureExt,
@@ -129,15 +133,25 @@ impl LeaderTransfer {
                 }
                 (result, check) = &mut checking => {
                     tracing::debug!(?result, faulty = ?watchdog.faulty(), "the connectivity check has ended");
+                    watchdog.check_ended(result.is_faultless());
                     latest = Some((result, check, Instant::now()));
-                    watchdog.check_ended();
                 }
             }
-            if let Some((result, check, _)) = &mut latest
-                && let Some(successor) = choose(result, *check, &watchdog, &sample())
-            {
+            let Some((result, check, _)) = &mut latest else {
+                continue;
+            };
+            let now = sample();
+            let Some(successor) = choose(result, *check, &watchdog, &now) else {
+                continue;
+            };
+            if *check == Check::Priority {
                 return (successor, *check);
             }
+            if watchdog.confirm() {
+                log_cause(successor, now.own, &watchdog.faulty());
+                return (successor, *check);
+            }
+            latest = None;
         }
     }
 
@@ -191,15 +205,18 @@ fn choose(result: &mut Connectivity, check: Check, watchdog: &Watchdog, now: &Sa
         Check::Small | Check::Slow | Check::Priority => result.is_needed(*id),
     };
     let better = result.better_leaders(&faulty).into_iter().filter(may_lead);
-    let successor =
-        better.max_by_key(|id| (!health(id).in_cooldown, health(id).priority > 0, matched(id)))?;
+    better.max_by_key(|id| (!health(id).in_cooldown, health(id).priority > 0, matched(id)))
+}
+
+/// Logs why this leader transfers the leadership after a fault.
+fn log_cause(successor: u64, own: VoterHealth, faulty: &BTreeSet<u64>) {
     let to = format!("{successor:x}");
-    if now.own.is_stalled {
+    if own.is_stalled {
         tracing::warn!(
             to,
             "transferring leadership, because a disk of this member does not respond"
         );
-    } else if now.own.declines {
+    } else if own.declines {
         tracing::warn!(
             to,
             "transferring leadership, because the disk of this member is nearly full"
@@ -213,5 +230,4 @@ fn choose(result: &mut Connectivity, check: Check, watchdog: &Watchdog, now: &Sa
             "transferring leadership, because the links to these members fail"
         );
     }
-    Some(successor)
 }

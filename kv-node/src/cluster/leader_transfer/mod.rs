@@ -22,7 +22,7 @@ mod voter_health;
 mod watchdog;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -71,6 +71,8 @@ struct Inner {
     health: watch::Sender<VoterHealth>,
     /// The priorities of the voters that could take over at once, while this node leads.
     ready: Mutex<BTreeMap<u64, u8>>,
+    /// While this node misses its leader: the other followers that its probes have not reached yet.
+    unreached: Mutex<BTreeSet<u64>>,
     /// See `Watchdog::may_transfer`.
     is_considered: AtomicBool,
     is_stopping: AtomicBool,
@@ -114,6 +116,7 @@ impl LeaderTransfer {
             heartbeat,
             health: watch::Sender::new(VoterHealth::with_priority(priority)),
             ready: Mutex::default(),
+            unreached: Mutex::default(),
             is_considered: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             faults: Mutex::default(),
@@ -159,7 +162,10 @@ impl LeaderTransfer {
             return delivery;
         }
         let election = Duration::from_millis(self.0.raft.config().election_timeout_min);
-        self.health().campaign_delay(election)
+        // A leader with broken links would have to be replaced again. The turns of four candidates are 3/8 of an election timeout apart.
+        let unreached = self.0.unreached.lock().len().min(2) as u32;
+        let for_links = election * 3 / 8 * unreached;
+        self.health().campaign_delay(election).max(for_links)
     }
 
     /// Whether this node leads, and has just noticed that a voter may not reach it. Renewals of leases may be held up at that voter.

@@ -17,7 +17,7 @@ use super::{
     watchdog::Check,
 };
 use crate::{
-    cluster::probe,
+    cluster::probe::{self, LARGE_PROBE_BYTES, SMALL_PROBE_BYTES},
     consensus::{
         health::limits,
         peer::{deadlines::Messages, network::Transport},
@@ -42,10 +42,10 @@ pub(super) struct ProbeRequest {
 impl ProbeRequest {
     pub(super) fn of(check: Check, tick: Duration) -> ProbeRequest {
         let (bytes, ticks) = match check {
-            Check::Large => (probe::LARGE_BYTES, limits::PROBE),
-            Check::Small => (probe::SMALL_BYTES, limits::PROBE),
-            Check::Slow => (probe::SMALL_BYTES, limits::SLOW_PROBE),
-            Check::Priority => (probe::SMALL_BYTES, limits::PRIORITY_PROBE),
+            Check::Large => (LARGE_PROBE_BYTES, limits::PROBE),
+            Check::Small => (SMALL_PROBE_BYTES, limits::PROBE),
+            Check::Slow => (SMALL_PROBE_BYTES, limits::SLOW_PROBE),
+            Check::Priority => (SMALL_PROBE_BYTES, limits::PRIORITY_PROBE),
         };
         ProbeRequest {
             bytes,
@@ -96,7 +96,7 @@ impl LeaderTransfer {
 
     /// Probes the other voters.
     pub(super) async fn report(self, request: ProbeRequest) -> Report {
-        let bytes = request.bytes.clamp(probe::SMALL_BYTES, probe::LARGE_BYTES);
+        let bytes = request.bytes.clamp(SMALL_PROBE_BYTES, LARGE_PROBE_BYTES);
         let limit = request.limit.min(self.0.network.deadlines().call());
         let others: BTreeSet<u64> = self
             .0
@@ -130,13 +130,17 @@ impl LeaderTransfer {
     /// How long it takes until a probe of a voter succeeds on a new connection, within twice the limit.
     async fn reach(&self, id: u64, bytes: usize, limit: Duration) -> Option<(u64, Duration)> {
         let connect = || self.0.network.transport(id, &self.member(id)?, Messages::Any);
-        Some((id, self.probe_through(connect, id, bytes, limit).await?))
+        let took = self.probe_through(connect, id, bytes, limit).await?;
+        if bytes > 0 {
+            self.0.unreached.lock().remove(&id);
+        }
+        Some((id, took))
     }
 
     /// Whether requests of more than a packet reach the leader, on the connection that forwards them.
     pub(super) async fn can_forward(&self, leader: u64) -> bool {
         let limit = self.0.network.deadlines().call() / 2;
-        let probe = self.probe_through(|| self.connection(leader), leader, probe::SMALL_BYTES, limit);
+        let probe = self.probe_through(|| self.connection(leader), leader, SMALL_PROBE_BYTES, limit);
         probe.await.is_some()
     }
 

@@ -101,6 +101,9 @@ pub(super) struct Watchdog {
     priority_pause: u32,
     large_pause: u32,
     expiry_pause: u32,
+    /// Ticks for which the last false alarm still counts, and the last result that was not acted on because of one.
+    false_alarm: u32,
+    unconfirmed: u32,
 }
 
 impl Watchdog {
@@ -124,6 +127,8 @@ impl Watchdog {
             priority_pause: 0,
             large_pause: 0,
             expiry_pause: 0,
+            false_alarm: 0,
+            unconfirmed: 0,
         }
     }
 
@@ -145,6 +150,8 @@ impl Watchdog {
             &mut self.priority_pause,
             &mut self.large_pause,
             &mut self.expiry_pause,
+            &mut self.false_alarm,
+            &mut self.unconfirmed,
         ] {
             *pause = pause.saturating_sub(1);
         }
@@ -187,7 +194,13 @@ impl Watchdog {
         (check != Check::Large || self.large_pause == 0).then_some(check)
     }
 
-    pub(super) fn check_ended(&mut self) {
+    /// `is_faultless` is whether all probes have succeeded.
+    pub(super) fn check_ended(&mut self, is_faultless: bool) {
+        // At the beginning of a term, voters still report that they missed the previous leader.
+        let is_settled = self.now > self.tick * limits::ELECTION;
+        if is_faultless && is_settled && self.running == Some(Check::Large) {
+            self.false_alarm = limits::FALSE_ALARM;
+        }
         self.pause = 0;
         self.next = match self.running.take() {
             Some(Check::Large) => Some(Check::Small),
@@ -202,6 +215,15 @@ impl Watchdog {
                 None
             }
         };
+    }
+
+    /// Must be called once for a check that has found a better leader. Returns whether to transfer the leadership.
+    ///
+    /// On a busy machine, the pauses of two processes can follow each other so that their link seems broken for a whole check. Such a machine
+    /// causes false alarms far more often, so after one, a second check has to agree. The Lifeguard extension of SWIM has the same idea.
+    pub(super) fn confirm(&mut self) -> bool {
+        let is_second = std::mem::replace(&mut self.unconfirmed, limits::FALSE_ALARM) > 0;
+        is_second || self.false_alarm == 0 || self.has_own_fault
     }
 
     /// The voters whose faults justify a transfer at the end of this check. The leader is among them if its own fault lasts.
@@ -281,7 +303,7 @@ mod tests {
             let mut sample = healthy(at);
             change(at, &mut sample);
             if ends.take_if(|end| *end == at).is_some() {
-                watchdog.check_ended();
+                watchdog.check_ended(false);
             }
             if let Some(check) = watchdog.tick(&sample) {
                 begun.push(format!("{at} {check:?}"));
@@ -369,6 +391,24 @@ mod tests {
             delays += u32::from(watchdog.may_transfer());
         }
         assert!((200..333).contains(&delays), "{delays}");
+    }
+
+    #[test]
+    fn after_a_false_alarm_a_second_check_has_to_agree() {
+        let confirmations = |alarm_at: u64, ticks: u64| {
+            let mut watchdog = Watchdog::new(0, TICK, 0);
+            for at in 0..ticks {
+                let mut sample = healthy(at);
+                health(&mut sample, 1).misses_leader = at == alarm_at;
+                if watchdog.tick(&sample).is_some() {
+                    watchdog.check_ended(true);
+                }
+            }
+            [watchdog.confirm(), watchdog.confirm()]
+        };
+        assert_eq!(confirmations(50, 100), [false, true]);
+        assert_eq!(confirmations(50, 300), [true, true], "the alarm is long ago");
+        assert_eq!(confirmations(2, 100), [true, true], "the term had just begun");
     }
 
     #[test]

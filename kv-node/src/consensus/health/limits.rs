@@ -57,6 +57,8 @@ limits! {
     LARGE_PROBE_INTERVAL = ELECTION;
     /// The longest pause between connectivity checks that find no better leader.
     CHECK_PAUSE_MAX = 4 * ELECTION;
+    /// For this long after overdue work turned out to have no cause in the links, two connectivity checks have to agree on a transfer.
+    FALSE_ALARM = 20 * ELECTION;
 
     /// Leases wait this long with expiring while a new fault may lead to a leader transfer.
     EXPIRY_DELAY = 3 * ELECTION;
@@ -96,6 +98,10 @@ const _: () = {
         "a member does not alternate between serving and being left behind"
     );
     assert!(FOLLOWER_LAG < FOLLOWER_STALL);
+    assert!(
+        CHECK_PAUSE_MAX + 2 * (2 * PROBE + SLOW_PROBE) < FALSE_ALARM,
+        "the next series of checks can confirm a result"
+    );
     assert!(
         3 * EXPIRY_DELAY <= EXPIRY_DELAY_INTERVAL,
         "leases can expire at least two thirds of the time"

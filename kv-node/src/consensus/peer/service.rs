@@ -386,12 +386,15 @@ impl Peer for PeerService {
         let log = self.checked_log(&request)?;
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
         let request = elections::with_predecessor(&self.raft, request);
-        let (election, their_log) = (request.vote.leader_id, request.last_log_id);
+        let election = request.vote.leader_id;
+        let their_log = request.last_log_id;
         let answer = match self.rejection(&request, log) {
             Some(rejection) => rejection,
             None => self.call(self.raft.vote(request)).await?,
         };
-        elections::note_answer(&self.heard, their_log, &answer);
+        if elections::note_answer(&self.heard, their_log, &answer) {
+            elections::give_up_leader(&self.raft, &self.heard, election.term);
+        }
         self.instruments.voted(LastVote {
             term: election.term,
             candidate: election.voted_for,

@@ -31,7 +31,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::{
     Raft,
     forks::PeerLogs,
-    leader::{LeaderContact, Signs},
+    leader::{LeaderContact, Signs, lease},
 };
 use crate::format::types::{LogId, TypeConfig, Vote};
 
@@ -158,7 +158,7 @@ impl ElectionTimer {
 
     fn next_hurry(&self, view: &View) -> Hurry {
         let own_turn = self.heartbeat / 2 * (1 + view.turn);
-        let is_led = view.signs.count != self.known.1 || (view.is_led && !self.gave_up);
+        let is_led = view.signs.count != self.known.1 || (view.is_led && !self.gave_up && !is_lost(view));
         let is_new_term = view.term != self.known.0;
         let quiet = if is_new_term { Duration::ZERO } else { self.quiet };
         match self.hurry {
@@ -273,6 +273,8 @@ pub(crate) async fn run(
 ///
 /// openraft has the same rule, but [`ElectionAction::GiveUp`] turns it off for the rest of the term, even if the leader is
 /// back a moment later. The next node that loses its connection could then depose a leader that works.
+///
+/// A former leader that this node does not reach is rejected too. It has the longest log, and would win whenever another candidate loses.
 pub(crate) fn rejection(
     raft: &Raft,
     heard: &LeaderContact,
@@ -282,14 +284,31 @@ pub(crate) fn rejection(
     let vote = raft.server_metrics().borrow_watched().vote;
     let election = Duration::from_millis(raft.config().election_timeout_min);
     let is_led = vote.committed && heard.is_alive(vote.leader_id.term, election);
+    let is_unwanted = is_led || heard.is_distrusted(request.vote.leader_id.voted_for);
     // The last entry is left out: it would only delay the candidate's timer in openraft, which is off.
-    (is_led && request.leadership_transfer_from.is_none()).then(|| VoteResponse::new(vote, None, false))
+    (is_unwanted && request.leadership_transfer_from.is_none()).then(|| VoteResponse::new(vote, None, false))
 }
 
-/// Notes it if this node's answer to a candidate shows that its own log is longer.
-pub(crate) fn note_answer(heard: &LeaderContact, theirs: Option<LogId>, answer: &VoteResponse<TypeConfig>) {
-    if answer.last_log_id > theirs {
+/// Notes it if this node's answer to a candidate shows that its own log is longer. Returns whether it does.
+pub(crate) fn note_answer(
+    heard: &LeaderContact,
+    theirs: Option<LogId>,
+    answer: &VoteResponse<TypeConfig>,
+) -> bool {
+    let is_longer = answer.last_log_id > theirs;
+    if is_longer {
         heard.outdone();
+    }
+    is_longer
+}
+
+/// Gives up this node's leader, after it has rejected a candidate because of its log. The candidate's new term ends the leader's anyway.
+/// But entries of that leader can keep arriving on a slow link, and would keep this node from campaigning although only it may be able to win.
+pub(crate) fn give_up_leader(raft: &Raft, heard: &LeaderContact, candidate_term: u64) {
+    let vote = raft.server_metrics().borrow_watched().vote;
+    if vote.committed && vote.leader_id.term < candidate_term {
+        let election = Duration::from_millis(raft.config().election_timeout_min);
+        heard.distrust(vote.leader_id, lease(election), Duration::MAX);
     }
 }
 

@@ -13,7 +13,9 @@ use std::{
 };
 
 use openraft::{
-    Instant as _, RaftMetrics, ServerState, alias::WatchReceiverOf, async_runtime::watch::WatchReceiver,
+    Instant as _, RaftMetrics, ServerState,
+    alias::{LeaderIdOf, WatchReceiverOf},
+    async_runtime::watch::WatchReceiver,
     metrics::RaftServerMetrics,
 };
 use parking_lot::Mutex;
@@ -57,8 +59,8 @@ struct ContactState {
     transferred: u64,
     /// The highest index that a leader has called committed.
     committed: u64,
-    /// The term of a leader whose signs of life do not count in elections, and until when.
-    distrusted: Option<(u64, Instant)>,
+    /// A leader whose signs of life do not count in elections, and until when.
+    distrusted: Option<(LeaderIdOf<TypeConfig>, Instant)>,
 }
 
 /// Signs of life from leaders.
@@ -97,7 +99,7 @@ impl LeaderContact {
             hearing.last = now;
             if hearing
                 .distrusted
-                .is_some_and(|(of, until)| of == term && now < until)
+                .is_some_and(|(of, until)| of.term == term && now < until)
             {
                 hearing.signs.is_connected = false;
                 return;
@@ -124,14 +126,20 @@ impl LeaderContact {
         self.0.lock().signs.outdone += 1;
     }
 
-    /// Treats the leader of a term for a while as if its connection were lost. It is replaced only if a majority does so.
+    /// Treats a leader for a while as if its connection were lost. It is replaced only if a majority does so.
     ///
     /// If the leader has been `silent` for some time, that begins with its next sign of life: it may be paused, and has the whole election timeout.
-    pub(crate) fn distrust(&self, term: u64, duration: Duration, silent: Duration) {
-        self.0.lock().distrusted = Some((term, Instant::now() + duration));
+    pub(crate) fn distrust(&self, leader: LeaderIdOf<TypeConfig>, duration: Duration, silent: Duration) {
+        self.0.lock().distrusted = Some((leader, Instant::now() + duration));
         if self.ago() < silent {
-            self.lost(term);
+            self.lost(leader.term);
         }
+    }
+
+    /// Whether a member is a present or former leader that [`LeaderContact::distrust`] still applies to.
+    pub(crate) fn is_distrusted(&self, id: u64) -> bool {
+        let distrusted = self.0.lock().distrusted;
+        distrusted.is_some_and(|(leader, until)| leader.voted_for == id && Instant::now() < until)
     }
 
     /// Records that the leader of a term is transferring its leadership.
