@@ -195,10 +195,11 @@ async fn an_expiry_is_announced_and_the_peer_port_is_called_that() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_address_of_a_member_that_has_not_started_is_checked() {
+async fn all_addresses_of_a_member_that_has_not_started_are_checked() {
     let cluster = Launcher::new(1).start().await;
     let url = &cluster.members[0].client_url;
-    let add = format!("member add n2 --learner --peer-urls {url}");
+    let unused = free_ports(1);
+    let add = format!("member add n2 --learner --peer-urls http://127.0.0.1:{unused},{url}");
     let added = quorate(cluster.dir(), url, &add).await;
     assert!(added.contains("added"), "{added}");
     status_says(

@@ -15,8 +15,8 @@ const HURRIED_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A shorter failure may be a restart, or a moment of load.
 const FAILING_MIN: Duration = Duration::from_secs(4);
-/// A busy machine makes single probes slow, but rarely this slow. A third probe of such a link would delay its finding by several seconds.
-const LONG_ROUND_TRIP: Duration = Duration::from_secs(1);
+/// After this long, two failures suffice, and they need not be of one kind. Each probe of a congested link takes seconds.
+const FAILING_MAX: Duration = Duration::from_secs(6);
 /// After this many failures in a row, they need not be of one kind.
 const FAILURES_MAX: u32 = 4;
 /// A link loses packets once this many of the last eight probes have waited for a retransmission.
@@ -74,6 +74,8 @@ pub(crate) struct ProbeResult {
     pub failure: Option<(Fault, String)>,
     pub round_trip: Option<Duration>,
     pub clock_offset_ms: Option<i64>,
+    /// Whether a ping has passed, but not the probe after it.
+    pub is_blocked: bool,
     /// Whether the probe has shown that the link carries large values.
     pub carries_large: bool,
     /// Whether the probe took as long as if a packet was lost. A busy machine has the same effect.
@@ -164,13 +166,19 @@ impl LinkProgress {
     fn failed(&mut self, fault: Fault, is_alike: bool, now: Instant) {
         self.failures = self.failures.saturating_add(1);
         self.alike = if is_alike { self.alike.saturating_add(1) } else { 1 };
-        let may_be_load = fault == Fault::Slow && self.latest.round_trip < Some(LONG_ROUND_TRIP);
-        let alike_min = if may_be_load { 3 } else { 2 };
-        let has_lasted = self.changed_at.is_some_and(|at| now - at >= FAILING_MIN);
+        // A busy machine makes single probes slow.
+        let alike_min = if fault == Fault::Slow { 3 } else { 2 };
+        let failing_for = self.changed_at.map_or(Duration::ZERO, |at| now - at);
+        let has_lasted = failing_for >= FAILING_MIN;
+        let failures_min = if failing_for >= FAILING_MAX {
+            2
+        } else {
+            FAILURES_MAX
+        };
         self.state = match self.state {
             _ if has_lasted && self.alike >= alike_min => LinkState::Faulty(fault),
             LinkState::Faulty(known) => LinkState::Faulty(known),
-            _ if has_lasted && self.failures >= FAILURES_MAX => LinkState::Faulty(fault),
+            _ if has_lasted && self.failures >= failures_min => LinkState::Faulty(fault),
             _ => LinkState::Unsure,
         };
         // Such a fault explains the retransmissions.
@@ -226,6 +234,23 @@ mod tests {
             }
         };
         (0..).zip(probes.chars()).map(state).collect()
+    }
+
+    #[test]
+    fn two_long_failures_are_a_fault_whatever_their_kinds() {
+        let start = Instant::now();
+        let mut link = LinkProgress::default();
+        let failures = [(0, Fault::Unanswered), (4, Fault::Slow)];
+        let states = failures.map(|(second, fault)| {
+            let failed = ProbeResult {
+                failure: Some((fault, String::new())),
+                ..ProbeResult::default()
+            };
+            let began = start + Duration::from_secs(second);
+            link.record(began, began + Duration::from_secs(3), failed);
+            link.state()
+        });
+        assert_eq!(states, [LinkState::Unsure, LinkState::Faulty(Fault::Slow)]);
     }
 
     #[test]

@@ -13,9 +13,13 @@ pub(in crate::overview) struct Link {
     /// The ID of the other member.
     pub to: String,
     pub url: String,
+    /// Whether the member has never started, or is called at another of its URLs.
+    pub is_unused: bool,
     pub state: LinkState,
     /// The error of the latest probe.
     pub why: String,
+    /// Whether the link carries pings, but no message of several packets. That can hide behind the fault `slow`.
+    pub is_blocked: bool,
     /// How long ago the probes began to fail, or ceased to. `None` if none has failed.
     pub changed_ms_ago: Option<u64>,
     /// When the latest probe that has ended began.

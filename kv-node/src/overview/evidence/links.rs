@@ -34,15 +34,16 @@ pub(in crate::overview) struct Links(Arc<Inner>);
 
 struct Inner {
     prober: Prober,
-    peers: Mutex<BTreeMap<u64, Peer>>,
+    /// By the ID and the URL of a member.
+    peers: Mutex<BTreeMap<(u64, String), Peer>>,
     hurry: Notify,
 }
 
 /// Another member at one address.
 #[derive(Default)]
 struct Peer {
-    url: String,
-    is_started: bool,
+    /// Whether the member has started, and is called at this address. Members use only one of each other's URLs.
+    is_used: bool,
     is_probing: bool,
     /// When a probe of that member last arrived here.
     called_at: Option<Instant>,
@@ -50,17 +51,13 @@ struct Peer {
 }
 
 impl Peer {
-    /// Nothing listens at the address of a member that has never started, so only a wrong response from there is a fault.
+    /// Nothing needs to listen at an address that is not used, so only a wrong response from there is a fault.
     fn is_reported(&self) -> bool {
         let is_misaddressed = matches!(
             self.link.state(),
             LinkState::Faulty(Fault::Foreign | Fault::OtherCluster | Fault::Tls)
         );
-        self.is_started || is_misaddressed
-    }
-
-    fn is_at(&self, target: &Target) -> bool {
-        self.url == target.url && self.is_started != target.name.is_empty()
+        self.is_used || is_misaddressed
     }
 }
 
@@ -93,7 +90,8 @@ impl Links {
             if (ping.cluster_id, ping.to) != (ids.cluster_id, ids.member_id) {
                 return Err(for_another_member());
             }
-            if let Some(peer) = links.0.peers.lock().get_mut(&ping.from) {
+            let mut peers = links.0.peers.lock();
+            for (_, peer) in peers.iter_mut().filter(|((id, _), _)| *id == ping.from) {
                 peer.called_at = Some(Instant::now());
             }
             Ok(node.unix_ms())
@@ -108,14 +106,16 @@ impl Links {
     pub(in crate::overview) fn evidence(&self) -> Vec<Link> {
         let now = Instant::now();
         let ago = |at: Option<Instant>| at.map(|at| millis(now - at));
-        let link = |(id, peer): (&u64, &Peer)| {
-            let url = peer.url.parse::<Uri>().unwrap_or_default();
+        let link = |((id, address), peer): (&(u64, String), &Peer)| {
+            let url = address.parse::<Uri>().unwrap_or_default();
             let names = &self.0.prober.names;
             Link {
                 to: format!("{id:x}"),
-                url: peer.url.clone(),
+                url: address.clone(),
+                is_unused: !peer.is_used,
                 state: peer.link.state(),
                 why: peer.link.why(),
+                is_blocked: peer.link.latest.is_blocked,
                 changed_ms_ago: ago(peer.link.changed_at),
                 probed_ms_ago: ago(peer.link.probed_at).unwrap_or(0),
                 called_ms_ago: ago(peer.called_at),
@@ -143,7 +143,7 @@ impl Links {
                 biased;
                 Some((probed, target, began)) = running.next() => {
                     let mut peers = self.0.peers.lock();
-                    if let Some(peer) = peers.get_mut(&target.id).filter(|peer| peer.is_at(&target)) {
+                    if let Some(peer) = peers.get_mut(&(target.id, target.url)).filter(|peer| peer.is_used == target.is_used) {
                         peer.is_probing = false;
                         peer.link.record(began, Instant::now(), probed);
                     }
@@ -155,36 +155,46 @@ impl Links {
     }
 
     fn begin_due(&self, now: Instant, is_hurried: bool) -> Vec<Target> {
-        let Prober { node, network, .. } = &self.0.prober;
-        let mut members = node.membership().listed();
-        members.remove(&node.identity().member_id);
+        let addresses = self.addresses();
         let mut peers = self.0.peers.lock();
-        peers.retain(|id, _| members.contains_key(id));
+        peers.retain(|key, peer| {
+            addresses
+                .get(key)
+                .is_some_and(|(_, is_used)| *is_used == peer.is_used)
+        });
         let mut due = Vec::new();
-        for (id, member) in members {
-            let Some(url) = network.url_of(id, &member) else {
-                continue;
-            };
-            let peer = peers.entry(id).or_default();
-            if peer.url != url || peer.is_started != member.is_started() {
-                *peer = Peer {
-                    url: url.clone(),
-                    is_started: member.is_started(),
-                    ..Peer::default()
-                };
-            }
+        for ((id, url), (name, is_used)) in addresses {
+            let peer = peers.entry((id, url.clone())).or_default();
+            peer.is_used = is_used;
             if !peer.is_probing && peer.link.due(is_hurried).is_none_or(|due| due <= now) {
                 peer.is_probing = true;
                 due.push(Target {
                     id,
-                    name: member.name,
+                    name,
                     url,
+                    is_used,
                     usual_round_trip: peer.link.usual_round_trip,
                     may_lose_packets: peer.link.may_lose_packets(),
                 });
             }
         }
         due
+    }
+
+    /// All addresses of the other members, each with the member's name, and whether it is used.
+    fn addresses(&self) -> BTreeMap<(u64, String), (String, bool)> {
+        let Prober { node, network, .. } = &self.0.prober;
+        let mut members = node.membership().listed();
+        members.remove(&node.identity().member_id);
+        let mut addresses = BTreeMap::new();
+        for (id, member) in members {
+            let used = network.url_of(id, &member).filter(|_| member.is_started());
+            for url in member.peer_urls.iter().chain(&used) {
+                let is_used = Some(url) == used.as_ref();
+                addresses.insert((id, url.clone()), (member.name.clone(), is_used));
+            }
+        }
+        addresses
     }
 
     fn next_due(&self, now: Instant) -> Instant {

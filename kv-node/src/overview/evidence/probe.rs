@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use crate::{
     cluster::{
         control::{CLIENT_PORT, ControlClient, Members, innermost_cause, send},
-        probe,
+        probe::{self, LARGE_PROBE_BYTES, SMALL_PROBE_BYTES},
     },
     consensus::{
         health::{
@@ -65,6 +65,7 @@ pub(super) struct Target {
     /// Empty if the member has never started.
     pub name: String,
     pub url: String,
+    pub is_used: bool,
     pub usual_round_trip: Option<Duration>,
     pub may_lose_packets: bool,
 }
@@ -97,24 +98,26 @@ impl Prober {
         // Connecting is a round trip, too.
         let first = began.elapsed() / 2;
         let second = self
-            .echo(target, transport.clone(), probe::SMALL_BYTES, deadlines.call())
+            .echo(target, transport.clone(), SMALL_PROBE_BYTES, deadlines.call())
             .await;
         let round_trip = second.map_or(first, |second| second.min(first));
         let usual = target
             .usual_round_trip
             .map_or(round_trip, |usual| usual.min(round_trip));
         probed.round_trip = Some(round_trip);
+        probed.is_blocked = second.is_none();
         probed.is_delayed = began.elapsed() > usual * ROUND_TRIPS + RETRANSMISSION_DELAY;
         if round_trip > deadlines.tick() * limits::ROUND_TRIP {
-            return Err((
-                Fault::Slow,
-                format!("a round trip takes {} ms", round_trip.as_millis()),
-            ));
+            let mut why = format!("a round trip takes {} ms", round_trip.as_millis());
+            if probed.is_blocked {
+                why += &format!(", and a message of {} KiB does not pass", SMALL_PROBE_BYTES >> 10);
+            }
+            return Err((Fault::Slow, why));
         }
         let Some(second) = second else {
             let why = format!(
                 "small messages pass, but not one of {} KiB",
-                probe::SMALL_BYTES >> 10
+                SMALL_PROBE_BYTES >> 10
             );
             return Err((Fault::DropsLarge, why));
         };
@@ -132,8 +135,8 @@ impl Prober {
         round_trip: Duration,
     ) -> Result<(), Failure> {
         let limit = self.network.deadlines().tick() * limits::PROBE + round_trip * SLOW_START_ROUND_TRIPS;
-        let echoed = self.echo(target, transport, probe::LARGE_BYTES, limit).await;
-        let (kib, ms) = (probe::LARGE_BYTES >> 10, limit.as_millis());
+        let echoed = self.echo(target, transport, LARGE_PROBE_BYTES, limit).await;
+        let (kib, ms) = (LARGE_PROBE_BYTES >> 10, limit.as_millis());
         echoed.map(drop).ok_or_else(|| {
             (
                 Fault::LowBandwidth,

@@ -378,6 +378,11 @@ fn the_leader_does_not_know_all_that_is_needed_without_it() {
     let spare = |scene: Scene| tolerance(&scene.case(), 1);
     assert_eq!(spare(Scene::new(3)), 1);
     assert_eq!(spare(Scene::new(3).failing(&[(1, 2)], Fault::Tls)), 0);
+    let slow = || Scene::new(3).failing(&[(1, 2)], Fault::Slow);
+    assert_eq!(spare(slow()), 1);
+    let mut blocked = slow();
+    blocked.link(1, 2).is_blocked = true;
+    assert_eq!(spare(blocked), 0);
     let mut stalled = Scene::new(3);
     stalled.of(0).log_disk.stalled_ms = Some(4_000);
     assert_eq!(spare(stalled), 0);

@@ -27,10 +27,12 @@ pub(in crate::overview) fn tolerance(case: &Case<'_>, by_leader: i64) -> i64 {
         .filter(|id| !is_unfit(id))
         .collect();
     let mut broken = case.edges();
+    broken.retain(|edge| !edge.link.is_unused);
+    let only_delays = |fault| matches!(fault, Fault::Slow | Fault::LowBandwidth | Fault::Lossy);
     broken.retain(|edge| {
         edge.link
             .fault()
-            .is_some_and(|fault| !matches!(fault, Fault::Slow | Fault::LowBandwidth | Fault::Lossy))
+            .is_some_and(|fault| edge.link.is_blocked || !only_delays(fault))
     });
     let is_broken = |one: usize, other: usize| {
         let (one, other) = (fit[one], fit[other]);
