@@ -54,6 +54,7 @@ use crate::{
         leader::{Leader, Leadership},
     },
     format::types::{LogId, Member, TypeConfig},
+    runtime::wall_clock::UnixClock,
 };
 use autopilot::Policy;
 use health::Health;
@@ -83,6 +84,7 @@ pub struct Membership {
     client: ControlClient,
     learners_max: usize,
     policy: Policy,
+    unix_time: UnixClock,
     one_at_a_time: Arc<Mutex<()>>,
     started: Instant,
     health: Arc<parking_lot::Mutex<Health>>,
@@ -118,6 +120,7 @@ impl Membership {
         client: ControlClient,
         learners_max: usize,
         policy: Policy,
+        unix_time: UnixClock,
     ) -> Membership {
         let health = Health::new(leadership.tick());
         Membership {
@@ -127,6 +130,7 @@ impl Membership {
             client,
             learners_max,
             policy,
+            unix_time,
             one_at_a_time: Arc::default(),
             started: Instant::now(),
             health: Arc::new(health.into()),

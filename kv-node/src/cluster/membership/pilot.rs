@@ -1,6 +1,6 @@
 //! Carries out the decisions of [`super::autopilot`] on the leader, and keeps the latest ones for the report.
 
-use std::{collections::VecDeque, time::SystemTime};
+use std::{collections::VecDeque, time::Duration};
 
 use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
 
@@ -20,8 +20,8 @@ const DECISIONS_MAX: usize = 32;
 /// A membership change that autopilot attempted, or that a leaving member requested.
 #[derive(Debug, Clone)]
 pub(super) struct Decision {
-    /// When it began.
-    pub(super) at: SystemTime,
+    /// When the change began, since 1970.
+    pub(super) at: Duration,
     pub(super) action: Action,
     /// The names of the members concerned, some of which may have been removed.
     pub(super) names: Vec<String>,
@@ -127,7 +127,7 @@ impl Membership {
             ids = ids_text,
             "autopilot is changing the membership"
         );
-        let at = SystemTime::now();
+        let at = (self.unix_time)();
         let done = self.change(action.steps(&self.raft)).await;
         let error = match &done {
             Ok(()) => None,

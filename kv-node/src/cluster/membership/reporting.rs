@@ -1,6 +1,6 @@
 //! Creates the report on the members and autopilot's decisions, or requests it from the leader.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use kv_proto::cluster::Next;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -174,9 +174,8 @@ impl Membership {
 
 impl DecisionReport {
     fn of(decision: &Decision) -> DecisionReport {
-        let at = decision.at.duration_since(UNIX_EPOCH).unwrap_or_default();
         DecisionReport {
-            at_unix_ms: millis(at),
+            at_unix_ms: millis(decision.at),
             action: decision.action.name().to_owned(),
             members: decision.names.clone(),
             ids: decision.action.ids().iter().map(|id| format!("{id:x}")).collect(),

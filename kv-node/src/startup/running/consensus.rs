@@ -115,7 +115,7 @@ impl Running {
             network.clone(),
             read_index.clone(),
             space.clone(),
-            (clock.clone(), unix_time),
+            (clock.clone(), unix_time.clone()),
             timeout,
         );
         let releases = Releases::new(
@@ -143,6 +143,7 @@ impl Running {
             client,
             self.settings.max_learners,
             self.settings.autopilot,
+            unix_time,
         );
         let progress = Arc::new(LocalProgress::new(leadership.tick()).into());
         Ok(Node {
