@@ -200,23 +200,33 @@ impl Api {
         }
     }
 
-    /// Resolves, with the reason, once writes may go on without this node: it has lost its leader, or another cluster has taken over.
-    pub(super) fn cut_off(&self) -> BoxFuture<'static, ApiError> {
+    /// Resolves, with the reason, once writes may go on without this node: another cluster has taken over, or the node has lost its leader,
+    /// and has not found one within `grace`.
+    pub(super) fn cut_off(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
         let node = self.0.node.clone();
         Box::pin(async move {
             // The sender lives as long as the node.
             let mut leaderless = node.leaderless();
+            let stays_leaderless = async {
+                loop {
+                    let _ = leaderless.wait_for(|leaderless| *leaderless).await;
+                    let has_leader = leaderless.wait_for(|leaderless| !leaderless);
+                    if grace.is_zero() || tokio::time::timeout(grace, has_leader).await.is_err() {
+                        return;
+                    }
+                }
+            };
             tokio::select! {
                 biased;
                 () = node.superseded() => ApiError::not_promoted(),
-                _ = leaderless.wait_for(|leaderless| *leaderless) => ReadBarrierError::NoLeader.into(),
+                () = stays_leaderless => ReadBarrierError::NoLeader.into(),
             }
         })
     }
 
     /// Like [`Api::cut_off`], and also once this node no longer stores what its leader commits. It can still renew leases then.
-    pub(super) fn misses_changes(&self) -> BoxFuture<'static, ApiError> {
-        let cut_off = self.cut_off();
+    pub(super) fn misses_changes(&self, grace: Duration) -> BoxFuture<'static, ApiError> {
+        let cut_off = self.cut_off(grace);
         let left_behind = self.left_behind();
         Box::pin(async move {
             tokio::select! {

@@ -50,6 +50,15 @@ impl LeaderWait {
         from + wait.min(longest + (began - from))
     }
 
+    /// etcd ends a watch that requires a leader after three to five election timeouts without one, and its clients do not resume it. Streams
+    /// end after three here, so those clients get two more.
+    pub(super) fn watch_grace(self, election: Duration) -> Duration {
+        match self.client {
+            Client::EtcdGo | Client::Grpc => 2 * election,
+            Client::Quorate | Client::Http => Duration::ZERO,
+        }
+    }
+
     /// Whether the client would repeat a refused write in time, if it is told to.
     pub(super) fn can_repeat_write(self, now: Instant) -> bool {
         let has_time =

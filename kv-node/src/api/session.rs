@@ -11,6 +11,7 @@
 use std::{
     ops::Deref,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
@@ -199,6 +200,12 @@ impl Session {
                 return Err(error);
             }
         }
+    }
+
+    /// For how much longer than this node's other streams a watch that requires a leader stays open without one.
+    pub(super) fn watch_grace(&self) -> Duration {
+        self.leader_wait
+            .watch_grace(self.node().inner.leadership.election())
     }
 
     /// Where the request comes from.

@@ -1,6 +1,6 @@
 //! etcd's Lease service. `kv_core` implements leases, and `crate::cluster::lease` their renewals and expiry.
 
-use std::pin::Pin;
+use std::{pin::Pin, time::Duration};
 
 use futures::{Stream, StreamExt, stream};
 use kv_core::{Command, Error, LeaseGrant, LeaseRevoke, Request as Asked, Response as Answer};
@@ -145,7 +145,7 @@ async fn end(api: Api, needs_leader: bool) -> ApiError {
     let stopping = api.node().stopping();
     tokio::select! {
         () = stopping.cancelled() => ProposeError::Stopped.into(),
-        why = api.cut_off(), if needs_leader => why,
+        why = api.cut_off(Duration::ZERO), if needs_leader => why,
     }
 }
 

@@ -82,7 +82,7 @@ pub(super) async fn get(session: &Session, key: Bytes, head: &Parts) -> Result<R
         from,
         with_prev: query.prev,
         cut_off: match consistency {
-            Consistency::Linearizable => session.misses_changes(),
+            Consistency::Linearizable => session.misses_changes(Duration::ZERO),
             Consistency::Serializable => Box::pin(pending()),
         },
         has_ended: false,

@@ -39,8 +39,12 @@ async fn call(cluster: &Cluster, method: &str, headers: &[(&str, &str)]) -> (Str
     (error.unwrap_or_default(), began.elapsed().as_millis() / 100)
 }
 
-/// Watches a key on the first node, without requiring a leader.
-async fn watch(cluster: &Cluster, key: &'static str) -> Streaming<pb::WatchResponse> {
+/// Watches a key on the first node.
+async fn watch(
+    cluster: &Cluster,
+    key: &'static str,
+    headers: &[(&'static str, &str)],
+) -> Streaming<pb::WatchResponse> {
     let create = pb::WatchCreateRequest {
         key: key.into(),
         ..Default::default()
@@ -48,7 +52,10 @@ async fn watch(cluster: &Cluster, key: &'static str) -> Streaming<pb::WatchRespo
     let create = pb::WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
-    let requests = stream::iter([create]).chain(stream::pending());
+    let mut requests = tonic::Request::new(stream::iter([create]).chain(stream::pending()));
+    for (name, value) in headers {
+        requests.metadata_mut().insert(*name, value.parse().unwrap());
+    }
     let responses = WatchClient::new(cluster.client(0)).watch(requests).await;
     let mut responses = responses.unwrap().into_inner();
     assert!(responses.message().await.unwrap().unwrap().created);
@@ -138,12 +145,27 @@ fn clients_of_etcd_wait_at_a_member_that_has_restarted_without_a_quorum() {
 fn a_watch_that_requires_no_leader_outlasts_the_outage() {
     simulate(async |world| {
         let (cluster, nodes) = found(world).await;
-        let mut responses = watch(&cluster, "key").await;
+        let mut responses = watch(&cluster, "key", &[]).await;
         cluster.cut(|_, _| true);
         sleep(Duration::from_secs(30)).await;
         cluster.heal();
         nodes[0].put("key", "1").await;
         assert_eq!(responses.message().await.unwrap().unwrap().events.len(), 1);
+        stop_all(nodes).await;
+    });
+}
+
+#[test]
+fn a_watch_that_requires_a_leader_lasts_as_long_as_it_may_in_etcd() {
+    simulate(async |world| {
+        let (cluster, nodes) = found(world).await;
+        let mut responses = watch(&cluster, "key", &[GO, ("hasleader", "true")]).await;
+        let began = Instant::now();
+        cluster.cut(|_, _| true);
+        while responses.message().await.is_ok_and(|response| response.is_some()) {}
+        let lasted = began.elapsed().as_millis();
+        assert!((4_400..5_600).contains(&lasted), "{lasted} ms");
+        cluster.heal();
         stop_all(nodes).await;
     });
 }

@@ -128,7 +128,7 @@ impl<R: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<R> {
             reports: None,
             stop: Box::pin(session.node().stopping().cancelled_owned()),
             cut_off: if needs_leader {
-                session.misses_changes()
+                session.misses_changes(session.watch_grace())
             } else {
                 session.left_behind()
             },
