@@ -4,12 +4,11 @@
 //! are reused, renewed certificates keep their hosts, and keys are never readable by other users.
 
 mod pkcs12;
+mod staged;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs;
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -21,6 +20,8 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, PublicKeyData,
 };
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+
+use self::staged::Staged;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Short enough for browsers, and renewal is due on the same date every year.
@@ -177,19 +178,21 @@ impl Certs {
                 all.push(host.clone());
             }
         }
+        let mut staged = Staged::default();
         // It is also a client certificate, because etcd's servers connect to themselves.
-        let end = clients.issue("server", None, &all)?;
-        peers.issue("peer", None, &all)?;
+        let end = clients.issue(&mut staged, "server", None, &all)?;
+        peers.issue(&mut staged, "peer", None, &all)?;
         // Without a name, so that a server that presents it on behalf of its clients is not taken for a user.
-        clients.issue("client", None, &[])?;
+        clients.issue(&mut staged, "client", None, &[])?;
         let root = ["root".to_owned()];
         let users = users_of(dir)?
             .into_iter()
             .chain(root)
             .chain(users.iter().cloned());
         for user in users.collect::<BTreeSet<String>>() {
-            clients.issue(&format!("user-{user}"), Some(&user), &[])?;
+            clients.issue(&mut staged, &format!("user-{user}"), Some(&user), &[])?;
         }
+        staged.commit()?;
         Ok(Certs {
             dir: dir.to_owned(),
             hosts: all,
@@ -293,11 +296,19 @@ impl Authority {
         );
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        write_pair(dir, name, &params.self_signed(&key)?, &key)
+        let mut staged = Staged::default();
+        write_pair(&mut staged, dir, name, &params.self_signed(&key)?, &key)?;
+        staged.commit()
     }
 
     /// Issues a certificate to hosts, or to a user, who also gets it for a browser. Returns the last day on which it is valid.
-    fn issue(&self, name: &str, user: Option<&str>, hosts: &[String]) -> anyhow::Result<String> {
+    fn issue(
+        &self,
+        staged: &mut Staged,
+        name: &str,
+        user: Option<&str>,
+        hosts: &[String],
+    ) -> anyhow::Result<String> {
         let key = KeyPair::generate()?;
         let mut params = params(user, self.end.min(SystemTime::now() + DAY * CERTIFICATE_DAYS));
         params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
@@ -310,7 +321,7 @@ impl Authority {
                 .push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         let certificate = params.signed_by(&key, &self.issuer)?;
-        write_pair(&self.dir, name, &certificate, &key)?;
+        write_pair(staged, &self.dir, name, &certificate, &key)?;
         if let Some(user) = user {
             let bundle = pkcs12::bundle(
                 &format!("Quorate {user}"),
@@ -319,9 +330,9 @@ impl Authority {
             )
             .with_context(|| format!("cannot encrypt the key of {user}"))?;
             let (file, password) = bundle_files(&self.dir, name);
-            replace(&file, bundle.der, 0o600)?;
+            staged.write(&file, bundle.der, 0o600)?;
             // Not printed, because the output ends up in logs.
-            replace(&password, bundle.password + "\n", 0o600)?;
+            staged.write(&password, bundle.password + "\n", 0o600)?;
         }
         Ok(params.not_after.date().to_string())
     }
@@ -356,29 +367,16 @@ fn bundle_files(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
     )
 }
 
-/// Replaces both files. A server that reloads them in between keeps its old pair, because it rejects files
-/// that do not match.
-fn write_pair(dir: &Path, name: &str, certificate: &rcgen::Certificate, key: &KeyPair) -> anyhow::Result<()> {
+fn write_pair(
+    staged: &mut Staged,
+    dir: &Path,
+    name: &str,
+    certificate: &rcgen::Certificate,
+    key: &KeyPair,
+) -> anyhow::Result<()> {
     let (cert, own_key) = files(dir, name);
-    replace(&own_key, key.serialize_pem(), 0o600)?;
-    replace(&cert, certificate.pem(), 0o644)
-}
-
-fn replace(path: &Path, contents: impl AsRef<[u8]>, mode: u32) -> anyhow::Result<()> {
-    let new = path.with_extension("new");
-    let write = || {
-        // A file left behind by an interrupted run would keep its mode.
-        let _ = fs::remove_file(&new);
-        let mut file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&new)?;
-        file.write_all(contents.as_ref())?;
-        file.sync_all()?;
-        fs::rename(&new, path)
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
+    staged.write(&own_key, key.serialize_pem(), 0o600)?;
+    staged.write(&cert, certificate.pem(), 0o644)
 }
 
 /// The hosts of a certificate, or none if the file does not exist.
@@ -474,6 +472,22 @@ mod tests {
         Certs::make(dir.path(), &[], &[]).unwrap();
         assert_ne!(fs::read(&cert).unwrap(), first);
         assert_eq!(users_of(dir.path()).unwrap().len(), 2, "alice and root");
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_written_leaves_all_others_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        Certs::make(dir.path(), &[], &[]).unwrap();
+        fs::create_dir(dir.path().join("user-root.pem.new")).unwrap();
+        let contents = || -> BTreeSet<_> {
+            let paths = fs::read_dir(dir.path())
+                .unwrap()
+                .map(|entry| entry.unwrap().path());
+            paths.map(|path| (fs::read(&path).ok(), path)).collect()
+        };
+        let before = contents();
+        Certs::make(dir.path(), &[], &[]).unwrap_err();
+        assert_eq!(contents(), before);
     }
 
     #[test]
