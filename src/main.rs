@@ -149,7 +149,8 @@ async fn run(command: OwnCommand, warnings: Vec<String>) -> anyhow::Result<ExitC
         }
         OwnCommand::Health(args) => return Ok(health::run(args).await),
         OwnCommand::Completion { shell } => {
-            kv_cli::print_completion(shell, cli::whole());
+            let script = kv_cli::internals::completion(shell, cli::whole());
+            kv_process::output::print(script).context("cannot write to standard output")?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -96,5 +96,6 @@ pub mod internals {
     pub use crate::args::Cli;
     pub use crate::global::Global;
     pub use crate::groups::with_grouped_help;
+    pub use crate::run::completion;
     pub use crate::unoptimized::BUILD_WARNING;
 }

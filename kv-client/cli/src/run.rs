@@ -49,12 +49,18 @@ impl Cli {
 }
 
 /// Prints the completion script of any command line.
-pub fn print_completion(shell: clap_complete::Shell, mut command: clap::Command) {
+pub fn print_completion(shell: clap_complete::Shell, command: clap::Command) {
+    // The released signature has no result.
+    let _ = output::print(completion(shell, command));
+}
+
+/// The completion script of a command for a shell.
+#[must_use]
+pub fn completion(shell: clap_complete::Shell, mut command: clap::Command) -> Vec<u8> {
     let name = command.get_name().to_owned();
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, name, &mut script);
-    // As with any output, it is not an error if the reader closes it early.
-    let _ = output::print(script);
+    script
 }
 
 /// Runs a command and prints its error, if any.
@@ -165,7 +171,7 @@ async fn dispatch(global: &Global, command: Option<&Action>) -> Outcome {
         )),
         Some(Action::Repl) => Box::pin(repl::run(global, report)).await,
         Some(Action::Completion { shell }) => {
-            print_completion(*shell, Cli::parser(OWN_NAME));
+            output::print(completion(*shell, Cli::parser(OWN_NAME)))?;
             Ok(Exit::Ok)
         }
         Some(Action::Version) => {

@@ -163,7 +163,8 @@ pub enum DirError {
     RestoredNotShared(PathBuf),
     /// A file operation failed.
     #[error(
-        "data directory {path} cannot be used: it must be a directory on a writable disk and belong to this user (--data-dir)"
+        "data directory {path} cannot be used: {} (--data-dir)",
+        super::directory_problem(.source)
     )]
     Io {
         /// The path that cannot be used.

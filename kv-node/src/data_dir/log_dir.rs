@@ -67,7 +67,8 @@ pub enum LogDirError {
     InUse(PathBuf),
     /// A file operation failed.
     #[error(
-        "{path} cannot be used for the log: it must be a directory on a writable disk and belong to this user (--wal-dir)"
+        "{path} cannot be used for the log: {} (--wal-dir)",
+        super::directory_problem(.source)
     )]
     Io {
         /// The path that cannot be used.

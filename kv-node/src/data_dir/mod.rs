@@ -14,3 +14,18 @@ pub(crate) mod quota;
 mod reserve;
 pub(crate) mod shared;
 pub(crate) mod storage;
+
+/// Whether an error means that a disk or its quota is full.
+pub(crate) fn is_out_of_space(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded)
+}
+
+/// What an operator has to check after this error from a node's directory.
+fn directory_problem(error: &std::io::Error) -> &'static str {
+    if is_out_of_space(error) {
+        "its disk is full"
+    } else {
+        "it must be a directory on a writable disk and belong to this user"
+    }
+}

@@ -11,6 +11,7 @@ use super::{
     progress::Progress,
     site::Site,
 };
+use crate::data_dir::is_out_of_space;
 
 struct Search<'a> {
     context: Context<'a>,
@@ -22,6 +23,21 @@ struct Search<'a> {
 
 /// The best that can be made of a site.
 pub(crate) fn best(
+    site: &Site,
+    log: Option<&Salvaged>,
+    scratch: &Path,
+    progress: &mut Progress,
+) -> Result<Attempt, Error> {
+    search(site, log, scratch, progress).map_err(|error| match error {
+        // Only the temporary files are written.
+        Error::Store(SalvageError::Io(error)) if is_out_of_space(&error) => {
+            Error::Write(scratch.to_owned(), error)
+        }
+        error => error,
+    })
+}
+
+fn search(
     site: &Site,
     log: Option<&Salvaged>,
     scratch: &Path,
