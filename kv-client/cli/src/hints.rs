@@ -237,7 +237,7 @@ mod tests {
             ),
             (
                 "a:1: TLS: the other side reports that our certificate has expired",
-                Some("--cert,"),
+                Some("the --cert certificate"),
             ),
             ("a:1: no response within 5.0 s", None),
         ] {

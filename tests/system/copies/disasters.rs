@@ -181,7 +181,7 @@ async fn a_restore_for_practice_is_read_only_if_it_is_named() {
     practice.start(&flags).await;
     practice.run("put db practice");
     practice.has_archived(3).await;
-    east.warns("Another history has gone on in the archive, in timeline 2")
+    east.warns("Another lineage has continued in the archive, in timeline 2")
         .await;
     world.fails(
         &format!("snapshot restore {url} --data-dir {}", world.path("new")),
