@@ -237,7 +237,7 @@ async fn healthy(global: &Global, endpoint: String) -> Result<String, Error> {
 
 impl Session {
     /// The endpoints that this client cannot use, which no member can know. With a single one, the command fails anyway.
-    pub(super) async fn unusable_endpoints(&self) -> Vec<Finding> {
+    pub(super) async fn unusable_endpoints(&self) -> Vec<(String, Finding)> {
         let config = Config {
             credentials: None,
             request_timeout: self.config.request_timeout.min(USABLE_WITHIN),
@@ -255,7 +255,7 @@ impl Session {
     }
 }
 
-fn unusable<T>(Answer { endpoint, result }: Answer<T>) -> Option<Finding> {
+fn unusable<T>(Answer { endpoint, result }: Answer<T>) -> Option<(String, Finding)> {
     let error = result.err()?;
     let why = reason(&endpoint, &error);
     let mut finding = Finding::default();
@@ -263,7 +263,7 @@ fn unusable<T>(Answer { endpoint, result }: Answer<T>) -> Option<Finding> {
     finding.problem.severity = "warning".to_owned();
     finding.problem.text = format!("This client cannot use {endpoint}: {why}");
     finding.code = "endpoint-fails".to_owned();
-    Some(finding)
+    Some((endpoint, finding))
 }
 
 /// Asks all endpoints concurrently.

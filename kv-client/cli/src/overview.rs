@@ -58,7 +58,7 @@ impl Session {
     /// Prints the report, and returns the exit code for `--check`. `None` if the server has no such report.
     async fn show_cluster(&self) -> Result<Option<Exit>, Failure> {
         let form = self.write_out.unwrap_or(WriteOut::Table);
-        let (report, mut unusable) = tokio::join!(cluster_report(&self.client), self.unusable_endpoints());
+        let (report, unusable) = tokio::join!(cluster_report(&self.client), self.unusable_endpoints());
         let ClusterReport {
             cluster,
             copies,
@@ -71,12 +71,8 @@ impl Session {
             }) => return Ok(None),
             Err(error) => return Err(self.without_report(error)),
         };
+        let unusable = unexplained(&cluster, unusable);
         let worst = severity(&cluster, findings.iter().chain(&unusable));
-        // A member that does not respond has a finding already, which explains one endpoint that fails.
-        let silent = cluster.members.iter().filter(|member| member.health == "silent");
-        if unusable.len() <= silent.count() {
-            unusable.clear();
-        }
         match form {
             WriteOut::Json => print(plain::json(&as_json(&cluster, &copies, &findings)))?,
             WriteOut::Simple => print(lines(&plain_report(&cluster)))?,
@@ -103,6 +99,27 @@ impl Session {
         }
         failure
     }
+}
+
+/// The findings about failed endpoints, except for those of members that do not respond. Such a member has a finding already.
+fn unexplained(cluster: &Cluster, unusable: Vec<(String, Finding)>) -> Vec<Finding> {
+    let silent = cluster.members.iter().filter(|member| member.health == "silent");
+    let explained: Vec<String> = silent
+        .flat_map(|member| &member.client_urls)
+        .map(|url| address(url))
+        .collect();
+    let others = unusable
+        .into_iter()
+        .filter(|(endpoint, _)| !explained.contains(&address(endpoint)));
+    others.map(|(_, finding)| finding).collect()
+}
+
+/// The host and port of an endpoint, in a form that can be compared.
+fn address(endpoint: &str) -> String {
+    let address = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
+    address
+        .trim_end_matches('/')
+        .replacen("localhost:", "127.0.0.1:", 1)
 }
 
 /// The exit code of `--check` for a cluster with a leader. A member can be unhealthy for some seconds before there is a finding.
@@ -239,6 +256,25 @@ pub(super) mod tests {
     use kv_proto::cluster::{Busy, Event, Load, Log};
 
     use super::*;
+
+    #[test]
+    fn a_silent_member_explains_only_its_own_endpoint() {
+        let mut cluster = cluster();
+        let silent = cluster
+            .members
+            .iter_mut()
+            .find(|member| member.health == "silent");
+        silent.unwrap().client_urls = vec!["http://127.0.0.1:2379".to_owned()];
+        for (endpoint, shown) in [
+            ("http://127.0.0.1:2379/", 0),
+            ("localhost:2379", 0),
+            ("127.0.0.1:2479", 1),
+            ("https://n1:2379", 1),
+        ] {
+            let unusable = vec![(endpoint.to_owned(), Finding::default())];
+            assert_eq!(unexplained(&cluster, unusable).len(), shown, "{endpoint}");
+        }
+    }
 
     /// Two members respond, and a third one does not.
     pub(crate) fn cluster() -> Cluster {
