@@ -71,7 +71,10 @@ impl Membership {
     pub(crate) async fn pilot(self) {
         loop {
             self.change_due.notified().await;
-            self.act().await;
+            if self.act().await.is_err() {
+                // The change would otherwise be repeated and logged at each tick.
+                tokio::time::sleep(self.leadership.election() / 4).await;
+            }
         }
     }
 
@@ -103,11 +106,14 @@ impl Membership {
         self.health.lock().record(self.started.elapsed(), term, answers);
     }
 
-    async fn act(&self) {
-        let Some(_permit) = self.begin().await else { return };
+    async fn act(&self) -> Result<(), Undone> {
+        let Some(_permit) = self.begin().await else {
+            return Ok(());
+        };
         // Decide again, because the members may have changed while waiting for the permit.
-        if let Some(action) = self.roster().decide() {
-            let _ = self.carry_out(action).await;
+        match self.roster().decide() {
+            Some(action) => self.carry_out(action).await,
+            None => Ok(()),
         }
     }
 
