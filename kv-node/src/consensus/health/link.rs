@@ -74,7 +74,7 @@ pub(crate) struct ProbeResult {
     pub failure: Option<(Fault, String)>,
     pub round_trip: Option<Duration>,
     pub clock_offset_ms: Option<i64>,
-    /// Whether a ping has passed, but not the probe after it.
+    /// Whether a ping has passed, but took longer than the election timeout, or the probe after it has failed.
     pub is_blocked: bool,
     /// Whether the probe has shown that the link carries large values.
     pub carries_large: bool,

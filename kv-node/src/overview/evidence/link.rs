@@ -18,7 +18,8 @@ pub(in crate::overview) struct Link {
     pub state: LinkState,
     /// The error of the latest probe.
     pub why: String,
-    /// Whether the link carries pings, but no message of several packets. That can hide behind the fault `slow`.
+    /// Whether a leader could not use the link: it carries no message of several packets, or its round trip exceeds the election timeout.
+    /// Both can hide behind the fault `slow`.
     pub is_blocked: bool,
     /// How long ago the probes began to fail, or ceased to. `None` if none has failed.
     pub changed_ms_ago: Option<u64>,

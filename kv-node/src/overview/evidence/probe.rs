@@ -105,11 +105,11 @@ impl Prober {
             .usual_round_trip
             .map_or(round_trip, |usual| usual.min(round_trip));
         probed.round_trip = Some(round_trip);
-        probed.is_blocked = second.is_none();
+        probed.is_blocked = second.is_none() || round_trip > deadlines.unit();
         probed.is_delayed = began.elapsed() > usual * ROUND_TRIPS + RETRANSMISSION_DELAY;
         if round_trip > deadlines.tick() * limits::ROUND_TRIP {
             let mut why = format!("a round trip takes {} ms", round_trip.as_millis());
-            if probed.is_blocked {
+            if second.is_none() {
                 why += &format!(", and a message of {} KiB does not pass", SMALL_PROBE_BYTES >> 10);
             }
             return Err((Fault::Slow, why));
