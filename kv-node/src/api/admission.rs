@@ -13,7 +13,7 @@ use kv_proto::Method;
 use kv_serve::internals::Door;
 use tokio::{
     sync::{SetOnce, watch},
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
@@ -140,20 +140,6 @@ fn quorum_deadline(node: &Node, path: &str, headers: &HeaderMap) -> Option<Insta
     Some(LeaderWait::new(client, headers).until(Instant::now(), longest))
 }
 
-/// Whether a node that has no leader gets one before the deadline.
-async fn gets_leader(node: &Node, deadline: Option<Instant>) -> bool {
-    let Some(deadline) = deadline.filter(|_| node.unled().is_some()) else {
-        return false;
-    };
-    while Instant::now() < deadline && !node.inner.stop.is_cancelled() {
-        sleep_until(deadline.min(Instant::now() + node.inner.leadership.tick())).await;
-        if node.unled().is_none() {
-            return true;
-        }
-    }
-    false
-}
-
 impl Admission {
     /// `progress` describes what the node is waiting for.
     pub(crate) fn new(progress: watch::Receiver<String>) -> Admission {
@@ -225,7 +211,13 @@ impl Admission {
             need.is_met_by(node) || node.serves_by(Instant::now() + wait).await || need.is_met_by(node)
         };
         let deadline = quorum_deadline(node, request.uri().path(), request.headers());
-        let is_admitted = serves().await || (gets_leader(node, deadline).await && serves().await);
+        let gets_leader = || async {
+            match deadline {
+                Some(deadline) if node.unled().is_some() => node.has_leader_by(deadline).await,
+                _ => false,
+            }
+        };
+        let is_admitted = serves().await || (gets_leader().await && serves().await);
         if !is_admitted {
             let obstacle = node.unled().map_or(Obstacle::Behind, |_| Obstacle::NoLeader);
             return starting::refusal(client, request.uri().path(), obstacle);

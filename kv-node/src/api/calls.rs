@@ -51,7 +51,6 @@ struct ApiInner {
     scans: Semaphore,
     rewrites: Semaphore,
     uploads: Semaphore,
-    leader_waits: Semaphore,
     turns: Turns,
     version: EtcdVersion,
     admission: Admission,
@@ -65,9 +64,6 @@ const SCANS_MAX: usize = 16;
 
 /// Undos, reverts and imports that run at the same time. Each can take a few hundred MB of memory.
 const REWRITES_MAX: usize = 2;
-
-/// Requests that wait for a leader at the same time. Further ones are refused at once.
-const LEADER_WAITS_MAX: usize = 8192;
 
 /// How long a sweep waits for open snapshots: less than the 5 s after which clients usually time out.
 const READER_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -114,7 +110,6 @@ impl Api {
             scans: Semaphore::new(SCANS_MAX),
             rewrites: Semaphore::new(REWRITES_MAX),
             uploads: Semaphore::new(REWRITES_MAX),
-            leader_waits: Semaphore::new(LEADER_WAITS_MAX),
             turns: Turns::new(),
             version: likeness.version,
             node,
@@ -163,21 +158,6 @@ impl Api {
             }
             Consistency::Serializable => Ok(self.0.node.since_start(self.deadline()).await?),
         }
-    }
-
-    /// Waits until this node has a leader that it can use. Returns `false` at the deadline, if the node stops, or if too many requests wait.
-    pub(super) async fn has_leader_by(&self, deadline: Instant) -> bool {
-        let Ok(_permit) = self.0.leader_waits.try_acquire() else {
-            return false;
-        };
-        let leadership = &self.0.node.inner.leadership;
-        while Instant::now() < deadline && !self.0.node.inner.stop.is_cancelled() {
-            tokio::time::sleep_until(deadline.min(Instant::now() + leadership.tick())).await;
-            if leadership.is_led() && !leadership.is_isolated() {
-                return true;
-            }
-        }
-        false
     }
 
     /// Fails on a standby, whose source may have newer data. The node must have caught up with its leader.

@@ -231,6 +231,10 @@ async fn ready(api: &Api) -> Vec<Check> {
     let deadline = api.deadline().min(Instant::now() + timeout);
     let failure = match node.read_barrier(deadline).await {
         Err(error) => Some(error.to_string()),
+        // A client's read may have to wait for the round before its own.
+        Ok(()) if 2 * node.inner.read_index.round_time() >= node.limits().request_timeout => {
+            Some("the leader takes so long to respond that reads time out".to_owned())
+        }
         Ok(()) if node.serves_by(deadline).await => None,
         Ok(()) => Some(
             "it is catching up, has no vote yet, or the list of members lacks its client URLs".to_owned(),

@@ -196,7 +196,7 @@ impl Session {
             };
             let deadline = self.leader_wait.until(began, self.node().leader_wait_max());
             // Boxed, so that requests that do not wait have small futures.
-            if self.needs_leader || !Box::pin(self.has_leader_by(deadline)).await {
+            if self.needs_leader || !Box::pin(self.node().has_leader_by(deadline)).await {
                 return Err(error);
             }
         }

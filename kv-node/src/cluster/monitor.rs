@@ -46,7 +46,7 @@ pub(crate) struct Monitor {
 impl Monitor {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
-        let mut leader = Leader::Unknown;
+        let mut term = 0;
         let mut low_space_ticks = 0;
         let transfers = self.network.transfers();
         let mut chunks = 0;
@@ -56,7 +56,7 @@ impl Monitor {
             self.membership
                 .tick(chunks > chunks_before || transfers.is_verifying());
             let sample = self.sample();
-            let misses_leader = self.misses_leader(&mut leader);
+            let misses_leader = self.misses_leader(&mut term);
             low_space_ticks = streak(low_space_ticks, self.space.is_disk_low());
             let mut progress = self.progress.lock();
             progress.tick(sample);
@@ -111,13 +111,19 @@ impl Monitor {
         }
     }
 
-    /// Whether a call to the leader is overdue. `known` is the leader at the previous tick.
-    fn misses_leader(&self, known: &mut Leader) -> bool {
+    /// Whether a call to the leader is overdue. `known` is the term of the last leader that this node has followed.
+    fn misses_leader(&self, known: &mut u64) -> bool {
         let serving = self.leadership.serving();
-        let before = std::mem::replace(known, self.leadership.current());
-        if !matches!((&before, &*known), (Leader::There(one, _), Leader::There(other, _)) if one == other) {
-            serving.forget_calls();
-            return false;
+        let term = self.heard.signs().term;
+        match self.leadership.current() {
+            // The same leader may be back in a moment, and then its unanswered calls still count.
+            Leader::Unknown => return false,
+            Leader::There(..) if term == *known => {}
+            Leader::Here | Leader::There(..) => {
+                *known = term;
+                serving.forget_calls();
+                return false;
+            }
         }
         let overdue = self.leadership.tick() * limits::OVERDUE;
         if serving.unanswered_for() > overdue / 2 {

@@ -176,10 +176,14 @@ impl ReadIndex {
         let _ = self.enqueue();
     }
 
+    /// How long the last confirmation took.
+    pub(crate) fn round_time(&self) -> Duration {
+        Duration::from_millis(self.took_ms.load(Ordering::Relaxed))
+    }
+
     /// How long a probe should wait for a barrier: longer if round trips are long.
     pub(crate) fn patience(&self) -> Duration {
-        let took = Duration::from_millis(self.took_ms.load(Ordering::Relaxed));
-        deadlines(&self.leadership).probe().max(3 * took)
+        deadlines(&self.leadership).probe().max(3 * self.round_time())
     }
 
     /// The result of a read's round. Without a leader, the read waits no longer than a write. The round before its own would otherwise

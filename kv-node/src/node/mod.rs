@@ -21,7 +21,10 @@ use kv_store::{Store, StoreFault, internals::Times};
 use kv_wal::Wal;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::Instant,
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) mod archiver;
@@ -66,6 +69,9 @@ use crate::{
 pub(crate) use crate::cluster::membership::{changes::ChangeError, rules::Changed};
 pub(crate) use crate::{consensus::read_index::ReadBarrierError, format::types::ProposeError};
 
+/// Maximum number of requests that wait for a leader. Further ones are rejected at once.
+pub(crate) const LEADER_WAITS_MAX: usize = 8192;
+
 /// The IDs of a node and its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ids {
@@ -108,6 +114,8 @@ pub(crate) struct NodeInner {
     pub(crate) watch_progress_interval: Duration,
     /// Whether the node has begun to serve clients.
     pub(crate) serves: watch::Sender<bool>,
+    /// Has [`LEADER_WAITS_MAX`] permits.
+    pub(crate) leader_waits: Semaphore,
     pub(crate) leader_transfer: LeaderTransfer,
     pub(crate) proposer: Proposer,
     pub(crate) read_index: ReadIndex,
@@ -239,6 +247,23 @@ impl Node {
                 return false;
             }
         }
+    }
+
+    /// Waits until this node has a leader that it can use. Returns `false` at the deadline, if the node stops, or if too many requests wait.
+    ///
+    /// The conditions depend on the time since the leader's last response, so no event announces them. They are checked at each tick.
+    pub(crate) async fn has_leader_by(&self, deadline: Instant) -> bool {
+        let Ok(_permit) = self.inner.leader_waits.try_acquire() else {
+            return false;
+        };
+        let leadership = &self.inner.leadership;
+        while Instant::now() < deadline && !self.inner.stop.is_cancelled() {
+            tokio::time::sleep_until(deadline.min(Instant::now() + leadership.tick())).await;
+            if self.unled().is_none() && !leadership.is_isolated() {
+                return true;
+            }
+        }
+        false
     }
 
     /// The time for which etcd holds a request that finds no leader.
@@ -498,6 +523,7 @@ impl Node {
             Some(leader) if leader != self.inner.ids.member_id && !is_heard => {
                 Some("the leader has not reached this node yet")
             }
+            Some(_) if self.inner.leadership.has_useless_leader() => Some("no leader with a quorum"),
             Some(_) => None,
         }
     }

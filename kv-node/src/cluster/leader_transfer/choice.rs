@@ -88,10 +88,20 @@ impl Connectivity {
         self.reports.len() == self.voters.len() && self.reports.values().all(is_complete)
     }
 
-    /// Whether the leader has reported, and all voters that it has reached.
-    pub(super) fn has_all_within_reach(&self) -> bool {
-        let own = self.reports.get(&self.leader);
-        own.is_some_and(|own| own.probes.keys().all(|id| self.reports.contains_key(id)))
+    /// The longest round trip to a voter that the leader has reached, and whose report is missing. `None` if no such report is missing.
+    pub(super) fn report_delay(&self) -> Option<Duration> {
+        let Some(own) = self.reports.get(&self.leader) else {
+            return Some(Duration::ZERO);
+        };
+        let missing = own.probes.iter().filter(|(id, _)| !self.reports.contains_key(id));
+        // A probe takes two round trips, because it opens a connection.
+        missing.map(|(_, took)| *took / 2).max()
+    }
+
+    /// Whether a voter and its links within `limit` connect a majority.
+    pub(super) fn is_near_majority(&self, id: u64, limit: Duration) -> bool {
+        let is_near = |other: &&u64| self.reports.contains_key(other) && self.are_linked(id, **other, limit);
+        self.voters.iter().filter(is_near).count() > self.voters.len() / 2
     }
 
     /// The other voters that could lead, with those that each would serve.
@@ -251,6 +261,22 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[test]
+    fn the_report_of_a_distant_voter_gets_its_round_trip() {
+        let mut connectivity = connectivity(4, 0, |_, to| [0, 2, 400, 9999][to as usize]);
+        connectivity.reports.remove(&3);
+        assert_eq!(connectivity.report_delay(), None);
+        connectivity.reports.retain(|id, _| *id == 0);
+        assert_eq!(connectivity.report_delay(), Some(Duration::from_millis(200)));
+    }
+
+    #[test]
+    fn a_distant_voter_is_near_no_majority() {
+        let connectivity = connectivity(3, 0, |from, to| if from == 2 || to == 2 { 400 } else { 1 });
+        let near = [0, 1, 2].map(|id| connectivity.is_near_majority(id, LIMIT));
+        assert_eq!(near, [true, true, false]);
     }
 
     #[test]

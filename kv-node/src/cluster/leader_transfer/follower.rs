@@ -1,9 +1,9 @@
 //! A follower whose calls to the leader are overdue probes its links itself.
 
-use std::sync::atomic::Ordering;
+use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{LeaderTransfer, probes::ProbeRequest, watchdog::Check};
 use crate::consensus::{
@@ -14,21 +14,26 @@ use crate::consensus::{
 impl LeaderTransfer {
     /// Treats the leader as lost if this node does not reach it, but reaches a majority. A leader whose links are very slow would need
     /// seconds for a connectivity check and a transfer.
+    ///
+    /// A wrong result of one follower does no harm, because the leader is replaced only if a majority agrees.
     pub(super) async fn check_leader(&self, heard: &LeaderContact) {
         planted!("useless-leader-stays" => return);
         let deadlines = self.0.network.deadlines();
         let mut request = ProbeRequest::of(Check::Small, deadlines.tick());
-        // A wrong result of one follower does no harm, because the leader is replaced only if a majority agrees.
-        request.skips_silent = true;
+        let mut busy_until = Instant::now();
         let mut health = self.0.health.subscribe();
         while health.wait_for(|own| own.misses_leader).await.is_ok() {
             let leader = self.0.raft.server_metrics().borrow_watched().vote.leader_id;
-            let is_other = |id: &u64| ![self.own_id(), leader.voted_for].contains(id);
-            *self.0.unreached.lock() = self.0.raft.voter_ids().filter(is_other).collect();
+            let voters: BTreeSet<u64> = self.0.raft.voter_ids().collect();
+            *self.0.unreached.lock() = &voters - &[self.own_id(), leader.voted_for].into();
+            // Pauses on a busy machine look like silence. They also cause false alarms, after which the leader gets the full time.
+            request.suspect = (Instant::now() >= busy_until).then_some(leader.voted_for);
             let report = self.clone().report(request.clone()).await;
-            let voters = self.0.raft.voter_ids().count();
+            if report.probes.len() + 1 == voters.len() {
+                busy_until = Instant::now() + deadlines.tick() * limits::FALSE_ALARM;
+            }
             if report.health.misses_leader
-                && report.reaches_majority_without(leader.voted_for, voters, request.limit)
+                && report.reaches_majority_without(leader.voted_for, voters.len(), request.limit)
             {
                 tracing::debug!("this member does not reach its leader");
                 // The leader counts as lost until after the next probe.

@@ -1,4 +1,4 @@
-//! The leader transfers that this node has made recently. They slow down further ones, so that the leadership does not go back and forth.
+//! The recent faults and leader transfers of this node. Transfers slow down further ones, so that the leadership does not go back and forth.
 
 use std::time::Duration;
 
@@ -12,6 +12,8 @@ pub(super) struct History {
     forced: Option<(Instant, Duration)>,
     /// When the last transfer to a voter with a higher priority was made, and how many there were in a row.
     by_priority: Option<(Instant, u32)>,
+    /// When a call to the leader was last overdue.
+    missed_leader: Option<Instant>,
 }
 
 impl History {
@@ -20,6 +22,7 @@ impl History {
             tick,
             forced: None,
             by_priority: None,
+            missed_leader: None,
         }
     }
 
@@ -40,6 +43,14 @@ impl History {
     /// Whether a transfer because of a fault was made within this time.
     pub(super) fn was_forced_within(&self, now: Instant, time: Duration) -> bool {
         self.forced.is_some_and(|(at, _)| now < at + time)
+    }
+
+    pub(super) fn note_missed_leader(&mut self, now: Instant) {
+        self.missed_leader = Some(now);
+    }
+
+    pub(super) fn has_missed_leader_within(&self, now: Instant, time: Duration) -> bool {
+        self.missed_leader.is_some_and(|at| now < at + time)
     }
 
     pub(super) fn note_by_priority(&mut self, now: Instant) {

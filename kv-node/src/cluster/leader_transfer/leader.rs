@@ -17,6 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::{
     LeaderTransfer,
     choice::Connectivity,
+    probes::ProbeRequest,
     voter_health::VoterHealth,
     watchdog::{Check, Sample, Voter, Watchdog},
 };
@@ -124,7 +125,7 @@ impl LeaderTransfer {
                 _ = ticks.tick() => {
                     if let Some(check) = watchdog.tick(&sample()) {
                         tracing::debug!(?check, "checking the connectivity");
-                        let result = self.check_connectivity(voters.to_vec(), check);
+                        let result = self.check_connectivity(voters.to_vec(), self.probe_request(check, began));
                         checking.set(result.map(move |result| (result, check)).fuse());
                     }
                     *self.0.ready.lock() = watchdog.ready();
@@ -153,6 +154,22 @@ impl LeaderTransfer {
             }
             latest = None;
         }
+    }
+
+    /// The probes of a check in a term that `began` then. After an election that a fault has caused, some members have waited for seconds
+    /// already, and the winner may have faulty links too. So a check at the beginning of such a term takes half the time.
+    fn probe_request(&self, check: Check, began: Instant) -> ProbeRequest {
+        let deadlines = self.0.network.deadlines();
+        let mut request = ProbeRequest::of(check, deadlines.tick());
+        let follows_fault = self
+            .0
+            .history
+            .lock()
+            .has_missed_leader_within(began, deadlines.call());
+        if follows_fault && began.elapsed() < deadlines.unit() * 3 / 4 {
+            request.limit /= 2;
+        }
+        request
     }
 
     fn sample(&self, voters: &[u64], health: &BTreeMap<u64, VoterHealth>, led_for: Duration) -> Sample {
@@ -204,7 +221,11 @@ fn choose(result: &mut Connectivity, check: Check, watchdog: &Watchdog, now: &Sa
         // A slow check may have chosen this leader for the sake of a member with a slow link. Going back would repeat that.
         Check::Small | Check::Slow | Check::Priority => result.is_needed(*id),
     };
-    let better = result.better_leaders(&faulty).into_iter().filter(may_lead);
+    // Followers replace a distant leader if they are near each other, so a slow check must not choose one.
+    let is_near = |id: u64| result.is_near_majority(id, result.limit * limits::PROBE / limits::SLOW_PROBE);
+    let stays_near = |id: &u64| check != Check::Slow || is_near(*id) || !is_near(result.leader);
+    let better = result.better_leaders(&faulty).into_iter();
+    let better = better.filter(may_lead).filter(stays_near);
     better.max_by_key(|id| (!health(id).in_cooldown, health(id).priority > 0, matched(id)))
 }
 

@@ -44,7 +44,7 @@ use crate::{
         health::limits,
         peer::network::{Network, Transport},
         raft::{
-            Raft,
+            Raft, elections,
             leader::{LeaderContact, Leadership},
             transfer,
         },
@@ -71,7 +71,7 @@ struct Inner {
     health: watch::Sender<VoterHealth>,
     /// The priorities of the voters that could take over at once, while this node leads.
     ready: Mutex<BTreeMap<u64, u8>>,
-    /// While this node misses its leader: the other followers that its probes have not reached yet.
+    /// While this node misses its leader: the other followers that its probes have not reached within their limit.
     unreached: Mutex<BTreeSet<u64>>,
     /// See `Watchdog::may_transfer`.
     is_considered: AtomicBool,
@@ -162,9 +162,9 @@ impl LeaderTransfer {
             return delivery;
         }
         let election = Duration::from_millis(self.0.raft.config().election_timeout_min);
-        // A leader with broken links would have to be replaced again. The turns of four candidates are 3/8 of an election timeout apart.
+        // A leader with broken links would have to be replaced again.
         let unreached = self.0.unreached.lock().len().min(2) as u32;
-        let for_links = election * 3 / 8 * unreached;
+        let for_links = elections::all_turns(election) * unreached;
         self.health().campaign_delay(election).max(for_links)
     }
 
@@ -193,6 +193,9 @@ impl LeaderTransfer {
     /// Must be called at each tick.
     pub(super) fn set_own_faults(&self, faults: OwnFaults) {
         *self.0.faults.lock() = faults;
+        if faults.misses_leader {
+            self.0.history.lock().note_missed_leader(Instant::now());
+        }
         let in_cooldown = self.0.history.lock().in_cooldown(Instant::now());
         self.0.health.send_if_modified(|known| {
             let health = VoterHealth {

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{Stream, StreamExt, future::join_all, stream::FuturesUnordered};
+use futures::{Stream, StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
@@ -33,10 +33,10 @@ pub(super) struct ProbeRequest {
     bytes: usize,
     /// See [`Connectivity::limit`]. Probes go on for up to twice as long.
     pub limit: Duration,
-    /// Whether to give up early on voters that answer no packet at all, once a majority has answered quickly. A short pause of either
+    /// The probes end after `limit` if this voter answers no packet at all, and a majority has answered quickly. A short pause of either
     /// process looks the same, so a leader never asks for that.
     #[serde(skip)]
-    pub skips_silent: bool,
+    pub suspect: Option<u64>,
 }
 
 impl ProbeRequest {
@@ -50,16 +50,15 @@ impl ProbeRequest {
         ProbeRequest {
             bytes,
             limit: tick * ticks,
-            skips_silent: false,
+            suspect: None,
         }
     }
 }
 
 impl LeaderTransfer {
     /// Has all `voters`, among them this node, probe each other.
-    pub(super) async fn check_connectivity(&self, voters: Vec<u64>, check: Check) -> Connectivity {
+    pub(super) async fn check_connectivity(&self, voters: Vec<u64>, request: ProbeRequest) -> Connectivity {
         let deadlines = self.0.network.deadlines();
-        let request = ProbeRequest::of(check, deadlines.tick());
         let began = Instant::now();
         let slack = deadlines.unit() / 8;
         let mut asked: FuturesUnordered<_> = voters.iter().map(|id| self.ask(*id, &request)).collect();
@@ -70,9 +69,9 @@ impl LeaderTransfer {
             reports: BTreeMap::new(),
         };
         loop {
-            let until = match (result.is_conclusive(), result.has_all_within_reach()) {
-                (true, true) => Instant::now().max(began + request.limit) + slack,
-                (true, false) => began + 2 * request.limit + slack,
+            let until = match (result.is_conclusive(), result.report_delay()) {
+                (true, None) => Instant::now().max(began + request.limit) + slack,
+                (true, Some(delay)) => began + 2 * request.limit + slack + delay,
                 // If most reports are late, the links of this node are slow, and that is when the reports are needed.
                 (false, _) => began + 2 * request.limit + slack + deadlines.call(),
             };
@@ -109,11 +108,13 @@ impl LeaderTransfer {
         let mut probes = BTreeMap::new();
         let _ = timeout(limit / 4, collect(&mut pending, &mut probes)).await;
         let has_quick_majority = 1 + probes.len() > others.len().div_ceil(2);
-        let late: Vec<u64> = others.into_iter().filter(|id| !probes.contains_key(id)).collect();
+        let suspect = request
+            .suspect
+            .filter(|id| has_quick_majority && !probes.contains_key(id));
         tokio::select! {
             biased;
             () = collect(&mut pending, &mut probes) => {}
-            true = self.are_silent(&late, limit * 3 / 4), if request.skips_silent && has_quick_majority => {}
+            true = self.is_silent(suspect, limit * 3 / 4) => {}
         }
         Report {
             probes,
@@ -121,17 +122,17 @@ impl LeaderTransfer {
         }
     }
 
-    /// Whether none of these voters answers even a single packet on a new connection in this time.
-    async fn are_silent(&self, voters: &[u64], time: Duration) -> bool {
-        let answers = join_all(voters.iter().map(|id| self.reach(*id, 0, time / 2))).await;
-        answers.iter().all(Option::is_none)
+    /// Whether there is a voter, and it does not answer even a single packet on a new connection in this time.
+    async fn is_silent(&self, voter: Option<u64>, time: Duration) -> bool {
+        let Some(id) = voter else { return false };
+        self.reach(id, 0, time / 2).await.is_none()
     }
 
     /// How long it takes until a probe of a voter succeeds on a new connection, within twice the limit.
     async fn reach(&self, id: u64, bytes: usize, limit: Duration) -> Option<(u64, Duration)> {
         let connect = || self.0.network.transport(id, &self.member(id)?, Messages::Any);
         let took = self.probe_through(connect, id, bytes, limit).await?;
-        if bytes > 0 {
+        if bytes > 0 && took <= limit {
             self.0.unreached.lock().remove(&id);
         }
         Some((id, took))

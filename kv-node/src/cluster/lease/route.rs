@@ -219,10 +219,13 @@ impl Route {
         let response = ControlClient::new(self.connection(leader, member)?)
             .call(call)
             .await?;
-        pending.answered();
         match serde_json::from_slice::<Option<Answer>>(&response.get_ref().json) {
             Ok(Some(answer)) if answer.values.len() != request.ids.len() => {
                 Err(Status::internal("the answer is about other leases"))
+            }
+            Ok(Some(answer)) => {
+                pending.answered();
+                Ok(Some(answer))
             }
             answer => answer.map_err(|error| Status::internal(error.to_string())),
         }

@@ -57,7 +57,7 @@ limits! {
     LARGE_PROBE_INTERVAL = ELECTION;
     /// The longest pause between connectivity checks that find no better leader.
     CHECK_PAUSE_MAX = 4 * ELECTION;
-    /// For this long after overdue work turned out to have no cause in the links, two connectivity checks have to agree on a transfer.
+    /// For this long after overdue work turned out to have no cause in the links, it takes more evidence to replace the leader.
     FALSE_ALARM = 20 * ELECTION;
 
     /// Leases wait this long with expiring while a new fault may lead to a leader transfer.

@@ -72,18 +72,19 @@ impl ServingState {
         let calls = self.calls.lock();
         let is_older =
             |since: Option<Instant>, ticks| since.is_some_and(|since| since.elapsed() > tick * ticks);
-        (is_older(calls.unanswered_by_any, limits::UNANSWERED)
-            && is_older(calls.unanswered, limits::ELECTION))
+        (is_older(calls.unanswered_by_any, limits::UNANSWERED) && is_older(calls.unanswered, limits::OVERDUE))
             || self.loses_requests.load(Ordering::Relaxed)
     }
 
-    /// Forgets that calls have failed, because they were for a leader that is gone.
+    /// Forgets that calls have failed, because they were for another leader.
     pub(crate) fn forget_calls(&self) {
-        self.calls.lock().unanswered = None;
+        let mut calls = self.calls.lock();
+        calls.unanswered = (!calls.pending.is_empty()).then(Instant::now);
     }
 }
 
 impl Call<'_> {
+    /// Notes that the leader has handled the call. A response that it does not lead, or has no quorum, does not count.
     pub(crate) fn answered(self) {
         let mut calls = self.calls.lock();
         calls.unanswered = None;
@@ -130,7 +131,7 @@ mod tests {
         };
         assert!(!is_unheard_after(2900).await);
         state.forget_calls();
-        assert!(!is_unheard_after(900).await);
+        assert!(!is_unheard_after(400).await);
         assert!(is_unheard_after(200).await);
         state.call().answered();
         assert!(!is_unheard_after(2900).await);

@@ -1,6 +1,6 @@
 //! The protocol between nodes, on the peer port.
 //!
-//! It is gRPC (`crates/proto/proto/quorate/peer.proto`). Every call of the service `Peer` names the cluster and the target node, and
+//! Members call each other with gRPC (`crates/proto/proto/quorate/peer.proto`). Every call of the service `Peer` names the cluster and the target node, and
 //! any other node rejects it.
 //!
 //! | module | contents |

@@ -7,6 +7,7 @@ use std::{
     collections::BTreeMap,
     pin::Pin,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -61,6 +62,9 @@ use crate::{
     telemetry::instruments::{Instruments, LastVote},
     watch::Hub,
 };
+
+/// How often a request that is held for an election checks whether it may go on.
+const HOLD_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 type FrameStream = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
 
@@ -254,6 +258,9 @@ impl Sender {
                 self.promises
                     .note(request.vote.leader_id.voted_for, Promise::vote(term));
             }
+            while self.heard.is_held(term) {
+                tokio::time::sleep(HOLD_CHECK_INTERVAL).await;
+            }
         }
         Some(request)
     }
@@ -407,9 +414,13 @@ impl Peer for PeerService {
         let log = self.checked_log(&request)?;
         let request: VoteRequest<TypeConfig> = decode(&request.get_ref().payload)?;
         let their_log = request.last_log_id;
+        elections::note_candidate(&self.raft, &self.heard, &request);
         let answer = match self.rejection(&request, log) {
             Some(rejection) => rejection,
-            None => self.call(self.raft.pre_vote(request)).await?,
+            None => {
+                elections::hold_requests(&self.raft, &self.heard);
+                self.call(self.raft.pre_vote(request)).await?
+            }
         };
         elections::note_answer(&self.heard, their_log, &answer);
         Ok(Response::new(encode(&answer)?))

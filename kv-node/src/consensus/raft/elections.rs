@@ -82,6 +82,8 @@ struct ElectionTimer {
     quiet: Duration,
     /// Whether the leader of this term is considered dead.
     gave_up: bool,
+    /// Whether the leader's connection was lost at the last check.
+    was_lost: bool,
     /// Campaigns since the last sign of life from a leader, and the pause after the latest campaign.
     campaigns: u32,
     pause: Duration,
@@ -110,6 +112,7 @@ impl ElectionTimer {
             known: (0, 0),
             quiet: Duration::ZERO,
             gave_up: false,
+            was_lost: false,
             campaigns: 0,
             pause: Duration::ZERO,
             outdone: 0,
@@ -125,6 +128,11 @@ impl ElectionTimer {
     fn decide(&mut self, now: Duration, view: &View, chance: f64) -> ElectionAction {
         let passed = now.saturating_sub(std::mem::replace(&mut self.ticked_at, now));
         self.quiet += passed.min(2 * self.tick_interval());
+        let was_lost = std::mem::replace(&mut self.was_lost, is_lost(view));
+        if self.was_lost && !was_lost && self.campaigns == 0 {
+            // After a long silence, the turns of all voters would be over at once.
+            self.quiet = self.quiet.min(self.until_dead() + view.campaign_delay);
+        }
         self.hurry = self.next_hurry(view);
         self.outdone = view.signs.outdone;
         if view.signs.count != self.known.1 {
@@ -134,7 +142,7 @@ impl ElectionTimer {
             self.known = (view.term, view.signs.count);
             (self.quiet, self.gave_up) = (Duration::ZERO, false);
         }
-        if view.may_campaign && self.quiet >= self.timeout(view) + view.campaign_delay {
+        if view.may_campaign && self.quiet >= self.timeout(view) + self.delay(view) {
             self.campaigns += 1;
             self.hurry = match self.hurry {
                 Hurry::First(_) => Hurry::Tried,
@@ -195,10 +203,25 @@ impl ElectionTimer {
         }
     }
 
+    /// A node with a longer log than a candidate may be the only one that can win, so it is not delayed for a single voter that it misses.
+    fn delay(&self, view: &View) -> Duration {
+        match self.hurry {
+            Hurry::First(_) | Hurry::Second(_) => {
+                view.campaign_delay.saturating_sub(all_turns(self.election))
+            }
+            Hurry::No | Hurry::Tried => view.campaign_delay,
+        }
+    }
+
     fn next_pause(&self, chance: f64) -> Duration {
         let doubled = self.election / 4 * (1 << self.campaigns.min(3).saturating_sub(1));
         doubled.mul_f64(1.0 + chance)
     }
+}
+
+/// The time between the turns of the first and the last of four candidates.
+pub(crate) fn all_turns(election: Duration) -> Duration {
+    election * 3 / 8
 }
 
 /// Whether there is a leader whose connection is lost.
@@ -260,6 +283,7 @@ pub(crate) async fn run(
                     term = view.term,
                     "no heartbeat from a leader; starting an election"
                 );
+                hold_requests(&raft, &heard);
                 raft.trigger().elect(true).await.is_err()
             }
         };
@@ -287,6 +311,22 @@ pub(crate) fn rejection(
     let is_unwanted = is_led || heard.is_distrusted(request.vote.leader_id.voted_for);
     // The last entry is left out: it would only delay the candidate's timer in openraft, which is off.
     (is_unwanted && request.leadership_transfer_from.is_none()).then(|| VoteResponse::new(vote, None, false))
+}
+
+/// Treats this node's leader as lost if it asks for a pre-vote. It has stepped down then, and its voters would otherwise reject all
+/// candidates until its lease ends.
+pub(crate) fn note_candidate(raft: &Raft, heard: &LeaderContact, request: &VoteRequest<TypeConfig>) {
+    let leader = raft.server_metrics().borrow_watched().vote.leader_id;
+    let candidate = request.vote.leader_id;
+    if candidate.voted_for == leader.voted_for && candidate.term > leader.term {
+        heard.lost(leader.term);
+    }
+}
+
+/// Gives an election that is beginning enough time for two candidates, because the first one may have a shorter log than a voter. See
+/// [`LeaderContact::hold_requests`].
+pub(crate) fn hold_requests(raft: &Raft, heard: &LeaderContact) {
+    heard.hold_requests(Duration::from_millis(raft.config().election_timeout_min) * 3 / 4);
 }
 
 /// Notes it if this node's answer to a candidate shows that its own log is longer. Returns whether it does.
@@ -460,6 +500,20 @@ mod tests {
             ElectionAction::Campaign
         );
         assert_eq!(timer.decide(LOOK, &alone, 0.5), ElectionAction::Wait);
+    }
+
+    #[test]
+    fn voters_take_turns_if_the_connection_breaks_after_a_silence() {
+        let first_campaign = |turn| {
+            let mut timer = ElectionTimer::new(HEARTBEAT, ELECTION, Duration::ZERO);
+            let mut view = View { turn, ..follower() };
+            let campaigns = |look: &u32| {
+                view.signs.is_connected = *look < 20;
+                timer.decide(LOOK * *look, &view, 0.0) == ElectionAction::Campaign
+            };
+            (0..).find(campaigns).map(|look| (LOOK * look).as_millis())
+        };
+        assert_eq!([0, 1, 2].map(first_campaign), [525, 575, 625].map(Some));
     }
 
     #[test]

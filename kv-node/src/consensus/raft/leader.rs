@@ -23,7 +23,10 @@ use tokio::time::Instant;
 
 use super::{Raft, roles::Roles};
 use crate::{
-    consensus::{health::serving::ServingState, peer::deadlines::Deadlines},
+    consensus::{
+        health::{limits, serving::ServingState},
+        peer::deadlines::Deadlines,
+    },
     format::types::{LogId, Member, StoredMembership, TypeConfig},
 };
 
@@ -59,8 +62,25 @@ struct ContactState {
     transferred: u64,
     /// The highest index that a leader has called committed.
     committed: u64,
-    /// A leader whose signs of life do not count in elections, and until when.
-    distrusted: Option<(LeaderIdOf<TypeConfig>, Instant)>,
+    /// When that index last rose.
+    committed_at: Instant,
+    distrust: Option<Distrust>,
+}
+
+/// A leader whose signs of life do not count in elections for a while.
+struct Distrust {
+    leader: LeaderIdOf<TypeConfig>,
+    until: Instant,
+    /// The leader's requests wait until then.
+    held_until: Instant,
+}
+
+impl ContactState {
+    fn distrust(&mut self) -> Option<&mut Distrust> {
+        self.distrust
+            .as_mut()
+            .filter(|distrust| Instant::now() < distrust.until)
+    }
 }
 
 /// Signs of life from leaders.
@@ -85,7 +105,8 @@ impl LeaderContact {
             signs: Signs::default(),
             transferred: 0,
             committed: 0,
-            distrusted: None,
+            committed_at: Instant::now(),
+            distrust: None,
         };
         LeaderContact(Arc::new(Mutex::new(hearing)))
     }
@@ -93,13 +114,15 @@ impl LeaderContact {
     /// Records a sign of life from the leader of a term, and the index that it calls committed.
     pub(crate) fn note(&self, term: u64, committed: u64) {
         let mut hearing = self.0.lock();
-        hearing.committed = hearing.committed.max(committed);
+        if committed > hearing.committed {
+            hearing.committed = committed;
+            hearing.committed_at = Instant::now();
+        }
         if term >= hearing.signs.term {
-            let now = Instant::now();
-            hearing.last = now;
+            hearing.last = Instant::now();
             if hearing
-                .distrusted
-                .is_some_and(|(of, until)| of.term == term && now < until)
+                .distrust()
+                .is_some_and(|distrust| distrust.leader.term == term)
             {
                 hearing.signs.is_connected = false;
                 return;
@@ -130,7 +153,15 @@ impl LeaderContact {
     ///
     /// If the leader has been `silent` for some time, that begins with its next sign of life: it may be paused, and has the whole election timeout.
     pub(crate) fn distrust(&self, leader: LeaderIdOf<TypeConfig>, duration: Duration, silent: Duration) {
-        self.0.lock().distrusted = Some((leader, Instant::now() + duration));
+        let now = Instant::now();
+        let mut state = self.0.lock();
+        let held_until = state.distrust().map_or(now, |distrust| distrust.held_until);
+        state.distrust = Some(Distrust {
+            leader,
+            until: now + duration,
+            held_until,
+        });
+        drop(state);
         if self.ago() < silent {
             self.lost(leader.term);
         }
@@ -138,8 +169,25 @@ impl LeaderContact {
 
     /// Whether a member is a present or former leader that [`LeaderContact::distrust`] still applies to.
     pub(crate) fn is_distrusted(&self, id: u64) -> bool {
-        let distrusted = self.0.lock().distrusted;
-        distrusted.is_some_and(|(leader, until)| leader.voted_for == id && Instant::now() < until)
+        let mut state = self.0.lock();
+        let distrust = state.distrust();
+        distrust.is_some_and(|distrust| distrust.leader.voted_for == id)
+    }
+
+    /// Delays the requests of a distrusted leader, so that an election can finish. Each of them would cancel this node's pre-vote, and each
+    /// entry would make its log longer than the candidate's.
+    pub(crate) fn hold_requests(&self, duration: Duration) {
+        if let Some(distrust) = self.0.lock().distrust() {
+            distrust.held_until = Instant::now() + duration;
+        }
+    }
+
+    /// Whether a request from the leader of a term has to wait. That ends with a transfer, because the successor needs all entries.
+    pub(crate) fn is_held(&self, term: u64) -> bool {
+        let mut state = self.0.lock();
+        let holds =
+            |distrust: &mut Distrust| distrust.leader.term == term && Instant::now() < distrust.held_until;
+        state.transferred != term && state.distrust().is_some_and(holds)
     }
 
     /// Records that the leader of a term is transferring its leadership.
@@ -234,6 +282,13 @@ impl Leadership {
         let is_left_behind = *self.serving.left_behind.borrow();
         let was_leaderless = self.serving.is_long_leaderless.load(Ordering::Relaxed);
         is_left_behind || (was_leaderless && !self.is_led()) || self.serving.is_unheard(self.tick())
+    }
+
+    /// Whether the leader has neither handled this node's calls nor committed anything for some time. A leader that has lost its quorum
+    /// still sends heartbeats at intervals, and for each read.
+    pub(crate) fn has_useless_leader(&self) -> bool {
+        let limit = self.tick() * limits::UNANSWERED;
+        self.serving.unanswered_for() > limit && self.heard.0.lock().committed_at.elapsed() > limit
     }
 
     /// The deadline for finding a leader, for a request that arrives now.
@@ -376,4 +431,29 @@ impl Leadership {
 /// vote is still the latest one.
 fn leads(metrics: &RaftServerMetrics<TypeConfig>) -> bool {
     metrics.state == ServerState::Leader
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::types::Vote;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_requests_of_a_distrusted_leader_are_held() {
+        let heard = LeaderContact::now();
+        heard.hold_requests(SECOND);
+        assert!(!heard.is_held(5));
+        heard.distrust(Vote::new(5, 1).leader_id, 3 * SECOND, SECOND);
+        assert!(!heard.is_held(5));
+        heard.hold_requests(SECOND);
+        assert!(heard.is_held(5));
+        assert!(!heard.is_held(6));
+        tokio::time::advance(SECOND).await;
+        assert!(!heard.is_held(5));
+        heard.hold_requests(SECOND);
+        heard.transferred(5);
+        assert!(!heard.is_held(5));
+    }
 }

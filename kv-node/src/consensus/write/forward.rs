@@ -241,12 +241,20 @@ impl LeaderCaller {
             () = self.leadership.replaced(self.leader, self.last_answers) => Err(ProposeError::LeaderLost),
         };
         drop(place);
-        match answered {
-            Ok(Ok(_)) => pending.answered(),
+        let answered = answered.map(|result| {
+            result.map(|response| {
+                (
+                    attempts(response.get_ref(), batch.len()),
+                    response.get_ref().applied_index,
+                )
+            })
+        });
+        match &answered {
+            Ok(Ok((attempts, _))) if attempts.iter().any(is_from_leader) => pending.answered(),
             _ => drop(pending),
         }
         let why = match answered {
-            Ok(Ok(response)) => return self.answer(batch, response.into_inner(), deadline).await,
+            Ok(Ok((attempts, index))) => return self.answer(batch, attempts, index, deadline).await,
             Ok(Err(status)) if was_not_executed(&status) => return answer_all(batch, || Attempt::NotLeader),
             Ok(Err(status)) => {
                 tracing::debug!(%status, "a forwarded call failed");
@@ -262,8 +270,13 @@ impl LeaderCaller {
 
     /// Returns the results to the callers: failures immediately, successful writes once they can be read on this
     /// node.
-    async fn answer(self, batch: Vec<ForwardRequest>, response: ProposeResponse, deadline: Instant) {
-        let attempts = attempts(&response, batch.len());
+    async fn answer(
+        self,
+        batch: Vec<ForwardRequest>,
+        attempts: Vec<Attempt>,
+        applied_index: Option<u64>,
+        deadline: Instant,
+    ) {
         let mut done = Vec::new();
         for (waiting, attempt) in batch.into_iter().zip(attempts) {
             match attempt {
@@ -275,7 +288,7 @@ impl LeaderCaller {
         if done.is_empty() {
             return;
         }
-        let applied = match response.applied_index {
+        let applied = match applied_index {
             Some(index) => self.read_index.applied(index, deadline).await,
             None => self.read_index.barrier(deadline).await,
         };
@@ -293,6 +306,14 @@ impl LeaderCaller {
 fn was_not_executed(status: &Status) -> bool {
     planted!("retry-of-unknown" => return true);
     never_taken(status) || status.code() == tonic::Code::FailedPrecondition
+}
+
+/// Whether the other node has acted as a leader. One that has lost its quorum still responds, but is of no use.
+fn is_from_leader(attempt: &Attempt) -> bool {
+    !matches!(
+        attempt,
+        Attempt::NotLeader | Attempt::Failed(ProposeError::NoLeader)
+    )
 }
 
 /// The result of each proposal in the leader's response.

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use kv_store::Store;
 use kv_wal::Wal;
 use openraft::{Config as RaftConfig, SnapshotPolicy};
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::Instant,
+};
 use tokio_util::task::TaskTracker;
 
 use super::{Running, error::RunError};
@@ -33,7 +36,7 @@ use crate::{
         write::propose::Proposer,
     },
     data_dir::{quota::Space, storage::StorageError},
-    node::{Ids, Node, NodeInner},
+    node::{Ids, LEADER_WAITS_MAX, Node, NodeInner},
     runtime::{shared::Shared, wall_clock::UnixClock},
     security::auth::Authenticator,
     telemetry::instruments::Instruments,
@@ -161,6 +164,7 @@ impl Running {
                 hub,
                 watch_progress_interval: self.settings.watch_progress_interval,
                 serves: watch::Sender::new(false),
+                leader_waits: Semaphore::new(LEADER_WAITS_MAX),
                 leader_transfer,
                 proposer,
                 read_index,
